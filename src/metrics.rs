@@ -453,9 +453,13 @@ metrics! {
     STELE_QUOTA_MAX_BYTES: IntGaugeVec =
         metric("stele_quota_max_bytes", "A quota's limit of bytes.").by(&["prefix"]);
 
+    STELE_SPACE_USED_BYTES: Gauge = metric(
+        "stele_space_used_bytes",
+        "The size of the store that counts towards its limit.",
+    );
     STELE_SPACE_LIMIT_BYTES: Gauge = metric(
         "stele_space_limit_bytes",
-        "The smaller of the quota and the size of the store that the disk can hold.",
+        "The quota, or less if --stele-disk-reserve-bytes leaves the store less room.",
     );
     STELE_SPACE_DISK_FREE_BYTES: Gauge = metric(
         "stele_space_disk_free_bytes",

@@ -375,6 +375,13 @@ impl Consensus {
         leads.await.map_err(|_| ProposeError::LeaderTransferTimeout)
     }
 
+    /// If this member leads, tries once to transfer the leadership to a responsive voter.
+    pub fn step_aside(&self) {
+        if let Err(error) = self.send(DriveEvent::StepAside) {
+            tracing::warn!(%error, "leadership was not handed over");
+        }
+    }
+
     /// Resolves when the id of the known leader differs from `from`. The id 0 means no leader.
     pub async fn leader_changed(&self, from: u64) {
         let raft = &self.inner.shared.raft;

@@ -84,6 +84,8 @@ impl Machine {
     pub(super) fn alarm(&mut self, request: &AlarmRequest) -> AlarmResponse {
         let alarm = (request.member_id, request.alarm);
         let is_named = request.alarm != AlarmType::None as i32;
+        let member = format!("{:x}", request.member_id);
+        let name = request.alarm().as_str_name();
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => {
                 let mut alarms = self.alarms.list();
@@ -91,11 +93,14 @@ impl Machine {
                 alarms
             }
             Ok(AlarmAction::Activate) if is_named => {
-                self.alarms.active.insert(alarm);
+                if self.alarms.active.insert(alarm) {
+                    tracing::warn!(member, alarm = name, "alarm raised");
+                }
                 self.writer.put_meta(&encode_key(alarm), &[]);
                 vec![message(alarm)]
             }
             Ok(AlarmAction::Deactivate) if self.alarms.active.remove(&alarm) => {
+                tracing::info!(member, alarm = name, "alarm disarmed");
                 self.writer.delete_meta(&encode_key(alarm));
                 vec![message(alarm)]
             }

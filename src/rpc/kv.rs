@@ -5,6 +5,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message as _;
 use tonic::Result;
 
 use super::authorizer::Authorizer;
@@ -17,14 +18,16 @@ use super::quota;
 use super::reader::KvReader;
 use super::timing::{CallStep, RequestKind, Timer};
 use super::{range_stream, status, validate};
+use crate::auth::Check;
 use crate::consensus::Consensus;
 use crate::machine::txn;
+use crate::mvcc::DeletionSize;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
-use crate::space::StoreLimit;
+use crate::space::{Deleter, NoSpace, StoreLimit};
 
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
 
@@ -33,8 +36,8 @@ pub(super) struct KvService {
     pub(super) reader: KvReader,
     pub(super) limit: Arc<StoreLimit>,
     pub(super) authorizer: Arc<Authorizer>,
-    /// The target size of RangeStream's chunks (RST-5).
-    pub(super) chunk_bytes: usize,
+    /// The limit on a write (LIM-1), and the target size of RangeStream's chunks (RST-5).
+    pub(super) max_request_bytes: usize,
     /// The limit on a transaction's operations (TXN-20).
     pub(super) max_txn_ops: usize,
 }
@@ -63,13 +66,23 @@ impl KvService {
         // checks the permission again for each chunk.
         let (message, principal) =
             guarded_read(&self.consensus, &self.authorizer, &caller, message, ready).await?;
-        range_stream::start(self.reader.clone(), message, principal, self.chunk_bytes).await
+        range_stream::start(
+            self.reader.clone(),
+            message,
+            principal,
+            self.max_request_bytes,
+        )
+        .await
     }
 
     pub(super) async fn put(&self, call: Call<PutRequest>) -> Result<ListResponse<PutResponse>> {
         let Call { caller, message } = call;
-        self.limit.admit(quota::put_cost(&message)).await?;
-        validate::put(&message)?;
+        let (cost, valid) = (quota::put_cost(&message), validate::put(&message));
+        if !self.limit.has_room(cost).await {
+            valid.map_err(|_| NoSpace)?;
+            Box::pin(self.admit(&caller, as_txn(message.clone()), cost)).await?;
+        }
+        valid?;
         if self.reader.store.may_exceed_quota(&[&message]) {
             Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
         }
@@ -86,8 +99,12 @@ impl KvService {
         let Call { caller, message } = call;
         validate::delete_range(&message)?;
         let kind = RequestKind::DeleteRange;
+        let watched = self
+            .watch_deletion(&caller, &[&message], Deleter::MayCompact)
+            .await?;
         let deletion = self.authorizer.propose(&caller, kind, message).await?;
         let mut reply = deletion.response;
+        self.count_deletion(watched, reply.deleted, reply.header);
         self.reader.header.fill(&mut reply.header);
         let response = match deletion.previous {
             None => ListResponse::measure(reply).await?,
@@ -108,8 +125,10 @@ impl KvService {
             // Quota errors come before validation errors (GEN-24). An invalid transaction may have
             // a million operations, so another thread computes its cost and frees its memory.
             let cost = run_blocking(move || Ok(quota::txn_cost(&message))).await?;
-            self.limit.admit(cost).await?;
-            return Err(refusal.into());
+            return Err(match self.limit.has_room(cost).await {
+                true => refusal.into(),
+                false => NoSpace.into(),
+            });
         }
         if txn::is_read_only(&message) {
             let timer = Timer::request(RequestKind::ReadonlyTxn);
@@ -118,15 +137,78 @@ impl KvService {
                 guarded_read(&self.consensus, &self.authorizer, &caller, message, read).await?;
             return outcome.inspect(|_| timer.succeed());
         }
-        self.limit.admit(quota::txn_cost(&message)).await?;
+        let cost = quota::txn_cost(&message);
+        if !self.limit.has_room(cost).await {
+            Box::pin(self.admit(&caller, message.clone(), cost)).await?;
+        }
         if txn::may_exceed_quota(&self.reader.store, &message) {
             Box::pin(self.check_prefix_quotas(&caller, message.clone())).await?;
         }
+        let deletes = quota::deletes(&message);
+        let watched = self
+            .watch_deletion(&caller, &deletes, Deleter::MayCompactInTxn)
+            .await?;
         let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
         let mut reply = proposal.await?;
+        self.count_deletion(watched, quota::deleted_keys(&reply), reply.header);
         self.reader.header.fill(&mut reply.header);
         let response = ListResponse::measure(reply).await?;
         Ok(self.reader.memory.hold_anyway(response))
+    }
+
+    /// Decides on a valid write for which the store had no room. It raises the alarm only if
+    /// nothing else would have refused it. Its error is the same either way (GEN-24).
+    async fn admit(&self, caller: &Caller, write: TxnRequest, cost: u64) -> Result<(), NoSpace> {
+        let principal = self.authorizer.recognise(caller).await;
+        let is_permitted = principal.is_ok_and(|it| it.check(|check| check.txn(&write)).is_ok());
+        let exceeded = txn::exceeded_quota(&self.reader.store, &write);
+        if !is_permitted
+            || write.encoded_len() > self.max_request_bytes
+            || matches!(exceeded, Ok(Some(_)))
+        {
+            return Err(NoSpace);
+        }
+        self.limit.admit(cost).await
+    }
+
+    /// If space is short, measures a request's deletions, and refuses them if they would fill the
+    /// disk. `if_root` describes a caller who may compact.
+    async fn watch_deletion(
+        &self,
+        caller: &Caller,
+        deletes: &[&DeleteRangeRequest],
+        if_root: Deleter,
+    ) -> Result<Option<(DeletionSize, Deleter)>> {
+        let has_range = deletes.iter().any(|delete| !delete.range_end.is_empty());
+        if deletes.is_empty() || !self.limit.watches_deletions(has_range) {
+            return Ok(None);
+        }
+        let principal = self.authorizer.recognise(caller).await?;
+        let is_permitted =
+            |check: &Check<'_>| deletes.iter().try_for_each(|it| check.delete_range(it));
+        let deleter = match principal.is_unrestricted() {
+            true => if_root,
+            // The machine refuses the request. Its size is none of the caller's business.
+            false if principal.check(is_permitted).is_err() => return Ok(None),
+            false => Deleter::MayNotCompact,
+        };
+        let ranges = deletes
+            .iter()
+            .map(|it| (it.key.clone(), it.range_end.clone()));
+        let size = Box::pin(self.limit.admit_deletion(ranges.collect(), deleter)).await?;
+        Ok(Some((size, deleter)))
+    }
+
+    fn count_deletion(
+        &self,
+        watched: Option<(DeletionSize, Deleter)>,
+        keys: i64,
+        header: Option<ResponseHeader>,
+    ) {
+        if let (Some((size, deleter)), Some(header)) = (watched, header) {
+            self.limit
+                .deleted(size, deleter, keys as u64, header.revision);
+        }
     }
 
     /// Refuses a write that is certain to exceed the quota of a prefix. The state machine would

@@ -29,7 +29,7 @@ use crate::proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
-use crate::space::StoreLimit;
+use crate::space::{NoSpace, StoreLimit};
 use crate::storage::Engine;
 
 /// A response to a keep-alive is this old only behind one that has waited for a revocation.
@@ -64,8 +64,15 @@ impl LeaseService {
         call: Call<LeaseGrantRequest>,
     ) -> Result<LeaseGrantResponse> {
         let (caller, mut request) = (call.caller, call.message);
-        self.limit.admit(quota::LEASE_BYTES).await?;
-        self.authorizer.require(Right::User, &caller).await?;
+        let permitted = self.authorizer.require(Right::User, &caller).await;
+        // A grant that would be refused anyway raises no alarm. The quota's error still comes first
+        // (GEN-24).
+        if permitted.is_ok() && request.ttl <= table::MAX_TTL_SECONDS {
+            self.limit.admit(quota::LEASE_BYTES).await?;
+        } else if !self.limit.has_room(quota::LEASE_BYTES).await {
+            return Err(NoSpace.into());
+        }
+        permitted?;
         while request.id == 0 {
             // Generated ids are positive 63-bit numbers (LEA-1).
             request.id = rand::random::<i64>() & i64::MAX;

@@ -26,7 +26,7 @@ use crate::proto::etcdserverpb::{
     MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
 use crate::space::StoreLimit;
-use crate::storage::Engine;
+use crate::storage::RewriteScope;
 
 pub(super) struct MaintenanceService {
     pub(super) consensus: Consensus,
@@ -36,7 +36,6 @@ pub(super) struct MaintenanceService {
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) hashing: Hashing,
     pub(super) snapshots: Snapshots,
-    pub(super) engine: Arc<Engine>,
     /// Held while a defragmentation runs.
     pub(super) defragmenting: Arc<Mutex<()>>,
     pub(super) limit: Arc<StoreLimit>,
@@ -83,10 +82,10 @@ impl MaintenanceService {
         _: Call<DefragmentRequest>,
     ) -> Result<DefragmentResponse> {
         if let Ok(guard) = self.defragmenting.clone().try_lock_owned() {
-            let engine = self.engine.clone();
+            let store = self.store.clone();
             // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
             std::thread::spawn(move || {
-                defragment(&engine);
+                defragment(&store);
                 drop(guard);
             });
         }
@@ -155,14 +154,17 @@ fn saturating(bytes: u64) -> i64 {
 ///
 /// etcd blocks the member during defragmentation (MNT-17), so callers use long timeouts. Here it is
 /// an ordinary RocksDB compaction, and the member keeps serving.
-fn defragment(engine: &Engine) {
+fn defragment(store: &Store) {
     let timer = metrics::DISK_BACKEND_DEFRAG_DURATION_SECONDS.start_timer();
     metrics::DISK_DEFRAG_INFLIGHT.set(1);
     tracing::info!("defragmentation started");
-    engine.compact_all();
+    let outcome = store.rewrite_files(RewriteScope::All);
     metrics::DISK_DEFRAG_INFLIGHT.set(0);
     let seconds = timer.stop_and_record();
-    tracing::info!(seconds, "defragmentation finished");
+    match outcome {
+        Ok(()) => tracing::info!(seconds, "defragmentation finished"),
+        Err(error) => tracing::warn!(seconds, %error, "defragmentation failed"),
+    }
 }
 
 #[cfg(test)]

@@ -296,7 +296,7 @@ impl Handles {
             },
             limit: self.limit.clone(),
             authorizer: self.authorizer(),
-            chunk_bytes: self.settings.max_request_bytes,
+            max_request_bytes: self.settings.max_request_bytes,
             max_txn_ops: self.settings.max_txn_ops,
         }
     }
@@ -337,7 +337,6 @@ impl Handles {
                 turn: Arc::new(Semaphore::new(1)),
             },
             snapshots: Snapshots::new(self.store.clone(), self.shutdown.clone()),
-            engine: self.engine.clone(),
             defragmenting: Arc::default(),
             limit: self.limit.clone(),
         }

@@ -1,10 +1,13 @@
 //! Computes how many bytes a request counts towards the store's limit (MNT-13).
 //!
 //! The limit is checked even before validation (GEN-24). Deletes, and transactions that only read
-//! or delete, cost nothing and are never refused (MNT-16).
+//! or delete, cost nothing and the limit never refuses them (MNT-16).
 
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use crate::proto::etcdserverpb::response_op::Response;
+use crate::proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
+};
 
 /// The cost of a put in addition to its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
@@ -33,4 +36,26 @@ fn branch_cost(ops: &[RequestOp]) -> u64 {
         _ => 0,
     };
     ops.iter().map(cost).sum()
+}
+
+/// The deletions of both branches.
+pub(super) fn deletes(request: &TxnRequest) -> Vec<&DeleteRangeRequest> {
+    let mut found = Vec::new();
+    for op in request.success.iter().chain(&request.failure) {
+        match &op.request {
+            Some(Op::RequestDeleteRange(delete)) => found.push(delete),
+            Some(Op::RequestTxn(nested)) => found.append(&mut deletes(nested)),
+            _ => {}
+        }
+    }
+    found
+}
+
+pub(super) fn deleted_keys(response: &TxnResponse) -> i64 {
+    let deleted = response.responses.iter().map(|op| match &op.response {
+        Some(Response::ResponseDeleteRange(delete)) => delete.deleted,
+        Some(Response::ResponseTxn(nested)) => deleted_keys(nested),
+        _ => 0,
+    });
+    deleted.sum()
 }

@@ -13,7 +13,7 @@ use crate::machine::CommandError;
 use crate::machine::command::ApplyError;
 use crate::mvcc::{QuotaError, ReadError};
 use crate::proto::codec::{MAX_MESSAGE_BYTES, TOO_LARGE};
-use crate::space::NoSpace;
+use crate::space::{DeletionRefused, NoSpace};
 use crate::storage::StorageError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,6 +160,16 @@ impl From<ReadError> for Status {
             ReadError::Compacted => COMPACTED.into(),
             ReadError::FutureRevision => FUTURE_REVISION.into(),
             ReadError::Storage(error) => error.into(),
+        }
+    }
+}
+
+impl From<DeletionRefused> for Status {
+    fn from(error: DeletionRefused) -> Status {
+        match error {
+            DeletionRefused::NoRoom(_) => Status::resource_exhausted(format!("stele: {error}")),
+            DeletionRefused::Storage(error) => error.into(),
+            DeletionRefused::Stopped(_) => STOPPED.into(),
         }
     }
 }

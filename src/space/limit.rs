@@ -1,23 +1,26 @@
 //! Admits writes, and proposes the changes of this member's NOSPACE alarm (MNT-12 to MNT-16).
-//! `keeper.rs` decides when the alarm is cleared.
+//! `rules.rs` decides when the alarm is cleared.
 //!
 //! A member clears only an alarm that it has raised itself. The replicated state does not record
 //! who raised an alarm, so the member keeps an empty marker file that survives restarts.
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tracing::{info, warn};
 
+use super::cleanup::{self, CleanupError};
+use super::rules::Fill;
 use crate::consensus::{Consensus, ProposeError};
 use crate::machine::Published;
 use crate::machine::command::Origin;
 use crate::mvcc::Store;
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction::{self, Activate, Deactivate, Get};
 use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 
 /// For this long after a member has compacted on its own to free space, a client's request to
@@ -37,13 +40,23 @@ pub struct StoreLimit {
     pub(super) store: Store,
     pub(super) consensus: Consensus,
     pub(super) published: Arc<Published>,
-    /// The store's size at which writes are refused.
-    pub(super) ceiling_bytes: AtomicU64,
+    pub(super) fill: Mutex<Fill>,
+    /// The size of the files at which the disk or its reserve refuses writes.
+    pub(super) file_ceiling_bytes: AtomicU64,
+    /// The exact size at its last measurement, minus the bytes that had been written by then. A
+    /// batch is larger than the keys and values in it, so this gives a cheap upper bound.
+    exact_offset_bytes: AtomicI64,
+    /// The disk's free space once the memtables are flushed.
+    pub(super) free_bytes: AtomicU64,
     /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
-    pub(super) refused_bytes: AtomicU64,
-    /// The live bytes when the alarm was raised. They are recorded here because a client may delete
-    /// keys before the `SpaceKeeper`'s next measurement.
-    pub(super) live_bytes_at_alarm: AtomicU64,
+    refused_bytes: AtomicU64,
+    /// What callers who may compact have deleted during this alarm, and the revision up to which
+    /// that has cost the history.
+    pub(super) deleted_bytes: AtomicU64,
+    pub(super) given_up_revision: AtomicI64,
+    pub(super) may_discard: AtomicBool,
+    /// Wakes the `SpaceKeeper`.
+    pub(super) changed: Notify,
     /// When we last saw a sign that this member or a peer might compact history to free space.
     pub(super) compacting_at: Mutex<Option<Instant>>,
     alarm: AlarmMember,
@@ -71,9 +84,15 @@ impl StoreLimit {
             store,
             consensus,
             published,
-            ceiling_bytes: quota_bytes.unwrap_or(u64::MAX).into(),
-            refused_bytes: AtomicU64::new(0),
-            live_bytes_at_alarm: AtomicU64::new(0),
+            fill: Mutex::default(),
+            file_ceiling_bytes: u64::MAX.into(),
+            exact_offset_bytes: (i64::MAX / 2).into(),
+            free_bytes: u64::MAX.into(),
+            refused_bytes: 0.into(),
+            deleted_bytes: 0.into(),
+            given_up_revision: 0.into(),
+            may_discard: false.into(),
+            changed: Notify::new(),
             compacting_at: Mutex::default(),
             alarm: AlarmMember {
                 member_id,
@@ -89,7 +108,7 @@ impl StoreLimit {
     /// Admits a write if the store has room for `cost_bytes`. Otherwise raises the alarm and waits
     /// until it is applied, so that the refused client can already see the alarm.
     pub async fn admit(self: &Arc<Self>, cost_bytes: u64) -> Result<(), NoSpace> {
-        if cost_bytes == 0 || self.fits(cost_bytes) {
+        if self.has_room(cost_bytes).await {
             return Ok(());
         }
         if !self.has_alarm() {
@@ -99,6 +118,27 @@ impl StoreLimit {
             let _ = tokio::spawn(async move { limit.raise(cost_bytes).await }).await;
         }
         Err(NoSpace)
+    }
+
+    /// Whether the store has room for `cost_bytes`. Raises no alarm.
+    pub async fn has_room(&self, cost_bytes: u64) -> bool {
+        let quota_bytes = self.quota_bytes.unwrap_or(u64::MAX);
+        let file_bytes = self.store.total_bytes().saturating_add(cost_bytes);
+        let is_exactly_below = || {
+            let written_bytes = self.store.engine().written_bytes();
+            let bound = written_bytes.saturating_add_signed(self.exact_offset_bytes.load(Relaxed));
+            bound.saturating_add(cost_bytes) < quota_bytes
+        };
+        // The keeper logs a failure to measure. Meanwhile the files count.
+        let measure = async || self.measure_exactly().await.is_ok() && is_exactly_below();
+        cost_bytes == 0
+            || file_bytes < self.file_ceiling_bytes.load(Relaxed)
+                && (file_bytes < quota_bytes || is_exactly_below() || Box::pin(measure()).await)
+    }
+
+    /// How full the store was at the last measurement, which is at most a second old.
+    pub fn fill(&self) -> Fill {
+        *self.fill.lock()
     }
 
     /// Whether any member may have recently compacted on its own to free space.
@@ -114,8 +154,24 @@ impl StoreLimit {
         }
     }
 
-    pub(super) fn fits(&self, cost_bytes: u64) -> bool {
-        self.store.total_bytes().saturating_add(cost_bytes) < self.ceiling_bytes.load(Relaxed)
+    /// Returns the exact size of all versions, and the part of it that is history.
+    pub(super) async fn measure_exactly(&self) -> Result<(u64, u64), CleanupError> {
+        let written_bytes = self.store.engine().written_bytes();
+        let usage = cleanup::usage(&self.store).await?;
+        let bytes = usage.bytes + usage.history_bytes;
+        self.exact_offset_bytes
+            .store(bytes - written_bytes as i64, Relaxed);
+        Ok((bytes as u64, usage.history_bytes as u64))
+    }
+
+    pub(super) fn is_sole_voter(&self) -> bool {
+        let members = self.published.members();
+        let voters = members.iter().filter(|member| !member.is_learner);
+        voters.map(|voter| voter.id).eq([self.alarm.member_id])
+    }
+
+    pub(super) fn is_nospace(&self) -> bool {
+        self.has_alarm() || self.has_peer_alarm()
     }
 
     pub(super) fn has_peer_alarm(&self) -> bool {
@@ -123,26 +179,21 @@ impl StoreLimit {
         self.published.alarms().iter().any(is_peers)
     }
 
-    /// Whether this member has raised its alarm, even if the proposal is not applied yet.
-    pub(super) async fn has_raised(&self) -> bool {
-        self.claim.lock().await.is_own
-    }
-
     fn has_alarm(&self) -> bool {
         self.published.alarms().contains(&self.alarm)
     }
 
-    /// Whether the alarm is active and this member has raised it. If a client has disarmed the
-    /// alarm, this call also resets the `AlarmClaim`.
-    pub(super) async fn has_own_alarm(&self) -> bool {
+    /// If this member has raised its alarm and the alarm is active, returns the cost of the refused
+    /// write. If a client has disarmed the alarm, this call also resets the `AlarmClaim`.
+    pub(super) async fn own_alarm(&self) -> Option<u64> {
         let mut claim = self.claim.lock().await;
         // If this member has restarted or its proposal has timed out, the alarm may be in the raft
         // log but not applied yet. Proposing `Get` waits until all earlier entries have been
         // applied.
-        if claim.is_own && !self.has_alarm() && self.propose(AlarmAction::Get).await.is_ok() {
+        if claim.is_own && !self.has_alarm() && self.propose(Get, self.alarm).await.is_ok() {
             claim.set(self.has_alarm());
         }
-        claim.is_own && self.has_alarm()
+        (claim.is_own && self.has_alarm()).then(|| self.refused_bytes.load(Relaxed))
     }
 
     pub(super) async fn raise(&self, refused_bytes: u64) {
@@ -155,14 +206,12 @@ impl StoreLimit {
         }
         claim.set(true);
         self.refused_bytes.store(refused_bytes, Relaxed);
-        self.live_bytes_at_alarm
-            .store(self.store.key_value_bytes(), Relaxed);
         let store_bytes = self.store.total_bytes();
-        let cause = match self.quota_bytes {
-            Some(quota) if store_bytes + refused_bytes >= quota => "has reached its quota",
-            _ => "has no more room on its disk",
+        let cause = match store_bytes + refused_bytes < self.file_ceiling_bytes.load(Relaxed) {
+            true => "has reached its quota",
+            false => "has no more room on its disk",
         };
-        match self.propose(AlarmAction::Activate).await {
+        match self.propose(Activate, self.alarm).await {
             Ok(()) => warn!(
                 store_bytes,
                 advice = "delete keys, compact history or add space, and the alarm clears \
@@ -178,24 +227,31 @@ impl StoreLimit {
         if !claim.is_own {
             return;
         }
-        match self.propose(AlarmAction::Deactivate).await {
+        match self.propose(Deactivate, self.alarm).await {
             Ok(()) => {
                 claim.set(false);
-                let store_bytes = self.store.total_bytes();
-                info!(
-                    store_bytes,
-                    "the store has room again: alarm NOSPACE cleared"
-                );
+                info!("the store has room again: alarm NOSPACE cleared");
             }
             Err(error) => warn!(%error, "failed to clear the alarm NOSPACE, will retry"),
         }
     }
 
-    async fn propose(&self, action: AlarmAction) -> Result<(), ProposeError> {
+    /// This takes a command of its own, because etcd keeps the alarm when it applies a removal.
+    pub(super) async fn clear_alarms_of_removed(&self) {
+        let mut alarms = self.published.alarms().to_vec();
+        alarms.retain(|it| it.alarm == self.alarm.alarm && self.published.is_removed(it.member_id));
+        for alarm in alarms {
+            if let Err(error) = self.propose(Deactivate, alarm).await {
+                warn!(%error, "failed to clear the alarm of a removed member, will retry");
+            }
+        }
+    }
+
+    async fn propose(&self, action: AlarmAction, alarm: AlarmMember) -> Result<(), ProposeError> {
         let request = AlarmRequest {
             action: action.into(),
-            member_id: self.alarm.member_id,
-            alarm: self.alarm.alarm,
+            member_id: alarm.member_id,
+            alarm: alarm.alarm,
         };
         self.consensus.propose(Origin::Member, request).await?;
         Ok(())

@@ -25,7 +25,8 @@ const TIME_LIMIT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Warnings that a busy machine can cause in any script.
-const BUSY_MACHINE: [&str; 4] = [
+const BUSY_MACHINE: [&str; 5] = [
+    "the disk cannot hold twice the quota",
     "slow fdatasync",
     "heartbeats leave late",
     "the log has not been written for an election timeout",
@@ -159,7 +160,7 @@ impl Target {
         endpoint(&address).connect_with_connector_lazy(certified::connector(address, certificate))
     }
 
-    /// The logged warnings and errors, except those that a busy machine causes.
+    /// The logged warnings and errors, except those that a busy or small machine causes.
     pub(crate) fn complaints(&self) -> Result<Vec<String>> {
         let mut lines = Vec::new();
         for member in &self.members {

@@ -3,15 +3,15 @@
 use std::iter::repeat;
 use std::time::Duration;
 
-use stele::proto::client::etcdserverpb::StatusRequest;
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction::{Activate, Deactivate, Get};
+use stele::proto::client::etcdserverpb::{MemberRemoveRequest, StatusRequest};
 
-use crate::client::{Client, LARGE, NO_SPACE, SMALL, eventually};
+use crate::client::{Client, LARGE, NO_SPACE, SMALL, WRITE_BYTES, eventually};
 use crate::support::process::{Program, Server, Settings};
 
-const QUOTA_BYTES: i64 = 900_000;
+pub const QUOTA_BYTES: i64 = 900_000;
 
-async fn start(mode: &str) -> (Server, Client) {
+pub async fn start(mode: &str) -> (Server, Client) {
     let settings = Settings::new(Program::Stele)
         .argument(&format!("--quota-backend-bytes={QUOTA_BYTES}"))
         .argument(&format!("--stele-compact-when-full={mode}"));
@@ -22,7 +22,7 @@ async fn start(mode: &str) -> (Server, Client) {
 
 /// Gives the server time to measure its disk usage several times. Then checks that it has not
 /// cleared the alarm.
-async fn assert_stays_refused(client: &mut Client) {
+pub async fn assert_stays_refused(client: &mut Client) {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(client.put().await.unwrap_err().message(), NO_SPACE);
 }
@@ -91,4 +91,43 @@ async fn always_gives_up_old_history_and_keeps_recent_history() {
     }
     client.count_at(2).await.unwrap_err();
     client.count_at(40).await.unwrap();
+}
+
+/// The files have each small value twice, in the current keys and in the history.
+#[tokio::test]
+async fn small_values_fill_the_whole_quota_with_their_exact_size() {
+    let (_server, mut client) = start("auto").await;
+    let (written, _) = client.fill(0.., SMALL).await;
+    let bytes = (written * WRITE_BYTES) as i64;
+    assert!(
+        (QUOTA_BYTES * 8 / 10..QUOTA_BYTES).contains(&bytes),
+        "{bytes}"
+    );
+}
+
+#[tokio::test]
+async fn every_member_logs_an_alarm_and_a_removed_members_alarm_goes() {
+    let settings = Settings::new(Program::Stele).argument("--strict-reconfig-check=false");
+    let members = Server::start_cluster(&settings, 3).await;
+    let mut client = Client::of(&members[0]);
+    let status = members[2]
+        .clients()
+        .maintenance
+        .status(StatusRequest {})
+        .await;
+    let id = status.unwrap().into_inner().header.unwrap().member_id;
+    client.alarm(Activate, id).await;
+    for member in &members {
+        let has_logged = async || member.log_tail().contains("alarm raised");
+        eventually("the alarm is logged", has_logged).await;
+    }
+    assert_stays_refused(&mut client).await;
+    // The response is lost if the removed member was the leader.
+    let removal = client
+        .0
+        .cluster
+        .member_remove(MemberRemoveRequest { id })
+        .await;
+    println!("{removal:?}");
+    client.wait_for_room().await;
 }

@@ -8,8 +8,9 @@ use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::request_op::Request;
 use stele::proto::client::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
+    RequestOp, StatusRequest, TxnRequest,
 };
+use stele::storage::keys::prefix_end;
 use tonic::{Result, Status};
 
 use crate::support::client::Clients;
@@ -28,11 +29,26 @@ pub const LARGE: usize = WRITE_BYTES;
 static NOISE: LazyLock<Bytes> =
     LazyLock::new(|| rand::random_iter::<u8>().take(WRITE_BYTES).collect());
 
-pub struct Client(pub Clients);
+/// The clients of a server, and the token of their user.
+pub struct Client(pub Clients, Option<String>);
 
 impl Client {
     pub fn of(server: &Server) -> Client {
-        Client(server.clients())
+        Client(server.clients(), None)
+    }
+
+    pub fn with_token(self, token: String) -> Client {
+        Client(self.0, Some(token))
+    }
+
+    fn signed<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        if let Some(token) = &self.1 {
+            request
+                .metadata_mut()
+                .insert("token", token.parse().unwrap());
+        }
+        request
     }
 
     /// Writes one group of keys below `runaway/`. `number` identifies the group.
@@ -48,7 +64,7 @@ impl Client {
             success: (0..WRITE_BYTES).step_by(value_bytes).map(op).collect(),
             ..TxnRequest::default()
         };
-        self.0.kv.txn(request).await.map(drop)
+        self.0.kv.clone().txn(self.signed(request)).await.map(drop)
     }
 
     /// Writes each group of keys until a write fails. Returns how many succeeded, and the error.
@@ -72,26 +88,33 @@ impl Client {
             value: NOISE.slice(..SMALL),
             ..PutRequest::default()
         };
-        Ok(self
-            .0
-            .kv
-            .put(request)
-            .await?
-            .into_inner()
-            .header
-            .unwrap()
-            .revision)
+        self.try_put(request).await
+    }
+
+    pub async fn try_put(&mut self, request: PutRequest) -> Result<i64> {
+        let response = self.0.kv.clone().put(self.signed(request)).await?;
+        Ok(response.into_inner().header.unwrap().revision)
     }
 
     /// Deletes `runaway/`. Returns the revision.
     pub async fn delete(&mut self) -> i64 {
+        self.delete_prefix("runaway/").await.unwrap()
+    }
+
+    pub async fn delete_prefix(&mut self, prefix: &str) -> Result<i64> {
         let request = DeleteRangeRequest {
-            key: list().key,
-            range_end: list().range_end,
+            key: prefix.to_owned().into(),
+            range_end: prefix_end(prefix.as_bytes()).unwrap().into(),
             prev_kv: false,
         };
-        let response = self.0.kv.delete_range(request).await.unwrap();
-        response.into_inner().header.unwrap().revision
+        let response = self.0.kv.clone().delete_range(self.signed(request)).await?;
+        Ok(response.into_inner().header.unwrap().revision)
+    }
+
+    pub async fn is_leader(&mut self) -> bool {
+        let status = self.0.maintenance.status(StatusRequest {}).await;
+        let status = status.unwrap().into_inner();
+        status.leader == status.header.unwrap().member_id
     }
 
     pub async fn count_at(&mut self, revision: i64) -> Result<usize> {
@@ -100,7 +123,14 @@ impl Client {
             count_only: true,
             ..list()
         };
-        Ok(self.0.kv.range(request).await?.into_inner().count as usize)
+        Ok(self
+            .0
+            .kv
+            .clone()
+            .range(self.signed(request))
+            .await?
+            .into_inner()
+            .count as usize)
     }
 
     pub async fn compact(&mut self, revision: i64) -> Result<()> {
@@ -108,7 +138,12 @@ impl Client {
             revision,
             physical: true,
         };
-        self.0.kv.compact(request).await.map(drop)
+        self.0
+            .kv
+            .clone()
+            .compact(self.signed(request))
+            .await
+            .map(drop)
     }
 
     /// Sends an alarm request for NOSPACE. Returns the member ids of the alarms in the response.
@@ -121,7 +156,8 @@ impl Client {
         let response = self
             .0
             .maintenance
-            .alarm(request)
+            .clone()
+            .alarm(self.signed(request))
             .await
             .unwrap()
             .into_inner();

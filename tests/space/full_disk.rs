@@ -1,8 +1,10 @@
-//! Tests a member whose disk is filled by another program.
+//! Tests a member whose disk is small, or is filled by another program.
+
+use std::iter::repeat;
 
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 
-use crate::client::{Client, LARGE, NO_SPACE, eventually};
+use crate::client::{Client, LARGE, NO_SPACE, SMALL, WRITE_BYTES, eventually};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::volume::Volume;
 
@@ -66,20 +68,119 @@ async fn a_failed_write_stops_the_server_as_it_stops_etcd_and_loses_nothing() {
 
 #[tokio::test]
 #[ignore = "mounts a volume"]
-async fn a_store_that_outgrew_the_reserve_before_an_upgrade_stays_writable() {
-    let volume = Volume::new(200);
+async fn a_volume_below_the_quota_keeps_all_history_until_it_is_full() {
+    let volume = Volume::new(300);
     let settings = Settings::new(Program::Stele).argument(&volume.flag());
-    let mut server = Server::start(settings.argument("--stele-disk-reserve-bytes=-1")).await;
+    let server = Server::start(settings.argument("--quota-backend-bytes=400000000")).await;
     let mut client = Client::of(&server);
-    // Write 70 MiB. That exceeds the size limit that stele derives from the disk by default, which
-    // here is a third of the volume.
-    for number in 0..70 * 16 {
+    let (written, status) = client.fill(repeat(0), LARGE).await;
+    assert_eq!(status.message(), NO_SPACE);
+    assert!(written * WRITE_BYTES > 150 << 20, "{written}");
+    assert_eq!(client.count_at(2).await.unwrap(), 1);
+    let log = std::fs::read_to_string(server.log_path()).unwrap();
+    assert_eq!(
+        log.matches("the disk cannot hold twice the quota").count(),
+        1
+    );
+}
+
+#[tokio::test]
+#[ignore = "mounts volumes"]
+async fn a_leader_with_a_full_disk_hands_over_and_the_others_go_on() {
+    let volumes = [(); 3].map(|()| Volume::new(300));
+    let place = |members: &mut [Server]| {
+        for (member, volume) in members.iter_mut().zip(&volumes) {
+            member.settings_mut().arguments.push(volume.flag());
+        }
+    };
+    let settings = Settings::new(Program::Stele);
+    let mut members = Server::start_named(&settings, &[0, 1, 2], place)
+        .await
+        .unwrap();
+    let mut clients = Vec::from_iter(members.iter().map(Client::of));
+    let mut sick = 0;
+    while !clients[sick].is_leader().await {
+        sick = (sick + 1) % 3;
+    }
+    volumes[sick].fill(10);
+    eventually("it has handed over", async || {
+        !clients[sick].is_leader().await
+    })
+    .await;
+    let healthy = &mut clients[(sick + 1) % 3];
+    healthy.wait_for_room().await;
+    for number in 0..(40 << 20) / WRITE_BYTES {
+        healthy.write(number, LARGE).await.unwrap();
+    }
+    assert!(members[sick].wait_for_exit().await.is_some());
+    healthy.put().await.unwrap();
+    assert_eq!(healthy.alarm(AlarmAction::Get, 0).await, [0; 0]);
+}
+
+/// Half of the keys are deleted, so every file has both garbage and live data.
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_store_that_takes_most_of_its_disk_is_rewritten_in_slices() {
+    const GROUPS: usize = (400 << 20) / WRITE_BYTES;
+    let volume = Volume::new(800);
+    let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
+    let mut client = Client::of(&server);
+    for number in 0..GROUPS {
         client.write(number, LARGE).await.unwrap();
     }
     server.stop().await;
-    server.settings_mut().arguments.pop();
+    volume.fill(140);
     server.restart().await;
-    let has_warned = async || server.log_tail().contains("no room for a second copy");
-    eventually("the member warns", has_warned).await;
-    Client::of(&server).put().await.unwrap();
+    let mut client = Client::of(&server);
+    for number in (0..GROUPS).step_by(2) {
+        client
+            .delete_prefix(&format!("runaway/{number:06}/"))
+            .await
+            .unwrap();
+    }
+    let revision = client.put().await.unwrap();
+    client.compact(revision).await.unwrap();
+    let has_shrunk = async || {
+        client.put().await.unwrap();
+        volume.free_mib() > 300
+    };
+    eventually("the space is free", has_shrunk).await;
+    assert_eq!(client.count_at(0).await.unwrap(), GROUPS / 2);
+}
+
+/// The history gets a copy of each small value when its key is deleted.
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_deletion_that_would_fill_the_disk_is_refused() {
+    let volume = Volume::new(400);
+    let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
+    let mut client = Client::of(&server);
+    for number in 0..(50 << 20) / WRITE_BYTES {
+        client.write(number, SMALL).await.unwrap();
+    }
+    server.stop().await;
+    volume.fill(40);
+    server.restart().await;
+    let mut client = Client::of(&server);
+    let has_alarm = async || !client.alarm(AlarmAction::Get, 0).await.is_empty();
+    eventually("the alarm is raised", has_alarm).await;
+    let refusal = client.delete_prefix("runaway/").await.unwrap_err();
+    assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
+    client.delete_prefix("runaway/0001").await.unwrap();
+    assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn root_may_use_the_reserved_blocks_of_ext4() {
+    if !Volume::may_mount_ext4() {
+        return println!("not run: mounting ext4 needs root and a loop device");
+    }
+    let volume = Volume::with_reserved_blocks(600, 40);
+    volume.fill(1);
+    let server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
+    let mut client = Client::of(&server);
+    for number in 0..(40 << 20) / WRITE_BYTES {
+        client.write(number, LARGE).await.unwrap();
+    }
 }

@@ -16,6 +16,7 @@
 #![allow(unreachable_pub, reason = "other test binaries share the files")]
 
 mod alarms;
+mod callers;
 mod client;
 mod full_disk;
 mod memory;

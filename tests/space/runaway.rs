@@ -1,6 +1,8 @@
 //! Tests that members on small volumes recover without an operator from a runaway client, which
 //! writes until it is refused.
 //!
+//! A sole member without a prefix quota has the default options. The others have a disk reserve.
+//!
 //! In each cycle, the runaway client creates keys until it is refused, and its keys are then
 //! deleted. If its prefix has a quota, the client also overwrites its keys before the deletion.
 //! That produces more history than the store can hold. A second client, the bystander, writes at
@@ -58,9 +60,19 @@ async fn run(size: u64, has_quota: bool) {
             member.settings_mut().arguments.push(volume.flag());
         }
     };
-    let mut members = Server::start_named(&Settings::new(crate::subject()), &names, place)
-        .await
-        .unwrap();
+    let mut settings = Settings::new(crate::subject());
+    if size > 1 || has_quota {
+        // Without a reserve, a member of a cluster would stop when its disk is full.
+        settings = settings.argument(&format!(
+            "--stele-disk-reserve-bytes={}",
+            (mib << 20) * 2 / 3
+        ));
+        settings = settings.argument(&format!("--quota-backend-bytes={}", mib << 20));
+    }
+    if has_quota {
+        settings = settings.argument("--stele-compact-when-full=always");
+    }
+    let mut members = Server::start_named(&settings, &names, place).await.unwrap();
     // The member with the smallest disk gets no requests.
     let largest = members.last().unwrap();
     if has_quota {

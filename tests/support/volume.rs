@@ -14,16 +14,26 @@ pub struct Volume(TempDir);
 
 impl Volume {
     pub fn new(mib: u64) -> Volume {
-        let volume = Volume(tempfile::tempdir().unwrap());
+        match is_set("STELE_SPACE_EXT4") {
+            true => Volume::with_reserved_blocks(mib, 0),
+            false => Volume::mount(&format!("mount -t tmpfs -o size={mib}m tmpfs disk")),
+        }
+    }
+
+    pub fn may_mount_ext4() -> bool {
+        File::open("/dev/loop-control").is_ok()
+    }
+
+    /// An ext4 volume of which only root may use `percent`.
+    pub fn with_reserved_blocks(mib: u64, percent: u64) -> Volume {
         // Deleting the image file is safe, because the loop device keeps it open until the unmount.
-        // `-m 0` reserves no blocks for root.
-        let mount = match is_set("STELE_SPACE_EXT4") {
-            true => {
-                format!("mkfs.ext4 -q -m 0 image {mib}M && mount -o loop image disk && rm image")
-            }
-            false => format!("mount -t tmpfs -o size={mib}m tmpfs disk"),
-        };
-        volume.run(&format!("mkdir disk && {mount}"));
+        let format = format!("mkfs.ext4 -q -m {percent} image {mib}M");
+        Volume::mount(&format!("{format} && mount -o loop image disk && rm image"))
+    }
+
+    fn mount(script: &str) -> Volume {
+        let volume = Volume(tempfile::tempdir().unwrap());
+        volume.run(&format!("mkdir disk && {script}"));
         volume
     }
 

@@ -47,6 +47,8 @@ pub(in crate::consensus) enum DriveEvent {
         pending: oneshot::Sender<()>,
     },
     TransferLeadership(u64),
+    /// Transfers the leadership, if this member has it, to the best successor.
+    StepAside,
     AskProgress {
         member_id: u64,
         reply: oneshot::Sender<Option<Progress>>,

@@ -42,6 +42,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         true
     }
 
+    /// If this member leads, starts a transfer to the voter that is best fit to follow it.
+    pub fn step_aside(&mut self) {
+        if let Some(to) = self.best_successor() {
+            self.transfer_leadership(to);
+        }
+    }
+
     /// Whether there is no other member.
     pub fn is_alone(&self) -> bool {
         self.is_sole_voter() && self.node.raft.prs().iter().count() == 1
@@ -181,9 +188,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let stalled = self.tick - since;
         if stalled == self.election_ticks {
             tracing::warn!("the log has not been written for an election timeout, handing over");
-            if let Some(to) = self.best_successor() {
-                self.transfer_leadership(to);
-            }
+            self.step_aside();
         } else if stalled >= 2 * self.election_ticks {
             tracing::warn!("the log is still not written, stepping down");
             self.step_down();

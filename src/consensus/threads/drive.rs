@@ -205,6 +205,7 @@ impl Drive {
                 // No reply is needed, because the caller watches for the new leader.
                 replica.transfer_leadership(to);
             }
+            DriveEvent::StepAside => replica.step_aside(),
             DriveEvent::AskProgress { member_id, reply } => {
                 // Fails if the caller has given up.
                 let _ = reply.send(replica.progress(member_id));
