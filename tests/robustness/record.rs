@@ -18,7 +18,6 @@ use crate::support::read_back::EVERYTHING;
 pub struct Operation {
     #[expect(dead_code, reason = "shown when something is wrong")]
     pub client: usize,
-    #[expect(dead_code, reason = "shown when something is wrong")]
     pub member: usize,
     pub request: Request,
     pub invoked: Duration,

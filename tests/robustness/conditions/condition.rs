@@ -65,9 +65,9 @@ static CORES_LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
 });
 
 impl Condition {
-    /// Whether stele is known to do worse than etcd. Such a row is printed, but not judged.
-    pub fn is_known_gap(self) -> bool {
-        self == Condition::FullDisk
+    /// The member that may stop under this condition. Its failed calls and watches do not count.
+    pub fn sick_member(self) -> Option<usize> {
+        (self == Condition::FullDisk).then_some(FULL_MEMBER)
     }
 
     /// Whether the two conditions need the same link or disk.

@@ -27,7 +27,7 @@ pub const STOCK_VALUE_BYTES: usize = 8_000;
 /// The pause before a client tries again after an error.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Runs each part of the load on each member, until the scene stops.
+/// Runs each part of the load on each healthy member, until the scene stops.
 pub async fn run(scene: &Scene<'_>) {
     let holders = &Cell::new(0);
     let on_member = |member| async move {
@@ -38,7 +38,7 @@ pub async fn run(scene: &Scene<'_>) {
             read_stock(scene, member),
         );
     };
-    join_all(scene.cluster.present().into_iter().map(on_member)).await;
+    join_all(scene.healthy.iter().copied().map(on_member)).await;
 }
 
 pub fn stock_key(number: usize) -> Bytes {
@@ -105,8 +105,8 @@ pub async fn watch(scene: &Scene<'_>, client: &Client) -> Infallible {
 /// A call that has failed may still take or release the lock later. So after a failure the client
 /// lets its lease expire, and continues on the next member with a new one.
 async fn contend(scene: &Scene<'_>, first_member: usize, holders: &Cell<usize>) {
-    let members = scene.cluster.present().into_iter();
-    for member in members.cycle().skip(first_member) {
+    let members = scene.healthy.iter().copied().cycle();
+    for member in members.skip_while(|member| *member != first_member) {
         if scene.stop.is_cancelled() {
             return;
         }

@@ -118,10 +118,7 @@ fn default_rows(seed: u64, pairs: usize) -> Vec<Vec<Condition>> {
         let others = all[index + 1..].iter();
         possible.extend(others.map(|second| vec![*first, *second]));
     }
-    // A known gap would excuse the other condition too.
-    possible.retain(|pair| {
-        !pair[0].excludes(pair[1]) && !pair.iter().any(|condition| condition.is_known_gap())
-    });
+    possible.retain(|pair| !pair[0].excludes(pair[1]));
     let mut rows = vec![Vec::new()];
     rows.extend(all.map(|condition| vec![condition]));
     rows.extend(possible.choose_multiple(&mut random(seed), pairs).cloned());

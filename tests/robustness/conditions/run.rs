@@ -68,12 +68,19 @@ async fn count(program: Program, conditions: &[Condition], scale: Scale) -> Tall
     keeper.grant_many(&client, scale.leases).await.unwrap();
     let first_term = term(&cluster).await;
 
+    let mut healthy = cluster.present();
+    healthy.retain(|member| {
+        !conditions
+            .iter()
+            .any(|it| it.sick_member() == Some(*member))
+    });
     let mut trial = Trial::on(cluster, plan);
     let scene = Scene {
         program,
         scale,
         cluster: &trial.cluster,
         disks: &disks,
+        healthy: healthy.clone(),
         keeper: &keeper,
         started: Instant::now(),
         stop: CancellationToken::new(),
@@ -88,7 +95,7 @@ async fn count(program: Program, conditions: &[Condition], scale: Scale) -> Tall
     let (effects, ()) = tokio::join!(impose, load::run(&scene));
     let mut tally = scene.tally.into_inner();
     tally.effects = effects;
-    measure(&mut tally, &trial, &keeper, first_term).await;
+    measure(&mut tally, &trial, &keeper, &healthy, first_term).await;
 
     for condition in conditions {
         condition.lift(&mut trial.cluster, &disks).await;
@@ -98,7 +105,13 @@ async fn count(program: Program, conditions: &[Condition], scale: Scale) -> Tall
 }
 
 /// Adds the counts of the keeper, the trial's clients and the members.
-async fn measure(tally: &mut Tally, trial: &Trial, keeper: &Keeper, first_term: u64) {
+async fn measure(
+    tally: &mut Tally,
+    trial: &Trial,
+    keeper: &Keeper,
+    healthy: &[usize],
+    first_term: u64,
+) {
     // Suspend the trial's clients, and wait for their running calls.
     let _suspended = trial.shared.gate.write().await;
     let kept = keeper.confirm(TIMEOUT).await;
@@ -106,7 +119,9 @@ async fn measure(tally: &mut Tally, trial: &Trial, keeper: &Keeper, first_term: 
     tally.failed_calls.extend(kept.breaks);
     tally.elections = term(&trial.cluster).await - first_term;
     for operation in trial.shared.operations.lock().iter() {
-        if let Outcome::Unknown(error) = &operation.outcome {
+        if let Outcome::Unknown(error) = &operation.outcome
+            && healthy.contains(&operation.member)
+        {
             tally.failed_calls.push(error.clone());
         }
     }

@@ -45,6 +45,8 @@ pub struct Scene<'a> {
     pub scale: Scale,
     pub cluster: &'a Cluster,
     pub disks: &'a Disks,
+    /// The members that must keep serving. Only their calls and watches count.
+    pub healthy: Vec<usize>,
     /// Renews the row's leases on one stream to the leader. Through a distant follower, etcd would
     /// lose them, and the row would prove nothing.
     pub keeper: &'a Keeper,

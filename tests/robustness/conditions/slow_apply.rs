@@ -51,8 +51,8 @@ pub async fn impose(scene: &Scene<'_>) -> String {
 async fn write_slowly(scene: &Scene<'_>, goal: Duration, done: &CancellationToken) -> Duration {
     /// The time of a short write says little about a long one, so the size grows in steps.
     const MAX_GROWTH: f64 = 6.0;
-    let members = scene.cluster.present().into_iter();
-    let clients: Vec<_> = members.map(|member| scene.client(member)).collect();
+    let members = scene.healthy.iter();
+    let clients: Vec<_> = members.map(|member| scene.client(*member)).collect();
     let (mut scans, mut longest) = (16, Duration::ZERO);
     // A write that begins just before the row is over would only make it longer.
     while longest < goal.mul_f64(0.75) || scene.started.elapsed() + goal < scene.scale.duration {

@@ -36,25 +36,18 @@ pub struct Row {
 impl Row {
     pub fn has_failed(&self) -> bool {
         match (&self.etcd, &self.stele) {
-            (Some(etcd), Some(stele)) => !self.is_known_gap() && !faults(etcd, stele).is_empty(),
+            (Some(etcd), Some(stele)) => !faults(etcd, stele).is_empty(),
             _ => true,
         }
-    }
-
-    fn is_known_gap(&self) -> bool {
-        let mut conditions = self.conditions.iter();
-        conditions.any(|condition| condition.is_known_gap())
     }
 
     fn verdict(&self) -> String {
         let (Some(etcd), Some(stele)) = (&self.etcd, &self.stele) else {
             return "FAILED: see the panic above".to_owned();
         };
-        match (self.is_known_gap(), faults(etcd, stele).join(", ")) {
-            (false, faults) if faults.is_empty() => "ok".to_owned(),
-            (false, faults) => format!("FAILED: {faults}"),
-            (true, faults) if faults.is_empty() => "known gap, not judged".to_owned(),
-            (true, faults) => format!("known gap, not judged: {faults}"),
+        match faults(etcd, stele).join(", ") {
+            faults if faults.is_empty() => "ok".to_owned(),
+            faults => format!("FAILED: {faults}"),
         }
     }
 }
@@ -142,9 +135,9 @@ fn errors(tally: &Tally) -> BTreeMap<&String, usize> {
 
 #[test]
 fn a_row_fails_if_only_stele_suffers_or_if_it_breaks_a_guarantee() {
-    let has_failed = |condition, etcd: &Tally, stele: &Tally| {
+    let has_failed = |etcd: &Tally, stele: &Tally| {
         let (etcd, stele) = (Some(etcd.clone()), Some(stele.clone()));
-        let conditions = vec![condition];
+        let conditions = Vec::new();
         Row {
             conditions,
             etcd,
@@ -157,7 +150,7 @@ fn a_row_fails_if_only_stele_suffers_or_if_it_breaks_a_guarantee() {
         change(&mut tally);
         tally
     };
-    let (clean, judged) = (Tally::default(), Condition::SlowApply);
+    let clean = Tally::default();
     let mut timed_out = with(|tally| tally.failed_calls.push("request timed out".to_owned()));
     for harmed in [
         with(|tally| tally.lost_leases = 1),
@@ -165,15 +158,14 @@ fn a_row_fails_if_only_stele_suffers_or_if_it_breaks_a_guarantee() {
         with(|tally| tally.broken_watches.push("reset".to_owned())),
         timed_out.clone(),
     ] {
-        assert!(has_failed(judged, &clean, &harmed), "{harmed:?}");
-        assert!(!has_failed(judged, &harmed, &harmed), "{harmed:?}");
-        assert!(!has_failed(judged, &harmed, &clean), "{harmed:?}");
-        assert!(!has_failed(Condition::FullDisk, &clean, &harmed));
+        assert!(has_failed(&clean, &harmed), "{harmed:?}");
+        assert!(!has_failed(&harmed, &harmed), "{harmed:?}");
+        assert!(!has_failed(&harmed, &clean), "{harmed:?}");
     }
     let wrong = with(|tally| tally.violations.push("a lock is held twice".to_owned()));
-    assert!(has_failed(judged, &wrong, &wrong));
+    assert!(has_failed(&wrong, &wrong));
     timed_out.are_timeouts_excused = true;
-    assert!(!has_failed(judged, &clean, &timed_out));
+    assert!(!has_failed(&clean, &timed_out));
     timed_out.failed_calls.push("leader changed".to_owned());
-    assert!(has_failed(judged, &clean, &timed_out));
+    assert!(has_failed(&clean, &timed_out));
 }
