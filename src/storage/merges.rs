@@ -4,10 +4,11 @@
 //! merge without a look at the disk. While a column's merges are paused, its files pile up on level
 //! 0 and reads get slower, but writes never stall. [`super::rewrite`] still frees its garbage.
 
-use super::disk::working_room;
+use super::disk::{SPARE_BYTES, working_room};
 use super::{Column, Generation, options};
 
-/// `Log` is missing, because its files only move to lower levels and are not rewritten.
+/// `Log` is missing, because its files only move to lower levels. RocksDB rewrites them only if
+/// [`options::rewrites_after_reads`] is on, so a tight disk turns that off.
 pub(super) const PAUSABLE: [Column; 4] = [
     Column::Current,
     Column::Deleted,
@@ -37,7 +38,10 @@ impl Generation {
         if !is_merging {
             merges.largest_bytes = 0;
         }
-        let mut outcome = Ok(());
+        let mut outcome = match free_bytes < SPARE_BYTES {
+            true => self.set_rewrites_after_reads(false),
+            false => Ok(()),
+        };
         for column in PAUSABLE {
             let bytes = self.largest_merge_bytes(column);
             let fits = bytes < working_room(free_bytes) / 2;

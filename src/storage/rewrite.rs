@@ -11,7 +11,7 @@ use std::{fs, io};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 use thiserror::Error;
 
-use super::disk::working_room;
+use super::disk::{SPARE_BYTES, working_room};
 use super::{Column, Generation, StorageError, keys, options};
 
 /// A slice normally takes this fraction of the room, which leaves the rest to concurrent writes.
@@ -84,8 +84,10 @@ impl Rewrite<'_> {
     pub(super) fn run(&self) -> Result<(), RewriteError> {
         // The new files keep any dead rows that a running read can still see. Let RocksDB rewrite
         // those files when the read ends. The option stays on until the next compaction of the
-        // history.
-        self.generation.set_rewrites_after_reads(true)?;
+        // history. It needs spare room, because RocksDB then rewrites every file of the last level
+        // without a look at the disk.
+        let has_room = (self.free_bytes)()? >= SPARE_BYTES;
+        self.generation.set_rewrites_after_reads(has_room)?;
         let mut outcome = Ok(());
         for column in ORDER {
             let rewritten = match column {
@@ -286,7 +288,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::storage::tests::open;
+    use crate::storage::tests::{files_of, open, put, wait_for_compactions};
     use crate::storage::{Batch, Engine, Lookup as _};
 
     const MIB: u64 = 1 << 20;
@@ -362,9 +364,27 @@ mod tests {
         };
         rewrite(&engine, &free_bytes).unwrap();
         // A slice may take 2.5 MiB, so each has two files.
-        assert_eq!(garbage.take(), [0, 12, 10, 8, 6, 4, 2]);
+        assert_eq!(garbage.take(), [0, 0, 12, 10, 8, 6, 4, 2]);
         assert_eq!(engine.generation().blobs().bytes / MIB, 6);
         assert!((0..12).all(|file| engine.get(Column::Values, &[file, 1]).unwrap().is_some()));
+    }
+
+    #[test]
+    fn the_end_of_a_read_rewrites_no_history_on_a_full_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        // RocksDB moves four files to the last level.
+        for revision in 1..=4 {
+            put(&engine, Column::Log, &keys::log(revision, 0), b"row");
+            engine.flush().unwrap();
+        }
+        wait_for_compactions(&engine);
+        let files = files_of(&engine, Column::Log);
+        rewrite(&engine, &|| Ok(0)).unwrap_err();
+        put(&engine, Column::Meta, b"later", b"");
+        drop(engine.generation().snapshot());
+        wait_for_compactions(&engine);
+        assert_eq!(files_of(&engine, Column::Log), files);
     }
 
     #[test]

@@ -66,7 +66,7 @@ pub(super) fn open(dir: &Path) -> Arc<Engine> {
     Arc::new(Engine::open(dir, &Settings::default()).unwrap())
 }
 
-fn put(engine: &Engine, column: Column, key: &[u8], value: &[u8]) {
+pub(super) fn put(engine: &Engine, column: Column, key: &[u8], value: &[u8]) {
     let mut batch = Batch::new();
     batch.put(column, key, value);
     engine.write(batch).unwrap();
@@ -374,13 +374,13 @@ fn overwritten_large_values_are_counted_and_their_space_comes_back() {
 }
 
 /// The names of a column's table files.
-fn files_of(engine: &Engine, column: Column) -> Vec<String> {
+pub(super) fn files_of(engine: &Engine, column: Column) -> Vec<String> {
     let files = engine.generation().db.live_files().unwrap().into_iter();
     let files = files.filter(|file| file.column_family_name == column.name());
     files.map(|file| file.name).collect()
 }
 
-fn wait_for_compactions(engine: &Engine) {
+pub(super) fn wait_for_compactions(engine: &Engine) {
     let options = rocksdb::WaitForCompactOptions::default();
     engine.generation().db.wait_for_compact(&options).unwrap();
 }
