@@ -43,18 +43,30 @@ const MAX_MERGED_BYTES: usize = 64 << 20;
 struct Droppable {
     /// The files of `Log` up to this key are dropped after the next flush.
     last_key: Option<Vec<u8>>,
-    /// The number of [`LogPin`]s, which postpone the removals.
+    /// Becomes `last_key` when no [`LogPin`] is left.
+    postponed_key: Option<Vec<u8>>,
+    /// The number of [`LogPin`]s.
     pins: usize,
 }
 
-/// While a `LogPin` exists, the dropping of obsolete `Log` files is postponed.
+impl Droppable {
+    fn release_unless_pinned(&mut self) {
+        if self.pins == 0 && self.postponed_key.is_some() {
+            self.last_key = self.postponed_key.take();
+        }
+    }
+}
+
+/// Keeps the `Log` rows that become obsolete while it exists.
 pub(super) struct LogPin {
     generation: Arc<Generation>,
 }
 
 impl Drop for LogPin {
     fn drop(&mut self) {
-        self.generation.droppable.lock().pins -= 1;
+        let mut droppable = self.generation.droppable.lock();
+        droppable.pins -= 1;
+        droppable.release_unless_pinned();
     }
 }
 
@@ -121,13 +133,9 @@ impl Generation {
 
     /// Flushes all columns atomically, then drops the files that were waiting for a flush.
     pub(super) fn flush(&self) -> Result<(), rocksdb::Error> {
-        let droppable = {
-            let mut droppable = self.droppable.lock();
-            match droppable.pins {
-                0 => droppable.last_key.take(),
-                _ => None,
-            }
-        };
+        // The key stays until its files are dropped, so that a concurrent flush does not return
+        // before that. A rewrite relies on this.
+        let droppable = self.droppable.lock().last_key.clone();
         let handles = Column::ALL.map(|column| self.handle(column));
         self.db
             .flush_cfs_opt(&handles.each_ref(), &FlushOptions::default())?;
@@ -135,8 +143,9 @@ impl Generation {
             let handle = self.handle(Column::Log);
             self.db.delete_file_in_range_cf(handle, &[][..], &last)?;
             let mut dead = self.last_dead_log_key.lock();
-            *dead = dead.take().max(Some(last));
+            *dead = dead.take().max(Some(last.clone()));
             drop(dead);
+            self.droppable.lock().last_key.take_if(|key| *key == last);
             self.set_rewrites_after_reads(false)?;
         }
         Ok(())
@@ -151,7 +160,9 @@ impl Generation {
     /// makes that change durable first. Otherwise a crash could leave a state that still needs the
     /// dropped rows.
     pub(crate) fn drop_log_after_flush(&self, last: &[u8]) {
-        self.droppable.lock().last_key = Some(last.to_vec());
+        let mut droppable = self.droppable.lock();
+        droppable.postponed_key = Some(last.to_vec());
+        droppable.release_unless_pinned();
     }
 
     pub(super) fn last_dead_log_key(&self) -> Option<Vec<u8>> {
@@ -160,8 +171,7 @@ impl Generation {
 
     /// Whether a flush would drop files now.
     pub(super) fn has_droppable_files(&self) -> bool {
-        let droppable = self.droppable.lock();
-        droppable.pins == 0 && droppable.last_key.is_some()
+        self.droppable.lock().last_key.is_some()
     }
 
     /// Keeps files from being dropped. Files that were already passed to

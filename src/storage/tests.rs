@@ -582,3 +582,23 @@ fn table_and_blob_files_stay_within_the_share_of_descriptors() {
     let open: Vec<_> = files.filter(|file| file.starts_with(&path)).collect();
     assert!((1..=20).contains(&open.len()), "{open:?}");
 }
+
+#[test]
+fn only_an_earlier_reader_keeps_compacted_history_from_a_rewrite() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let (generation, key) = (engine.generation(), keys::log(1, 0));
+    let mut batch = Batch::new();
+    batch.put(Column::Log, &key, b"row");
+    engine.write(batch).unwrap();
+
+    let earlier = generation.snapshot_with_log();
+    generation.drop_log_after_flush(&keys::log(1, u32::MAX));
+    engine.compact_all();
+    assert!(earlier.get(Column::Log, &key).unwrap().is_some());
+
+    drop(earlier);
+    let _later = generation.snapshot_with_log();
+    engine.compact_all();
+    assert!(engine.get(Column::Log, &key).unwrap().is_none());
+}
