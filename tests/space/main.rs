@@ -12,6 +12,9 @@
 //! | STELE_SPACE_PAUSE_SECONDS | idle time after each cycle | 0 |
 //! | STELE_SPACE_MIB_PER_SECOND | the runaway client's maximum write rate | 50 |
 //! | STELE_SPACE_VALUE_BYTES | the size of its values: a power of two, at least 512 | 65,536 |
+//! | STELE_SPACE_SEED | the first seed of the random test beside etcd; replays a failure | 1 |
+//! | STELE_SPACE_ROUNDS | how many seeds that test runs | 3, or 1 with a seed |
+//! | STELE_SPACE_STEPS | the steps of each | 60 |
 
 #![allow(unreachable_pub, reason = "other test binaries share the files")]
 
@@ -20,6 +23,7 @@ mod callers;
 mod client;
 mod full_disk;
 mod memory;
+mod random;
 mod runaway;
 #[path = "../support/mod.rs"]
 mod support;

@@ -48,15 +48,19 @@ impl Volume {
 
     /// Fills the volume until only `left_mib` MiB are free, as another program might.
     pub fn fill(&self, left_mib: u64) {
+        self.occupy(match left_mib {
+            0 => u64::MAX >> 20,
+            _ => self.free_mib() - left_mib,
+        });
+    }
+
+    /// Takes `mib` more MiB, or all that is free.
+    pub fn occupy(&self, mib: u64) {
         let file = File::options()
             .create(true)
             .append(true)
             .open(self.path("filler"));
-        let mut file = file.unwrap();
-        let bytes = match left_mib {
-            0 => u64::MAX,
-            _ => (self.free_mib() - left_mib) << 20,
-        };
+        let (mut file, bytes) = (file.unwrap(), mib << 20);
         if let Err(error) = io::copy(&mut io::Read::take(io::repeat(1), bytes), &mut file) {
             assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         }
