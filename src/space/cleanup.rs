@@ -7,10 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use super::limit::StoreLimit;
+use super::limit::{AnyError, StoreLimit};
 use super::rules::Discard;
 use crate::consensus::ProposeError;
 use crate::machine::CommandError;
@@ -18,15 +17,12 @@ use crate::machine::command::Origin;
 use crate::metrics;
 use crate::mvcc::Store;
 use crate::proto::etcdserverpb::CompactionRequest;
-use crate::proto::space::Usage;
 use crate::storage::RewriteScope;
 
 /// The polling interval while a cleanup waits for a compaction or for running reads to finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-pub(super) type CleanupError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Returns the compacted revision, or `None` after a failure.
 pub(super) async fn discard(limit: Arc<StoreLimit>, discard: Discard) -> Option<i64> {
@@ -38,7 +34,7 @@ pub(super) async fn discard(limit: Arc<StoreLimit>, discard: Discard) -> Option<
     Some(limit.store.compacted_revision())
 }
 
-async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), CleanupError> {
+async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), AnyError> {
     let store = &limit.store;
     let advice = "--stele-compact-when-full=never keeps the history";
     metrics::STELE_SPACE_COMPACTIONS_TOTAL.inc();
@@ -47,21 +43,19 @@ async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), Cleanup
         warn!(advice, "keys were deleted to make room: compacting history");
         return compact(limit, revision).await;
     }
-    warn!(
-        advice,
-        "the store is nearly full: compacting the older half of its history"
-    );
+    warn!(advice, "the store is nearly full: halving its history");
     // We cannot tell in advance how many bytes a compaction will free. So compact half of the
     // remaining revisions, and measure again.
-    let (goal_bytes, last) = (usage(store).await?.history_bytes / 2, store.revision());
-    while store.compacted_revision() < last && usage(store).await?.history_bytes > goal_bytes {
+    let history_bytes = async || limit.measure_exactly().await.map(|(_, history)| history);
+    let (goal_bytes, last) = (history_bytes().await? / 2, store.revision());
+    while store.compacted_revision() < last && history_bytes().await? > goal_bytes {
         let first = store.compacted_revision().max(0);
         compact(limit, last - (last - first) / 2).await?;
     }
     Ok(())
 }
 
-async fn compact(limit: &StoreLimit, revision: i64) -> Result<(), CleanupError> {
+async fn compact(limit: &StoreLimit, revision: i64) -> Result<(), AnyError> {
     let request = CompactionRequest {
         revision,
         physical: false,
@@ -95,7 +89,7 @@ pub(super) async fn rewrite(limit: Arc<StoreLimit>) -> Option<i64> {
     None
 }
 
-async fn try_rewrite(store: &Store) -> Result<(), CleanupError> {
+async fn try_rewrite(store: &Store) -> Result<(), AnyError> {
     // Wait for reads that began before the compacted rows were deleted. Their snapshots keep those
     // rows on disk, so the rewrite would free nothing.
     let has_earlier_readers = store.engine().generation().earlier_readers();
@@ -107,10 +101,4 @@ async fn try_rewrite(store: &Store) -> Result<(), CleanupError> {
     let thread = std::thread::Builder::new().name("stele-cleanup".into());
     thread.spawn(move || done.send(rewriting.rewrite_files(RewriteScope::Garbage)))?;
     Ok(finished.await??)
-}
-
-/// The exact size of the whole store.
-pub(super) async fn usage(store: &Store) -> Result<Usage, CleanupError> {
-    let store = store.clone();
-    Ok(spawn_blocking(move || store.usage(b"")).await??)
 }

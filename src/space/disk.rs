@@ -46,11 +46,9 @@ impl DiskSpace {
         room_bytes: u64::MAX,
     };
 
-    /// Whether `spare_bytes` are too few. A tiny volume needs less. A disk that `was_full` needs a
-    /// quarter more, so that the answer does not flap.
-    pub(super) fn is_full(self, spare_bytes: u64, was_full: bool) -> bool {
-        let min_bytes = (self.room_bytes / 4).clamp(LOG_SEGMENT_ROOM_BYTES, MIN_FREE_BYTES);
-        spare_bytes < min_bytes + u64::from(was_full) * min_bytes / 4
+    /// With less free space, the disk is full.
+    pub(super) fn min_free_bytes(self) -> u64 {
+        (self.room_bytes / 4).clamp(LOG_SEGMENT_ROOM_BYTES, MIN_FREE_BYTES)
     }
 }
 

@@ -14,7 +14,7 @@ use super::cleanup;
 use super::disk::{DiskReserve, DiskSpace, Disks};
 use super::forecast::Forecast;
 use super::limit::StoreLimit;
-use super::rules::{CompactWhenFull, Decision, Fill, Measured, decide};
+use super::rules::{CompactWhenFull, Decision, Fill, Measured, decide, percent};
 use crate::metrics;
 use crate::storage::Engine;
 
@@ -121,8 +121,15 @@ impl SpaceKeeper {
         let merging = spawn_blocking(move || engine.fit_merges(spare_bytes)).await;
         let merging = self.logged(merging.expect("measuring does not panic"));
         let spare_bytes = spare_bytes.saturating_sub(merging.unwrap_or(0));
-        let is_full = disk.is_full(spare_bytes, self.last.is_disk_full)
-            || log_disk.is_full(log_disk.free_bytes, self.last.is_disk_full);
+        // A disk that was full needs more room, so that the answer does not flap. A rewrite may
+        // borrow half of the minimum.
+        let min_percent = match (self.last.is_disk_full, self.rewriting.is_empty()) {
+            (true, _) => 125,
+            (false, true) => 100,
+            (false, false) => 50,
+        };
+        let is_full = spare_bytes < percent(disk.min_free_bytes(), min_percent)
+            || log_disk.free_bytes < percent(log_disk.min_free_bytes(), min_percent);
 
         let (store, alarm) = (&limit.store, limit.own_alarm().await);
         let exact = limit.measure_exactly().await;

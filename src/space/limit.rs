@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
-use super::cleanup::{self, CleanupError};
 use super::rules::Fill;
 use crate::consensus::{Consensus, ProposeError};
 use crate::machine::Published;
@@ -27,6 +26,9 @@ use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 /// compact an already compacted revision succeeds. Without this, the compaction step of an
 /// operator's usual recovery from NOSPACE would fail.
 const RECOVERY_TIME: Duration = Duration::from_secs(10 * 60);
+
+/// An error that is only logged.
+pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A write does not fit into the store.
 #[derive(Debug)]
@@ -155,12 +157,12 @@ impl StoreLimit {
     }
 
     /// Returns the exact size of all versions, and the part of it that is history.
-    pub(super) async fn measure_exactly(&self) -> Result<(u64, u64), CleanupError> {
-        let written_bytes = self.store.engine().written_bytes();
-        let usage = cleanup::usage(&self.store).await?;
+    pub(super) async fn measure_exactly(&self) -> Result<(u64, u64), AnyError> {
+        let (store, written_bytes) = (self.store.clone(), self.store.engine().written_bytes());
+        let usage = tokio::task::spawn_blocking(move || store.usage(b"")).await??;
         let bytes = usage.bytes + usage.history_bytes;
-        self.exact_offset_bytes
-            .store(bytes - written_bytes as i64, Relaxed);
+        let offset_bytes = bytes - written_bytes as i64;
+        self.exact_offset_bytes.store(offset_bytes, Relaxed);
         Ok((bytes as u64, usage.history_bytes as u64))
     }
 

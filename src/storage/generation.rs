@@ -4,10 +4,12 @@
 //! only to the current one. An older one stays open until its last reader is done.
 //! [`super::state_dirs`] manages their directories.
 
+mod merges;
+
 use super::disk::{SPARE_BYTES, free_bytes};
-use super::merges::{AMPLE_BYTES, Merges, PAUSABLE};
 use super::options::{self, Memory};
 use super::{Column, StorageError};
+use merges::{AMPLE_BYTES, Merges, PAUSABLE};
 use parking_lot::Mutex;
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, CompactionDecision, DB, FlushOptions, Options,
@@ -23,7 +25,7 @@ pub(crate) struct Generation {
     pub(super) read_options: ReadOptions,
     droppable: Mutex<Droppable>,
     last_dead_log_key: LastDeadKey,
-    pub(super) merges: Mutex<Merges>,
+    merges: Mutex<Merges>,
     /// Whether [`options::rewrites_after_reads`] is on.
     rewrites_after_reads: AtomicBool,
     /// Whether a reader has iterated over `Current` since [`Generation::merge_if_listed`] last ran.

@@ -20,7 +20,6 @@ mod generation;
 pub mod keys;
 mod live_copy;
 mod manifest;
-mod merges;
 mod options;
 mod read;
 mod rewrite;

@@ -2,10 +2,11 @@
 //!
 //! They are called *merges* here, to tell them from compactions of the history. RocksDB starts a
 //! merge without a look at the disk. While a column's merges are paused, its files pile up on level
-//! 0 and reads get slower, but writes never stall. [`super::rewrite`] still frees its garbage.
+//! 0 and reads get slower, but writes never stall. A rewrite still frees its garbage.
 
-use super::disk::{SPARE_BYTES, working_room};
-use super::{Column, Generation, options};
+use super::Generation;
+use crate::storage::disk::{SPARE_BYTES, working_room};
+use crate::storage::{Column, options};
 
 /// `Log` is missing, because its files only move to lower levels. RocksDB rewrites them only if
 /// [`options::rewrites_after_reads`] is on, so a tight disk turns that off.
@@ -32,7 +33,7 @@ pub(super) struct Merges {
 impl Generation {
     /// Lets a column merge only if the disk has room for twice its largest possible merge. Returns
     /// how much the running merges may still write.
-    pub(super) fn fit_merges(&self, free_bytes: u64) -> Result<u64, rocksdb::Error> {
+    pub(in crate::storage) fn fit_merges(&self, free_bytes: u64) -> Result<u64, rocksdb::Error> {
         let mut merges = self.merges.lock();
         let is_merging = self.running_compactions() > 0;
         if !is_merging {
