@@ -78,19 +78,28 @@ fn divide(values: &FlagValues, cgroup_bytes: Option<usize>) -> Result<MemoryShar
 
 /// The lowest memory limit among the listed cgroups and their ancestors. Missing files are skipped:
 /// in a container, `root` is the container's own cgroup, so the listed paths may not exist under
-/// it.
+/// it. Only version 1 shows the limit of an ancestor above `root`, in `memory.stat`. `memory.high`
+/// counts as a limit, because the kernel throttles a process that exceeds it.
 fn cgroup_limit(groups: &str, root: &Path) -> Option<usize> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controllers {
-            "" => "memory.max",
-            _ => "memory.limit_in_bytes",
+        let files = match controllers {
+            "" => [("memory.max", ""), ("memory.high", "")],
+            _ => [
+                ("memory.limit_in_bytes", ""),
+                ("memory.stat", "hierarchical_memory_limit "),
+            ],
         };
-        let read = |group| fs::read_to_string(root.join(controllers).join(group).join(file)).ok();
-        let limits = Path::new(group).ancestors().filter_map(read);
-        limits
-            .filter_map(|text| text.trim().parse::<u64>().ok())
-            .min()
+        let of_group = |group| {
+            let read = |(file, label)| {
+                let text =
+                    fs::read_to_string(root.join(controllers).join(group).join(file)).ok()?;
+                let number = text.lines().find_map(|line| line.strip_prefix(label))?;
+                number.parse::<u64>().ok()
+            };
+            files.into_iter().filter_map(read).min()
+        };
+        Path::new(group).ancestors().filter_map(of_group).min()
     };
     let limit = groups.lines().filter_map(of_line).min();
     limit
@@ -133,6 +142,13 @@ mod tests {
             ("pod/b/memory.max", "200\n"),
             ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
             ("memory/old/memory.limit_in_bytes", "100\n"),
+            ("pod/c/memory.max", "200\n"),
+            ("pod/c/memory.high", "150\n"),
+            ("pod/b/memory.high", "max\n"),
+            (
+                "memory/task/memory.stat",
+                "rss 1\nhierarchical_memory_limit 50\n",
+            ),
         ] {
             let file = root.path().join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -142,6 +158,8 @@ mod tests {
         assert_eq!(limit("0::/pod/a"), Some(300));
         assert_eq!(limit("0::/pod/b"), Some(200));
         assert_eq!(limit("5:cpu:/\n4:memory:/old/hidden\n0::/"), Some(100));
+        assert_eq!(limit("0::/pod/c"), Some(150));
+        assert_eq!(limit("4:memory:/task"), Some(50));
         assert_eq!(limit("4:memory:/\n0::/"), None);
     }
 }
