@@ -1,51 +1,59 @@
 //! Detects that another program is copying the data directory, and suspends file deletions.
 //!
 //! kubeadm runs `cp -r` on the directory before each upgrade. The copy fails if a file disappears
-//! meanwhile, and kubeadm retries for 30 s. inotify reports two signs of a copy:
+//! meanwhile, and kubeadm retries for 30 s. The copied log must also have every entry that the
+//! copied state lacks. inotify reports two signs:
 //!
-//! - `member/` is listed. Every copy begins with this. It suspends deletions in the raft log, so
-//!   that the copied log has every entry that the copied state lacks.
-//! - A marker file, which the running server never reopens, is opened. This suspends deletions of
-//!   RocksDB's files. It may come too late for kubeadm's first attempt, but not for the second.
-//!   `du` and `find` open no files, so they do not trigger it.
+//! - `member/` is listed. Every copy begins with this, but so do `du` and `find`. The member only
+//!   spares the newest few trimmed segments of the raft log, which lasts until the second sign.
+//! - Another program reads a file. This starts a *hold*: no file of the log or the state is
+//!   deleted. It may come too late for kubeadm's first attempt, but not for the second.
 //!
-//! Such a suspension is a *hold*. The end of a copy cannot be detected, so a hold ends after a
-//! timeout, or when the disk is nearly full.
+//! inotify does not tell who has opened a file. But the server never reopens the marker files, and
+//! it closes a data file of the state only to delete it, unless it is short of descriptors. A copy
+//! reaches one or the other early, in any order.
+//!
+//! The end of a copy cannot be detected, so a hold ends some time after the last sign, or when it
+//! keeps too many bytes.
 
-use std::io;
+use std::ffi::{CStr, OsStr};
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, info};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info, warn};
 
-use crate::storage::{DataDir, Engine, HeldFiles};
+use crate::storage::{DataDir, Engine, HeldFiles, Hold, MIN_FREE_BYTES, free_bytes};
 
-/// Deletions are suspended for as long as kubeadm retries, plus the time of one copy on a slow
-/// disk.
+/// A sign counts for as long as kubeadm retries, plus the time of one copy on a slow disk.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 const SLOW_COPY_BYTES_PER_SECOND: u64 = 20 << 20;
 
-/// Each further sign of a copy extends the suspension of deletions. A suspension lasts at most this
-/// many times its normal length. Without a limit, a program that polls the directory would block
-/// deletions forever.
-const MAX_LENGTHS: u32 = 4;
+/// What a listing keeps of the trimmed log: 64 MiB, or several seconds of heavy writing.
+const SPARED_SEGMENTS: usize = 8;
 
-/// The minimum time between two suspensions of deletions. Consensus can delete old log segments
-/// during this pause.
-const PAUSE: Duration = Duration::from_secs(1);
+/// A hold may keep as many bytes as the store has, or this many if the store is smaller.
+const MIN_BOUND_BYTES: u64 = 1 << 30;
 
-/// Deletions resume when free space falls below this or a quarter of the disk, whichever is
-/// smaller.
-const MIN_FREE_BYTES: u64 = 1 << 30;
-const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// With less free space nothing is kept, so that a copy never makes the disk count as full.
+const NEEDED_FREE_BYTES: u64 = 4 * MIN_FREE_BYTES;
+
+/// The server deletes a file within this time after it has closed it.
+const DELETION_TIME: Duration = Duration::from_secs(1);
+
+/// So many closed files are observed at once. One that stays is enough.
+const MAX_CLOSED_FILES: usize = 256;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Installs the inotify watches. The returned future handles their events until it is dropped.
 pub(super) fn watch(
@@ -53,17 +61,10 @@ pub(super) fn watch(
     wal_dir: PathBuf,
     engine: Arc<Engine>,
 ) -> impl Future<Output = ()> + use<> {
-    let (signs, member_dir) = (Signs::new(data_dir), data_dir.member_dir());
-    let serving = async move {
-        let signs = signs?;
-        tokio::try_join!(
-            signs.read(),
-            hold_after(&signs.listed, &engine, HeldFiles::RaftLog, &wal_dir),
-            hold_after(&signs.opened, &engine, HeldFiles::State, &member_dir),
-        )
-    };
-    async {
-        if let Err(error) = serving.await {
+    let holder = Holder::new(data_dir, wal_dir, engine.clone());
+    async move {
+        if let Err(error) = async { holder?.run().await }.await {
+            engine.spare_log_segments(0);
             // This is not a warning: running out of inotify instances is common, and it matters
             // only if the directory is copied.
             info!(%error, "cannot watch the data directory; a copy of it may fail under load");
@@ -71,80 +72,199 @@ pub(super) fn watch(
     }
 }
 
-struct Signs {
+struct Holder {
+    engine: Arc<Engine>,
+    wal_dir: PathBuf,
+    min_bound_bytes: u64,
     events: AsyncFd<OwnedFd>,
     member_watch: i32,
-    listed: Notify,
-    opened: Notify,
+    marker_watches: Vec<i32>,
+    /// The time of the last sign of each kind, while it counts.
+    listed_at: Option<Instant>,
+    read_at: Option<Instant>,
+    /// Data files that were closed after a listing, either by a copy or by the server.
+    closed: Vec<(PathBuf, Instant)>,
+    holds: Vec<Hold>,
 }
 
-impl Signs {
+impl Holder {
     #[allow(deprecated, reason = "`AsyncFd` is sound with an `OwnedFd`")]
-    fn new(data_dir: &DataDir) -> io::Result<Signs> {
+    fn new(data_dir: &DataDir, wal_dir: PathBuf, engine: Arc<Engine>) -> io::Result<Holder> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        for file in data_dir.marker_files() {
-            inotify::add_watch(&events, file, WatchFlags::OPEN)?;
-        }
-        Ok(Signs {
-            member_watch: inotify::add_watch(&events, data_dir.member_dir(), WatchFlags::OPEN)?,
+        let watch = |path| inotify::add_watch(&events, path, WatchFlags::OPEN);
+        let markers = data_dir.marker_files().into_iter();
+        Ok(Holder {
+            engine,
+            wal_dir,
+            min_bound_bytes: MIN_BOUND_BYTES,
+            member_watch: watch(data_dir.member_dir())?,
+            marker_watches: markers.map(watch).collect::<Result<_, _>>()?,
             events: AsyncFd::with_interest(events, Interest::READABLE)?,
-            listed: Notify::new(),
-            opened: Notify::new(),
+            listed_at: None,
+            read_at: None,
+            closed: Vec::new(),
+            holds: Vec::new(),
         })
     }
 
-    async fn read(&self) -> io::Result<()> {
+    async fn run(mut self) -> io::Result<()> {
+        loop {
+            let is_active = self.listed_at.or(self.read_at).is_some();
+            tokio::select! {
+                ready = self.events.readable() => ready?.clear_ready(),
+                () = sleep(CHECK_INTERVAL), if is_active => {}
+            }
+            let checking = move || {
+                self.read_events()?;
+                self.check().map(|()| self)
+            };
+            self = spawn_blocking(checking).await??;
+            // Limits the work that a busy copy or monitor causes.
+            sleep(CHECK_INTERVAL / 10).await;
+        }
+    }
+
+    fn read_events(&mut self) -> io::Result<()> {
         // Room for an event with the longest file name.
         let mut buffer = [MaybeUninit::uninit(); 512];
-        let drain = |events: &OwnedFd| {
-            let mut reader = inotify::Reader::new(events, &mut buffer);
-            loop {
-                let event = reader.next()?;
-                if event.wd() != self.member_watch {
-                    self.opened.notify_one();
-                // An event without a file name means that `member/` itself was listed. Events with
-                // a name are about its subfolders, which the server opens too.
-                } else if event.file_name().is_none() {
-                    self.listed.notify_one();
+        let mut reader = inotify::Reader::new(self.events.get_ref(), &mut buffer);
+        let (state_dir, now) = (self.engine.files_dir(), Instant::now());
+        loop {
+            let event = match reader.next() {
+                Err(rustix::io::Errno::AGAIN) => return Ok(()),
+                event => event?,
+            };
+            let name = event.file_name().map(CStr::to_bytes);
+            if self.marker_watches.contains(&event.wd()) {
+                self.read_at = Some(now);
+            } else if event.wd() == self.member_watch {
+                // Events with a name are about subfolders, which the server opens too.
+                if name.is_none() {
+                    self.listed_at = Some(now);
+                    // Installing a snapshot moves the state to another folder.
+                    let events = self.events.get_ref();
+                    match inotify::add_watch(events, &state_dir, WatchFlags::CLOSE_NOWRITE) {
+                        Ok(_) | Err(rustix::io::Errno::NOENT) => {}
+                        Err(error) => return Err(error.into()),
+                    }
                 }
-            }
-        };
-        self.events.async_io(Interest::READABLE, drain).await
-    }
-}
-
-/// Suspends deletions in `dir` each time that `sign` is notified.
-async fn hold_after(
-    sign: &Notify,
-    engine: &Arc<Engine>,
-    held: HeldFiles,
-    dir: &Path,
-) -> io::Result<()> {
-    loop {
-        sign.notified().await;
-        let hold = engine.hold(held).map_err(io::Error::other)?;
-        let length =
-            RETRY_TIME + Duration::from_secs(engine.total_bytes() / SLOW_COPY_BYTES_PER_SECOND);
-        debug!(
-            ?held,
-            ?length,
-            "keeping files for a copy of the data directory"
-        );
-        let mut end = Instant::now() + length;
-        let latest_end = Instant::now() + length * MAX_LENGTHS;
-        while Instant::now() < end && has_room(dir) {
-            if timeout(DISK_CHECK_INTERVAL, sign.notified()).await.is_ok() {
-                end = latest_end.min(Instant::now() + length);
+            } else if let Some(name) = name
+                && (name.ends_with(b".sst") || name.ends_with(b".blob"))
+                && self.listed_at.or(self.read_at).is_some()
+                && self.closed.len() < MAX_CLOSED_FILES
+            {
+                let file = state_dir.join(OsStr::from_bytes(name));
+                self.closed.push((file, now));
             }
         }
-        tokio::task::spawn_blocking(|| drop(hold)).await?;
-        sleep(PAUSE).await;
+    }
+
+    /// Keeps or releases files according to the signs.
+    fn check(&mut self) -> io::Result<()> {
+        let is_due = |(_, closed_at): &mut (PathBuf, Instant)| closed_at.elapsed() > DELETION_TIME;
+        for (file, closed_at) in self.closed.extract_if(.., is_due) {
+            self.read_at = self.read_at.max(file.exists().then_some(closed_at));
+        }
+        let store_bytes = self.engine.total_bytes();
+        let length = RETRY_TIME + Duration::from_secs(store_bytes / SLOW_COPY_BYTES_PER_SECOND);
+        for sign in [&mut self.listed_at, &mut self.read_at] {
+            sign.take_if(|seen_at| seen_at.elapsed() > length);
+        }
+        let free_bytes = free_bytes(&self.wal_dir)?.min(self.engine.free_bytes()?);
+        let has_room = free_bytes >= NEEDED_FREE_BYTES;
+        let spares = self.listed_at.is_some() && has_room;
+        self.engine
+            .spare_log_segments(if spares { SPARED_SEGMENTS } else { 0 });
+
+        if let Some(read_at) = self.read_at {
+            let dir_bytes = dir_bytes(&self.wal_dir)? + dir_bytes(&self.engine.files_dir())?;
+            let kept_bytes = dir_bytes.saturating_sub(store_bytes);
+            let bound_bytes = store_bytes.max(self.min_bound_bytes);
+            if kept_bytes > bound_bytes || !has_room {
+                self.read_at = None;
+                // After a longer silence, the copy has ended.
+                if read_at.elapsed() < RETRY_TIME && !self.holds.is_empty() {
+                    warn!(
+                        kept_bytes,
+                        bound_bytes,
+                        free_bytes,
+                        "no room to keep more files for a copy of the data directory; \
+                         a copy that is still running may be unusable, so save a snapshot instead"
+                    );
+                }
+            }
+        }
+        if self.read_at.is_none() {
+            self.holds.clear();
+        } else if self.holds.is_empty() {
+            debug!(?length, "keeping files for a copy of the data directory");
+            for held in [HeldFiles::RaftLog, HeldFiles::State] {
+                let hold = self.engine.hold(held).map_err(io::Error::other)?;
+                self.holds.push(hold);
+            }
+        }
+        Ok(())
     }
 }
 
-fn has_room(dir: &Path) -> bool {
-    rustix::fs::statvfs(dir).is_ok_and(|disk| {
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        bytes(disk.f_bavail) >= MIN_FREE_BYTES.min(bytes(disk.f_blocks) / 4)
-    })
+/// The size of the files in `dir`. A file or folder that has just been deleted counts as empty.
+fn dir_bytes(dir: &Path) -> io::Result<u64> {
+    let unless_deleted = |bytes: io::Result<u64>| match bytes {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        bytes => bytes,
+    };
+    let size = |entry: io::Result<fs::DirEntry>| {
+        unless_deleted(entry.and_then(|entry| Ok(entry.metadata()?.len())))
+    };
+    unless_deleted(fs::read_dir(dir).and_then(|entries| entries.map(size).sum()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{Batch, Column, Settings, open_data_dir};
+
+    #[tokio::test]
+    async fn only_a_reader_starts_a_hold_and_its_bytes_end_it() {
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = open_data_dir(&root.path().join("data")).unwrap();
+        let wal_dir = root.path().join("wal");
+        fs::create_dir(&wal_dir).unwrap();
+        let engine = Arc::new(Engine::open(&data_dir.state_dir(), &Settings::default()).unwrap());
+        let mut holder = Holder::new(&data_dir, wal_dir.clone(), engine.clone()).unwrap();
+        holder.min_bound_bytes = 16 << 20;
+        let mut is_held = || {
+            holder.read_events().unwrap();
+            for (_, closed_at) in &mut holder.closed {
+                *closed_at -= 2 * DELETION_TIME;
+            }
+            holder.check().unwrap();
+            engine.is_log_held()
+        };
+        assert!(!is_held());
+        assert_eq!(engine.spared_log_segments(), 0);
+
+        dir_bytes(&data_dir.member_dir()).unwrap();
+        assert!(!is_held());
+        assert_eq!(engine.spared_log_segments(), SPARED_SEGMENTS);
+        for value in [b"1", b"2"] {
+            let mut batch = Batch::new();
+            batch.put(Column::ALL[0], b"key", value);
+            engine.write(batch).unwrap();
+            engine.flush().unwrap();
+        }
+        engine.compact_all();
+        assert!(!is_held(), "the server's own work is no copy");
+
+        let files = fs::read_dir(engine.files_dir()).unwrap();
+        let mut files = files.map(|entry| entry.unwrap().path());
+        let table = files.find(|file| file.extension().is_some_and(|it| it == "sst"));
+        for file in [table.unwrap(), data_dir.marker_files()[0].clone()] {
+            let segment = fs::File::create(wal_dir.join("segment")).unwrap();
+            fs::read(file).unwrap();
+            assert!(is_held());
+            segment.set_len(17 << 20).unwrap();
+            assert!(!is_held());
+        }
+    }
 }

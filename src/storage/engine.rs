@@ -13,7 +13,7 @@ use fail::fail_point;
 use parking_lot::Mutex;
 use rocksdb::WriteOptions;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -36,6 +36,8 @@ pub struct Engine {
     unflushed_bytes: AtomicU64,
     /// See [`Engine::is_log_held`].
     pub(super) log_holds: AtomicU64,
+    /// See [`Engine::spare_log_segments`].
+    pub(super) spared_log_segments: AtomicUsize,
 }
 
 /// An open state that [`Engine::switch`] can make current. If it is dropped without a switch, the
@@ -75,6 +77,7 @@ impl Engine {
             sizes: Sizes::new(),
             unflushed_bytes: AtomicU64::new(0),
             log_holds: AtomicU64::new(0),
+            spared_log_segments: 0.into(),
         })
     }
 

@@ -48,6 +48,20 @@ impl Engine {
     pub fn is_log_held(&self) -> bool {
         self.log_holds.load(Ordering::Relaxed) > 0
     }
+
+    /// Keeps the newest `count` trimmed files of the raft log on disk, even without a hold.
+    pub(crate) fn spare_log_segments(&self, count: usize) {
+        self.spared_log_segments.store(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn spared_log_segments(&self) -> usize {
+        self.spared_log_segments.load(Ordering::Relaxed)
+    }
+
+    /// The folder with the files of the current state.
+    pub(crate) fn files_dir(&self) -> PathBuf {
+        self.generation().db.path().to_owned()
+    }
 }
 
 impl Drop for Hold {

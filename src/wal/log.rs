@@ -206,9 +206,17 @@ impl Wal {
 
     /// Deletes the segments that contain only entries before the base.
     pub fn purge(&self) -> Result<(), WalError> {
+        self.purge_all_but(0)
+    }
+
+    /// Like [`Wal::purge`], but keeps the newest `spared` of those segments.
+    pub(crate) fn purge_all_but(&self, spared: usize) -> Result<(), WalError> {
         let mut durable = self.durable.lock();
         let unneeded = segment::first_needed(&durable.ids, durable.index.base().0).unwrap_or(0);
-        let purged: Vec<_> = durable.ids.drain(..unneeded).collect();
+        let purged: Vec<_> = durable
+            .ids
+            .drain(..unneeded.saturating_sub(spared))
+            .collect();
         drop(durable);
         for id in purged {
             let removed = self.dir.remove(&id.name());

@@ -4,7 +4,9 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
+use crate::run;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::settings::setting;
 use crate::writers::{Writers, check_acknowledged, summary};
@@ -64,4 +66,57 @@ async fn a_slow_copy_succeeds_and_starts() {
             summary(&members[0], copied.revision).await.hash
         );
     }
+}
+
+#[tokio::test]
+async fn listing_the_directory_keeps_little_of_the_log() {
+    let settings = Settings::new(Program::Stele).argument("--snapshot-count=10");
+    let server = Server::start(settings.argument("--unsafe-no-fsync")).await;
+    let log_dir = server.data_dir().join("member/wal");
+    let mut most_segments = 0;
+    for _ in 0..240 {
+        run(Command::new("ls").arg(server.data_dir().join("member")));
+        server.clients().put("key", "v".repeat(1 << 20)).await;
+        most_segments = most_segments.max(fs::read_dir(&log_dir).unwrap().count());
+    }
+    // The puts have filled 30 segments.
+    assert!(most_segments < 24, "{most_segments}");
+}
+
+/// The copy reads the state's data files before any marker file, and reaches the log only after
+/// far more writes than a listing keeps.
+#[tokio::test]
+async fn a_copy_that_begins_with_the_state_gets_its_log() {
+    let settings = Settings::new(Program::Stele).argument("--snapshot-count=10");
+    let settings = settings.argument("--unsafe-no-fsync").log_level("debug");
+    let server = Server::start(settings).await;
+    let write = async |puts| {
+        for _ in 0..puts {
+            server.clients().put("key", "v".repeat(1 << 20)).await;
+        }
+    };
+    write(30).await;
+    let mut copy = Server::create(Settings::new(Program::Stele));
+    let [from, to] = [&server, &copy].map(|server| server.data_dir().join("member"));
+    fs::create_dir_all(to.join("snap")).unwrap();
+    let cp = |name: &str| {
+        let mut command = Command::new("cp");
+        command.arg("-rT").arg(from.join(name)).arg(to.join(name));
+        command.status().unwrap().success()
+    };
+    let is_held = || {
+        let log = fs::read_to_string(server.log_path()).unwrap();
+        log.contains("keeping files for a copy")
+    };
+    run(Command::new("ls").arg(&from));
+    let held = (0..200).find(|_| {
+        std::thread::sleep(Duration::from_millis(300));
+        cp("snap/state") && is_held()
+    });
+    assert!(held.is_some());
+    write(120).await;
+    assert!(["wal", "snap/db", "FORMAT"].into_iter().all(cp));
+
+    copy.restart().await;
+    assert_eq!(summary(&copy, 0).await, summary(&server, 0).await);
 }

@@ -85,7 +85,7 @@ impl Trimmer {
         let mut checks = IdleChecks::default();
         loop {
             if !self.engine.is_log_held() {
-                self.log.purge()?;
+                self.log.purge_all_but(self.engine.spared_log_segments())?;
             }
             match self.requests.recv_until(Instant::now() + IDLE_CHECK) {
                 Ok(applied) => self.flush_and_trim(applied)?,
