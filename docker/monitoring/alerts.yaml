@@ -20,11 +20,17 @@ groups:
         annotations:
           summary: "alarm {{ $labels.alarm_type }} of member {{ $labels.server_id }}"
       - alert: SteleQuotaNear
-        expr: etcd_mvcc_db_total_size_in_bytes / stele_space_limit_bytes > 0.9
+        expr: stele_space_used_bytes / stele_space_limit_bytes > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has used 90 % of its limit: delete keys, compact or add space"
+      - alert: SteleDiskNearlyFull
+        expr: stele_space_disk_free_bytes < etcd_mvcc_db_total_size_in_bytes / 10 + 128 * 1024 * 1024
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is nearly full: free or add space"
       - alert: SteleWritesStopped
         expr: min_over_time(stele_storage_writes_stopped[2m]) == 1
         labels: {severity: critical}

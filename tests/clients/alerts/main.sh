@@ -2,12 +2,14 @@
 # Runs the alerts of etcd's monitoring mixin against three members. A healthy cluster under load
 # must raise none, and each fault must raise the same alerts as with real etcd (STELE_SERVER=etcd).
 #
+# stele's own alerts about space, from docker/monitoring, are checked too.
+#
 # An alert normally fires after some minutes; here it counts as soon as its condition is true. We
 # skip the latency alerts, which a busy machine would trigger, and the four-hour growth forecast.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
-LEFT_OUT='Slow|Durations|ExcessiveDatabaseGrowth'
+LEFT_OUT='Slow|Durations|ExcessiveDatabaseGrowth|Stele'
 tools=${CARGO_TARGET_DIR:-$here/../../../target}/clients/prometheus
 scratch=$(mktemp -d)
 declare -A process
@@ -81,7 +83,7 @@ until etcdctl endpoint health >/dev/null 2>&1; do sleep 0.5; done
 # Start Prometheus only now, so that it does not count the requests that failed during startup.
 cat >"$scratch/prometheus.json" <<END
 { "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
-  "rule_files": ["mixin.json"],
+  "rule_files": ["mixin.json", "$here/../../../docker/monitoring/alerts.yaml"],
   "scrape_configs": [{ "job_name": "etcd", "static_configs": [{ "targets":
       ["127.0.0.1:$((base + 1))", "127.0.0.1:$((base + 2))", "127.0.0.1:$((base + 3))"] }] }] }
 END
@@ -97,6 +99,8 @@ for _ in {1..30}; do
     sleep 0.5
 done
 says 'of a cluster that is well'
+near_limit() { query 'ALERTS{alertname="SteleQuotaNear"}' | grep --count SteleQuotaNear || true; }
+equals 'members near their limit at first' 0 "$(near_limit)"
 
 head -c 1000000 /dev/urandom >"$scratch/value"
 number=0
@@ -107,6 +111,9 @@ for _ in {1..12}; do
     sleep 0.3
 done
 says 'without space' etcdDatabaseQuotaLowSpace etcdHighNumberOfFailedGRPCRequests
+if query stele_space_limit_bytes | grep --quiet '=>'; then
+    equals 'members near their limit' 3 "$(near_limit)"
+fi
 
 kill -9 "${process[3]}"
 says 'with a member down' etcdDatabaseQuotaLowSpace etcdHighNumberOfFailedGRPCRequests etcdMembersDown
