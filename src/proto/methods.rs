@@ -109,6 +109,7 @@ macro_rules! with_methods {
                 Unary "QuotaRemove" => quota_remove: RootAtApply, audit Admin, console Never, ["stele/quota/remove"];
                 // Any user; lists only readable prefixes.
                 Unary "QuotaList" => quota_list: InMethod, audit Read, console Read, ["stele/quota/list"];
+                Unary "Capacity" => capacity: User, audit Read, console Read, ["stele/capacity"];
             }
             "stele.console.Console" console {
                 Unary "Session" => session: Console, audit Read, console Read, [];

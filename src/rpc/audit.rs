@@ -299,9 +299,9 @@ mod tests {
         reads.sort();
         assert_eq!(
             reads.join(" "),
-            "Children Differences Hash HashKV Health Leader LeaseLeases LeaseTimeToLive Leases \
-             Locks MemberList Observe QuotaList Range RangeStream Search Session SlowCalls Status \
-             Usage Versions Watch"
+            "Capacity Children Differences Hash HashKV Health Leader LeaseLeases LeaseTimeToLive \
+             Leases Locks MemberList Observe QuotaList Range RangeStream Search Session SlowCalls \
+             Status Usage Versions Watch"
         );
         unaudited.retain(|name| !name.starts_with("grpc.health."));
         assert_eq!(unaudited, [""; 0]);

@@ -269,6 +269,8 @@ impl Handles {
                 authorizer: self.authorizer(),
                 turns: Arc::new(Semaphore::new(turns)),
                 samples: Default::default(),
+                limit: self.limit.clone(),
+                published: self.published.clone(),
             },
             health: HealthService {
                 shutdown: self.shutdown.clone(),

@@ -1,4 +1,5 @@
-//! The Space service, which etcd does not have: sizes and quotas of prefixes.
+//! The Space service, which etcd does not have: sizes and quotas of prefixes, and how full
+//! the store is.
 
 mod growth;
 
@@ -17,12 +18,15 @@ use super::header::HeaderSource;
 use super::status;
 use crate::auth::{Access, Check, Denied};
 use crate::consensus::{Consensus, ProposeError};
+use crate::machine::Published;
 use crate::machine::command::Request;
 use crate::mvcc::{Store, prefix_range};
 use crate::proto::space::{
-    ChildrenRequest, ChildrenResponse, QuotaListRequest, QuotaListResponse, QuotaRemoveRequest,
-    QuotaRemoveResponse, QuotaSetRequest, QuotaSetResponse, UsageRequest, UsageResponse,
+    CapacityRequest, CapacityResponse, ChildrenRequest, ChildrenResponse, QuotaListRequest,
+    QuotaListResponse, QuotaRemoveRequest, QuotaRemoveResponse, QuotaSetRequest, QuotaSetResponse,
+    UsageRequest, UsageResponse,
 };
+use crate::space::{Fill, StoreLimit};
 use crate::storage::StorageError;
 use growth::GrowthSamples;
 
@@ -39,6 +43,8 @@ pub(super) struct SpaceService {
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) turns: Arc<Semaphore>,
     pub(super) samples: GrowthSamples,
+    pub(super) limit: Arc<StoreLimit>,
+    pub(super) published: Arc<Published>,
 }
 
 impl SpaceService {
@@ -109,6 +115,24 @@ impl SpaceService {
         quotas.retain(|status| status.quota.iter().all(|quota| may_read(&quota.prefix)));
         let header = self.header.current();
         Ok(QuotaListResponse { header, quotas })
+    }
+
+    pub(super) async fn capacity(&self, _: Call<CapacityRequest>) -> Result<CapacityResponse> {
+        let fill = self.limit.fill();
+        // `u64::MAX` means unlimited.
+        let finite = |bytes: u64| i64::try_from(bytes).ok();
+        let limit_bytes = match fill == Fill::default() {
+            // Until the first measurement, the limit is the quota.
+            true => self.limit.quota_bytes.and_then(finite),
+            false => finite(fill.limit_bytes),
+        };
+        Ok(CapacityResponse {
+            header: self.header.current(),
+            used_bytes: finite(fill.used_bytes).unwrap_or(i64::MAX),
+            limit_bytes,
+            disk_free_bytes: finite(self.limit.disk_free_bytes()),
+            alarms: self.published.alarms().to_vec(),
+        })
     }
 
     async fn in_pool<T: Send + 'static>(

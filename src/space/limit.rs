@@ -143,6 +143,11 @@ impl StoreLimit {
         *self.fill.lock()
     }
 
+    /// The disk's free space once the memtables are flushed. Above `i64::MAX` if it is unknown.
+    pub fn disk_free_bytes(&self) -> u64 {
+        self.free_bytes.load(Relaxed)
+    }
+
     /// Whether any member may have recently compacted on its own to free space.
     pub fn may_have_compacted(&self) -> bool {
         let seen_at = *self.compacting_at.lock();

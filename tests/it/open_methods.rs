@@ -30,6 +30,7 @@ const OPEN_TO_USERS: &[&str] = &[
     "Console.Session",
     "Lease.LeaseGrant",
     "Maintenance.Status",
+    "Space.Capacity",
     "Space.QuotaList",
 ];
 

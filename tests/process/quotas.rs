@@ -116,8 +116,9 @@ async fn sizes_are_shown_to_the_users_who_may_read_the_prefix() {
     for key in ["/a/1", "/b/1", "/b/1", "/b/2"] {
         put(&server, key).await.unwrap();
     }
+    let top = stele(&server, "top --depth 1 --interval 0s").unwrap();
     assert_eq!(
-        stele(&server, "top --depth 1 --interval 0s").unwrap(),
+        top.split_once('\n').unwrap().1,
         "KEYS BYTES HISTORY GROWTH PREFIX\n\
          3 27 B 9 B 0 (all keys)\n3 27 B 9 B 0 /\n2 18 B 9 B 0 /b/\n1 9 B 0 B 0 /a/\n"
     );
@@ -157,9 +158,38 @@ async fn sizes_are_shown_to_the_users_who_may_read_the_prefix() {
         ("stele/usage", json!({})),
         ("stele/children", json!({})),
         ("stele/quota/list", json!({})),
+        ("stele/capacity", json!({})),
         ("kv/put", json!({"key": "L2IvMw=="})),
     ] {
         let response = post(&server, path, body).await;
         assert_eq!(response["message"], "etcdserver: user name is empty");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn top_shows_the_limit_and_the_alarm() {
+    for (quota, shown, limit) in [
+        (50_000_000, " of 50 MB (0 %); disk: ", json!(50_000_000)),
+        (-1, ", no limit; disk: ", Value::Null),
+    ] {
+        let quota = format!("--quota-backend-bytes={quota}");
+        let server = Server::start(Settings::new(Program::Stele).argument(&quota)).await;
+        put(&server, "/a/1").await.unwrap();
+        let top = || stele(&server, "top --interval 10ms -w json").unwrap();
+        let top = || serde_json::from_str::<Value>(&top()).unwrap();
+        let measured = (0..1000).find(|_| top()["store"]["used_bytes"].as_i64().unwrap() > 0);
+        assert!(measured.is_some());
+        assert_eq!(top()["store"]["alarms"], json!([]));
+
+        let alarm = json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 171});
+        post(&server, "maintenance/alarm", alarm).await;
+        let text = stele(&server, "top --interval 0s").unwrap();
+        let lines: Vec<_> = text.lines().collect();
+        assert!(lines[0].contains(shown), "{text}");
+        assert_eq!(lines[1], "Alarm: NOSPACE on member ab");
+        let top = top();
+        assert_eq!(top["store"]["limit_bytes"], limit);
+        assert_eq!(top["store"]["alarms"][0]["member_id"], 171);
+        assert_eq!(top["prefixes"][0]["keys"], 1);
     }
 }

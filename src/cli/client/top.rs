@@ -1,4 +1,5 @@
-//! `top`: shows the largest and the fastest growing prefixes of a running member.
+//! `top`: shows the largest and the fastest growing prefixes of a running member, below its limit
+//! and the active alarms.
 //!
 //! Like `du`, it lists a prefix together with the prefixes inside it. It reads the member's own
 //! state, so it also works without a quorum.
@@ -15,15 +16,18 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{ClientOptions, Link, status_text};
 use crate::cli::failure::Failure;
 use crate::cli::print;
 use crate::cli::print::{printable_prefix, rounded_bytes};
 use crate::config::parse_duration;
+use crate::proto::client::etcdserverpb::AlarmMember;
 use crate::proto::client::space::space_client::SpaceClient;
-use crate::proto::client::space::{ChildrenRequest, Growth, Usage, UsageRequest};
+use crate::proto::client::space::{
+    CapacityRequest, CapacityResponse, ChildrenRequest, Growth, Usage, UsageRequest,
+};
 
 /// These limits bound the server's work for one refresh, even if a prefix has very many children.
 const PAGE_CHILDREN: i64 = 500;
@@ -70,6 +74,22 @@ struct Table {
     /// False if the limit on children or requests was reached before all children were listed.
     is_complete: bool,
     prefixes: Vec<Line>,
+    /// `None` if the server is too old to tell.
+    store: Option<Capacity>,
+}
+
+#[derive(Serialize)]
+struct Capacity {
+    used_bytes: i64,
+    limit_bytes: Option<i64>,
+    disk_free_bytes: Option<i64>,
+    alarms: Vec<ActiveAlarm>,
+}
+
+#[derive(Serialize)]
+struct ActiveAlarm {
+    alarm: &'static str,
+    member_id: u64,
 }
 
 #[derive(Serialize)]
@@ -154,7 +174,12 @@ impl TopOptions {
             TopOrder::Growth => Reverse(line.bytes_per_second.unwrap_or(0)),
         });
         lines.truncate(self.limit);
+        let store = match client.capacity(CapacityRequest {}).await {
+            Err(status) if status.code() == Code::Unimplemented => None,
+            response => Some(Capacity::new(&response?.into_inner())),
+        };
         Ok(Table {
+            store,
             is_complete: pages.is_empty(),
             prefixes: lines,
         })
@@ -167,7 +192,8 @@ impl Table {
             format!("{keys:>10} {bytes:>9} {history:>9} {growth:>11}  {name}\n")
         };
         let size = |bytes: i64| rounded_bytes(bytes.unsigned_abs());
-        let mut text = row(["KEYS", "BYTES", "HISTORY", "GROWTH", "PREFIX"].map(String::from));
+        let mut text = self.store.as_ref().map(Capacity::text).unwrap_or_default();
+        text += &row(["KEYS", "BYTES", "HISTORY", "GROWTH", "PREFIX"].map(String::from));
         for line in &self.prefixes {
             let growth = match line.bytes_per_second {
                 None => "?".to_owned(),
@@ -184,6 +210,41 @@ impl Table {
                 "Too many children to rank them all; give a longer prefix or a lower --depth.\n";
         }
         text
+    }
+}
+
+impl Capacity {
+    fn new(response: &CapacityResponse) -> Capacity {
+        let alarm = |each: &AlarmMember| ActiveAlarm {
+            alarm: each.alarm().as_str_name(),
+            member_id: each.member_id,
+        };
+        Capacity {
+            used_bytes: response.used_bytes,
+            limit_bytes: response.limit_bytes,
+            disk_free_bytes: response.disk_free_bytes,
+            alarms: response.alarms.iter().map(alarm).collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let size = |bytes: i64| rounded_bytes(bytes.unsigned_abs());
+        let mut text = format!("Store: {}", size(self.used_bytes));
+        text += &match self.limit_bytes {
+            None => ", no limit".to_owned(),
+            Some(0) => " of 0 B".to_owned(),
+            Some(bytes) => {
+                let percent = self.used_bytes.saturating_mul(100) / bytes;
+                format!(" of {} ({percent} %)", size(bytes))
+            }
+        };
+        if let Some(bytes) = self.disk_free_bytes {
+            text += &format!("; disk: {} free", size(bytes));
+        }
+        for ActiveAlarm { alarm, member_id } in &self.alarms {
+            text += &format!("\nAlarm: {alarm} on member {member_id:x}");
+        }
+        text + "\n"
     }
 }
 

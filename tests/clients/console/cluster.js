@@ -18,6 +18,18 @@ inBothSetups("members are shown until the quorum is lost, and beyond", { size: 3
   await tab.sees("No quorum");
 });
 
+const quota = ["--quota-backend-bytes=50000000"];
+inBothSetups("the first view shows the limit and an alarm", { flags: quota }, async ({ tab, server }) => {
+  await tab.open();
+  await tab.sees(/^Store: .*B of 50 MB \(0 %\); disk: .*B free$/, "p");
+  const { header } = await server.call("maintenance/status");
+  await server.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: header.member_id });
+  await tab.sees(`Alarm: NOSPACE on member ${BigInt(header.member_id).toString(16)}.`, "[role=alert]");
+  await tab.checkAccessibility();
+  await tab.use("Cluster", "link");
+  await tab.sees("of 50 MB", "dd");
+});
+
 const flags = ["--warning-unary-request-duration=1ns"];
 inBothSetups("alarms, slow requests and a snapshot", { flags }, async ({ tab, page, server }) => {
   await server.put("key", "x".repeat(200_000));

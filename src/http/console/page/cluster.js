@@ -3,7 +3,7 @@
 import { call, stream } from "./api.js";
 import { toArray } from "./bytes.js";
 import { badge, button, card, el, facts, fill, note, poll, row, statusLine, table } from "./dom.js";
-import { count, hexId, size } from "./format.js";
+import { count, fullness, hexId, size } from "./format.js";
 
 /** @typedef {Responses["Console.Health"]} Health @typedef {Responses["Maintenance.Status"]} Status */
 
@@ -15,12 +15,13 @@ export async function clusterView({ signal, ...visit }) {
   const session = await visit.session;
   const [overview, members, slowCalls] = [el("div", "large"), el("tbody"), el("tbody")];
   async function refresh() {
-    const [health, status, slow] = await Promise.all([
+    const [health, status, capacity, slow] = await Promise.all([
       call("Console.Health", {}, signal),
       call("Maintenance.Status", {}, signal),
+      call("Space.Capacity", {}, signal),
       session.is_unrestricted && call("Console.SlowCalls", {}, signal),
     ]);
-    fill(overview, overviewOf(health, status));
+    fill(overview, overviewOf(health, status, capacity));
     fill(members, ...memberRows(health, status));
     fill(slowCalls, ...slowCallRows(slow ?? {}));
   }
@@ -40,8 +41,8 @@ export async function clusterView({ signal, ...visit }) {
   ];
 }
 
-/** @param {Health} health @param {Status} status */
-function overviewOf({ members, alarms = [] }, status) {
+/** @param {Health} health @param {Status} status @param {Responses["Space.Capacity"]} capacity */
+function overviewOf({ members, alarms = [] }, status, capacity) {
   const nameOf = (/** @type {Int64} */ id = "0") =>
     members.find(({ member }) => member.ID === id)?.member.name ?? hexId(id);
   const voters = members.filter(({ member }) => !member.isLearner);
@@ -56,7 +57,9 @@ function overviewOf({ members, alarms = [] }, status) {
     Alarms: alarms.map(({ alarm, memberID }) => `${alarm} on ${nameOf(memberID)}`).join(", ") || "none",
     Revision: count(status.header.revision),
     Term: count(status.raftTerm),
-    Database: size(status.dbSize) + (Number(status.dbSizeQuota) > 0 ? ` of ${size(status.dbSizeQuota)}` : ""),
+    Store: fullness(capacity),
+    "Database files": size(status.dbSize),
+    "Free on disk": capacity.disk_free_bytes && size(capacity.disk_free_bytes),
     "etcd API": status.version,
   });
 }

@@ -18,6 +18,13 @@ export function size(/** @type {Amount} */ bytes = 0) {
   return `${rounded / 1000 ** power} ${["B", "kB", "MB", "GB", "TB", "PB", "EB"][power]}`;
 }
 
+/** @param {Responses["Space.Capacity"]} capacity */
+export function fullness({ used_bytes = "0", limit_bytes }) {
+  if (!limit_bytes) return `${size(used_bytes)}, no limit`;
+  const percent = Number(limit_bytes) ? ` (${Math.floor((100 * Number(used_bytes)) / Number(limit_bytes))} %)` : "";
+  return `${size(used_bytes)} of ${size(limit_bytes)}${percent}`;
+}
+
 /**
  * Formats growth in bytes per minute. Returns an empty string if the size has not changed.
  * @param {Growth} [growth]

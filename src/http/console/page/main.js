@@ -1,10 +1,11 @@
-// The frame of the console: the header, and the view that the URL selects.
+// The frame of the console: the header, how full the store is, and the view that the URL selects.
 //
 // A view is a function from a `Visit` to elements. The visit's signal is aborted when the user
 // leaves the view, which ends its calls and timers.
 
 import { call, connection } from "./api.js";
-import { badge, button, el, fill, problem, Slot } from "./dom.js";
+import { badge, button, el, fill, poll, problem, Slot, setText } from "./dom.js";
+import { fullness, hexId, size } from "./format.js";
 import { keysView } from "./keys.js";
 import { signIn } from "./login.js";
 import { address, currentRoute } from "./route.js";
@@ -21,6 +22,7 @@ const VIEWS = [
 
 const links = VIEWS.map(({ title }) => el("a", {}, title));
 const [account, failure, heading] = [el("div", "bar"), el("div", "toast"), el("h1", "unseen")];
+const [storeLine, alarmLine] = [el("p", "store"), problem("")];
 const content = new Slot(new AbortController().signal);
 
 function showView() {
@@ -36,9 +38,27 @@ function showView() {
   content.show(async (signal) => {
     // The session is a promise, so that the view's own calls need not wait for it.
     const visit = { prefix: "", ...place, session: loadSession(), signal };
+    watchCapacity(signal);
     const [elements] = await Promise.all([view.load().then((build) => build(visit)), visit.session]);
     return elements;
   });
+}
+
+/**
+ * Shows the limit and the alarms above the view. The view itself reports a server that fails.
+ * @param {AbortSignal} signal
+ */
+async function watchCapacity(signal) {
+  async function refresh() {
+    const capacity = await call("Space.Capacity", {}, signal);
+    const { disk_free_bytes, alarms = [] } = capacity;
+    const disk = disk_free_bytes ? `; disk: ${size(disk_free_bytes)} free` : "";
+    setText(storeLine, `Store: ${fullness(capacity)}${disk}`);
+    setText(alarmLine, alarms.map(({ alarm, memberID }) => `Alarm: ${alarm} on member ${hexId(memberID)}.`).join(" "));
+  }
+  const refreshOrClear = () => refresh().catch(() => signal.aborted || setText(storeLine, ""));
+  await refreshOrClear();
+  poll(signal, refreshOrClear);
 }
 
 async function loadSession() {
@@ -84,6 +104,6 @@ addEventListener("hashchange", showView);
 
 document.body.append(
   el("header", {}, el("span", "brand", "stele"), el("nav", {}, ...links), el("div", "bar", account, theme)),
-  el("main", {}, heading, content.element, failure),
+  el("main", {}, heading, alarmLine, storeLine, content.element, failure),
 );
 showView();

@@ -57,7 +57,12 @@ type Responses = {
     leader?: Int64;
     raftTerm?: Int64;
     dbSize?: Int64;
-    dbSizeQuota?: Int64;
+  };
+  "Space.Capacity": {
+    used_bytes?: Int64;
+    limit_bytes?: Int64;
+    disk_free_bytes?: Int64;
+    alarms?: { memberID?: Int64; alarm: string }[];
   };
   "Space.Children": { children?: TreeChild[]; next?: Base64 };
   "Space.QuotaList": { quotas?: { quota: { prefix?: Base64; max_keys?: Int64; max_bytes?: Int64 } }[] };
