@@ -17,13 +17,13 @@
 //! keeps too many bytes.
 
 use std::ffi::{CStr, OsStr};
+use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::Interest;
@@ -32,7 +32,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use crate::storage::{DataDir, Engine, HeldFiles, Hold, MIN_FREE_BYTES, free_bytes};
+use crate::storage::{DataDir, Engine, HeldFiles, Hold, MIN_FREE_BYTES, free_bytes, used_bytes};
 
 /// A sign counts for as long as kubeadm retries, plus the time of one copy on a slow disk.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -177,7 +177,7 @@ impl Holder {
             .spare_log_segments(if spares { SPARED_SEGMENTS } else { 0 });
 
         if let Some(read_at) = self.read_at {
-            let dir_bytes = dir_bytes(&self.wal_dir)? + dir_bytes(&self.engine.files_dir())?;
+            let dir_bytes = used_bytes(&self.wal_dir)? + used_bytes(&self.engine.files_dir())?;
             let kept_bytes = dir_bytes.saturating_sub(store_bytes);
             let bound_bytes = store_bytes.max(self.min_bound_bytes);
             if kept_bytes > bound_bytes || !has_room {
@@ -207,20 +207,10 @@ impl Holder {
     }
 }
 
-/// The size of the files in `dir`. A file or folder that has just been deleted counts as empty.
-fn dir_bytes(dir: &Path) -> io::Result<u64> {
-    let unless_deleted = |bytes: io::Result<u64>| match bytes {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        bytes => bytes,
-    };
-    let size = |entry: io::Result<fs::DirEntry>| {
-        unless_deleted(entry.and_then(|entry| Ok(entry.metadata()?.len())))
-    };
-    unless_deleted(fs::read_dir(dir).and_then(|entries| entries.map(size).sum()))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::storage::{Batch, Column, Settings, open_data_dir};
 
@@ -244,7 +234,7 @@ mod tests {
         assert!(!is_held());
         assert_eq!(engine.spared_log_segments(), 0);
 
-        dir_bytes(&data_dir.member_dir()).unwrap();
+        used_bytes(&data_dir.member_dir()).unwrap();
         assert!(!is_held());
         assert_eq!(engine.spared_log_segments(), SPARED_SEGMENTS);
         for value in [b"1", b"2"] {
@@ -260,10 +250,10 @@ mod tests {
         let mut files = files.map(|entry| entry.unwrap().path());
         let table = files.find(|file| file.extension().is_some_and(|it| it == "sst"));
         for file in [table.unwrap(), data_dir.marker_files()[0].clone()] {
-            let segment = fs::File::create(wal_dir.join("segment")).unwrap();
+            fs::write(wal_dir.join("segment"), []).unwrap();
             fs::read(file).unwrap();
             assert!(is_held());
-            segment.set_len(17 << 20).unwrap();
+            fs::write(wal_dir.join("segment"), vec![1; 17 << 20]).unwrap();
             assert!(!is_held());
         }
     }

@@ -3,12 +3,11 @@
 //! A member's *room* is the free space plus the size of its own files. The room changes when
 //! another program writes or the volume is resized, but not when the member writes.
 
-use std::collections::HashMap;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::path::PathBuf;
 
-use crate::storage::{MIN_FREE_BYTES, free_bytes};
+use crate::storage::{MIN_FREE_BYTES, free_bytes, used_bytes};
 
 /// Even a tiny volume must keep room for the next segment of the raft log.
 const LOG_SEGMENT_ROOM_BYTES: u64 = 12 << 20;
@@ -68,46 +67,5 @@ impl Disks {
             true => [disk(state_dir, state_bytes + log_bytes)?; 2],
             false => [disk(state_dir, state_bytes)?, disk(log_dir, log_bytes)?],
         })
-    }
-}
-
-/// The space that the files below `dir` occupy. Hard links, as in a checkpoint, count once.
-fn used_bytes(dir: &Path) -> io::Result<u64> {
-    let mut bytes_by_inode = HashMap::new();
-    visit(dir, &mut bytes_by_inode)?;
-    Ok(bytes_by_inode.values().sum())
-}
-
-fn visit(dir: &Path, bytes_by_inode: &mut HashMap<u64, u64>) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let visited = entry.metadata().and_then(|file| {
-            bytes_by_inode.insert(file.ino(), file.blocks() * 512);
-            match file.is_dir() && entry.file_name() != "lost+found" {
-                true => visit(&entry.path(), bytes_by_inode),
-                false => Ok(()),
-            }
-        });
-        match visited {
-            // The server has deleted the file since the directory was listed.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            visited => visited?,
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_hard_link_takes_no_space() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("state/table");
-        fs::create_dir(file.parent().unwrap()).unwrap();
-        fs::write(&file, vec![1; 1 << 20]).unwrap();
-        fs::hard_link(file, dir.path().join("state/link")).unwrap();
-        assert_eq!(used_bytes(dir.path()).unwrap() >> 20, 1);
     }
 }

@@ -1,5 +1,7 @@
-//! Free disk space, and how much of it background work may use.
+//! Used and free disk space, and how much of it background work may use.
 
+use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::{fs, io};
@@ -51,4 +53,48 @@ pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
 /// nearly full disk that is half, because only a rewrite can make room there.
 pub(super) fn working_room(free_bytes: u64) -> u64 {
     free_bytes - MIN_FREE_BYTES.min(free_bytes / 2)
+}
+
+/// The space that the files below `dir` occupy. Hard links, as in a checkpoint, count once.
+pub(crate) fn used_bytes(dir: &Path) -> io::Result<u64> {
+    let mut bytes_by_inode = HashMap::new();
+    match visit(dir, &mut bytes_by_inode) {
+        // A snapshot has just replaced the state in this directory.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        visited => visited.map(|()| bytes_by_inode.values().sum()),
+    }
+}
+
+fn visit(dir: &Path, bytes_by_inode: &mut HashMap<u64, u64>) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let visited = entry.metadata().and_then(|file| {
+            bytes_by_inode.insert(file.ino(), file.blocks() * 512);
+            match file.is_dir() && entry.file_name() != "lost+found" {
+                true => visit(&entry.path(), bytes_by_inode),
+                false => Ok(()),
+            }
+        });
+        match visited {
+            // The server has deleted the file since the directory was listed.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            visited => visited?,
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hard_link_takes_no_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("state/table");
+        fs::create_dir(file.parent().unwrap()).unwrap();
+        fs::write(&file, vec![1; 1 << 20]).unwrap();
+        fs::hard_link(file, dir.path().join("state/link")).unwrap();
+        assert_eq!(used_bytes(dir.path()).unwrap() >> 20, 1);
+    }
 }

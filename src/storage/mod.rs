@@ -37,7 +37,7 @@ pub use batch::{Batch, MetaRows};
 pub(crate) use bulk::Bulk;
 pub use columns::Column;
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
-pub(crate) use disk::{MIN_FREE_BYTES, free_bytes};
+pub(crate) use disk::{MIN_FREE_BYTES, free_bytes, used_bytes};
 pub use engine::Engine;
 pub(crate) use engine::NextState;
 pub use error::{OpenError, StorageError};
