@@ -23,8 +23,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// About the disk space that a key's revisions, lease and framing take, or its deletion's rows.
+/// About the disk space that a key's revisions, lease and framing take.
 const ROW_OVERHEAD_BYTES: u64 = 48;
+
+/// More than the disk space that a deletion's rows and index entries take for a key of usual
+/// length, besides the copy of its record.
+const DELETION_OVERHEAD_BYTES: u64 = 160;
 
 /// The result of [`Store::deletion_size`].
 #[derive(Debug, Clone, Copy, Default)]
@@ -173,14 +177,14 @@ impl Store {
             let copied_bytes = bytes.min(generation.range_bytes(Column::Current, key, &end));
             size.keys += keys;
             size.bytes += bytes;
-            size.written_bytes += copied_bytes + keys * ROW_OVERHEAD_BYTES;
+            size.written_bytes += copied_bytes + keys * DELETION_OVERHEAD_BYTES;
         }
         Ok(size)
     }
 
     /// An upper bound on [`DeletionSize::written_bytes`] for any range. Reads nothing.
     pub fn max_deletion_bytes(&self) -> u64 {
-        self.total_bytes() + self.keys_total() as u64 * ROW_OVERHEAD_BYTES
+        self.total_bytes() + self.keys_total() as u64 * DELETION_OVERHEAD_BYTES
     }
 
     pub(crate) fn engine(&self) -> &Engine {

@@ -21,13 +21,12 @@ use super::{range_stream, status, validate};
 use crate::auth::Check;
 use crate::consensus::Consensus;
 use crate::machine::txn;
-use crate::mvcc::DeletionSize;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::space::{Deleter, NoSpace, StoreLimit};
+use crate::space::{Deleter, Deleting, NoSpace, StoreLimit};
 
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
 
@@ -99,12 +98,11 @@ impl KvService {
         let Call { caller, message } = call;
         validate::delete_range(&message)?;
         let kind = RequestKind::DeleteRange;
-        let watched = self
+        let _deleting = self
             .watch_deletion(&caller, &[&message], Deleter::MayCompact)
             .await?;
         let deletion = self.authorizer.propose(&caller, kind, message).await?;
         let mut reply = deletion.response;
-        self.count_deletion(watched, reply.deleted, reply.header);
         self.reader.header.fill(&mut reply.header);
         let response = match deletion.previous {
             None => ListResponse::measure(reply).await?,
@@ -145,12 +143,11 @@ impl KvService {
             Box::pin(self.check_prefix_quotas(&caller, message.clone())).await?;
         }
         let deletes = quota::deletes(&message);
-        let watched = self
+        let _deleting = self
             .watch_deletion(&caller, &deletes, Deleter::MayCompactInTxn)
             .await?;
         let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
         let mut reply = proposal.await?;
-        self.count_deletion(watched, quota::deleted_keys(&reply), reply.header);
         self.reader.header.fill(&mut reply.header);
         let response = ListResponse::measure(reply).await?;
         Ok(self.reader.memory.hold_anyway(response))
@@ -178,7 +175,7 @@ impl KvService {
         caller: &Caller,
         deletes: &[&DeleteRangeRequest],
         if_root: Deleter,
-    ) -> Result<Option<(DeletionSize, Deleter)>> {
+    ) -> Result<Option<Deleting>> {
         let has_range = deletes.iter().any(|delete| !delete.range_end.is_empty());
         if deletes.is_empty() || !self.limit.watches_deletions(has_range) {
             return Ok(None);
@@ -195,20 +192,8 @@ impl KvService {
         let ranges = deletes
             .iter()
             .map(|it| (it.key.clone(), it.range_end.clone()));
-        let size = Box::pin(self.limit.admit_deletion(ranges.collect(), deleter)).await?;
-        Ok(Some((size, deleter)))
-    }
-
-    fn count_deletion(
-        &self,
-        watched: Option<(DeletionSize, Deleter)>,
-        keys: i64,
-        header: Option<ResponseHeader>,
-    ) {
-        if let (Some((size, deleter)), Some(header)) = (watched, header) {
-            self.limit
-                .deleted(size, deleter, keys as u64, header.revision);
-        }
+        let admitting = self.limit.admit_deletion(ranges.collect(), deleter);
+        Ok(Some(Box::pin(admitting).await?))
     }
 
     /// Refuses a write that is certain to exceed the quota of a prefix. The state machine would

@@ -4,10 +4,7 @@
 //! or delete, cost nothing and the limit never refuses them (MNT-16).
 
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
-};
+use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 /// The cost of a put in addition to its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
@@ -49,13 +46,4 @@ pub(super) fn deletes(request: &TxnRequest) -> Vec<&DeleteRangeRequest> {
         }
     }
     found
-}
-
-pub(super) fn deleted_keys(response: &TxnResponse) -> i64 {
-    let deleted = response.responses.iter().map(|op| match &op.response {
-        Some(Response::ResponseDeleteRange(delete)) => delete.deleted,
-        Some(Response::ResponseTxn(nested)) => deleted_keys(nested),
-        _ => 0,
-    });
-    deleted.sum()
 }

@@ -1,6 +1,5 @@
-//! The two ways to make room: compacting history, and rewriting the store's files. A rewrite is
-//! needed because RocksDB by itself frees space only as new writes arrive, and only on a disk with
-//! room to spare.
+//! The two ways to make room: compacting history, and rewriting the store's files. Without a
+//! rewrite, RocksDB frees space only as new writes arrive, and only on a disk with room to spare.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +20,6 @@ use crate::storage::RewriteScope;
 
 /// The polling interval while a cleanup waits for a compaction or for running reads to finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns the compacted revision, or `None` after a failure.

@@ -4,6 +4,7 @@
 //! records the deleted values. So a member refuses a deletion that would fill its disk. And if a
 //! caller who may compact deletes much during an alarm, the member gives up the history for it.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -22,6 +23,15 @@ const SMALL_BYTES: u64 = 1 << 20;
 /// How often, and how many times, a deletion checks whether a compaction has made room for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLLS: usize = 40;
+
+/// A deletion is counted if it is applied within this many request timeouts.
+const TIMEOUTS: usize = 10;
+
+/// A deletion must leave this much for the raft log.
+const LOG_BYTES: u64 = MIN_FREE_BYTES / 4;
+
+/// Pairs of key and range end.
+type Ranges = Arc<[(Bytes, Bytes)]>;
 
 /// Who deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,66 +55,98 @@ pub enum DeletionRefused {
     Stopped(#[from] JoinError),
 }
 
+/// An admitted deletion, which holds its disk space. Drop it when the call ends. The deletion is
+/// then counted in the background, because a large one often outlasts its caller.
+pub struct Deleting {
+    limit: Arc<StoreLimit>,
+    ranges: Ranges,
+    size: DeletionSize,
+    counts: bool,
+}
+
 impl StoreLimit {
     /// Whether deletions must go through [`StoreLimit::admit_deletion`]. Usually they need not.
     pub fn watches_deletions(&self, has_range: bool) -> bool {
-        self.is_nospace() || has_range && !self.has_disk_for(self.store.max_deletion_bytes())
+        let may_not_fit = || self.store.max_deletion_bytes() + LOG_BYTES > self.disk_free_bytes();
+        self.is_nospace() || has_range && may_not_fit()
     }
 
-    /// Admits a deletion of these pairs of key and range end, and returns its size.
     pub async fn admit_deletion(
-        &self,
-        ranges: Vec<(Bytes, Bytes)>,
+        self: &Arc<Self>,
+        ranges: Ranges,
         deleter: Deleter,
-    ) -> Result<DeletionSize, DeletionRefused> {
-        let store = self.store.clone();
-        let size = spawn_blocking(move || store.deletion_size(&ranges)).await??;
-        let fits = || size.written_bytes < SMALL_BYTES || self.has_disk_for(size.written_bytes);
-        let would_fit = || {
-            let kept_bytes = self.store.engine().live_bytes(self.store.revision());
-            let freed_bytes = self.store.total_bytes().saturating_sub(kept_bytes);
-            self.has_disk_for(size.written_bytes.saturating_sub(freed_bytes))
+    ) -> Result<Deleting, DeletionRefused> {
+        let (size, engine) = (self.measure(&ranges).await?, self.store.engine());
+        let spare_bytes = || engine.spare_bytes().unwrap_or(u64::MAX);
+        let missing_bytes = (size.written_bytes + LOG_BYTES).saturating_sub(spare_bytes());
+        let fits = missing_bytes == 0 || size.written_bytes < SMALL_BYTES;
+        // The history is lost after such a deletion anyway, so dropping it first may make the room.
+        // The file with the latest revision stays.
+        let counts = deleter != Deleter::MayNotCompact && self.is_nospace();
+        let gives_up = counts && deleter == Deleter::MayCompact && self.costs_history(size.bytes);
+        let kept_bytes = || engine.live_bytes(self.store.revision()) + MIN_FREE_BYTES;
+        if !(fits || gives_up && kept_bytes() + missing_bytes < engine.total_bytes()) {
+            return Err(DeletionRefused::NoRoom(size.written_bytes));
+        }
+        engine.promised_bytes.fetch_add(size.written_bytes, Relaxed);
+        let limit = self.clone();
+        let deleting = Deleting {
+            limit,
+            ranges,
+            size,
+            counts,
         };
-        let is_given_up = deleter == Deleter::MayCompact && self.costs_history(size.bytes);
-        if !fits() && is_given_up && would_fit() {
-            // The history is lost after this deletion anyway. Dropping it first makes the room.
-            self.give_up_history(self.store.revision());
-            for _ in (0..POLLS).take_while(|_| !fits()) {
-                tokio::time::sleep(POLL_INTERVAL).await;
+        if fits {
+            return Ok(deleting);
+        }
+        self.give_up_history(self.store.revision());
+        for _ in 0..POLLS {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if spare_bytes() >= LOG_BYTES {
+                return Ok(deleting);
             }
         }
-        fits()
-            .then_some(size)
-            .ok_or(DeletionRefused::NoRoom(size.written_bytes))
+        Err(DeletionRefused::NoRoom(size.written_bytes))
     }
 
-    /// Counts an admitted deletion, which has removed `keys` keys at `revision`.
-    pub fn deleted(&self, size: DeletionSize, deleter: Deleter, keys: u64, revision: i64) {
-        if deleter == Deleter::MayNotCompact || keys == 0 {
-            return;
-        }
-        let bytes = size.bytes / size.keys.max(1) * keys.min(size.keys);
-        if self.costs_history(self.deleted_bytes.fetch_add(bytes, Relaxed) + bytes) {
-            self.deleted_bytes.store(0, Relaxed);
-            // A compaction keeps the events of its own revision, so one more must follow.
-            self.give_up_history(revision + 1);
-        }
+    async fn measure(&self, ranges: &Ranges) -> Result<DeletionSize, DeletionRefused> {
+        let (store, ranges) = (self.store.clone(), ranges.clone());
+        Ok(spawn_blocking(move || store.deletion_size(&ranges)).await??)
     }
 
     fn costs_history(&self, deleted_bytes: u64) -> bool {
         let is_enough = |quota| deleted_bytes >= percent(quota, WORTHWHILE_PERCENT);
-        self.may_discard.load(Relaxed)
-            && self.is_nospace()
-            && self.quota_bytes.is_some_and(is_enough)
+        self.may_discard.load(Relaxed) && self.quota_bytes.is_some_and(is_enough)
     }
 
     fn give_up_history(&self, revision: i64) {
         self.given_up_revision.fetch_max(revision, Relaxed);
         self.changed.notify_one();
     }
+}
 
-    /// Leaves some space for the raft log.
-    fn has_disk_for(&self, bytes: u64) -> bool {
-        bytes + MIN_FREE_BYTES / 4 < self.free_bytes.load(Relaxed)
+impl Drop for Deleting {
+    fn drop(&mut self) {
+        let (limit, ranges) = (self.limit.clone(), self.ranges.clone());
+        let (size, counts) = (self.size, self.counts);
+        tokio::spawn(async move {
+            for _ in 0..TIMEOUTS {
+                if size.keys == 0 || limit.catch_up().await {
+                    break;
+                }
+            }
+            // The keeper logs a failure to measure the store.
+            if counts && let Ok(left) = limit.measure(&ranges).await {
+                let bytes = size.bytes.saturating_sub(left.bytes);
+                let total_bytes = limit.deleted_bytes.fetch_add(bytes, Relaxed) + bytes;
+                if bytes > 0 && limit.costs_history(total_bytes) {
+                    limit.deleted_bytes.store(0, Relaxed);
+                    // A compaction keeps the events of its own revision, so one more must follow.
+                    limit.give_up_history(limit.store.revision() + 1);
+                }
+            }
+            let promised_bytes = &limit.store.engine().promised_bytes;
+            promised_bytes.fetch_sub(size.written_bytes, Relaxed);
+        });
     }
 }

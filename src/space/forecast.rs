@@ -24,8 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Forecast {
-    /// The bytes left below the store's limit. This number also falls if another program fills the
-    /// disk.
+    /// The bytes left below the store's limit.
     store_room: Trend,
     disk_free: Trend,
     /// The time of the last log line, and whether it was a warning.

@@ -114,13 +114,12 @@ impl SpaceKeeper {
         let measured = spawn_blocking(move || disks.measure()).await;
         let measured = self.logged(measured.expect("measuring does not panic"));
         let [disk, log_disk] = measured.unwrap_or([DiskSpace::UNLIMITED; 2]);
-        // The member is about to write its memtables, and the rest of any running merge.
-        let spare_bytes = disk.free_bytes.saturating_sub(self.engine.memtable_bytes());
-        limit.free_bytes.store(spare_bytes, Relaxed);
         let engine = self.engine.clone();
-        let merging = spawn_blocking(move || engine.fit_merges(spare_bytes)).await;
-        let merging = self.logged(merging.expect("measuring does not panic"));
-        let spare_bytes = spare_bytes.saturating_sub(merging.unwrap_or(0));
+        let fitting = spawn_blocking(move || (engine.fit_merges(), engine.spare_bytes())).await;
+        let (fitted, spare_bytes) = fitting.expect("measuring does not panic");
+        self.logged(fitted);
+        let spare_bytes = self.logged(spare_bytes).unwrap_or(u64::MAX);
+        limit.free_bytes.store(spare_bytes, Relaxed);
         // A disk that was full needs more room, so that the answer does not flap. A rewrite may
         // borrow half of the minimum.
         let min_percent = match (self.last.is_disk_full, self.rewriting.is_empty()) {
@@ -212,10 +211,10 @@ impl SpaceKeeper {
     }
 
     fn logged<T>(&mut self, measured: Result<T, impl Display>) -> Option<T> {
-        let error = match measured {
-            Ok(measured) => return Some(measured),
-            Err(error) => error.to_string(),
+        let Err(error) = &measured else {
+            return measured.ok();
         };
+        let error = error.to_string();
         if error != self.last_error {
             warn!(error, "cannot measure the store or fit it to its disk");
             self.last_error = error;

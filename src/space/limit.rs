@@ -48,7 +48,7 @@ pub struct StoreLimit {
     /// The exact size at its last measurement, minus the bytes that had been written by then. A
     /// batch is larger than the keys and values in it, so this gives a cheap upper bound.
     exact_offset_bytes: AtomicI64,
-    /// The disk's free space once the memtables are flushed.
+    /// The disk's free space after the pending writes.
     pub(super) free_bytes: AtomicU64,
     /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
     refused_bytes: AtomicU64,
@@ -143,7 +143,7 @@ impl StoreLimit {
         *self.fill.lock()
     }
 
-    /// The disk's free space once the memtables are flushed. Above `i64::MAX` if it is unknown.
+    /// The disk's free space after the pending writes. Above `i64::MAX` if it is unknown.
     pub fn disk_free_bytes(&self) -> u64 {
         self.free_bytes.load(Relaxed)
     }
@@ -195,9 +195,8 @@ impl StoreLimit {
     pub(super) async fn own_alarm(&self) -> Option<u64> {
         let mut claim = self.claim.lock().await;
         // If this member has restarted or its proposal has timed out, the alarm may be in the raft
-        // log but not applied yet. Proposing `Get` waits until all earlier entries have been
-        // applied.
-        if claim.is_own && !self.has_alarm() && self.propose(Get, self.alarm).await.is_ok() {
+        // log but not applied yet.
+        if claim.is_own && !self.has_alarm() && self.catch_up().await {
             claim.set(self.has_alarm());
         }
         (claim.is_own && self.has_alarm()).then(|| self.refused_bytes.load(Relaxed))
@@ -234,13 +233,11 @@ impl StoreLimit {
         if !claim.is_own {
             return;
         }
-        match self.propose(Deactivate, self.alarm).await {
-            Ok(()) => {
-                claim.set(false);
-                info!("the store has room again: alarm NOSPACE cleared");
-            }
-            Err(error) => warn!(%error, "failed to clear the alarm NOSPACE, will retry"),
+        if let Err(error) = self.propose(Deactivate, self.alarm).await {
+            return warn!(%error, "failed to clear the alarm NOSPACE, will retry");
         }
+        claim.set(false);
+        info!("the store has room again: alarm NOSPACE cleared");
     }
 
     /// This takes a command of its own, because etcd keeps the alarm when it applies a removal.
@@ -252,6 +249,11 @@ impl StoreLimit {
                 warn!(%error, "failed to clear the alarm of a removed member, will retry");
             }
         }
+    }
+
+    /// Waits until this member has applied all earlier entries. Returns false after a timeout.
+    pub(super) async fn catch_up(&self) -> bool {
+        self.propose(Get, self.alarm).await.is_ok()
     }
 
     async fn propose(&self, action: AlarmAction, alarm: AlarmMember) -> Result<(), ProposeError> {

@@ -1,8 +1,7 @@
 //! Keeps a member's store within its quota and its disk.
 //!
-//! Disks and file sizes differ between members, so each member decides for itself. It affects
-//! the others only through two of etcd's commands, alarm and compaction. docs/space.md states
-//! the rules for operators.
+//! Disks and file sizes differ between members, so each decides for itself (docs/space.md). It
+//! affects the others only through two of etcd's commands, alarm and compaction.
 //!
 //! | file | job |
 //! |---|---|
@@ -21,7 +20,7 @@ mod keeper;
 mod limit;
 mod rules;
 
-pub use deletions::{Deleter, DeletionRefused};
+pub use deletions::{Deleter, Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};
 pub use keeper::SpaceKeeper;
 pub use limit::{NoSpace, StoreLimit};

@@ -34,6 +34,9 @@ pub struct Engine {
     compacting: Mutex<bool>,
     pub(super) sizes: Sizes,
     unflushed_bytes: AtomicU64,
+    /// Disk space that running merges may still take, and that deletions have been promised.
+    merging_bytes: AtomicU64,
+    pub(crate) promised_bytes: AtomicU64,
     /// See [`Engine::is_log_held`].
     pub(super) log_holds: AtomicU64,
     /// See [`Engine::spare_log_segments`].
@@ -76,6 +79,8 @@ impl Engine {
             compacting: Mutex::new(false),
             sizes: Sizes::new(),
             unflushed_bytes: AtomicU64::new(0),
+            merging_bytes: AtomicU64::new(0),
+            promised_bytes: AtomicU64::new(0),
             log_holds: AtomicU64::new(0),
             spared_log_segments: 0.into(),
         })
@@ -165,8 +170,20 @@ impl Engine {
         free_bytes(self.present().db.path())
     }
 
-    /// The data that the next flush writes.
-    pub(crate) fn memtable_bytes(&self) -> u64 {
+    /// The free space that is left after the next flush, the running merges and the promises.
+    pub(crate) fn spare_bytes(&self) -> io::Result<u64> {
+        let merging_bytes = self.merging_bytes.load(Ordering::Relaxed);
+        Ok(self.unpromised_bytes()?.saturating_sub(merging_bytes))
+    }
+
+    fn unpromised_bytes(&self) -> io::Result<u64> {
+        let promised_bytes = self.promised_bytes.load(Ordering::Relaxed);
+        Ok(self
+            .free_bytes()?
+            .saturating_sub(self.memtable_bytes() + promised_bytes))
+    }
+
+    fn memtable_bytes(&self) -> u64 {
         self.sizes.memtable_bytes(&self.present())
     }
 
@@ -183,10 +200,11 @@ impl Engine {
         self.memtable_bytes() + MARGIN_BYTES
     }
 
-    /// Pauses or resumes RocksDB's own compactions, so that they fit the free space. Returns how
-    /// much the running ones may still write.
-    pub(crate) fn fit_merges(&self, free_bytes: u64) -> Result<u64, StorageError> {
-        Ok(self.generation().fit_merges(free_bytes)?)
+    /// Pauses or resumes RocksDB's own compactions, so that they fit the free space.
+    pub(crate) fn fit_merges(&self) -> Result<(), RewriteError> {
+        let merging_bytes = self.generation().fit_merges(self.unpromised_bytes()?)?;
+        self.merging_bytes.store(merging_bytes, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Estimates how much of [`Engine::total_bytes`] is not garbage. `Log` rows with a revision
@@ -277,7 +295,7 @@ impl Engine {
             generation: &self.generation(),
             scope,
             current_bytes,
-            free_bytes: &|| Ok(self.free_bytes()?.saturating_sub(self.memtable_bytes())),
+            free_bytes: &|| self.unpromised_bytes(),
         };
         let outcome = rewrite.run();
         self.sizes.forget();

@@ -131,3 +131,16 @@ async fn every_member_logs_an_alarm_and_a_removed_members_alarm_goes() {
     println!("{removal:?}");
     client.wait_for_room().await;
 }
+
+#[tokio::test]
+async fn a_deletion_counts_even_if_its_caller_has_given_up() {
+    let (_server, mut client) = start("auto").await;
+    client.fill(0.., LARGE).await;
+    // Raise the timeout until the deletion gets through.
+    let mut timeout = Duration::from_micros(100);
+    while client.count_at(0).await.unwrap() > 0 {
+        let _ = tokio::time::timeout(timeout, client.delete_prefix("runaway/")).await;
+        timeout += timeout / 4;
+    }
+    client.wait_for_room().await;
+}

@@ -184,3 +184,25 @@ async fn root_may_use_the_reserved_blocks_of_ext4() {
         client.write(number, LARGE).await.unwrap();
     }
 }
+
+/// A third of the keys is deleted. That needs more room than there is before a compaction.
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_deletion_that_costs_the_history_drops_it_first_to_make_room() {
+    let volume = Volume::new(500);
+    let server = Server::start(
+        Settings::new(Program::Stele)
+            .argument(&volume.flag())
+            .argument("--quota-backend-bytes=500000000"),
+    )
+    .await;
+    let mut client = Client::of(&server);
+    let (written, status) = client.fill(0.., SMALL).await;
+    assert_eq!(status.message(), NO_SPACE);
+    assert!(written > 2000, "{written}");
+    let has_alarm = async || !client.alarm(AlarmAction::Get, 0).await.is_empty();
+    eventually("the alarm is raised", has_alarm).await;
+    client.delete_prefix("runaway/000").await.unwrap();
+    client.wait_for_room().await;
+    client.count_at(2).await.unwrap_err();
+}

@@ -16,7 +16,7 @@ use stele::proto::client::space::space_client::SpaceClient;
 use stele::proto::client::space::{Quota, QuotaSetRequest};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 
-use crate::client::{Client, LARGE, NO_SPACE, WRITE_BYTES};
+use crate::client::{Client, LARGE, NO_SPACE, WRITE_BYTES, eventually};
 use crate::support::process::{Server, Settings};
 use crate::support::settings::setting;
 use crate::support::volume::Volume;
@@ -181,7 +181,19 @@ async fn overwrite_and_delete(
         client.count_at(0).await.unwrap(),
         groups * WRITE_BYTES / value_bytes
     );
-    client.delete().await;
+    if let Err(refusal) = client.delete_prefix("runaway/").await {
+        // Follow docs/disk.md. Many small values need more room than a full disk has.
+        assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
+        let revision = client.delete_prefix("nothing/").await.unwrap();
+        client.compact(revision).await.unwrap();
+        for thousand in 0..=groups / 1000 {
+            let part = format!("runaway/{thousand:03}");
+            let is_deleted = async || client.delete_prefix(&part).await.is_ok();
+            eventually("a part is deleted", is_deleted).await;
+            let revision = client.delete_prefix("nothing/").await.unwrap();
+            client.compact(revision).await.unwrap();
+        }
+    }
     Ok(client.wait_for_room().await)
 }
 
