@@ -74,8 +74,8 @@ impl Chores {
             wal_dir: wal_dir.clone(),
             reserve: config.disk_reserve,
         };
-        let (limit, engine) = (member.limit.clone(), member.engine.clone());
-        running.spawn(SpaceKeeper::new(limit, engine, disks, config.compact_when_full).run());
+        let limit = member.limit.clone();
+        running.spawn(SpaceKeeper::new(limit, disks, config.compact_when_full).run());
         running.spawn(live_copy::watch(
             &member.data_dir,
             wal_dir,

@@ -20,12 +20,9 @@ use crate::storage::{MIN_FREE_BYTES, StorageError};
 /// A smaller deletion is never refused. It fits into the memtable.
 const SMALL_BYTES: u64 = 1 << 20;
 
-/// How often, and how many times, a deletion checks whether a compaction has made room for it.
+/// How often, and how many times, a deletion checks whether it has room, or has been applied.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const POLLS: usize = 40;
-
-/// A deletion is counted if it is applied within this many request timeouts.
-const TIMEOUTS: usize = 10;
+const POLLS: u32 = 40;
 
 /// A deletion must leave this much for the raft log.
 const LOG_BYTES: u64 = MIN_FREE_BYTES / 4;
@@ -89,7 +86,8 @@ impl StoreLimit {
             return Err(DeletionRefused::NoRoom(size.written_bytes));
         }
         engine.promised_bytes.fetch_add(size.written_bytes, Relaxed);
-        let limit = self.clone();
+        let (limit, live_bytes) = (self.clone(), self.store.key_value_bytes());
+        self.peak_live_bytes.fetch_max(live_bytes, Relaxed);
         let deleting = Deleting {
             limit,
             ranges,
@@ -119,6 +117,11 @@ impl StoreLimit {
         self.may_discard.load(Relaxed) && self.quota_bytes.is_some_and(is_enough)
     }
 
+    pub(super) fn forget_deletions(&self) {
+        self.deleted_bytes.store(0, Relaxed);
+        (self.peak_live_bytes).store(self.store.key_value_bytes(), Relaxed);
+    }
+
     fn give_up_history(&self, revision: i64) {
         self.given_up_revision.fetch_max(revision, Relaxed);
         self.changed.notify_one();
@@ -130,23 +133,27 @@ impl Drop for Deleting {
         let (limit, ranges) = (self.limit.clone(), self.ranges.clone());
         let (size, counts) = (self.size, self.counts);
         tokio::spawn(async move {
-            for _ in 0..TIMEOUTS {
+            for tries in 0..POLLS {
                 if size.keys == 0 || limit.catch_up().await {
                     break;
                 }
+                tokio::time::sleep(POLL_INTERVAL * tries).await;
             }
+            let (engine, revision) = (limit.store.engine(), limit.store.revision());
+            engine.promised_bytes.fetch_sub(size.written_bytes, Relaxed);
             // The keeper logs a failure to measure the store.
             if counts && let Ok(left) = limit.measure(&ranges).await {
                 let bytes = size.bytes.saturating_sub(left.bytes);
                 let total_bytes = limit.deleted_bytes.fetch_add(bytes, Relaxed) + bytes;
-                if bytes > 0 && limit.costs_history(total_bytes) {
-                    limit.deleted_bytes.store(0, Relaxed);
+                // Deletions that overlap count the same keys, but the store loses them only once.
+                let peak_bytes = limit.peak_live_bytes.load(Relaxed);
+                let lost_bytes = peak_bytes.saturating_sub(limit.store.key_value_bytes());
+                if bytes > 0 && limit.costs_history(total_bytes.min(lost_bytes)) {
+                    limit.forget_deletions();
                     // A compaction keeps the events of its own revision, so one more must follow.
-                    limit.give_up_history(limit.store.revision() + 1);
+                    limit.give_up_history(revision + 1);
                 }
             }
-            let promised_bytes = &limit.store.engine().promised_bytes;
-            promised_bytes.fetch_sub(size.written_bytes, Relaxed);
         });
     }
 }

@@ -16,7 +16,6 @@ use super::forecast::Forecast;
 use super::limit::StoreLimit;
 use super::rules::{CompactWhenFull, Decision, Fill, Measured, decide, percent};
 use crate::metrics;
-use crate::storage::Engine;
 
 /// The loop uses the short interval within [`NEAR_BYTES`] of the limit or of a full disk. Even the
 /// fastest clients write only a few tens of MB in one short interval.
@@ -26,7 +25,6 @@ const NEAR_BYTES: u64 = 1 << 30;
 
 pub struct SpaceKeeper {
     limit: Arc<StoreLimit>,
-    engine: Arc<Engine>,
     disks: Disks,
     last: Measured,
     /// The room of the store's disk at the last measurement.
@@ -45,12 +43,7 @@ pub struct SpaceKeeper {
 }
 
 impl SpaceKeeper {
-    pub fn new(
-        limit: Arc<StoreLimit>,
-        engine: Arc<Engine>,
-        disks: Disks,
-        mode: CompactWhenFull,
-    ) -> SpaceKeeper {
+    pub fn new(limit: Arc<StoreLimit>, disks: Disks, mode: CompactWhenFull) -> SpaceKeeper {
         let may_discard = mode != CompactWhenFull::Never;
         limit.may_discard.store(may_discard, Relaxed);
         SpaceKeeper {
@@ -62,7 +55,6 @@ impl SpaceKeeper {
                 ..Measured::default()
             },
             limit,
-            engine,
             disks,
             room_bytes: 0,
             has_warned: false,
@@ -100,7 +92,7 @@ impl SpaceKeeper {
                 }
                 Some(ended) = self.rewriting.join_next() => {
                     if let Some(revision) = ended.expect("a rewrite does not panic") {
-                        self.rewritten = (revision, self.engine.total_bytes(), measured.exact_bytes);
+                        self.rewritten = (revision, limit.store.total_bytes(), measured.exact_bytes);
                     }
                 }
                 () = limit.consensus.stopped() => return,
@@ -114,9 +106,9 @@ impl SpaceKeeper {
         let measured = spawn_blocking(move || disks.measure()).await;
         let measured = self.logged(measured.expect("measuring does not panic"));
         let [disk, log_disk] = measured.unwrap_or([DiskSpace::UNLIMITED; 2]);
-        let engine = self.engine.clone();
-        let fitting = spawn_blocking(move || (engine.fit_merges(), engine.spare_bytes())).await;
-        let (fitted, spare_bytes) = fitting.expect("measuring does not panic");
+        let store = limit.store.clone();
+        let fit = move || (store.engine().fit_merges(), store.engine().spare_bytes());
+        let (fitted, spare_bytes) = spawn_blocking(fit).await.expect("measuring does not panic");
         self.logged(fitted);
         let spare_bytes = self.logged(spare_bytes).unwrap_or(u64::MAX);
         limit.free_bytes.store(spare_bytes, Relaxed);
@@ -170,7 +162,7 @@ impl SpaceKeeper {
         Some(Fill {
             // The events of the compacted revision must not count. Only a later revision frees
             // them, and the alarm would prevent that revision.
-            used_bytes: self.engine.live_bytes(compacted_revision + 1),
+            used_bytes: self.limit.store.engine().live_bytes(compacted_revision + 1),
             limit_bytes: room_bytes.saturating_sub(reserve_bytes),
         })
     }
@@ -181,7 +173,7 @@ impl SpaceKeeper {
         let ceiling_bytes = decision.file_ceiling_bytes;
         limit.file_ceiling_bytes.store(ceiling_bytes, Relaxed);
         if !limit.is_nospace() {
-            limit.deleted_bytes.store(0, Relaxed);
+            limit.forget_deletions();
         }
         if decision.discard.is_some() || limit.has_peer_alarm() {
             *limit.compacting_at.lock() = Some(Instant::now());

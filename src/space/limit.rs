@@ -52,9 +52,10 @@ pub struct StoreLimit {
     pub(super) free_bytes: AtomicU64,
     /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
     refused_bytes: AtomicU64,
-    /// What callers who may compact have deleted during this alarm, and the revision up to which
-    /// that has cost the history.
+    /// What callers who may compact have deleted during this alarm, the size of the live keys before
+    /// that, and the revision up to which it has cost the history.
     pub(super) deleted_bytes: AtomicU64,
+    pub(super) peak_live_bytes: AtomicU64,
     pub(super) given_up_revision: AtomicI64,
     pub(super) may_discard: AtomicBool,
     /// Wakes the `SpaceKeeper`.
@@ -92,6 +93,7 @@ impl StoreLimit {
             free_bytes: u64::MAX.into(),
             refused_bytes: 0.into(),
             deleted_bytes: 0.into(),
+            peak_live_bytes: 0.into(),
             given_up_revision: 0.into(),
             may_discard: false.into(),
             changed: Notify::new(),

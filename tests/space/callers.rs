@@ -3,15 +3,17 @@
 use stele::proto::client::authpb::{Permission, permission};
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction::Get;
 use stele::proto::client::etcdserverpb::auth_client::AuthClient;
+use stele::proto::client::etcdserverpb::request_op::Request::RequestDeleteRange;
 use stele::proto::client::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest,
+    AuthUserGrantRoleRequest, AuthenticateRequest, DeleteRangeRequest, LeaseGrantRequest,
+    RequestOp, TxnRequest,
 };
 use stele::proto::client::space::space_client::SpaceClient;
 use stele::proto::client::space::{Quota, QuotaSetRequest};
 
 use crate::alarms::{QUOTA_BYTES, assert_stays_refused, start};
-use crate::client::{Client, LARGE, NO_SPACE};
+use crate::client::{Client, LARGE, NO_SPACE, SMALL, WRITE_BYTES};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
 
@@ -60,6 +62,25 @@ async fn the_deletions_of_a_user_who_may_not_compact_cost_no_history() {
     assert_eq!(root.count_at(2).await.unwrap(), 1);
     root.compact(revision).await.unwrap();
     tenant.wait_for_room().await;
+}
+
+#[tokio::test]
+async fn keys_that_are_deleted_twice_count_once() {
+    let (_server, mut client) = start("auto").await;
+    assert_eq!(client.fill(0.., SMALL).await.1.message(), NO_SPACE);
+    // About 1 % of the quota.
+    let request = Some(RequestDeleteRange(DeleteRangeRequest {
+        key: "runaway/000000/0".into(),
+        range_end: "runaway/000000/1".into(),
+        prev_kv: false,
+    }));
+    let txn = TxnRequest {
+        success: vec![RequestOp { request }; 10],
+        ..TxnRequest::default()
+    };
+    client.0.kv.txn(txn).await.unwrap();
+    assert_stays_refused(&mut client).await;
+    assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
 }
 
 #[tokio::test]
