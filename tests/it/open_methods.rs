@@ -34,8 +34,20 @@ const OPEN_TO_USERS: &[&str] = &[
     "Space.QuotaList",
 ];
 
-const ROOT: &str = r#"{"name":"root","password":"p"}"#;
-const ANN: &str = r#"{"name":"ann","password":"p"}"#;
+pub const ROOT: &str = r#"{"name":"root","password":"p"}"#;
+pub const ANN: &str = r#"{"name":"ann","password":"p"}"#;
+
+/// Adds root and Ann, and enables auth. Ann has no role.
+pub async fn enable_auth(server: &Target) {
+    for (path, body) in [
+        ("auth/user/add", ROOT),
+        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("auth/user/add", ANN),
+        ("auth/enable", "{}"),
+    ] {
+        post(server, None, path, body).await;
+    }
+}
 
 /// Each request takes the fields that it has from this object, which makes it valid. The key `a/7`
 /// exists and is attached to the lease 7, so it also holds the lock `a`.
@@ -60,13 +72,10 @@ async fn only_the_listed_methods_are_open() {
     for (path, body) in [
         ("lease/grant", r#"{"ID":7,"TTL":3600}"#),
         ("kv/put", r#"{"key":"YS83","lease":7}"#),
-        ("auth/user/add", ROOT),
-        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
-        ("auth/user/add", ANN),
-        ("auth/enable", "{}"),
     ] {
         post(&server, None, path, body).await;
     }
+    enable_auth(&server).await;
     let ann = post(&server, None, "auth/authenticate", ANN).await;
     let for_users = [OPEN_TO_ANYBODY, OPEN_TO_USERS].concat();
     for (token, open) in [(None, OPEN_TO_ANYBODY), (ann["token"].as_str(), &for_users)] {

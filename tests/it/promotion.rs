@@ -1,11 +1,9 @@
 //! Tests the token check of `/members/promote/` on the peer port, which scripts cannot reach.
 
+use crate::open_methods::{ANN, ROOT, enable_auth};
 use crate::support::web::Web;
 use crate::target::Target;
 use crate::watch_rights::post;
-
-const ROOT: &str = r#"{"name":"root","password":"p"}"#;
-const ANN: &str = r#"{"name":"ann","password":"p"}"#;
 
 /// The member does not exist, so a request that passes the check gets 404, as in etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -18,14 +16,7 @@ async fn a_forwarded_promotion_needs_the_token_of_root() {
         response.await.unwrap().status()
     };
     assert_eq!(status_with(None).await, 404);
-    for (path, body) in [
-        ("auth/user/add", ROOT),
-        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
-        ("auth/user/add", ANN),
-        ("auth/enable", "{}"),
-    ] {
-        post(&server, None, path, body).await;
-    }
+    enable_auth(&server).await;
     let ann = post(&server, None, "auth/authenticate", ANN).await;
     for token in [None, Some(""), Some("invalid"), ann["token"].as_str()] {
         assert_eq!(status_with(token).await, 500, "{token:?}");
