@@ -9,7 +9,7 @@
 //! - Another program reads a file. This starts a *hold*: no file of the log or the state is
 //!   deleted. It may come too late for kubeadm's first attempt, but not for the second.
 //!
-//! inotify does not tell who has opened a file. But the server never reopens the marker files, and
+//! inotify does not name the process that reads. But the server never reopens the marker files, and
 //! it closes a data file of the state only to delete it, unless it is short of descriptors. A copy
 //! reaches one or the other early, in any order.
 //!

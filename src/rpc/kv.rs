@@ -169,7 +169,7 @@ impl KvService {
     }
 
     /// If space is short, measures a request's deletions, and refuses them if they would fill the
-    /// disk. `if_root` describes a caller who may compact.
+    /// disk. `if_root` applies if the caller is root, or if auth is off.
     async fn watch_deletion(
         &self,
         caller: &Caller,

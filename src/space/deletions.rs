@@ -1,8 +1,8 @@
 //! Deletions on a member that is short of space.
 //!
 //! A deletion frees nothing until a compaction, and first takes more space, because the history
-//! records the deleted values. So a member refuses a deletion that would fill its disk. And if a
-//! caller who may compact deletes much during an alarm, the member gives up the history for it.
+//! records the deleted values. So a member refuses a deletion that would fill its disk. If root
+//! (or anybody, without auth) deletes much during an alarm, the member also compacts the history.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -52,8 +52,8 @@ pub struct StoreLimit {
     pub(super) free_bytes: AtomicU64,
     /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
     refused_bytes: AtomicU64,
-    /// What callers who may compact have deleted during this alarm, the size of the live keys before
-    /// that, and the revision up to which it has cost the history.
+    /// For rule 5: the bytes deleted during this alarm, the size of the live keys before those
+    /// deletions, and the revision up to which the history must be compacted.
     pub(super) deleted_bytes: AtomicU64,
     pub(super) peak_live_bytes: AtomicU64,
     pub(super) given_up_revision: AtomicI64,

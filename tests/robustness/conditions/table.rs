@@ -52,7 +52,7 @@ impl Row {
     }
 }
 
-/// What stele suffered and etcd did not. A broken guarantee counts whatever etcd did.
+/// The faults that only stele had. A broken guarantee counts even if etcd broke one too.
 fn faults(etcd: &Tally, stele: &Tally) -> Vec<&'static str> {
     let is_judged = |error: &&String| !(stele.are_timeouts_excused && error.contains("timed out"));
     let has_failed_calls = stele.failed_calls.iter().any(|error| is_judged(&error));
