@@ -18,6 +18,7 @@ mod kv;
 pub mod members;
 mod published;
 mod quotas;
+pub mod release;
 mod rights;
 mod rows;
 pub mod txn;
