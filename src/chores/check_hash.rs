@@ -12,6 +12,10 @@
 //! A hash also depends on the compacted revision, so two hashes are compared only if their
 //! compacted revisions are equal. The checks run in the order of etcd's `etcdserver/corrupt.go`.
 //! etcd always trusts the leader's hash; we trust the majority's, if there is a majority.
+//!
+//! etcd's hash includes the row that a restore with `--bump-revision` leaves. stele gives its own
+//! kind a hash without that row, because a member that an earlier release has imported or restored
+//! lacks it. A peer agrees if its hash is ours in either form.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,6 +72,16 @@ pub(super) struct Answer {
     revision: i64,
 }
 
+/// This member's hash.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OwnHash {
+    /// The revision that was hashed.
+    pub(super) at: i64,
+    pub(super) answer: Answer,
+    /// The hash without the bump row.
+    of_keys: u32,
+}
+
 /// Runs until consensus stops.
 pub async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
     let mut rounds = Rounds::every(interval);
@@ -105,8 +119,8 @@ pub async fn check_first(subject: &Subject, limit: Duration) -> Result<(), Misma
     if tokio::time::timeout(limit, reach).await.is_err() {
         tracing::warn!("not all members can be reached for the comparison of data");
     }
-    let (at, own) = own_answer(&subject.store).await?;
-    let answers = ask_others(subject, at).await;
+    let own = own_hash(&subject.store).await?;
+    let (answers, own) = (ask_others(subject, own).await, own.answer);
     let is_other = |answer: &Answer| {
         answer.compact_revision == own.compact_revision && answer.hash != own.hash
     };
@@ -124,9 +138,9 @@ pub async fn check_first(subject: &Subject, limit: Duration) -> Result<(), Misma
 }
 
 async fn corrupt_members(consensus: &Consensus, subject: &Subject) -> Result<Vec<u64>, String> {
-    let own = own_answer(&subject.store).await;
-    let (at, own) = own.map_err(|error| error.to_string())?;
-    let answers = ask_others(subject, at).await;
+    let own = own_hash(&subject.store).await;
+    let own = own.map_err(|error| error.to_string())?;
+    let (answers, own) = (ask_others(subject, own).await, own.answer);
     // The read barrier brings this member up to date with all healthy peers. So a peer that has
     // reported a higher revision than the one read below must be corrupt.
     let barrier = consensus.read_barrier().await;
@@ -170,28 +184,40 @@ fn judge(
     corrupt
 }
 
-/// Hashes the local store. Also returns the revision that was hashed.
-pub(super) async fn own_answer(store: &Store) -> Result<(i64, Answer), ReadError> {
+/// Hashes the local store at its current revision.
+pub(super) async fn own_hash(store: &Store) -> Result<OwnHash, ReadError> {
     let store = store.clone();
-    let hashing = tokio::task::spawn_blocking(move || store.hash_kv(0));
+    let hashing = tokio::task::spawn_blocking(move || {
+        let changes = store.changes()?;
+        let found = changes.hash_kv(0)?;
+        let of_keys = match changes.bumped_revision() {
+            Some(_) => changes.without_bump_row().hash_kv(0)?.hash,
+            None => found.hash,
+        };
+        let answer = Answer {
+            hash: found.hash,
+            compact_revision: found.compact_revision,
+            revision: found.revision,
+        };
+        Ok(OwnHash {
+            at: found.hash_revision,
+            answer,
+            of_keys,
+        })
+    });
     // The task panics only if the store panics, and that stops this member anyway.
-    let found = hashing.await.expect("hashing does not panic")?;
-    let answer = Answer {
-        hash: found.hash,
-        compact_revision: found.compact_revision,
-        revision: found.revision,
-    };
-    Ok((found.hash_revision, answer))
+    hashing.await.expect("hashing does not panic")
 }
 
-/// Collects the peers' hashes at `revision`. Leaves out peers that fail, for example because they
-/// have not reached that revision or have compacted it.
-pub(super) async fn ask_others(subject: &Subject, revision: i64) -> BTreeMap<u64, Answer> {
+/// Collects the peers' hashes at the revision of `own`. A peer that agrees gets the hash of
+/// `own.answer`. Leaves out peers that fail, for example because they have not reached that
+/// revision or have compacted it.
+pub(super) async fn ask_others(subject: &Subject, own: OwnHash) -> BTreeMap<u64, Answer> {
     let mut calls = JoinSet::new();
     for id in subject.others() {
         let peers = subject.peers.clone();
         calls.spawn(async move {
-            let call = peers.hash_kv(id, revision);
+            let call = peers.hash_kv(id, own.at);
             (id, tokio::time::timeout(ANSWER_LIMIT, call).await)
         });
     }
@@ -201,7 +227,10 @@ pub(super) async fn ask_others(subject: &Subject, revision: i64) -> BTreeMap<u64
         match outcome {
             Ok(Ok(response)) => {
                 let answer = Answer {
-                    hash: response.hash,
+                    hash: match response.hash == own.of_keys {
+                        true => own.answer.hash,
+                        false => response.hash,
+                    },
                     compact_revision: response.compact_revision,
                     revision: response.header.map_or(0, |header| header.revision),
                 };

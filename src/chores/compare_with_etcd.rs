@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use tracing::{error, info, warn};
 
-use super::check_hash::{Subject, ask_others, own_answer};
+use super::check_hash::{Subject, ask_others, own_hash};
 use crate::consensus::Consensus;
 
 /// The pause before the first comparison. Also used after a comparison that was inconclusive or
@@ -104,7 +104,7 @@ pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
 
 /// Returns the revision that was compared, and the result.
 async fn compare(subject: &Subject) -> (i64, Verdict) {
-    let (revision, own) = match own_answer(&subject.store).await {
+    let own = match own_hash(&subject.store).await {
         Ok(found) => found,
         Err(error) => {
             warn!(%error, "the keys were not compared with etcd's");
@@ -112,7 +112,8 @@ async fn compare(subject: &Subject) -> (i64, Verdict) {
         }
     };
     tokio::time::sleep(LAG).await;
-    let mut answers = ask_others(subject, revision).await;
+    let mut answers = ask_others(subject, own).await;
+    let (revision, own) = (own.at, own.answer);
     answers.retain(|_, answer| answer.compact_revision == own.compact_revision);
     let mut is_equal: BTreeMap<u64, bool> = answers
         .iter()

@@ -6,6 +6,10 @@
 //! if its key has not changed since, and otherwise in the log row that replaced it. One scan of
 //! `Current` and one of `Log` find all survivors, and a [`Sorter`] orders them.
 //!
+//! A restore with `--bump-revision` writes a row with an empty record, the *bump row*. etcd takes it
+//! for a put of a key with an empty name, which no client can read or delete. So the latest bump
+//! row survives every compaction, and counts in HashKV. This store keeps only its revision.
+//!
 //! HashKV and the export to a snapshot file both use these scans. A hash that matches etcd's
 //! therefore also verifies the exported data.
 
@@ -17,6 +21,7 @@ use super::record;
 use super::revision::{NEVER_COMPACTED, Revision};
 use super::shared::Shared;
 use super::values::Values;
+use super::{HashKv, ReadError};
 use crate::storage::{Bounds, Column, RowHead, Snapshot, Sorted, Sorter, StorageError, keys};
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
@@ -30,6 +35,8 @@ pub struct Changes {
     snapshot: Snapshot,
     revision: i64,
     compacted_revision: i64,
+    /// The revision of the bump row. It is never above the compacted revision.
+    bumped_revision: Option<i64>,
     /// The changes up to the compacted revision. Cached, because an export visits them twice.
     sorted: OnceLock<Sorted>,
 }
@@ -46,6 +53,7 @@ impl Changes {
         let compacted_revision = meta::read_revision(&snapshot, meta::COMPACT_SCHEDULED)?;
         let compacted_revision = compacted_revision.unwrap_or(NEVER_COMPACTED);
         Ok(Changes {
+            bumped_revision: meta::read_revision(&snapshot, meta::BUMPED)?,
             snapshot,
             revision,
             compacted_revision,
@@ -63,21 +71,44 @@ impl Changes {
         self.compacted_revision
     }
 
+    /// The revision of the bump row, if a restore has ever raised the revision.
+    pub fn bumped_revision(&self) -> Option<i64> {
+        self.bumped_revision
+    }
+
+    /// Leaves the bump row out of all later hashes and visits.
+    pub fn without_bump_row(self) -> Changes {
+        Changes {
+            bumped_revision: None,
+            sorted: OnceLock::new(),
+            ..self
+        }
+    }
+
+    /// Like [`Store::hash_kv`](super::Store::hash_kv), for these changes.
+    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
+        super::hash::hash_kv(self, revision)
+    }
+
     /// The underlying RocksDB snapshot, for reading other columns at the same point in time.
     pub(crate) fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// Visits every change. Stops at the first error from the visitor or from storage.
+    /// Visits every change of a key. Stops at the first error from the visitor or from storage.
     pub fn visit<E: From<StorageError>>(
         &self,
-        visit: impl FnMut(Change<'_>) -> Result<(), E>,
+        mut visit: impl FnMut(Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.visit_paced(|| Ok(()), visit)
+        let unless_bump_row = |change: Change<'_>| match change.record {
+            [] => Ok(()),
+            _ => visit(change),
+        };
+        self.visit_paced(|| Ok(()), unless_bump_row)
     }
 
-    /// Like [`Changes::visit`], but calls `pace` for each row that it reads while sorting the
-    /// compacted changes. `pace` may sleep, or return an error to abort the visit.
+    /// Like [`Changes::visit`], but includes the bump row. Calls `pace` for each row that it reads
+    /// while sorting the compacted changes. `pace` may sleep, or return an error to abort the visit.
     pub fn visit_paced<E: From<StorageError>>(
         &self,
         pace: impl Fn() -> Result<(), E>,
@@ -151,7 +182,7 @@ impl Changes {
 
     /// Visits the survivors that have not been overwritten or deleted by `revision`, in arbitrary
     /// order. Each is passed as a record, or as a stub that lacks its large value. Returns whether
-    /// any key is live at `revision`.
+    /// any key is live at `revision`. The bump row counts as a live key.
     pub(super) fn read_survivors<E: From<StorageError>>(
         &self,
         revision: i64,
@@ -165,6 +196,9 @@ impl Changes {
                 visit(Revision::new(main, sub), stored);
             }
         };
+        if let Some(main) = self.bumped_revision {
+            on_put(main, 0, &[]);
+        }
         let bounds = Bounds::default().bulk();
         let mut rows = self.snapshot.rows(Column::Current, bounds);
         rows.seek(KeyRange::all().start);

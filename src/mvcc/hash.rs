@@ -31,8 +31,7 @@ pub struct HashKv {
 /// The checksum starts with the name of etcd's bucket.
 const SEED: &[u8] = b"key";
 
-pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadError> {
-    let changes = Changes::new(shared)?;
+pub(super) fn hash_kv(changes: &Changes, revision: i64) -> Result<HashKv, ReadError> {
     let compacted_revision = changes.compacted_revision();
     if revision > 0 && revision < compacted_revision {
         return Err(ReadError::Compacted);
@@ -49,8 +48,8 @@ pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadErro
     if hash_revision > 0 {
         // MNT-21: if no key is live at `hash_revision`, etcd hashes the last put of every key that
         // was live at the compacted revision.
-        if compacted_revision > 0 && !append_survivors(&mut hash, &changes, hash_revision)? {
-            append_survivors(&mut hash, &changes, compacted_revision)?;
+        if compacted_revision > 0 && !append_survivors(&mut hash, changes, hash_revision)? {
+            append_survivors(&mut hash, changes, compacted_revision)?;
         }
         changes.visit_log(hash_revision, &mut |change| {
             hash = append_change(hash, change);

@@ -19,6 +19,7 @@ const ORDERED: &[Column] = &[Column::Log, Column::Values];
 pub struct Loader<'e> {
     engine: &'e Engine,
     compacted_revision: i64,
+    bumped_revision: Option<i64>,
     rows: Bulk<'e>,
 }
 
@@ -37,6 +38,7 @@ impl<'e> Loader<'e> {
         Loader {
             engine,
             compacted_revision,
+            bumped_revision: None,
             rows: Bulk::new(engine, ORDERED),
         }
     }
@@ -47,6 +49,7 @@ impl<'e> Loader<'e> {
         Loader {
             engine,
             compacted_revision,
+            bumped_revision: None,
             rows: Bulk::new(engine, &[Column::Log, Column::Values, Column::Current]),
         }
     }
@@ -138,6 +141,13 @@ impl<'e> Loader<'e> {
         self.rows.put(Column::Deleted, &by_revision, &[key])
     }
 
+    /// Records the bump row ([`Changes::bumped_revision`](super::Changes::bumped_revision)). No
+    /// change may have this revision.
+    pub fn bump_row(&mut self, revision: i64) {
+        assert!((FIRST_MAIN..=self.compacted_revision).contains(&revision));
+        self.bumped_revision = Some(revision);
+    }
+
     /// The record of a put, or its stub if the value is large.
     fn stored<'c>(&self, change: Change<'c>) -> Result<Cow<'c, [u8]>, StorageError> {
         let large_bytes = self.engine.large_value_bytes();
@@ -165,6 +175,9 @@ impl<'e> Loader<'e> {
             let compacted = self.compacted_revision.to_be_bytes();
             batch.put(Column::Meta, meta::COMPACT_SCHEDULED, &compacted);
             batch.put(Column::Meta, meta::COMPACT_FINISHED, &compacted);
+        }
+        if let Some(bumped) = self.bumped_revision {
+            batch.put(Column::Meta, meta::BUMPED, &bumped.to_be_bytes());
         }
         self.engine.write(batch)?;
         self.engine.flush()

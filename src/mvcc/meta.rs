@@ -8,6 +8,8 @@ pub(super) const APPLIED: &[u8] = b"applied";
 pub(super) const COMPACT_SCHEDULED: &[u8] = b"compact/scheduled";
 /// The revision (i64) of the last compaction whose rows have all been removed.
 pub(super) const COMPACT_FINISHED: &[u8] = b"compact/finished";
+/// The revision (i64) of the [bump row](super::changes), if the store has one.
+pub(super) const BUMPED: &[u8] = b"bumped";
 
 /// Reads a row that holds a revision.
 pub(super) fn read_revision(state: &impl Lookup, name: &[u8]) -> Result<Option<i64>, StorageError> {

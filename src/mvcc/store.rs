@@ -275,7 +275,7 @@ impl Store {
     /// The hash etcd would give for the same history (MNT-19 to MNT-21). Revision 0 means the
     /// current revision. Reads the whole store on the caller's thread.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
-        hash::hash_kv(&self.shared, revision)
+        self.changes()?.hash_kv(revision)
     }
 
     /// A hash over the current state. It is comparable between members, but not with etcd's

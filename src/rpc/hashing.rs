@@ -11,7 +11,7 @@ use tonic::Result;
 use super::blocking::in_turn;
 use super::header::HeaderSource;
 use crate::metrics;
-use crate::mvcc::Store;
+use crate::mvcc::{Changes, ReadError, Store};
 use crate::proto::etcdserverpb::HashKvResponse;
 
 /// Serves both clients and peers. All clones share one permit.
@@ -35,10 +35,24 @@ impl Hashing {
 
     /// The HashKV call (MNT-19).
     pub(super) async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse> {
+        self.hash_changes(revision, |changes| changes).await
+    }
+
+    /// See [`PeerCalls::hash_of_keys`](crate::consensus::PeerCalls::hash_of_keys).
+    pub(super) async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse> {
+        self.hash_changes(revision, Changes::without_bump_row).await
+    }
+
+    async fn hash_changes(
+        &self,
+        revision: i64,
+        select: fn(Changes) -> Changes,
+    ) -> Result<HashKvResponse> {
         let store = self.store.clone();
         let hash = move || {
             let _timer = metrics::MVCC_HASH_REV_DURATION_SECONDS.start_timer();
-            Ok(store.hash_kv(revision)?)
+            let changes = store.changes().map_err(ReadError::from)?;
+            Ok(select(changes).hash_kv(revision)?)
         };
         let found = in_turn(&self.turn, hash).await?;
         Ok(HashKvResponse {

@@ -63,6 +63,10 @@ impl PeerCalls for LocalPeerCalls {
         self.hashing.hash_kv(revision).await
     }
 
+    async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse> {
+        self.hashing.hash_of_keys(revision).await
+    }
+
     fn applied_index(&self) -> u64 {
         self.cluster.consensus.status().applied_index
     }

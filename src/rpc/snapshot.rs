@@ -18,7 +18,7 @@ use super::status;
 use crate::metrics;
 use crate::mvcc::Store;
 use crate::proto::etcdserverpb::SnapshotResponse;
-use crate::snapshot::{self, Piece, STORAGE_VERSION, SaveError};
+use crate::snapshot::{self, Piece, SaveError};
 
 /// How many 32 KiB pieces may be queued for the client, so that producing and sending overlap.
 const PIECES_AHEAD: usize = 16;
@@ -86,12 +86,12 @@ impl Snapshots {
             throttle.rest(&self.store);
             !is_cancelled()
         };
-        let send_piece = |piece: Piece| {
+        let send_piece = |piece: Piece, version: &str| {
             let response = SnapshotResponse {
                 header: None,
                 remaining_bytes: piece.remaining_bytes,
                 blob: piece.bytes,
-                version: STORAGE_VERSION.to_owned(),
+                version: version.to_owned(),
             };
             let (began, sending) = (Instant::now(), queue.send_timeout(Ok(response), timeout));
             let sent = runtime.block_on(self.shutdown.run_until_cancelled(sending));
@@ -101,7 +101,7 @@ impl Snapshots {
         let changes = self.store.changes().map_err(SaveError::from);
         let sent = changes.and_then(|changes| {
             info!(revision = changes.revision(), "sending a snapshot");
-            snapshot::stream(&changes, go_on, send_piece)
+            snapshot::stream_with_version(&changes, go_on, send_piece)
         });
         let seconds = timer.stop_and_record();
         match sent {

@@ -71,6 +71,18 @@ impl ClusterRows {
     }
 }
 
+/// Reads only the cluster version, so that the rows of former members cannot fail a restore.
+pub(super) fn cluster_version(file: &SnapshotFile) -> Result<Option<Version>, FileError> {
+    let mut version = None;
+    visit_rows(&file.reader, CLUSTER, |key, value| {
+        if key == schema::CLUSTER_VERSION {
+            version = Some(parse_version(str::from_utf8(value)?)?);
+        }
+        Ok(())
+    })?;
+    Ok(version)
+}
+
 /// Parses a version of etcd, such as `3.6.0`.
 pub fn parse_version(text: &str) -> Result<Version, String> {
     let mut numbers = text.split('.').map(str::parse);

@@ -4,8 +4,7 @@
 //! Three things are left out, because they can differ between healthy members:
 //!
 //! - The remaining time of a lease. etcd stores it only from cluster version 3.6 on.
-//! - The buckets `meta` and `cluster`. They describe the file. The snapshots that stele sends to
-//!   clients always have the schema of etcd 3.7, even if the cluster version is lower.
+//! - The buckets `meta` and `cluster`. They describe the file.
 //! - The order of a role's permissions that begin at the same key.
 //!
 //! Files that were saved while clients wrote differ in their newest changes. The keys are therefore

@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::thread;
 use thiserror::Error;
@@ -25,6 +26,12 @@ pub enum FileError {
     Format(#[from] bolt::Error),
     #[error("an etcd that runs writes to it: stop it first, or save a snapshot of it")]
     InUse,
+    #[error(
+        "this file is stele's placeholder for etcd's member/snap/db. It holds no data, so a copy of \
+         it is no backup. Take a backup with `etcdctl snapshot save FILE` or `stele snapshot save \
+         FILE` while the member runs, or copy the whole data directory"
+    )]
+    Placeholder,
     #[error("snapshot missing hash but --skip-hash-check=false")]
     NoChecksum,
     #[error("expected sha256 [{expected}], got [{found}]")]
@@ -49,6 +56,9 @@ const MAX_REVISION: i64 = i64::MAX / 2;
 /// The largest record accepted. The limit is larger than any request, but small enough that a
 /// record and its predecessor fit into one row of the store's log column.
 const MAX_RECORD_BYTES: usize = 1 << 30;
+
+/// How the file `member/snap/db` begins in a data directory of stele.
+const PLACEHOLDER_START: &[u8] = b"This member belongs to stele";
 
 /// The length of the SHA-256 checksum at the end of a saved snapshot.
 pub const CHECKSUM_LEN: usize = 32;
@@ -80,6 +90,11 @@ impl SnapshotFile {
     /// Opens a file and reads all of it. A checksum, if present, must match.
     pub fn open(path: &Path, needs_checksum: bool) -> Result<SnapshotFile, FileError> {
         let file = File::open(path)?;
+        let mut start = [0; PLACEHOLDER_START.len()];
+        // A file that cannot be read here is refused below.
+        if file.read_exact_at(&mut start, 0).is_ok() && start == PLACEHOLDER_START {
+            return Err(FileError::Placeholder);
+        }
         // A database's size is a multiple of 512, so 32 extra bytes must be the checksum.
         let has_checksum = file.metadata()?.len() % 512 == CHECKSUM_LEN as u64;
         if needs_checksum && !has_checksum {
@@ -140,11 +155,28 @@ impl SnapshotFile {
     /// has not finished. If the file also lacks revisions above the compacted one, the highest
     /// missing revision is returned instead.
     pub fn compacted_revision(&self) -> i64 {
-        let compacted = self.survey.compacted.unwrap_or(-1);
+        // etcdutl always compacts to the revision of its bump row.
+        let compacted = self.survey.compacted.max(self.survey.bumped).unwrap_or(-1);
         // Revision 1 is the empty store and never has a row, so it does not count as missing.
         match self.survey.last_missing {
             missing if missing > compacted.max(1) => missing,
             _ => compacted,
+        }
+    }
+
+    /// The revision of the latest empty row that a restore with `--bump-revision` has written.
+    /// etcd's next compaction removes the earlier ones, and its hashes already leave them out.
+    pub fn bumped_revision(&self) -> Option<i64> {
+        self.survey.bumped
+    }
+
+    /// The revision of a store that is restored with `--bump-revision amount`. etcdutl counts from
+    /// the file's last row, which can be older than the file's revision. So does this method, unless
+    /// the revision would then not rise.
+    pub(super) fn revision_bumped_by(&self, amount: i64) -> i64 {
+        match self.survey.revision + amount {
+            bumped if bumped > self.revision() => bumped,
+            _ => self.revision() + amount,
         }
     }
 
@@ -156,7 +188,7 @@ impl SnapshotFile {
     /// Visits the history in the order of revisions.
     pub fn visit(&self, mut visit: impl FnMut(&FoundChange<'_>)) -> Result<(), FileError> {
         visit_rows(&self.reader, schema::KEY, |key, record| {
-            if !is_raised_revision(record) {
+            if !is_bump_row(record) {
                 visit(&FoundChange::parse(key, record)?);
             }
             Ok(())
@@ -181,7 +213,7 @@ impl SnapshotFile {
             if main > revision {
                 return Ok(());
             }
-            let user_key = match is_raised_revision(record) {
+            let user_key = match is_bump_row(record) {
                 true => b"",
                 false => FoundChange::parse(key, record)?.user_key,
             };
@@ -224,6 +256,8 @@ struct Survey {
     last_missing: i64,
     /// The revision of the last compaction, finished or not.
     compacted: Option<i64>,
+    /// The revision of the last bump row.
+    bumped: Option<i64>,
     version: String,
     /// An estimate of the number of live keys: creations minus deletions.
     keys_estimate: usize,
@@ -283,16 +317,20 @@ impl Survey {
             self.keys_estimate = self.keys_estimate.saturating_sub(1);
         }
         (self.revision, self.sub) = (main, sub);
-        if !is_raised_revision(record) {
+        if !is_bump_row(record) {
             let found = FoundChange::parse(key, record)?;
             self.keys_estimate += usize::from(found.version == 1);
+        } else if sub == 0 && !is_tombstone {
+            self.bumped = Some(main);
+        } else {
+            return Err("a change has no record");
         }
         Ok(())
     }
 }
 
 /// Whether this is the empty row that etcdutl writes for `--bump-revision`.
-pub(super) fn is_raised_revision(record: &[u8]) -> bool {
+pub(super) fn is_bump_row(record: &[u8]) -> bool {
     record.is_empty()
 }
 

@@ -33,4 +33,4 @@ pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};
 pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
 pub use save::SaveError;
 pub use schema::STORAGE_VERSION;
-pub use stream::{Piece, stream};
+pub use stream::{Piece, stream, stream_with_version};

@@ -7,13 +7,16 @@
 //! A restored member starts as if it had applied the first entry of a new cluster. Its raft log
 //! begins after that entry, so members that join later receive a snapshot.
 
-use super::file::{FileError, SnapshotFile, is_raised_revision, row_error, visit_rows};
+use super::cluster::cluster_version;
+use super::file::{FileError, SnapshotFile, is_bump_row, row_error, visit_rows};
 use super::index::{LastChanges, sort_by_user_key};
 use super::schema::{self, Lease};
 use crate::auth::table::Accounts;
 use crate::lease::table::{Checkpoint, LeaseTable};
 use crate::machine::members::{Identity, Start};
-use crate::machine::{put_alarm, put_quota};
+use crate::machine::release::LOWEST_SAFE;
+use crate::machine::version::Version;
+use crate::machine::{ImportedCluster, put_alarm, put_quota};
 use crate::mvcc::{Earlier, FoundChange, Loader};
 use crate::proto::etcdserverpb::{AlarmMember, Member};
 use crate::proto::space::Quota;
@@ -44,7 +47,8 @@ pub struct Founding {
     /// All members of the new cluster.
     pub members: Vec<Member>,
     /// The amount to add to the store's revision. If it is not 0, all history is also compacted,
-    /// which makes clients reload any data that they cached after the snapshot was taken.
+    /// which makes clients reload any data that they cached after the snapshot was taken. The store
+    /// gets the same revision and HashKV as one that etcdutl restores.
     pub raise_revision_by: i64,
 }
 
@@ -82,12 +86,26 @@ pub fn restore(
         put_quota(&mut rows, &quota);
     }
     engine.write(rows)?;
+    // As in a converted cluster, the etcd that the data came from can still take it back.
+    if let Some(version) = cluster_version(file)?.filter(is_of_older_etcd) {
+        let cluster = ImportedCluster {
+            version: Some(version),
+            ..ImportedCluster::default()
+        };
+        cluster.write(&engine, None)?;
+    }
     founding
         .identity
         .bootstrap(&engine, &founding.members, Start::NewCluster)?;
     drop(engine);
     new.finish().map_err(RestoreError::Finish)?;
     Ok(restored)
+}
+
+/// Whether this is the version of an earlier etcd that can share a cluster with stele.
+fn is_of_older_etcd(version: &Version) -> bool {
+    let oldest = (LOWEST_SAFE[0].major, LOWEST_SAFE[0].minor);
+    (oldest..Version::OWN.release()).contains(&version.release())
 }
 
 /// Loads everything except the members into an empty engine. `dir` must be on the engine's disk.
@@ -98,16 +116,17 @@ pub fn load(
     raise_revision_by: i64,
     mut report: impl FnMut(f64),
 ) -> Result<Restored, RestoreError> {
-    let revision = file.revision() + raise_revision_by;
-    let compacted_revision = match raise_revision_by {
-        0 => file.compacted_revision(),
-        _ => revision,
-    };
+    let raised = (raise_revision_by != 0).then(|| file.revision_bumped_by(raise_revision_by));
+    let revision = raised.unwrap_or(file.revision());
+    let compacted_revision = raised.unwrap_or(file.compacted_revision());
     let sorts_in_memory = is_short_of_room(file, dir);
     let mut loader = match sorts_in_memory {
         true => Loader::for_sorted_keys(engine, compacted_revision),
         false => Loader::new(engine, compacted_revision),
     };
+    if let Some(bumped) = raised.or(file.bumped_revision()) {
+        loader.bump_row(bumped);
+    }
     let mut done = 0;
     let index = read_history(file, |found, earlier| {
         done += 1;
@@ -158,7 +177,7 @@ fn read_history<'f>(
     let compacted = file.compacted_revision().max(1);
     let mut last = (compacted, 0);
     while let Some(entry) = cursor.next_entry().map_err(FileError::from)? {
-        if is_raised_revision(entry.value) {
+        if is_bump_row(entry.value) {
             continue;
         }
         let damaged = |problem| row_error(schema::KEY, entry.key, problem);
@@ -193,6 +212,7 @@ pub fn check(file: &SnapshotFile) -> Result<(), RestoreError> {
     all_of::<Lease>(file, schema::LEASE)?;
     alarms_and_accounts(file)?;
     quotas(file)?;
+    cluster_version(file)?;
     Ok(())
 }
 

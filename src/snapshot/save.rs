@@ -148,14 +148,9 @@ pub(super) fn small_buckets(
             schema::CLUSTER_VERSION,
             version.text().as_bytes(),
         );
-        // etcd 3.6 introduced the storage version row, and treats a file without it as 3.5.
-        if version.release() >= (3, 6) {
-            put(
-                schema::META,
-                schema::STORAGE_VERSION_NAME,
-                version.text().as_bytes(),
-            );
-        }
+    }
+    if let Some(text) = version.and_then(storage_version) {
+        put(schema::META, schema::STORAGE_VERSION_NAME, text.as_bytes());
     }
     let (index, term) = contents.applied;
     put(schema::META, schema::APPLIED_INDEX, &index.to_be_bytes());
@@ -168,6 +163,12 @@ pub(super) fn small_buckets(
         put(schema::META, schema::COMPACT_FINISHED, compacted.as_ref());
     }
     buckets
+}
+
+/// The storage version of a cluster's databases. etcd 3.6 introduced it, and treats a file without
+/// it as 3.5.
+pub(super) fn storage_version(cluster: Version) -> Option<String> {
+    (cluster.release() >= (3, 6)).then(|| cluster.text())
 }
 
 pub(super) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {

@@ -2,7 +2,7 @@
 //!
 //! | bucket | key | value |
 //! |---|---|---|
-//! | `key` | revision ([`ChangeKey`](crate::mvcc::ChangeKey)) | `mvccpb.KeyValue`; a tombstone has only the key |
+//! | `key` | revision ([`ChangeKey`](crate::mvcc::ChangeKey)) | `mvccpb.KeyValue`; a tombstone has only the key, and the row of `--bump-revision` is empty |
 //! | `lease` | id (8, big-endian) | [`Lease`] |
 //! | `alarm` | `etcdserverpb.AlarmMember` | nothing |
 //! | `auth` | `authEnabled`, `authRevision` | 1 or 0 (1 byte), the revision (8, big-endian) |
@@ -53,7 +53,7 @@ pub(super) const COMPACT_SCHEDULED: &[u8] = b"scheduledCompactRev";
 pub(super) const COMPACT_FINISHED: &[u8] = b"finishedCompactRev";
 pub(super) const STORAGE_VERSION_NAME: &[u8] = b"storageVersion";
 
-/// The etcd version whose schema we write. The server also reports it as its storage version.
+/// The newest schema that we write. The server reports it as its storage version.
 pub const STORAGE_VERSION: &str = "3.7.0";
 
 /// `leasepb.Lease`.

@@ -1,6 +1,9 @@
 //! Cuts a snapshot into the pieces that a client receives, and appends its checksum.
+//!
+//! The file has the schema of the cluster version, so the etcd that a cluster came from can restore
+//! it.
 
-use super::save::{SaveError, save, small_buckets};
+use super::save::{SaveError, save, small_buckets, storage_version};
 use crate::machine::Contents;
 use crate::machine::version::Version;
 use crate::mvcc::Changes;
@@ -29,16 +32,29 @@ pub fn stream(
     go_on: impl FnMut() -> bool,
     mut send: impl FnMut(Piece) -> bool,
 ) -> Result<(), SaveError> {
+    stream_with_version(changes, go_on, |piece, _| send(piece))
+}
+
+/// Like [`stream()`], but `send` also gets the file's storage version, which is empty before 3.6.
+pub fn stream_with_version(
+    changes: &Changes,
+    go_on: impl FnMut() -> bool,
+    mut send: impl FnMut(Piece, &str) -> bool,
+) -> Result<(), SaveError> {
+    let contents = Contents::read(changes)?;
+    let version = contents.version.unwrap_or(Version::OWN);
+    let buckets = small_buckets(changes, &contents, Some(version));
+    drop(contents);
+    let stored_as = storage_version(version).unwrap_or_default();
     let open = |remaining_bytes| PieceWriter {
         remaining_bytes,
         buffer: Vec::with_capacity(BURST_BYTES),
         hasher: Sha256::new(),
-        send: move |piece| match send(piece) {
+        send: move |piece| match send(piece, &stored_as) {
             true => Ok(()),
             false => Err(io::ErrorKind::BrokenPipe.into()),
         },
     };
-    let buckets = small_buckets(changes, &Contents::read(changes)?, Some(Version::OWN));
     match save(changes, &buckets, open, go_on).and_then(|pieces| Ok(pieces.finish()?)) {
         Err(SaveError::Write(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             Err(SaveError::GivenUp)

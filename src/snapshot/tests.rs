@@ -269,7 +269,10 @@ fn try_restore(bytes: &[u8], raise_revision_by: i64) -> Option<(TempDir, Restore
     let dir = root.path().join("data");
     let restored = restore(&file, &dir, &founding(raise_revision_by), |_| ()).ok();
     assert_eq!(restored.is_some(), dir.exists());
-    assert_eq!(restored?.revision, file.revision() + raise_revision_by);
+    assert_eq!(
+        restored?.revision == file.revision(),
+        raise_revision_by == 0
+    );
     Some((root, restored?))
 }
 
@@ -277,13 +280,20 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn stores_survive_three_rounds(steps in vec(any_step(), 0..80)) {
+    fn stores_survive_three_rounds(steps in vec(any_step(), 0..80), bumps in 0..3_usize) {
         let mut fixture = Fixture::after(&steps);
+        for _ in 0..bumps {
+            fixture = Fixture::restore(&fixture.stream(), 1000).unwrap();
+            for (number, step) in steps.iter().enumerate().take(20) {
+                fixture.step(number, step);
+            }
+        }
         for _ in 0..3 {
             let (view, bytes) = (fixture.view(), fixture.stream());
             let file = open(&bytes, true).unwrap();
             prop_assert_eq!(file.revision(), fixture.store.revision());
-            prop_assert_eq!(file.status().unwrap().keys as i64, fixture.store.keys_total());
+            let keys = fixture.store.keys_total() + i64::from(bumps > 0);
+            prop_assert_eq!(file.status().unwrap().keys as i64, keys);
             let revisions = view.compacted.max(1)..;
             for (revision, &hash) in revisions.zip(&view.hashes) {
                 prop_assert_eq!(hash_kv(&file, revision).unwrap().hash, hash);
@@ -456,6 +466,97 @@ fn raising_the_revision_compacts_the_history() {
     // A store with a raised revision can be saved again.
     let again = open(&fixture.stream(), true).unwrap();
     assert_eq!(again.revision(), revision + 1);
+}
+
+/// A database with a put of one key at revision 2, and the empty rows that etcdutl writes.
+fn bumped_database(bumps: &[i64]) -> Vec<u8> {
+    let put = KeyValue {
+        key: key(0),
+        create_revision: 2,
+        mod_revision: 2,
+        version: 1,
+        ..KeyValue::default()
+    };
+    let at = |main| ChangeKey::new(main, 0, false).as_ref().to_vec();
+    let mut rows = BTreeMap::from([(at(2), put.encode_to_vec())]);
+    rows.extend(bumps.iter().map(|&main| (at(main), Vec::new())));
+    let compacted = |&main| (schema::COMPACT_SCHEDULED.to_vec(), at(main));
+    let meta = bumps.iter().map(compacted).collect();
+    encode(&[(schema::KEY.to_vec(), rows), (schema::META.to_vec(), meta)].into())
+}
+
+#[test]
+fn the_last_bump_row_stays_in_the_hash() {
+    let of_file = |bytes: &[u8]| hash_kv(&open(bytes, false).unwrap(), 0).unwrap().hash;
+    let of_store = |fixture: &Fixture| fixture.store.hash_kv(0).unwrap().hash;
+    let expected = of_file(&bumped_database(&[2002]));
+    assert_ne!(expected, of_file(&bumped_database(&[])));
+    for (bumps, raise_revision_by) in [
+        (&[2002][..], 0),
+        (&[1002, 2002], 0),
+        (&[], 2000),
+        (&[1002], 1000),
+    ] {
+        let mut fixture = Fixture::restore(&bumped_database(bumps), raise_revision_by).unwrap();
+        assert_eq!(fixture.store.revision(), 2002);
+        assert_eq!(of_store(&fixture), expected, "{bumps:?}");
+        let changes = fixture.store.changes().unwrap().without_bump_row();
+        let of_keys = changes.hash_kv(0).unwrap().hash;
+        assert_eq!(of_keys, of_file(&bumped_database(&[])));
+
+        // The row outlives all keys and compactions, and reaches etcd in a raft snapshot.
+        for step in [Step::Delete(0, 0), Step::Put(1, 0, 0), Step::Delete(1, 1)] {
+            fixture.step(0, &step);
+        }
+        fixture.step(0, &Step::Compact(0));
+        let row_alone = [schema::KEY, ChangeKey::new(2002, 0, false).as_ref()].concat();
+        assert_eq!(of_store(&fixture), crc32c::crc32c(&row_alone));
+        let snapshot = PeerSnapshot::of(fixture.store.changes().unwrap()).unwrap();
+        let database = snapshot.save(|_| Vec::new(), || true).unwrap();
+        assert_eq!(of_file(&database), of_store(&fixture));
+    }
+}
+
+/// etcdutl adds the amount to the revision of the last row, which is 0 in an empty store.
+#[test]
+fn a_bump_counts_from_the_last_row_but_always_raises_the_revision() {
+    let empty = Fixture::after(&[]).stream();
+    for (amount, expected) in [(1000, 1000), (1, 2)] {
+        let restored = Fixture::restore(&empty, amount).unwrap();
+        assert_eq!(restored.store.revision(), expected);
+    }
+}
+
+#[test]
+fn a_snapshot_has_the_version_of_the_etcd_that_its_data_came_from() {
+    for (from, cluster, storage) in [
+        ("3.4.0", "3.7.0", "3.7.0"),
+        ("3.5.0", "3.5.0", ""),
+        ("3.6.0", "3.6.0", "3.6.0"),
+        ("3.7.0", "3.7.0", "3.7.0"),
+    ] {
+        let version = [(schema::CLUSTER_VERSION.to_vec(), from.into())].into();
+        let buckets = [(schema::KEY, BTreeMap::new()), (schema::CLUSTER, version)];
+        let database = encode(&buckets.map(|(name, rows)| (name.to_vec(), rows)).into());
+        let fixture = Fixture::restore(&database, 0).unwrap();
+        let file = open(&fixture.stream(), true).unwrap();
+        let found = ClusterRows::read(&file).unwrap().cluster.version;
+        assert_eq!(found.unwrap().text(), cluster);
+        assert_eq!(file.status().unwrap().version, storage);
+        let changes = fixture.store.changes().unwrap();
+        stream_with_version(&changes, || true, |_, told| told == storage).unwrap();
+    }
+}
+
+#[test]
+fn a_copy_of_the_placeholder_is_explained() {
+    let root = TempDir::new().unwrap();
+    let _dir = open_data_dir(root.path()).unwrap();
+    let copy = fs::read(storage::data_dir::etcd_database(root.path())).unwrap();
+    for needs_checksum in [true, false] {
+        let error = open(&copy, needs_checksum).err().unwrap().to_string();
+        assert!(error.contains("no backup") && error.contains("snapshot save"));
+    }
 }
 
 #[test]

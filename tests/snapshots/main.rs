@@ -5,6 +5,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod bumped;
 mod inspect;
 mod kills;
 mod no_hard_links;

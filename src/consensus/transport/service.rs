@@ -64,6 +64,12 @@ pub trait PeerCalls: Send + Sync + 'static {
 
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status>;
 
+    /// The hash that peers running stele get: HashKV without the row that `--bump-revision` leaves.
+    /// Earlier releases dropped that row, so healthy members may differ in it.
+    async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse, Status> {
+        self.hash_kv(revision).await
+    }
+
     fn applied_index(&self) -> u64;
 
     /// The cluster's id and its members.
@@ -277,7 +283,7 @@ impl Peer for PeerService {
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
         self.admit(request.metadata())?;
-        let response = self.calls.hash_kv(request.get_ref().revision).await?;
+        let response = self.calls.hash_of_keys(request.get_ref().revision).await?;
         Ok(Response::new(response))
     }
 

@@ -1,0 +1,96 @@
+//! Tests clusters that were restored with `--bump-revision`, which leaves a row that counts in
+//! HashKV.
+
+use stele::proto::client::etcdserverpb::{CompactionRequest, DeleteRangeRequest, HashKvRequest};
+
+use crate::support::process::{Program, Server, Settings};
+use crate::tools::{Tool, run};
+use crate::workload::Workload;
+use crate::{restored, save};
+
+const BUMP: [&str; 2] = ["--bump-revision=1000000", "--mark-compacted"];
+
+/// The revision and the hash.
+async fn hash_of(server: &Server) -> (i64, u32) {
+    let mut maintenance = server.clients().maintenance;
+    let answer = maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
+    let answer = answer.unwrap().into_inner();
+    (answer.header.unwrap().revision, answer.hash)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd and its tools: make compat"]
+async fn both_tools_bump_alike() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("saved.db");
+    let mut etcd = Server::start(Settings::new(Program::Etcd)).await;
+    // The first snapshot has no keys, and the second has the row of the first bump.
+    for is_first in [true, false] {
+        save(Tool::Etcdctl, &etcd, &file);
+        let stele = restored(Tool::Stele, &file, &BUMP).await;
+        etcd = restored(Tool::Etcdutl, &file, &BUMP).await;
+        assert_eq!(hash_of(&stele).await, hash_of(&etcd).await);
+        save(Tool::Stele, &stele, &file);
+        let back = restored(Tool::Etcdutl, &file, &[]).await;
+        assert_eq!(hash_of(&back).await, hash_of(&etcd).await);
+        if is_first {
+            Workload::new(1).run(&etcd).await;
+        }
+    }
+    let expected = hash_of(&etcd).await;
+    etcd.stop().await;
+    etcd.settings_mut().program = Program::Stele;
+    etcd.restart().await;
+    assert_eq!(hash_of(&etcd).await, expected, "after an import");
+}
+
+/// Earlier releases dropped the row, so a member that they have imported or restored lacks it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_the_row_is_not_corrupt() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = ["at-2.db", "compacted-at-4.db"].map(|name| dir.path().join(name));
+    let source = Server::start(Settings::new(Program::Stele)).await;
+    let mut clients = source.clients();
+    clients.put("kept", "").await;
+    save(Tool::Stele, &source, &files[0]);
+    clients.put("gone", "").await;
+    let deletion = DeleteRangeRequest {
+        key: "gone".into(),
+        ..DeleteRangeRequest::default()
+    };
+    clients.kv.delete_range(deletion).await.unwrap();
+    let compaction = CompactionRequest {
+        revision: 4,
+        physical: false,
+    };
+    clients.kv.compact(compaction).await.unwrap();
+    save(Tool::Stele, &source, &files[1]);
+
+    let restore = |servers: &mut [Server]| {
+        let flags = [&["--bump-revision=2", "--mark-compacted"][..], &[]];
+        for ((server, file), flags) in servers.iter_mut().zip(&files).zip(flags) {
+            let member = server.settings_mut().membership.clone().unwrap();
+            let mut arguments = vec![
+                "snapshot".to_owned(),
+                "restore".to_owned(),
+                file.display().to_string(),
+                format!("--data-dir={}", server.data_dir().display()),
+                format!("--name={}", member.name),
+                format!("--initial-cluster={}", member.initial_cluster),
+                format!("--initial-advertise-peer-urls={}", server.peer_url()),
+            ];
+            arguments.extend(flags.iter().map(ToString::to_string));
+            run(Tool::Stele, &arguments);
+        }
+    };
+    let settings = Settings::new(Program::Stele).log_level("info");
+    let settings = settings.argument("--feature-gates=InitialCorruptCheck=true");
+    let members = Server::start_named(&settings, &["with", "without"], restore).await;
+    let members = members.unwrap_or_else(|error| panic!("{error}"));
+    let (with, without) = (hash_of(&members[0]).await, hash_of(&members[1]).await);
+    assert!(with.0 == without.0 && with.1 != without.1);
+    for member in &members {
+        let log = std::fs::read_to_string(member.log_path()).unwrap();
+        assert!(log.contains(r#""answered":1"#), "{log}");
+    }
+}
