@@ -26,7 +26,7 @@ mod tests;
 pub mod v2_store;
 
 pub use cluster::{ClusterRows, parse_version};
-pub use compare::{Comparison, DifferingItem, compare};
+pub use compare::{Comparison, DifferingItem, MemberSource, compare, compare_members};
 pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
 pub use hash::{HashError, hash_kv};
 pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};

@@ -548,6 +548,60 @@ fn a_snapshot_has_the_version_of_the_etcd_that_its_data_came_from() {
     }
 }
 
+fn file_with(bucket: &[u8], key: &[u8], value: Vec<u8>) -> SnapshotFile {
+    let rows = BTreeMap::from([(key.to_vec(), value)]);
+    let buckets = [
+        (schema::KEY.to_vec(), BTreeMap::new()),
+        (bucket.to_vec(), rows),
+    ];
+    open(&encode(&buckets.into()), false).unwrap()
+}
+
+#[test]
+fn passwords_are_compared_only_if_their_salts_are_equal() {
+    let with_hash = |(salt, digest): (&str, &str)| {
+        let user = User {
+            name: "ann".into(),
+            password: format!("$2a$10${}{}", salt.repeat(22), digest.repeat(31)).into(),
+            ..User::default()
+        };
+        file_with(schema::AUTH_USERS, b"ann", user.encode_to_vec())
+    };
+    for (other, differences, notes) in [
+        (("a", "x"), 0, 0),
+        (("b", "y"), 0, 1),
+        (("a", "y"), 1, 0),
+        (("b", ""), 1, 0),
+    ] {
+        let files = [("a", "x"), other].map(with_hash);
+        let sources = [MemberSource::File, MemberSource::File];
+        let (found, salted) = compare_members(&files, &sources).unwrap();
+        assert_eq!((found.others.len(), salted.len()), (differences, notes));
+    }
+}
+
+#[test]
+fn a_served_member_list_replaces_stale_rows() {
+    let member = |name: &str| Member {
+        id: 1,
+        name: name.to_owned(),
+        ..Member::default()
+    };
+    let files = ["current", "stale"].map(|name| {
+        let row = save::to_json(&crate::proto::JsonMember::from(&member(name)));
+        file_with(schema::MEMBERS, b"1", row)
+    });
+    for (source, differences) in [
+        (MemberSource::File, 1),
+        (MemberSource::Served(vec![member("current")]), 0),
+        (MemberSource::Served(vec![member("wrong")]), 1),
+        (MemberSource::Unknown, 0),
+    ] {
+        let (found, _) = compare_members(&files, &[MemberSource::File, source]).unwrap();
+        assert_eq!(found.others.len(), differences);
+    }
+}
+
 #[test]
 fn a_copy_of_the_placeholder_is_explained() {
     let root = TempDir::new().unwrap();

@@ -3,12 +3,12 @@
 //! It downloads a snapshot from each member, because no other call returns all data and also works
 //! on learners. While clients write, the snapshots are taken at slightly different moments. Keys
 //! can still be compared at a common revision. A difference in other data is reported only if the
-//! next round of snapshots shows it again.
+//! next round of snapshots shows it again. A member that is starting gets a short time to come up.
 
 use std::fmt::Write as _;
 use std::fs::File;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use futures_util::future::try_join_all;
@@ -18,8 +18,24 @@ use super::{ClientOptions, Connector, Link, status_text};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::http::Url;
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
-use crate::proto::client::etcdserverpb::{Member, MemberListRequest};
-use crate::snapshot::{Comparison, DifferingItem, SnapshotFile, compare};
+use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::proto::client::etcdserverpb::{Member, MemberListRequest, StatusRequest};
+use crate::snapshot::{
+    Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
+};
+
+/// How long to wait for members that are starting.
+const START_LIMIT: Duration = Duration::from_secs(15);
+
+const NOT_STARTED: &str = "it has not started yet";
+
+/// Parts of the errors that a starting member causes.
+const WHILE_STARTING: [&str; 4] = [
+    NOT_STARTED,
+    "Connection refused",
+    "etcdserver: no leader",
+    "etcdserver: request timed out",
+];
 
 /// Limit on rounds of snapshots. More than two rounds are needed only if a compaction happens
 /// between the snapshots of one round.
@@ -49,16 +65,24 @@ impl CheckTool {
     /// Returns the text to print if the members have the same data.
     pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
         let CheckTool::Cluster(CheckOptions { client }) = self;
-        let (members, outcome) = client.run_with_connector(async |link, connector| {
-            let members = list_members(link).await?;
-            let outcome = compare_in_rounds(client, connector, &members).await?;
-            Ok((members, outcome))
-        })?;
+        let limit = client.command_timeout.unwrap_or(START_LIMIT);
+        let deadline = Instant::now() + limit.min(START_LIMIT);
+        let is_starting = |text: &str| WHILE_STARTING.iter().any(|part| text.contains(part));
+        let (members, outcome) = loop {
+            let compared = client.run_with_connector(async |link, connector| {
+                let members = list_members(link).await?;
+                let outcome = compare_in_rounds(client, connector, &members).await?;
+                Ok((members, outcome))
+            });
+            match compared {
+                Err(failure) if is_starting(&failure.text) && Instant::now() < deadline => {
+                    std::thread::sleep(PAUSE);
+                }
+                compared => break compared?,
+            }
+        };
         match outcome {
-            Ok(revision) => Ok(format!(
-                "the {} members have the same data at revision {revision}\n",
-                members.len()
-            )),
+            Ok((revision, salted)) => Ok(agreement(members.len(), revision, &salted)),
             Err(differences) => Err(Failure::new(EXIT_ERROR, report(&members, &differences))),
         }
     }
@@ -70,12 +94,13 @@ async fn list_members(link: Link) -> Result<Vec<Member>, String> {
     Ok(response.map_err(status_text)?.into_inner().members)
 }
 
-/// Returns the revision at which the members agree, or the differences that were confirmed.
+/// Returns the revision at which the members agree and the users whose passwords were not compared,
+/// or the differences that were confirmed.
 async fn compare_in_rounds(
     client: &ClientOptions,
     connector: &Connector,
     members: &[Member],
-) -> Result<Result<i64, Vec<DifferingItem>>, String> {
+) -> Result<Result<(i64, Vec<String>), Vec<DifferingItem>>, String> {
     let dir = tempfile::tempdir()
         .map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let mut earlier: Option<Vec<DifferingItem>> = None;
@@ -84,16 +109,17 @@ async fn compare_in_rounds(
             let file = snapshot_of(client, connector, member, dir.path()).await;
             file.map_err(|error| format!("no snapshot of member {}: {error}", name(member)))
         });
-        let files = try_join_all(files).await?;
+        let (files, sources): (Vec<_>, Vec<_>) = try_join_all(files).await?.into_iter().unzip();
         // Compare on another thread, so that this slow step does not delay the connection's
         // keep-alive pings.
-        let comparing = tokio::task::spawn_blocking(move || compare(&files));
+        let comparing = tokio::task::spawn_blocking(move || compare_members(&files, &sources));
         let comparison = comparing.await.map_err(|error| error.to_string())?;
+        let (comparison, salted) = comparison.map_err(|error| error.to_string())?;
         let Comparison {
             revision,
             keys,
             others,
-        } = comparison.map_err(|error| error.to_string())?;
+        } = comparison;
         let is_settled = earlier.is_some() || others.is_empty();
         let is_lasting = |each: &&DifferingItem| {
             earlier
@@ -107,7 +133,7 @@ async fn compare_in_rounds(
             .collect();
         match revision {
             _ if is_settled && !lasting.is_empty() => return Ok(Err(lasting)),
-            Some(revision) if is_settled => return Ok(Ok(revision)),
+            Some(revision) if is_settled => return Ok(Ok((revision, salted))),
             _ => earlier = Some(others),
         }
         tokio::time::sleep(PAUSE).await;
@@ -123,26 +149,50 @@ async fn snapshot_of(
     connector: &Connector,
     member: &Member,
     dir: &Path,
-) -> Result<SnapshotFile, String> {
+) -> Result<(SnapshotFile, MemberSource), String> {
     let path = dir.join(format!("{:x}", member.id));
-    let mut outcome = Err("it has not started yet".to_owned());
+    let mut outcome = Err(NOT_STARTED.to_owned());
     for url in &member.client_ur_ls {
         outcome = save(connector, &client.url(url)?, &path).await;
         if outcome.is_ok() {
             break;
         }
     }
-    outcome?;
+    let source = outcome?;
     // Open the file on another thread, so that the other downloads continue.
     let opening = tokio::task::spawn_blocking(move || SnapshotFile::open(&path, true));
     let opened = opening.await.map_err(|error| error.to_string())?;
-    opened.map_err(|error| error.to_string())
+    Ok((opened.map_err(|error| error.to_string())?, source))
 }
 
-async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<(), String> {
+async fn member_source(link: Link) -> Result<MemberSource, String> {
+    let mut maintenance = MaintenanceClient::new(link.clone());
+    let status = maintenance.status(StatusRequest {}).await;
+    let status = status.map_err(status_text)?.into_inner();
+    if parse_version(&status.version)?.release() >= (3, 6) {
+        return Ok(MemberSource::File);
+    }
+    if status.is_learner {
+        return Ok(MemberSource::Unknown);
+    }
+    let stored = |member: Member| crate::proto::etcdserverpb::Member {
+        id: member.id,
+        name: member.name,
+        peer_ur_ls: member.peer_ur_ls,
+        client_ur_ls: member.client_ur_ls,
+        is_learner: member.is_learner,
+    };
+    let members = list_members(link).await?.into_iter().map(stored);
+    Ok(MemberSource::Served(members.collect()))
+}
+
+async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<MemberSource, String> {
     let attempt = async || {
         let file = File::create(path).map_err(|error| format!("{}: {error}", path.display()))?;
-        let saving = async |link| download(link, file, None).await.map(drop);
+        let saving = async |link: Link| {
+            download(link.clone(), file, None).await?;
+            member_source(link).await
+        };
         connector.with_link(url, saving).await
     };
     match attempt().await {
@@ -158,6 +208,18 @@ async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<(), Strin
 
 fn name(member: &Member) -> String {
     format!("{:x} ({})", member.id, member.name)
+}
+
+fn agreement(members: usize, revision: i64, salted: &[String]) -> String {
+    let mut text = format!("the {members} members have the same data at revision {revision}\n");
+    if !salted.is_empty() {
+        text += &format!(
+            "not compared: the passwords of {}, because each member has its own salt, as after \
+             etcd 3.4; set them again to make them comparable\n",
+            salted.join(", ")
+        );
+    }
+    text
 }
 
 fn report(members: &[Member], differences: &[DifferingItem]) -> String {
