@@ -132,6 +132,15 @@ pub enum TlsError {
 }
 
 impl TlsError {
+    /// Whether the server does not speak the protocol that was offered (ALPN).
+    pub(crate) fn is_protocol_refused(&self) -> bool {
+        let refusal = rustls::Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
+        let TlsError::Io(error) = self else {
+            return false;
+        };
+        error.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&refusal)
+    }
+
     /// Whether the other side closed or reset the connection without a TLS alert.
     pub(super) fn is_disconnect(&self) -> bool {
         use io::ErrorKind::{ConnectionReset, UnexpectedEof};

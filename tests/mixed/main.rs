@@ -2,7 +2,7 @@
 //!
 //! [`replacement`] and [`turns`] change a cluster while the clients in [`load`] use it. The other
 //! modules have short cases. All of them end by comparing the members' state. `make mixed` runs the
-//! tests that need real etcd, and `make test` runs [`protocol`].
+//! tests that need real etcd, and `make test` runs [`protocol`] and [`http1_proxy`].
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
@@ -19,6 +19,7 @@ mod accounts;
 mod applying;
 mod divergence;
 mod forwarding;
+mod http1_proxy;
 mod load;
 mod membership;
 #[cfg(feature = "failpoints")]

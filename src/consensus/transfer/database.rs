@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -21,7 +21,7 @@ use tonic::Status;
 use super::error::{ReceiveError, SendError};
 use super::receiving::{self, ReceivedDir, blocking};
 use super::throttle::TransferThrottle;
-use super::{CHUNK_BYTES, STALL_LIMIT};
+use super::{ANSWER_LIMIT, CHUNK_BYTES, STALL_LIMIT};
 use crate::consensus::replica::conf_state;
 use crate::consensus::transport::{BodyReader, EtcdLink, wire};
 use crate::machine::{Conf, Description};
@@ -31,9 +31,6 @@ use crate::storage::{Engine, Settings};
 
 /// Number of chunks that are produced ahead of the connection.
 const CHUNKS_AHEAD: usize = 4;
-
-/// How long the receiver may take to answer after the last byte. It syncs the whole file first.
-const ANSWER_LIMIT: Duration = Duration::from_secs(300);
 
 /// The cache of the engine that a received database is loaded into. It is small, because loading
 /// reads nothing back and the member's own store is open at the same time.

@@ -14,8 +14,9 @@
 //!                                             apply thread: Machine::install
 //! ```
 //!
-//! The diagram shows two members that run stele, which exchange RocksDB's files. If the other
-//! member runs etcd, the snapshot is etcd's database file instead, in one POST (`database`).
+//! The diagram shows two members that run stele, which exchange RocksDB's files, even where
+//! only HTTP/1.1 passes. If the other member runs etcd, the snapshot is etcd's database file
+//! instead, in one POST (`database`).
 //!
 //! Guarantees:
 //!
@@ -39,21 +40,25 @@ mod receiving;
 mod tests;
 mod throttle;
 
+use std::future::ready;
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{TryStreamExt as _, stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::queues::inbox::PeerInbox;
 use super::transport::{EtcdLink, Peers, SnapshotReplies};
 use crate::mvcc::Store;
-use crate::proto::peer::SnapshotPart;
+use crate::proto::peer::snapshot_reply::Reply;
+use crate::proto::peer::{SnapshotAccepted, SnapshotPart, SnapshotReply};
 use crate::storage::{Engine, remove_dir};
 
 pub use incoming::IncomingSnapshots;
@@ -65,6 +70,10 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// A call without progress for this long counts as broken, at both ends. The limit is longer than
 /// the receiver's disk needs to sync a file.
 const STALL_LIMIT: Duration = Duration::from_secs(20);
+
+/// How long the answer to a POST may take after its last byte. A proxy may pass the body on only
+/// then, and etcd syncs the whole file first.
+const ANSWER_LIMIT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone)]
 pub struct TransferSettings {
@@ -108,10 +117,29 @@ trait SnapshotCalls: Send + Sync + 'static {
     fn etcd_link(&self, _to: u64) -> Option<Arc<EtcdLink>> {
         None
     }
+
+    /// How long the member may take to reply after the last part was sent.
+    fn done_limit(&self, _to: u64) -> Duration {
+        STALL_LIMIT
+    }
 }
 
 impl SnapshotCalls for Peers {
     fn snapshot(&self, to: u64, parts: mpsc::Receiver<SnapshotPart>) -> Calling {
+        if let Some(mut client) = self.tunnel_client(to) {
+            // Over HTTP/1.1 the replies come after the last part, so do not wait for `Accepted`.
+            let call = async move {
+                let replies = client.snapshot(ReceiverStream::new(parts)).await;
+                replies.map(Response::into_inner)
+            };
+            let accepted = SnapshotReply {
+                reply: Some(Reply::Accepted(SnapshotAccepted {})),
+            };
+            let later = stream::once(call).try_flatten();
+            let later = later.try_filter(move |reply| ready(*reply != accepted));
+            let replies = stream::iter([Ok(accepted)]).chain(later);
+            return Box::pin(ready(Ok(Box::pin(replies) as SnapshotReplies)));
+        }
         let peers = self.clone();
         Box::pin(async move {
             let mut client = peers.snapshot_client(to).await?;
@@ -122,6 +150,10 @@ impl SnapshotCalls for Peers {
 
     fn etcd_link(&self, to: u64) -> Option<Arc<EtcdLink>> {
         Peers::etcd_link(self, to)
+    }
+
+    fn done_limit(&self, to: u64) -> Duration {
+        self.tunnel_client(to).map_or(STALL_LIMIT, |_| ANSWER_LIMIT)
     }
 }
 

@@ -344,7 +344,7 @@ impl Transfer<'_> {
         let mut replies = timeout(STALL_LIMIT, calls.snapshot(self.to, parts))
             .await
             .map_err(|_| SendError::Stalled)??;
-        let Reply::Accepted(_) = next(&mut replies).await? else {
+        let Reply::Accepted(_) = next(&mut replies, STALL_LIMIT).await? else {
             return Err(SendError::Ended);
         };
         let last = tokio::select! {
@@ -353,7 +353,7 @@ impl Transfer<'_> {
             reply = replies.next() => unpack(reply)?,
             sent = self.send_chunks(sender) => {
                 sent?;
-                next(&mut replies).await?
+                next(&mut replies, calls.done_limit(self.to)).await?
             }
         };
         match last {
@@ -402,8 +402,8 @@ impl Transfer<'_> {
     }
 }
 
-async fn next(replies: &mut SnapshotReplies) -> Result<Reply, SendError> {
-    let reply = timeout(STALL_LIMIT, replies.next()).await;
+async fn next(replies: &mut SnapshotReplies, limit: Duration) -> Result<Reply, SendError> {
+    let reply = timeout(limit, replies.next()).await;
     unpack(reply.map_err(|_| SendError::Stalled)?)
 }
 

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
 use tempfile::TempDir;
-use tokio_stream::StreamExt as _;
 use tonic::Code;
 
 use super::*;

@@ -9,8 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Response, Status};
+use tower::util::BoxCloneSyncService;
+use tower::{ServiceExt as _, service_fn};
 
 use super::etcd::{self, EtcdLink};
 use super::remote::OwnLink;
@@ -29,6 +32,15 @@ use crate::proto::peer::{ProgressRequest, RenewLeasesRequest, VersionRequest, Ve
 /// forwarded client request may list all keys of a lease.
 const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
 
+/// Carries stele's own calls, over HTTP/2 or HTTP/1.1.
+type CallLink = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;
+
+/// A connected peer, by the program that it runs.
+enum Callee {
+    Stele(CallLink),
+    Etcd(Arc<EtcdLink>),
+}
+
 /// A handle for calling the other members. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
@@ -39,16 +51,16 @@ impl Peers {
     /// Renews a lease on the leader. Returns its TTL in seconds, or 0 if it does not exist.
     pub async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };
-        match self.link(leader)? {
-            OwnLink::Stele(link) => Ok(answered(client(link).lease_keep_alive(request).await)?.ttl),
-            OwnLink::Etcd(link) => link.lease_keep_alive(request).await,
+        match self.callee(leader)? {
+            Callee::Stele(link) => Ok(answered(client(link).lease_keep_alive(request).await)?.ttl),
+            Callee::Etcd(link) => link.lease_keep_alive(request).await,
         }
     }
 
     /// Like [`Peers::lease_keep_alive`] for several leases, in one round trip. etcd and earlier
     /// releases of stele get a call for each lease, and these calls run concurrently.
     pub async fn renew_leases(&self, leader: u64, ids: &[i64]) -> Result<Vec<i64>, Status> {
-        if let (OwnLink::Stele(link), 2..) = (self.link(leader)?, ids.len()) {
+        if let (Callee::Stele(link), 2..) = (self.callee(leader)?, ids.len()) {
             let request = RenewLeasesRequest { ids: ids.to_vec() };
             match answered(client(link).renew_leases(request).await) {
                 Ok(response) if response.ttls.len() == ids.len() => return Ok(response.ttls),
@@ -65,9 +77,9 @@ impl Peers {
         leader: u64,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        match self.link(leader)? {
-            OwnLink::Stele(link) => answered(client(link).lease_time_to_live(request).await),
-            OwnLink::Etcd(link) => link.lease_time_to_live(request).await,
+        match self.callee(leader)? {
+            Callee::Stele(link) => answered(client(link).lease_time_to_live(request).await),
+            Callee::Etcd(link) => link.lease_time_to_live(request).await,
         }
     }
 
@@ -79,35 +91,33 @@ impl Peers {
         id: u64,
         token: Option<&str>,
     ) -> Result<Vec<Member>, Status> {
-        match self.link(leader)? {
-            OwnLink::Stele(link) => {
+        match self.callee(leader)? {
+            Callee::Stele(link) => {
                 let response = client(link)
                     .member_promote(MemberPromoteRequest { id })
                     .await;
                 Ok(answered(response)?.members)
             }
-            OwnLink::Etcd(link) => link.member_promote(id, token).await,
+            Callee::Etcd(link) => link.member_promote(id, token).await,
         }
     }
 
     pub async fn hash_kv(&self, member: u64, revision: i64) -> Result<HashKvResponse, Status> {
-        match self.link(member)? {
-            OwnLink::Stele(link) => {
-                answered(client(link).hash_kv(HashKvRequest { revision }).await)
-            }
-            OwnLink::Etcd(link) => link.hash_kv(revision).await,
+        match self.callee(member)? {
+            Callee::Stele(link) => answered(client(link).hash_kv(HashKvRequest { revision }).await),
+            Callee::Etcd(link) => link.hash_kv(revision).await,
         }
     }
 
     pub async fn version(&self, member: u64) -> Result<VersionResponse, Status> {
-        match self.link(member)? {
-            OwnLink::Stele(link) => answered(client(link).version(VersionRequest {}).await),
-            OwnLink::Etcd(link) => link.version().await,
+        match self.callee(member)? {
+            Callee::Stele(link) => answered(client(link).version(VersionRequest {}).await),
+            Callee::Etcd(link) => link.version().await,
         }
     }
 
     pub async fn applied_index(&self, member: u64) -> Result<u64, Status> {
-        let OwnLink::Stele(link) = self.link(member)? else {
+        let Callee::Stele(link) = self.callee(member)? else {
             return Err(Status::unimplemented(
                 "etcd does not tell its peers its applied index",
             ));
@@ -115,8 +125,20 @@ impl Peers {
         Ok(answered(client(link).progress(ProgressRequest {}).await)?.applied_index)
     }
 
-    /// The connection to a peer, if the peer is connected and runs etcd.
+    /// The connection to a peer, if the peer is connected and runs etcd. A peer that runs stele has
+    /// none, whichever protocol it gets.
     pub fn etcd_link(&self, id: u64) -> Option<Arc<EtcdLink>> {
+        self.http1_link(id).filter(|link| !link.runs_stele())
+    }
+
+    /// A client for a peer that runs stele and is connected over HTTP/1.1. The responses of a call
+    /// arrive only after its last request.
+    pub(in crate::consensus) fn tunnel_client(&self, id: u64) -> Option<PeerClient<CallLink>> {
+        let link = self.http1_link(id).filter(|link| link.runs_stele())?;
+        Some(client(tunnel(link)))
+    }
+
+    fn http1_link(&self, id: u64) -> Option<Arc<EtcdLink>> {
         match self.group.remote(id)?.link()? {
             OwnLink::Stele(_) => None,
             OwnLink::Etcd(link) => Some(link),
@@ -161,20 +183,35 @@ impl Peers {
         let service = PeerService::new(self.group.clone(), calls, snapshots);
         let server = PeerServer::new(service.clone())
             .max_decoding_message_size(super::lane::MAX_FRAME_BYTES);
-        (Routes::new(server).prepare(), etcd::service(service))
+        let grpc = Routes::new(server).prepare();
+        (grpc.clone(), etcd::service(service, grpc))
     }
 
     /// # Errors
     /// Returns `Unavailable` unless this member has opened a connection to the peer.
-    fn link(&self, id: u64) -> Result<OwnLink, Status> {
+    fn callee(&self, id: u64) -> Result<Callee, Status> {
         let remote = self.group.remote(id).ok_or_else(|| no_member(id))?;
-        remote
-            .link()
-            .ok_or_else(|| Status::unavailable(format!("no connection to member {id:x}")))
+        let disconnected = || Status::unavailable(format!("no connection to member {id:x}"));
+        Ok(match remote.link().ok_or_else(disconnected)? {
+            OwnLink::Stele(link) => {
+                let link = link.map_response(|response| response.map(Body::new));
+                Callee::Stele(CallLink::new(
+                    link.map_err(|error| Status::from_error(error.into())),
+                ))
+            }
+            OwnLink::Etcd(link) if link.runs_stele() => Callee::Stele(tunnel(link)),
+            OwnLink::Etcd(link) => Callee::Etcd(link),
+        })
     }
 }
 
-fn client(link: PeerLink) -> PeerClient<PeerLink> {
+fn tunnel(link: Arc<EtcdLink>) -> CallLink {
+    CallLink::new(service_fn(move |call| {
+        etcd::tunnel::call(link.clone(), call)
+    }))
+}
+
+fn client(link: CallLink) -> PeerClient<CallLink> {
     PeerClient::new(link).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 

@@ -8,6 +8,9 @@
 //! protocol, the other protocol is tried. So a member can switch between etcd and stele and keep
 //! its address.
 //!
+//! A peer that runs stele gets etcd's protocol only if gRPC fails right after the peer has answered
+//! over HTTP/1.1, as behind a proxy. gRPC is then tried again for as long as that connection lasts.
+//!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image).
 
@@ -33,8 +36,12 @@ use crate::proto::peer::peer_client::PeerClient;
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_millis(500);
 
-/// Backoff after a peer has reported that this member was removed.
-const REMOVED_PAUSE: Duration = Duration::from_secs(5);
+/// Backoff after a peer has reported that this member was removed, or has turned out too old.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// The longest pause between attempts to return to gRPC. Each attempt may add a line to a proxy's
+/// log.
+const LAST_UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 
 /// How often the round trip is measured.
 const PING_PERIOD: Duration = Duration::from_secs(3);
@@ -65,8 +72,8 @@ pub(super) struct Dialing {
     pause: Duration,
     /// The last logged error. Repeats are not logged.
     last_error: String,
-    /// Whether the peer ran etcd when it was last connected.
-    was_etcd: bool,
+    /// Whether the last connection used etcd's protocol.
+    was_http1: bool,
 }
 
 impl Dialing {
@@ -79,7 +86,7 @@ impl Dialing {
             delay: Duration::ZERO,
             pause: FIRST_PAUSE,
             last_error: String::new(),
-            was_etcd: etcd::is_forced(),
+            was_http1: etcd::is_forced(),
         }
     }
 
@@ -97,14 +104,7 @@ impl Dialing {
             self.lengthen_pause();
             for url in urls {
                 match self.dial(&url).await {
-                    Ok(dialed) => {
-                        let member = format!("{:x}", self.remote.id);
-                        self.was_etcd = matches!(dialed.connection, PeerConnection::Etcd(_));
-                        let protocol = if self.was_etcd { "etcd" } else { "stele" };
-                        info!(member, %url, protocol, "established TCP streaming connection with remote peer");
-                        self.last_error.clear();
-                        return dialed;
-                    }
+                    Ok(connection) => return self.established(url, connection),
                     Err(ended) => self.note(&url, ended),
                 }
             }
@@ -117,25 +117,71 @@ impl Dialing {
         self.pause = (2 * self.pause).min(LAST_PAUSE);
     }
 
-    async fn dial(&self, url: &Url) -> Result<Dialed, Disconnect> {
-        let connection = match self.dial_as(self.was_etcd, url).await {
-            Ok(connection) => connection,
-            Err(DialFailure::Final(ended)) => return Err(ended),
-            Err(DialFailure::Protocol(first)) => match self.dial_as(!self.was_etcd, url).await {
-                Ok(connection) => connection,
+    async fn dial(&self, url: &Url) -> Result<PeerConnection, Disconnect> {
+        let mut grpc_failure = None;
+        if !self.was_http1 {
+            match self.dial_grpc(url).await {
+                Ok(connection) => return Ok(connection),
                 Err(DialFailure::Final(ended)) => return Err(ended),
-                Err(DialFailure::Protocol(_)) => return Err(first),
-            },
+                Err(DialFailure::Protocol(ended)) => grpc_failure = Some(ended),
+            }
+        }
+        let probed = EtcdSession::probe(&self.local, self.remote.id, url).await;
+        let session = match (probed, grpc_failure) {
+            (Ok(session), _) if !session.link().runs_stele() => {
+                return Ok(PeerConnection::Etcd(session.open().await?));
+            }
+            (Ok(session), _) => Ok(session),
+            (Err(DialFailure::Final(ended)), _) => return Err(ended),
+            (Err(DialFailure::Protocol(ended)), Some(first)) => {
+                return Err(first.and_over_http1(ended));
+            }
+            (Err(DialFailure::Protocol(ended)), None) => Err(ended),
         };
-        let url = url.clone();
-        Ok(Dialed { url, connection })
+        // An earlier attempt may have failed only because the peer was restarting.
+        match (self.dial_grpc(url).await, session) {
+            (Ok(connection), _) => Ok(connection),
+            (Err(DialFailure::Final(ended)), _) => Err(ended),
+            (Err(DialFailure::Protocol(first)), Err(ended)) => Err(first.and_over_http1(ended)),
+            (Err(DialFailure::Protocol(ended)), Ok(session)) => {
+                let session = session.open().await?;
+                if let Disconnect::Failed(reason) = ended {
+                    let member = format!("{:x}", self.remote.id);
+                    info!(member, %url, reason, "HTTP/2 does not reach a member that runs stele; using HTTP/1.1");
+                }
+                Ok(PeerConnection::Etcd(session))
+            }
+        }
     }
 
-    async fn dial_as(&self, is_etcd: bool, url: &Url) -> Result<PeerConnection, DialFailure> {
-        if is_etcd {
-            let session = EtcdSession::open(&self.local, self.remote.id, url).await?;
-            return Ok(PeerConnection::Etcd(session));
+    /// Resolves when gRPC reaches a peer that runs stele and is connected over HTTP/1.1. Never
+    /// resolves for other connections.
+    pub(super) async fn upgrade(&self, url: &Url, link: &OwnLink) -> PeerConnection {
+        if !matches!(link, OwnLink::Etcd(link) if link.runs_stele()) {
+            return std::future::pending().await;
         }
+        let mut pause = LAST_PAUSE;
+        loop {
+            tokio::time::sleep(pause).await;
+            // The reason was logged when this connection was opened.
+            if let Ok(connection) = self.dial_grpc(url).await {
+                return connection;
+            }
+            pause = (2 * pause).min(LAST_UPGRADE_PAUSE);
+        }
+    }
+
+    /// Records and logs a new connection.
+    pub(super) fn established(&mut self, url: Url, connection: PeerConnection) -> Dialed {
+        let member = format!("{:x}", self.remote.id);
+        self.was_http1 = matches!(connection, PeerConnection::Etcd(_));
+        let protocol = if self.was_http1 { "etcd" } else { "stele" };
+        info!(member, %url, protocol, "established TCP streaming connection with remote peer");
+        self.last_error.clear();
+        Dialed { url, connection }
+    }
+
+    async fn dial_grpc(&self, url: &Url) -> Result<PeerConnection, DialFailure> {
         let headers = handshake::headers(&self.local.settings, self.remote.id);
         let (link, mut connection) = self.local.dialer.dial(url, headers).await?;
         let own = OwnLink::Stele(link.clone());
@@ -145,14 +191,8 @@ impl Dialing {
         };
         match pinged {
             Ok(()) => Ok(PeerConnection::Stele(link, connection)),
-            // A refused handshake or a timeout is no reason to try etcd's protocol. Only stele
-            // refuses handshakes, and etcd would fail the call at once.
-            Err(status)
-                if matches!(
-                    status.code(),
-                    Code::FailedPrecondition | Code::DeadlineExceeded
-                ) =>
-            {
+            // Only stele refuses handshakes, and it would refuse etcd's protocol too.
+            Err(status) if status.code() == Code::FailedPrecondition => {
                 Err(DialFailure::Final(status.into()))
             }
             Err(status) => Err(DialFailure::Protocol(status.into())),
@@ -178,6 +218,7 @@ impl Dialing {
         let member = format!("{:x}", self.remote.id);
         match ended {
             Disconnect::Moved => {}
+            Disconnect::TooOld => self.delay = REFUSED_PAUSE,
             Disconnect::Failed(reason) if self.last_error == reason => {}
             Disconnect::Failed(reason) => {
                 warn!(member, %url, error = reason, "cannot talk to a member");
@@ -190,7 +231,7 @@ impl Dialing {
                     removed.cancel();
                 }
                 self.local.inbox.removed();
-                self.delay = REMOVED_PAUSE;
+                self.delay = REFUSED_PAUSE;
             }
         }
     }

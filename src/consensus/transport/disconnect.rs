@@ -11,8 +11,22 @@ pub(super) enum Disconnect {
     Failed(String),
     /// The peer says that this member has been removed.
     Removed,
+    /// The peer runs etcd below 3.5. This has been logged.
+    TooOld,
     /// The peer's URLs have changed.
     Moved,
+}
+
+impl Disconnect {
+    /// Adds the failure of etcd's protocol to that of gRPC.
+    pub(super) fn and_over_http1(self, second: Disconnect) -> Disconnect {
+        match (self, second) {
+            (Disconnect::Failed(first), Disconnect::Failed(second)) => {
+                Disconnect::Failed(format!("{first}; over HTTP/1.1: {second}"))
+            }
+            (first, _) => first,
+        }
+    }
 }
 
 impl From<Status> for Disconnect {
@@ -39,6 +53,9 @@ impl From<DialError> for DialFailure {
     fn from(error: DialError) -> DialFailure {
         let failed = Disconnect::Failed(error.to_string());
         match error {
+            DialError::Tls { source, .. } if source.is_protocol_refused() => {
+                DialFailure::Protocol(failed)
+            }
             DialError::Http { .. } => DialFailure::Protocol(failed),
             _ => DialFailure::Final(failed),
         }

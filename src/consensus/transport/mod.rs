@@ -6,7 +6,8 @@
 //! member. Sending never blocks: queues are bounded, and raft is told when messages are dropped.
 //!
 //! A member speaks gRPC to peers that run stele, and etcd's HTTP protocol to peers that run etcd.
-//! Each new connection detects whether the peer runs stele or etcd.
+//! Each new connection detects whether the peer runs stele or etcd. Where HTTP/2 does not pass, a
+//! peer that runs stele gets raft's messages in etcd's protocol too, and its calls over HTTP/1.1.
 //!
 //! | file | owns |
 //! |---|---|
@@ -104,6 +105,7 @@ pub struct PeerTransport {
 struct LocalMember {
     settings: TransportSettings,
     dialer: Dialer,
+    releases: etcd::PeerReleases,
     inbox: PeerInbox,
     runtime: Handle,
     /// Cancelled when a peer reports that this member was removed.
@@ -146,6 +148,7 @@ impl PeerTransport {
         let local = LocalMember {
             settings,
             dialer,
+            releases: etcd::PeerReleases::default(),
             inbox,
             runtime,
             removed: CancellationToken::new(),

@@ -50,8 +50,8 @@ struct PeerRoute {
     since: Instant,
 }
 
-/// A connection that we have opened to a peer. The variant tells whether the peer runs stele or
-/// etcd.
+/// A connection that we have opened to a peer. The variant tells the protocol. A peer that gets
+/// etcd's protocol may still run stele.
 #[derive(Clone)]
 pub(super) enum OwnLink {
     Stele(PeerLink),

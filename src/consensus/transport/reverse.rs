@@ -1,7 +1,7 @@
 //! Sends messages over the response streams of the calls that a peer has opened.
 //!
-//! For a peer that runs stele this is the fallback route, and the peer handles the messages as if
-//! they came over a connection that we dialed. For a peer that runs etcd it is the usual route.
+//! With gRPC this is the fallback route, and the peer handles the messages as if
+//! they came over a connection that we dialed. In etcd's protocol it is the usual route.
 //! Each peer has two outgoing queues, called lanes, and each lane has its own stream.
 
 use prometheus::IntCounter;

@@ -3,7 +3,7 @@
 //!
 //! Messages normally go over our own connection (`dialing`), with one gRPC call per lane. Dialing
 //! fails if we have no working URL for the peer, or if it refuses our source address. Messages then
-//! go back over the calls that the peer has opened (`reverse`). If the peer runs etcd,
+//! go back over the calls that the peer has opened (`reverse`). In etcd's protocol,
 //! `etcd/session` handles the connection.
 //!
 //! If neither side has a connection to the other, messages are dropped: they would go stale, and
@@ -52,10 +52,14 @@ async fn keep_sending(
     mut dialing: Dialing,
     lanes: &mut [LaneReceiver; 2],
 ) -> Infallible {
+    let mut upgraded = None;
     loop {
-        let Dialed { url, connection } = tokio::select! {
-            dialed = dialing.connect() => dialed,
-            never = send_back(remote, lanes) => match never {},
+        let Dialed { url, connection } = match upgraded.take() {
+            Some((url, connection)) => dialing.established(url, connection),
+            None => tokio::select! {
+                dialed = dialing.connect() => dialed,
+                never = send_back(remote, lanes) => match never {},
+            },
         };
         let began = Instant::now();
         let own = match &connection {
@@ -77,6 +81,11 @@ async fn keep_sending(
         let ended = tokio::select! {
             ended = sending => ended,
             ended = dialing.watch(&url, &own) => ended,
+            // The peer stays reachable, and its queued messages take the new connection.
+            connection = dialing.upgrade(&url, &own) => {
+                upgraded = Some((url.clone(), connection));
+                continue;
+            }
         };
         remote.set_lost(lanes);
         dialing.ended(&url, ended, began.elapsed());

@@ -4,7 +4,7 @@
 //! time-critical messages such as heartbeats use the fast lane.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use futures_util::FutureExt as _;
@@ -452,7 +452,18 @@ async fn etcds_requests_get_etcds_answers() {
     );
     let heartbeat = wire::to_wire(message(MsgHeartbeat, 1, 2, 0)).encode_to_vec();
     let misdirected = wire::to_wire(message(MsgHeartbeat, 1, 3, 0)).encode_to_vec();
-    let cases: [(&str, &str, &[u8], &str); 14] = [
+    let too_old = "X-Etcd-Cluster-ID: c1\r\nX-Server-From: 1\r\nX-Server-Version: 3.4.23\r\n";
+    let incompatible = "412 incompatible version";
+    let cases: [(&str, &str, &[u8], &str); 18] = [
+        ("GET /raft/stream/message/1", too_old, b"", incompatible),
+        ("POST /raft", too_old, &heartbeat, incompatible),
+        ("POST /raft/snapshot", too_old, b"", incompatible),
+        (
+            "POST /stele/stele.peer.Peer/Raft",
+            "",
+            b"",
+            "404 404 page not found",
+        ),
         (
             "GET /raft/stream/message/1",
             "X-Etcd-Cluster-ID: c2\r\n",
@@ -521,6 +532,63 @@ async fn etcds_requests_get_etcds_answers() {
         );
     }
     assert_eq!(two.receive().await.msg_type, MsgHeartbeat);
+}
+
+/// A mock of etcd that counts the POSTs it gets. It knows this member only if `is_known`.
+async fn mock_etcd(release: &'static str, is_known: bool) -> (String, Arc<[AtomicUsize; 2]>) {
+    use axum::routing::{get, post};
+    let counts = Arc::new([0, 0].map(AtomicUsize::new));
+    let (streams, posts) = (counts.clone(), counts.clone());
+    let stream = async move || {
+        streams[0].fetch_add(1, Ordering::Relaxed);
+        let status = [http::StatusCode::NOT_FOUND, http::StatusCode::OK][usize::from(is_known)];
+        let sent = wire::to_wire(message(MsgHeartbeat, 2, 1, 0)).encode_to_vec();
+        let body = [&(sent.len() as u64).to_be_bytes()[..], &sent].concat();
+        (status, [("x-server-version", release)], body)
+    };
+    let take = async move || {
+        posts[1].fetch_add(1, Ordering::Relaxed);
+        http::StatusCode::NO_CONTENT
+    };
+    let probe = async || r#"{"OK":true,"Now":"2026-01-01T00:00:00Z"}"#;
+    let routes = axum::Router::new()
+        .route("/raft/probing", get(probe))
+        .route("/raft/stream/{kind}/{id}", get(stream))
+        .route("/raft", post(take));
+    let (socket, url) = bind(LOOPBACK);
+    tokio::spawn(listener::serve(
+        vec![socket],
+        PortServices::from_router(routes),
+        None,
+        listener::PortSettings::for_peers(Duration::from_secs(2)),
+        CancellationToken::new(),
+    ));
+    (url, counts)
+}
+
+#[tokio::test]
+async fn etcd_below_3_5_is_neither_sent_to_nor_heard() {
+    for (release, is_known) in [("3.4.23", true), ("3.4.23", false), ("3.5.0", false)] {
+        let (url, counts) = mock_etcd(release, is_known).await;
+        let [streams, posts] = &*counts;
+        let mut one = start(1);
+        one.transport.set_peers(&[peer(2, &url)], &[]);
+        until("a stream", || streams.load(Ordering::Relaxed) > 0).await;
+        if release == "3.5.0" {
+            one.connected(2).await;
+            assert!(one.transport.peers().etcd_link(2).is_some());
+            one.send(append(1, 2, 1, 10));
+            until("a POST", || posts.load(Ordering::Relaxed) > 0).await;
+            continue;
+        }
+        for _ in 0..20 {
+            one.send(append(1, 2, 1, 10));
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(posts.load(Ordering::Relaxed), 0);
+        let mut events = one.events.receiver.try_iter();
+        assert!(events.all(|event| !matches!(event, DriveEvent::Received(_))));
+    }
 }
 
 #[tokio::test]

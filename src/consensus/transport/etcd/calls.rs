@@ -31,15 +31,17 @@ use crate::proto::etcdserverpb::{
 use crate::proto::peer::{RaftMessage, VersionResponse};
 
 impl EtcdLink {
-    /// Checks that the peer runs etcd, and returns its time in nanoseconds since 1970.
+    /// Returns the peer's time in nanoseconds since 1970. The first probe finds out whether the peer
+    /// runs stele or etcd, and a later one fails if that has changed.
     pub(in crate::consensus::transport) async fn probe(&self) -> Result<i64, Status> {
         let response = self
             .call(self.request(Method::GET, "/raft/probing", Body::empty()))
             .await?;
-        if response.headers().contains_key(header::STELE) && !is_forced() {
-            return Err(Status::unavailable("the member runs stele"));
-        }
+        let runs_stele = response.headers().contains_key(header::STELE) && !is_forced();
         let probe: ProbeJson = serde_json::from_slice(&accepted(response)?).map_err(unreadable)?;
+        if *self.runs_stele.get_or_init(|| runs_stele) != runs_stele {
+            return Err(Status::unavailable("the member runs another program now"));
+        }
         let now: Timestamp = probe.now.parse().map_err(unreadable)?;
         let second = Duration::from_secs(1).as_nanos() as i64;
         Ok(now
@@ -141,16 +143,18 @@ impl EtcdLink {
     ) -> Result<(), Status> {
         let chunks = stream::iter([Ok(codec::encode(LaneKind::Fast, &[message]))]).chain(database);
         let body = Body::new(StreamBody::new(chunks.map_ok(Frame::data)));
-        match self
-            .open(self.request(Method::POST, "/raft/snapshot", body))
-            .await?
-        {
-            (StatusCode::NO_CONTENT, _) => Ok(()),
-            (status, body) => Err(Status::unavailable(refusal_text(status, body).await)),
+        let request = self.request(Method::POST, "/raft/snapshot", body);
+        let response = self.open(request).await?;
+        match response.status() {
+            StatusCode::NO_CONTENT => Ok(()),
+            _ => Err(Status::unavailable(refusal_text(response).await)),
         }
     }
 
-    async fn call_in_turn(&self, request: Request<Body>) -> Result<Response<Bytes>, Status> {
+    pub(super) async fn call_in_turn(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<Bytes>, Status> {
         let _turn = self
             .call_turns
             .acquire()

@@ -1,4 +1,4 @@
-//! Serves the requests that members running etcd send to the peer port. The module `http` serves
+//! Serves the requests that members send in etcd's protocol. The module `http` serves
 //! `/members` and `/version`, because tools request those paths too.
 //!
 //! etcd recognizes a refusal by its status and text, so both must match etcd's own. Two statuses
@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use prost::Message;
 use prost_types::Timestamp;
 use tonic::body::Body;
+use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use super::bodies::{
@@ -21,7 +22,8 @@ use super::bodies::{
     TimeToLiveQuestion, to_json,
 };
 use super::link::full;
-use super::{BodyReader, EtcdStream, codec, header};
+use super::releases::TooOld;
+use super::{BodyReader, EtcdStream, codec, header, tunnel};
 use crate::consensus::transport::delivery::Delivery;
 use crate::consensus::transport::handshake::{self, Handshake, HandshakeRefusal};
 use crate::consensus::transport::lane::{LaneKind, MAX_MESSAGE_BYTES};
@@ -45,10 +47,16 @@ struct Refused(StatusCode, String);
 
 type Served = Result<Response<Body>, Refused>;
 
-pub(in crate::consensus::transport) fn service(peers: PeerService) -> GrpcChannel {
+/// `grpc` serves the calls that come through the [`tunnel`].
+pub(in crate::consensus::transport) fn service(peers: PeerService, grpc: Routes) -> GrpcChannel {
     GrpcChannel::new(tower::service_fn(move |request| {
-        let peers = peers.clone();
-        async move { Ok::<_, Infallible>(respond(&peers, request).await) }
+        let (peers, grpc) = (peers.clone(), grpc.clone());
+        async move {
+            Ok::<_, Infallible>(match tunnel::method_of(&request) {
+                Some(method) => tunnel::serve(grpc, &method, request).await,
+                None => respond(&peers, request).await,
+            })
+        }
     }))
 }
 
@@ -144,7 +152,7 @@ fn admit(
         urls: header::text(headers, header::PEER_URLS).unwrap_or_default(),
     };
     let admitted = peers.admit_caller(handshake.check(&peers.group.local.settings));
-    admitted.map_err(|refusal| match refusal {
+    let id = admitted.map_err(|refusal| match refusal {
         HandshakeRefusal::Cluster { .. } => cluster_mismatch(),
         HandshakeRefusal::Receiver { .. } => {
             refused(StatusCode::PRECONDITION_FAILED, "to field mismatch")
@@ -153,7 +161,10 @@ fn admit(
         HandshakeRefusal::NoHandshake(_) | HandshakeRefusal::Version(_) => {
             refused(StatusCode::NOT_FOUND, "invalid from")
         }
-    })
+    })?;
+    let admitted = peers.group.local.releases.admit(id, headers);
+    admitted.map_err(|TooOld| refused(StatusCode::PRECONDITION_FAILED, "incompatible version"))?;
+    Ok(id)
 }
 
 fn admit_sender(peers: &PeerService, headers: &HeaderMap) -> Result<u64, Refused> {

@@ -1,12 +1,13 @@
-//! Requests to one peer that runs etcd.
+//! Requests to one peer over HTTP/1.1.
 //!
 //! An HTTP/1.1 connection carries one request at a time. Short requests share a pool of
 //! connections. A stream or a snapshot gets a connection of its own.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response};
 use http_body_util::Full;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -34,6 +35,10 @@ pub struct EtcdLink {
     url: Url,
     dialer: Dialer,
     headers: HeaderMap,
+    /// The headers of stele's own calls.
+    pub(super) handshake: HeaderMap,
+    /// Whether the peer runs stele. The first probe sets this.
+    pub(super) runs_stele: OnceLock<bool>,
     /// The newest connection is last.
     idle: Mutex<Vec<(Instant, Http1Link)>>,
     pub(super) call_turns: Semaphore,
@@ -49,8 +54,16 @@ impl EtcdLink {
             (header::PEER_URLS, settings.peer_urls.join(",")),
             (header::VERSION, Version::OWN.text()),
             (header::MIN_CLUSTER_VERSION, "3.0.0".to_owned()),
+            (header::STELE, handshake::VERSION.to_string()),
         ]);
-        EtcdLink::with_headers(local.dialer.clone(), url, headers)
+        EtcdLink {
+            handshake: handshake::headers(settings, to),
+            ..EtcdLink::with_headers(local.dialer.clone(), url, headers)
+        }
+    }
+
+    pub(in crate::consensus::transport) fn runs_stele(&self) -> bool {
+        self.runs_stele.get() == Some(&true)
     }
 
     pub(super) fn with_headers(dialer: Dialer, url: Url, headers: HeaderMap) -> EtcdLink {
@@ -58,6 +71,8 @@ impl EtcdLink {
             url,
             dialer,
             headers,
+            handshake: HeaderMap::new(),
+            runs_stele: OnceLock::new(),
             idle: Mutex::default(),
             call_turns: Semaphore::new(MAX_CALLS),
         }
@@ -93,14 +108,14 @@ impl EtcdLink {
     pub(super) async fn open(
         &self,
         request: Request<Body>,
-    ) -> Result<(StatusCode, BodyReader), Status> {
+    ) -> Result<Response<BodyReader>, Status> {
         let response = self
             .connection()
             .await?
             .send(request)
             .await
             .map_err(broken)?;
-        Ok((response.status(), BodyReader::new(response.into_body())))
+        Ok(response.map(BodyReader::new))
     }
 
     async fn connection(&self) -> Result<Http1Link, Status> {
@@ -128,7 +143,8 @@ pub(super) fn full(body: impl Into<Bytes>) -> Body {
 
 /// The text of a refusal, for the log. etcd does not end the body of some refusals, so only the
 /// first chunk is read.
-pub(super) async fn refusal_text(status: StatusCode, mut body: BodyReader) -> String {
+pub(super) async fn refusal_text(response: Response<BodyReader>) -> String {
+    let (status, mut body) = (response.status(), response.into_body());
     let text = body.chunk().await.ok().flatten().unwrap_or_default();
     format!("{status}: {}", String::from_utf8_lossy(&text).trim_end())
 }

@@ -22,6 +22,8 @@
 //! | `session` | reading a peer's streams, and sending to it |
 //! | `endpoint` | the paths that peers request from this member |
 //! | `stream` | a stream that a peer has opened to this member |
+//! | `releases` | refusing etcd below 3.5, and warning of old patch releases |
+//! | `tunnel` | stele's own calls, to a peer that runs stele behind an HTTP/1.1 proxy |
 //! | `codec` | the encoding of messages in streams |
 //! | `body` | reading a body in parts |
 //! | `bodies` | the JSON and protobuf bodies of calls |
@@ -34,10 +36,12 @@ mod codec;
 mod endpoint;
 mod joining;
 mod link;
+mod releases;
 mod session;
 mod stream;
 #[cfg(test)]
 mod tests;
+pub(super) mod tunnel;
 
 use std::time::Duration;
 
@@ -45,6 +49,7 @@ pub use body::BodyReader;
 pub(super) use endpoint::service;
 pub use joining::members_of;
 pub use link::EtcdLink;
+pub(super) use releases::PeerReleases;
 pub(super) use session::EtcdSession;
 pub(super) use stream::EtcdStream;
 
@@ -59,7 +64,7 @@ mod header {
     pub(super) const PEER_URLS: &str = "x-peerurls";
     pub(super) const VERSION: &str = "x-server-version";
     pub(super) const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
-    /// Only stele sends this header. In a response, it shows that the member also speaks gRPC.
+    /// Only stele sends this header, in requests and in responses.
     pub(super) const STELE: &str = "x-stele-peer-version";
 
     pub(super) fn text<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a str> {

@@ -1,4 +1,4 @@
-//! One connection to a peer that runs etcd: reads the peer's two streams, and sends it our
+//! One connection to a peer in etcd's protocol: reads the peer's two streams, and sends it our
 //! messages. There is one stream for each *lane* (queue of outgoing messages), fast and bulk.
 //!
 //! The session ends when a stream breaks or stays silent, and the peer is then dialed again.
@@ -17,6 +17,7 @@ use tracing::debug;
 
 use super::codec::{self, StreamDecoder};
 use super::link::{full, refusal_text};
+use super::releases::TooOld;
 use super::{BodyReader, EtcdLink, SILENCE_LIMIT};
 use crate::consensus::transport::delivery::Delivery;
 use crate::consensus::transport::disconnect::{DialFailure, Disconnect};
@@ -30,16 +31,17 @@ use crate::proto::peer::RaftMessage;
 const STREAM_RETRY: Duration = Duration::from_millis(100);
 
 pub(in crate::consensus::transport) struct EtcdSession {
+    local: Arc<LocalMember>,
+    to: u64,
     link: Arc<EtcdLink>,
-    own_id: u64,
     /// The stream of the fast lane, if the peer has accepted it.
     first: Option<BodyReader>,
 }
 
 impl EtcdSession {
-    /// Connects, and checks that the peer runs etcd and does not refuse this member.
-    pub(in crate::consensus::transport) async fn open(
-        local: &LocalMember,
+    /// Connects, and finds out whether the peer runs stele or etcd.
+    pub(in crate::consensus::transport) async fn probe(
+        local: &Arc<LocalMember>,
         to: u64,
         url: &Url,
     ) -> Result<EtcdSession, DialFailure> {
@@ -50,15 +52,18 @@ impl EtcdSession {
         probed
             .map_err(silent)?
             .map_err(|status| DialFailure::Protocol(status.into()))?;
-        let mut session = EtcdSession {
+        Ok(EtcdSession {
+            local: local.clone(),
+            to,
             link,
-            own_id: local.settings.member_id,
             first: None,
-        };
-        session.first = open_stream(&session.link, session.own_id, LaneKind::Fast)
-            .await
-            .map_err(DialFailure::Final)?;
-        Ok(session)
+        })
+    }
+
+    /// Checks that the peer and this member accept each other. Nothing may be sent before.
+    pub(in crate::consensus::transport) async fn open(mut self) -> Result<EtcdSession, Disconnect> {
+        self.first = open_stream(&self.local, self.to, &self.link, LaneKind::Fast).await?;
+        Ok(self)
     }
 
     pub(in crate::consensus::transport) fn link(&self) -> Arc<EtcdLink> {
@@ -67,24 +72,19 @@ impl EtcdSession {
 
     /// Exchanges messages until the connection fails.
     pub(in crate::consensus::transport) async fn run(
-        self,
+        mut self,
         group: &Weak<PeerGroup>,
         remote: &Remote,
         fast: &mut LaneReceiver,
         bulk: &mut LaneReceiver,
     ) -> Disconnect {
-        let EtcdSession {
-            link,
-            own_id,
-            first,
-        } = self;
+        let first = self.first.take();
+        let (local, to, link) = (&*self.local, self.to, &*self.link);
         let read = async |kind, mut opened: Option<BodyReader>| loop {
             match opened {
-                Some(body) => {
-                    return deliver(StreamDecoder::new(kind, body), group, remote.id).await;
-                }
+                Some(body) => return deliver(StreamDecoder::new(kind, body), group, to).await,
                 None => {
-                    opened = match open_stream(&link, own_id, kind).await {
+                    opened = match open_stream(local, to, link, kind).await {
                         Ok(opened) => opened,
                         Err(ended) => return ended,
                     }
@@ -97,31 +97,33 @@ impl EtcdSession {
         tokio::select! {
             ended = read(LaneKind::Fast, first) => ended,
             ended = read(LaneKind::Bulk, None) => ended,
-            ended = send(&link, LaneKind::Fast, fast, remote) => ended,
-            ended = send(&link, LaneKind::Bulk, bulk, remote) => ended,
+            ended = send(link, LaneKind::Fast, fast, remote) => ended,
+            ended = send(link, LaneKind::Bulk, bulk, remote) => ended,
         }
     }
 }
 
-/// Asks the peer for a stream. Returns `None` if the peer does not know this member yet.
+/// Asks member `to` for a stream. Returns `None` if it does not know this member yet.
 async fn open_stream(
+    local: &LocalMember,
+    to: u64,
     link: &EtcdLink,
-    own_id: u64,
     kind: LaneKind,
 ) -> Result<Option<BodyReader>, Disconnect> {
+    let own_id = local.settings.member_id;
     let path = format!("/raft/stream/{}/{own_id:x}", codec::stream_name(kind));
-    let opened = timeout(
-        SILENCE_LIMIT,
-        link.open(link.request(Method::GET, &path, Body::empty())),
-    )
-    .await;
-    match opened
-        .map_err(|_| Disconnect::Failed("no answer to a request for a stream".to_owned()))??
-    {
-        (StatusCode::OK, body) => Ok(Some(body)),
-        (StatusCode::NOT_FOUND, _) => Ok(None),
-        (StatusCode::GONE, _) => Err(Disconnect::Removed),
-        (status, body) => Err(Disconnect::Failed(refusal_text(status, body).await)),
+    let opening = link.open(link.request(Method::GET, &path, Body::empty()));
+    let silent = |_| Disconnect::Failed("no answer to a request for a stream".to_owned());
+    let response = timeout(SILENCE_LIMIT, opening).await.map_err(silent)??;
+    let admit = || {
+        let admitted = local.releases.admit(to, response.headers());
+        admitted.map_err(|TooOld| Disconnect::TooOld)
+    };
+    match response.status() {
+        StatusCode::OK => admit().map(|()| Some(response.into_body())),
+        StatusCode::NOT_FOUND => admit().map(|()| None),
+        StatusCode::GONE => Err(Disconnect::Removed),
+        _ => Err(Disconnect::Failed(refusal_text(response).await)),
     }
 }
 
