@@ -21,7 +21,6 @@ use super::record;
 use super::revision::{NEVER_COMPACTED, Revision};
 use super::shared::Shared;
 use super::values::Values;
-use super::{HashKv, ReadError};
 use crate::storage::{Bounds, Column, RowHead, Snapshot, Sorted, Sorter, StorageError, keys};
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
@@ -83,11 +82,6 @@ impl Changes {
             sorted: OnceLock::new(),
             ..self
         }
-    }
-
-    /// Like [`Store::hash_kv`](super::Store::hash_kv), for these changes.
-    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
-        super::hash::hash_kv(self, revision)
     }
 
     /// The underlying RocksDB snapshot, for reading other columns at the same point in time.

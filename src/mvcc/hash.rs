@@ -31,7 +31,14 @@ pub struct HashKv {
 /// The checksum starts with the name of etcd's bucket.
 const SEED: &[u8] = b"key";
 
-pub(super) fn hash_kv(changes: &Changes, revision: i64) -> Result<HashKv, ReadError> {
+impl Changes {
+    /// Like [`Store::hash_kv`](super::Store::hash_kv), for these changes.
+    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
+        hash_kv(self, revision)
+    }
+}
+
+fn hash_kv(changes: &Changes, revision: i64) -> Result<HashKv, ReadError> {
     let compacted_revision = changes.compacted_revision();
     if revision > 0 && revision < compacted_revision {
         return Err(ReadError::Compacted);
