@@ -22,6 +22,7 @@ mod undo;
 pub mod watch;
 
 pub mod entries;
+mod export;
 pub mod import;
 
 pub mod consensus;

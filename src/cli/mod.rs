@@ -5,6 +5,7 @@
 //! `etcdutl`, the program never serves and acts like etcdutl, so existing scripts run unchanged.
 
 mod client;
+mod convert;
 mod diagnosis;
 mod failure;
 mod health;

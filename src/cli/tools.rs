@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use super::client::{CheckTool, QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions};
+use super::convert::ConvertOptions;
 use super::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure, check_exists};
 use super::health::HealthOptions;
 use super::inspect::{self, InspectOptions};
@@ -59,6 +60,8 @@ enum Tool {
     /// Checks a running cluster
     #[command(subcommand)]
     Check(CheckTool),
+    /// Turns the data directory of a stopped member into etcd's
+    Convert(ConvertOptions),
     /// Frees the disk space of overwritten and deleted keys
     Defrag {
         /// A data directory that no server uses
@@ -173,6 +176,7 @@ impl Tools {
             Tool::Top(options) => options.run(is_json(form?, "top")?),
             Tool::Quota(tool) => tool.run(is_json(form?, "quota")?),
             Tool::Check(tool) => tool.run(),
+            Tool::Convert(options) => options.run(),
             Tool::Defrag { data_dir } => defragment(&data_dir),
             Tool::Healthcheck(options) => options.run(),
             Tool::Completion { shell } => Ok(pages::completion(&Tools::command(), shell)),

@@ -21,6 +21,8 @@ pub struct Contents {
     pub conf: Conf,
     /// The ids of removed members.
     pub removed: Vec<u64>,
+    /// Membership changes up to this term are ignored, because of `--force-new-cluster`.
+    pub(crate) forced_term: u64,
     pub alarms: Vec<AlarmMember>,
     /// Sorted by id.
     pub leases: Vec<LeaseTime>,
@@ -45,6 +47,7 @@ impl Contents {
             members: members.list(),
             conf: members.conf(),
             removed: members.removed(),
+            forced_term: members.forced_term,
             alarms: Alarms::open(state)?.list(),
             leases,
             accounts: AuthTable::open(state)?.accounts(),

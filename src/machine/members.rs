@@ -103,7 +103,7 @@ impl Identity {
 pub(super) struct Members {
     by_id: BTreeMap<u64, Member>,
     removed: BTreeSet<u64>,
-    forced_term: u64,
+    pub(super) forced_term: u64,
 }
 
 impl Members {

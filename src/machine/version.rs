@@ -37,7 +37,7 @@ pub(super) const CLUSTER: &[u8] = b"cluster-version";
 pub(super) const DOWNGRADE: &[u8] = b"downgrade";
 
 /// The first command set that writes entries in etcd's format.
-pub(super) const ETCD_FORMAT: u32 = 5;
+pub(crate) const ETCD_FORMAT: u32 = 5;
 
 /// The earlier releases of etcd that can share a cluster with stele.
 const KEPT_RELEASES: [(u32, u32); 2] = [(3, 5), (3, 6)];

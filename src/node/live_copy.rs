@@ -15,6 +15,9 @@
 //!
 //! The end of a copy cannot be detected, so a hold ends some time after the last sign, or when it
 //! keeps too many bytes.
+//!
+//! Backup jobs for etcd often copy only `member/snap/db`, and would succeed without saving anything.
+//! So opening that file also causes a warning.
 
 use std::ffi::{CStr, OsStr};
 use std::io;
@@ -53,6 +56,9 @@ const DELETION_TIME: Duration = Duration::from_secs(1);
 /// So many closed files are observed at once. One that stays is enough.
 const MAX_CLOSED_FILES: usize = 256;
 
+/// A program that keeps opening the placeholder causes one warning in this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Installs the inotify watches. The returned future handles their events until it is dropped.
@@ -78,7 +84,10 @@ struct Holder {
     min_bound_bytes: u64,
     events: AsyncFd<OwnedFd>,
     member_watch: i32,
-    marker_watches: Vec<i32>,
+    format_watch: i32,
+    placeholder_watch: i32,
+    /// The time of the last warning about the placeholder.
+    warned_at: Option<Instant>,
     /// The time of the last sign of each kind, while it counts.
     listed_at: Option<Instant>,
     read_at: Option<Instant>,
@@ -92,13 +101,15 @@ impl Holder {
     fn new(data_dir: &DataDir, wal_dir: PathBuf, engine: Arc<Engine>) -> io::Result<Holder> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let watch = |path| inotify::add_watch(&events, path, WatchFlags::OPEN);
-        let markers = data_dir.marker_files().into_iter();
+        let [format, placeholder] = data_dir.marker_files();
         Ok(Holder {
             engine,
             wal_dir,
             min_bound_bytes: MIN_BOUND_BYTES,
             member_watch: watch(data_dir.member_dir())?,
-            marker_watches: markers.map(watch).collect::<Result<_, _>>()?,
+            format_watch: watch(format)?,
+            placeholder_watch: watch(placeholder)?,
+            warned_at: None,
             events: AsyncFd::with_interest(events, Interest::READABLE)?,
             listed_at: None,
             read_at: None,
@@ -135,8 +146,18 @@ impl Holder {
                 event => event?,
             };
             let name = event.file_name().map(CStr::to_bytes);
-            if self.marker_watches.contains(&event.wd()) {
+            if [self.format_watch, self.placeholder_watch].contains(&event.wd()) {
                 self.read_at = Some(now);
+                let is_new = self
+                    .warned_at
+                    .is_none_or(|at| at.elapsed() > WARNING_INTERVAL);
+                if event.wd() == self.placeholder_watch && is_new {
+                    self.warned_at = Some(now);
+                    warn!(
+                        "another program has opened member/snap/db, which holds no data; a copy \
+                         of that file alone is no backup, so use `etcdctl snapshot save`"
+                    );
+                }
             } else if event.wd() == self.member_watch {
                 // Events with a name are about subfolders, which the server opens too.
                 if name.is_none() {

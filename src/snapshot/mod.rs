@@ -20,6 +20,7 @@ mod peer;
 mod restore;
 mod save;
 mod schema;
+pub(crate) mod snap_file;
 mod stream;
 #[cfg(test)]
 mod tests;

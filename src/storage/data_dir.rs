@@ -13,7 +13,9 @@
 //! only `member/`, so all of the member's data is inside it. Other files in the directory are
 //! ignored, as in etcd.
 
+mod conversion;
 mod files;
+mod kept;
 mod replacement;
 mod restoring;
 #[cfg(test)]
@@ -25,9 +27,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::OpenError;
+pub use conversion::Conversion;
 pub(super) use files::{at, refused};
 pub(crate) use files::{create_dir_durably, parent_of, sync_dir};
-use files::{exists, has_entries, lock, lock_file, write_durably};
+use files::{exists, has_entries, lock, lock_file, names_in, write_durably};
+use kept::KeptLock;
 pub use replacement::Replacement;
 pub use restoring::NewDataDir;
 
@@ -42,11 +46,19 @@ const SNAP: &str = "snap";
 const DATABASE: &str = "snap/db";
 const STATE: &str = "snap/state";
 
+const OUTGOING: &str = "outgoing";
+const INCOMING: &str = "incoming";
+const ALARM: &str = "nospace";
+const DIVERGED: &str = "diverged";
+/// The names that stele uses in [`SNAP`], except for the placeholder and the state.
+const MEMBER_FILES: [&str; 4] = [OUTGOING, INCOMING, ALARM, DIVERGED];
+
 /// The content of [`DATABASE`], which keeps etcd from starting in this directory. etcd opens that
 /// file first, and stops because it is not a bbolt database. If the file were missing or empty,
 /// etcd would create a new database.
 const PLACEHOLDER: &str = "This member belongs to stele, and etcd cannot open it.\n\
-    The data is in the folders beside this file. Export it with `etcdctl snapshot save`.\n";
+    This file holds no data, so a copy of it is no backup. Use `etcdctl snapshot save`.\n\
+    To go back to etcd, run `stele convert --to-etcd` on the data directory.\n";
 
 /// A non-empty bbolt file has at least four pages of 1 KiB.
 const MIN_BOLT_BYTES: u64 = 4096;
@@ -86,12 +98,13 @@ impl DirContent {
         if upgrade::is_due(path)? || replacement::is_half_switched(path)? {
             return Ok(DirContent::Stele);
         }
-        let database = etcd_database(path);
-        let database_len = match exists(&database)? {
-            true => Some(fs::metadata(&database).map_err(at(&database))?.len()),
-            false => None,
-        };
-        let is_placeholder = database_len.map(|len| (1..MIN_BOLT_BYTES).contains(&len));
+        let is_placeholder = is_placeholder(path)?;
+        if conversion::is_decided(path)? {
+            let problem = "its conversion for etcd was interrupted; \
+                 run `stele convert --to-etcd` on it again";
+            let content = (is_placeholder == Some(false)).then_some(DirContent::Etcd);
+            return content.ok_or_else(|| refused(path, problem));
+        }
         match (read_format(&member)?, is_placeholder) {
             (Some(_), Some(false)) => Err(refused(
                 path,
@@ -99,7 +112,14 @@ impl DirContent {
                  move the whole folder member away first",
             )),
             (Some(_), _) => Ok(DirContent::Stele),
-            (None, Some(true)) => Err(refused(path, NO_FORMAT)),
+            // A backup of `snap/` and `wal/`, which is all that etcd has, lacks the file `FORMAT`.
+            // Only format 3 has the state in `snap/`.
+            (None, Some(true)) if has_state(path)? => Ok(DirContent::Stele),
+            (None, Some(true)) => Err(refused(
+                path,
+                "member/snap/db is not a database, and no other data is beside it; a copy of \
+                 stele's file of that name is no backup, so restore a snapshot",
+            )),
             (None, Some(false)) => Ok(DirContent::Etcd),
             (None, None) if has_entries(&member.join(WAL))? => Ok(DirContent::Etcd),
             (None, None) => match FOREIGN.iter().find(|(name, _)| path.join(name).exists()) {
@@ -115,6 +135,29 @@ pub fn etcd_database(path: &Path) -> PathBuf {
     path.join(MEMBER).join(DATABASE)
 }
 
+/// Whether [`DATABASE`] is too short for a database of etcd, but not empty. `None` if it is missing.
+fn is_placeholder(path: &Path) -> Result<Option<bool>, OpenError> {
+    let database = etcd_database(path);
+    if !exists(&database)? {
+        return Ok(None);
+    }
+    let len = fs::metadata(&database).map_err(at(&database))?.len();
+    Ok(Some((1..MIN_BOLT_BYTES).contains(&len)))
+}
+
+/// Whether this is the name of a state's folder, or of the file that names the current state.
+fn is_state_file(name: &str) -> bool {
+    match name.strip_prefix("state-") {
+        Some(number) => number.parse::<u64>().is_ok(),
+        None => matches!(name, "state" | "state.current" | "state.current.new"),
+    }
+}
+
+fn has_state(path: &Path) -> Result<bool, OpenError> {
+    let names = names_in(&path.join(MEMBER).join(SNAP))?;
+    Ok(names.iter().any(|name| is_state_file(name)))
+}
+
 /// A data directory that this process has locked but not modified yet.
 #[derive(Debug)]
 pub struct LockedDir {
@@ -122,6 +165,8 @@ pub struct LockedDir {
     content: DirContent,
     /// Locks the directory itself, because `member/` may be missing or get replaced.
     _lock: File,
+    /// Set by an import.
+    kept_lock: Option<KeptLock>,
 }
 
 impl LockedDir {
@@ -132,6 +177,7 @@ impl LockedDir {
             _lock: lock(path, path)?,
             content: DirContent::of(path)?,
             path: path.to_path_buf(),
+            kept_lock: None,
         })
     }
 
@@ -150,6 +196,7 @@ impl LockedDir {
         let dir = self.open_state()?;
         upgrade::move_log(dir.path(), wal_dir)?;
         replacement::switch_log(dir.path(), wal_dir)?;
+        conversion::remove_new_files(dir.path(), &dir.wal_dir(wal_dir))?;
         Ok(dir)
     }
 
@@ -190,8 +237,8 @@ impl DataDir {
         self.path().join(MEMBER)
     }
 
-    /// Files that a running server never reopens. If one of them is opened, another program may be
-    /// copying the directory.
+    /// `FORMAT` and the placeholder, which a running server never reopens. If one of them is opened,
+    /// another program may be copying the directory.
     pub fn marker_files(&self) -> [PathBuf; 2] {
         [FORMAT, DATABASE].map(|name| self.member_dir().join(name))
     }
@@ -203,12 +250,12 @@ impl DataDir {
 
     /// The folder for snapshots that are being sent.
     pub fn outgoing_dir(&self) -> PathBuf {
-        self.state_dir.with_file_name("outgoing")
+        self.state_dir.with_file_name(OUTGOING)
     }
 
     /// The folder for snapshots that are being received.
     pub fn incoming_dir(&self) -> PathBuf {
-        self.state_dir.with_file_name("incoming")
+        self.state_dir.with_file_name(INCOMING)
     }
 
     /// The folder with the state directories, and any snapshots that are being sent or received.
@@ -218,13 +265,13 @@ impl DataDir {
 
     /// This file exists while the member has a NOSPACE alarm that it raised itself.
     pub fn alarm_file(&self) -> PathBuf {
-        self.state_dir.with_file_name("nospace")
+        self.state_dir.with_file_name(ALARM)
     }
 
     /// This file exists if the member has found that its data differs from that of a
     /// peer running etcd.
     pub fn diverged_file(&self) -> PathBuf {
-        self.state_dir.with_file_name("diverged")
+        self.state_dir.with_file_name(DIVERGED)
     }
 
     /// The raft log's folder, given the value of `--wal-dir`.

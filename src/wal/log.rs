@@ -16,6 +16,7 @@ use super::recovery::recover;
 use super::scan::CRC_MISMATCH;
 use super::segment::{self, Segment, SegmentId};
 use super::writer::{SegmentWriter, WalSettings};
+use crate::proto::peer::RaftSnapshotMetadata;
 
 /// Calls [`Wal::create`] on a real disk, and closes the new log.
 pub fn create(
@@ -33,6 +34,21 @@ pub fn create(
         entries,
     )
     .map(drop)
+}
+
+/// Like [`create`], but the log begins with the record of a snapshot as etcd writes it.
+pub(crate) fn create_for_etcd(
+    dir: &Path,
+    metadata: Metadata,
+    snapshot: &RaftSnapshotMetadata,
+    hard_state: &HardState,
+    entries: &[Entry],
+) -> Result<(), WalError> {
+    let settings = WalSettings::on_disk(dir);
+    let mut writer = SegmentWriter::begin(settings, metadata, SegmentId::default(), 0)?;
+    let base = (snapshot.index, snapshot.term);
+    writer.encoder().snapshot(base, snapshot.conf_state.clone());
+    writer.write(entries, hard_state)
 }
 
 /// A raft log that this process has locked.
@@ -68,7 +84,7 @@ impl Wal {
     ) -> Result<Wal, WalError> {
         let id = SegmentId::default();
         let mut writer = SegmentWriter::begin(settings.clone(), metadata, id, 0)?;
-        writer.encoder().snapshot(base);
+        writer.encoder().snapshot(base, None);
         writer.write(entries, hard_state)?;
         let mut index = Index::after(base);
         index_written(&mut index, entries, &writer);
@@ -153,7 +169,7 @@ impl Wal {
             let first_index = snapshot.map_or_else(|| self.last_index() + 1, |(index, _)| index);
             let mut next = writer.begin_next(first_index)?;
             match snapshot {
-                Some(snapshot) => next.encoder().snapshot(snapshot),
+                Some(snapshot) => next.encoder().snapshot(snapshot, None),
                 None => next.encoder().state(&self.hard_state()),
             }
             next.write(entries, &hard_state)?;

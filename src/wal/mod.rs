@@ -46,6 +46,7 @@ mod writer;
 
 pub use disk::{Directory, DiskDirectory, SegmentFile};
 pub use error::WalError;
+pub(crate) use log::create_for_etcd;
 pub use log::{Wal, create};
 pub use raft::eraftpb::{Entry, EntryType, HardState};
 pub use reader::{LogContents, WalReader, first_index, metadata};

@@ -15,6 +15,8 @@ use prost::Message;
 use prost::encoding::{self, WireType, encode_key, encode_varint, uint64};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
+use crate::proto::peer::RaftConfState;
+
 pub(super) const LENGTH_BYTES: usize = 8;
 const MAX_CRC_BYTES: usize = 5;
 
@@ -91,6 +93,9 @@ struct StoredSnapshot {
     index: u64,
     #[prost(uint64, required, tag = "2")]
     term: u64,
+    /// Only etcd needs this. stele takes the members from its state.
+    #[prost(message, optional, tag = "3")]
+    members: Option<RaftConfState>,
 }
 
 /// Decodes the length field at the start of `bytes`. Returns the record's and the frame's size.
@@ -212,8 +217,15 @@ impl Encoder {
         self.message(STATE, &StoredState { term, vote, commit });
     }
 
-    pub(super) fn snapshot(&mut self, (index, term): (u64, u64)) {
-        self.message(SNAPSHOT, &StoredSnapshot { index, term });
+    pub(super) fn snapshot(&mut self, (index, term): (u64, u64), members: Option<RaftConfState>) {
+        self.message(
+            SNAPSHOT,
+            &StoredSnapshot {
+                index,
+                term,
+                members,
+            },
+        );
     }
 
     fn message(&mut self, kind: u64, message: &impl Message) {

@@ -122,7 +122,7 @@ fn the_records_of_etcd_are_reproduced_byte_for_byte() {
             record::Record::Metadata(metadata) => encoder.segment_header(&metadata),
             record::Record::Entry(entry) => encoder.entry(&entry),
             record::Record::State(state) => encoder.state(&state),
-            record::Record::Snapshot(snapshot) => encoder.snapshot(snapshot),
+            record::Record::Snapshot(snapshot) => encoder.snapshot(snapshot, None),
         }
         offset += frame_bytes;
     }

@@ -16,6 +16,7 @@
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod cluster;
+mod convert;
 mod etcd;
 mod live_copy;
 mod real_servers;

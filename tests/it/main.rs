@@ -8,6 +8,7 @@ mod accounts;
 mod alone;
 mod calls;
 mod certainty;
+#[path = "../support/certified.rs"]
 mod certified;
 mod compat;
 mod contenders;

@@ -1,12 +1,12 @@
 //! Tests clusters in which members of stele and of real etcd share one raft log.
 //!
-//! [`replacement`] and [`turns`] change a cluster while the clients in [`load`] use it. The other
+//! [`in_place`], [`replacement`] and [`turns`] change a cluster while the clients in [`load`] use it. The other
 //! modules have short cases. All of them end by comparing the members' state. `make mixed` runs the
 //! tests that need real etcd, and `make test` runs [`protocol`] and [`http1_proxy`].
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_REFERENCE_ETCD | the etcd to use; only [`replacement`] and [`turns`] support 3.5 and 3.6 | `etcd` in `PATH` |
+//! | STELE_REFERENCE_ETCD | the etcd to use; only [`in_place`], [`replacement`] and [`turns`] support 3.5 and 3.6 | `etcd` in `PATH` |
 //! | STELE_MIXED_ROUNDS | how often all members are replaced by stele and then by etcd | 1 |
 //! | STELE_MIXED_SECONDS | how long the two kinds lead in turn | 15 |
 //! | STELE_MIXED_PAUSE_MS | a writer's pause between two writes; the other clients scale with it | 50 |
@@ -20,6 +20,7 @@ mod applying;
 mod divergence;
 mod forwarding;
 mod http1_proxy;
+mod in_place;
 mod load;
 mod membership;
 #[cfg(feature = "failpoints")]

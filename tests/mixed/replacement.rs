@@ -31,29 +31,6 @@ async fn members_are_replaced_with_a_short_log() {
     replace_all(with_short_log(chosen_settings()), true).await;
 }
 
-/// stele takes over three data directories of etcd in turn: a stopped follower's, a killed
-/// follower's and the leader's.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs real etcd: make mixed"]
-async fn members_are_imported_in_place() {
-    let mut cluster = Cluster::start(&[Etcd; MEMBERS], settings()).await;
-    cluster.lead(2).await;
-    let mut load = Load::start(&cluster).await;
-    for number in 0..MEMBERS {
-        load.wait_for_writes(WRITES_BEFORE).await;
-        let server = &mut cluster.servers[number];
-        match number {
-            1 => server.kill(),
-            _ => server.stop().await,
-        }
-        server.settings_mut().program = Stele;
-        server.restart().await;
-        let step = format!("member {number} is imported");
-        load.check(&mut cluster, &step).await;
-    }
-    load.finish(&mut cluster).await;
-}
-
 fn chosen_settings() -> Settings {
     match is_set("STELE_MIXED_HASTY") {
         true => hasty_settings(),

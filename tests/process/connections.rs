@@ -7,8 +7,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 
-use crate::certified;
 use crate::frames::{self, ACK, DATA, END_STREAM, GOAWAY, HEADERS, PING, frame};
+use crate::support::certified;
 use crate::support::mixed::Wait;
 use crate::support::ports::free_port;
 use crate::support::process::{Program, Server, Settings};

@@ -8,8 +8,6 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
-#[path = "../it/certified.rs"]
-mod certified;
 mod command_line;
 mod connections;
 mod first_start;

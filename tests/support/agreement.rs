@@ -15,6 +15,7 @@ use stele::proto::client::etcdserverpb::{
     AuthUserListRequest, HashKvRequest, LeaseLeasesRequest, Member, MemberListRequest,
 };
 
+use super::certified;
 use super::process::Program;
 use super::rpc::{Client, PASSWORD, PATIENCE, PAUSE, ROOT};
 
@@ -70,6 +71,9 @@ pub async fn run_stele(words: &str, urls: &[String], has_auth: bool) -> Output {
     let mut command = Command::new(Program::Stele.path());
     command.args(words.split(' '));
     command.arg(format!("--endpoints={}", urls.join(",")));
+    if urls.iter().any(|url| url.starts_with("https:")) {
+        command.args(["--cacert", &certified::file("users-ca")]);
+    }
     if has_auth {
         command.args(["--user", &format!("{ROOT}:{PASSWORD}")]);
     }

@@ -9,6 +9,7 @@ use stele::proto::client::etcdserverpb::watch_client::WatchClient;
 use stele::proto::client::etcdserverpb::{CompactionRequest, LeaseGrantRequest, RangeRequest};
 use tonic::transport::{Channel, Endpoint};
 
+use super::certified;
 use super::requests::{delete_request, get_request, put_request};
 
 /// One client per service, all on the same connection. Cheap to clone.
@@ -81,10 +82,16 @@ impl Clients {
 /// control does not slow down responses of many MiB.
 pub fn channel(url: &str) -> Channel {
     const WINDOW_BYTES: u32 = 16 << 20;
-    Endpoint::from_shared(url.to_owned())
+    // The connector does the TLS handshake, so tonic must not see the scheme.
+    let endpoint = Endpoint::from_shared(url.replacen("https:", "http:", 1))
         .expect("an address of our own making")
         .tcp_nodelay(true)
         .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .connect_lazy()
+        .initial_connection_window_size(WINDOW_BYTES);
+    match url.strip_prefix("https://") {
+        Some(address) => {
+            endpoint.connect_with_connector_lazy(certified::connector(address.to_owned(), "ann"))
+        }
+        None => endpoint.connect_lazy(),
+    }
 }

@@ -4,6 +4,7 @@
 #![allow(dead_code)]
 
 pub mod agreement;
+pub mod certified;
 pub mod client;
 pub mod history;
 pub mod keeper;

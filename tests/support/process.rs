@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
+use super::certified;
 use super::client::{Clients, channel};
 use super::ports::{Port, free_port};
 use super::requests::get_request;
@@ -67,6 +68,7 @@ pub struct Settings {
     pub environment: Vec<(String, String)>,
     pub working_dir: Option<PathBuf>,
     log_level: &'static str,
+    client_scheme: &'static str,
     peer_scheme: &'static str,
     /// `None` starts a single-member cluster.
     pub membership: Option<Membership>,
@@ -95,6 +97,7 @@ impl Settings {
             environment: Vec::new(),
             working_dir: None,
             log_level: "warn",
+            client_scheme: "http",
             peer_scheme: "http",
             membership: None,
             parent: None,
@@ -148,6 +151,22 @@ impl Settings {
     pub fn peer_tls(mut self) -> Settings {
         self.peer_scheme = "https";
         self
+    }
+
+    /// Serves clients and peers over TLS. Peers must show a certificate.
+    #[must_use]
+    pub fn tls(mut self) -> Settings {
+        self.client_scheme = "https";
+        for (flag, name) in [
+            ("cert-file", "server"),
+            ("key-file", "server"),
+            ("peer-cert-file", "server"),
+            ("peer-key-file", "server"),
+            ("peer-trusted-ca-file", "users-ca"),
+        ] {
+            self = self.argument(&format!("--{flag}={}", certified::file(name)));
+        }
+        self.argument("--peer-client-cert-auth").peer_tls()
     }
 
     #[must_use]
@@ -421,6 +440,15 @@ impl Server {
         assert!(sent.success(), "SIG{name} could not be sent");
     }
 
+    /// The command that turns the data directory into etcd's.
+    pub fn convert_command(&self) -> Command {
+        let mut command = Command::new(Program::Stele.path());
+        command.args(["convert", "--to-etcd"]).arg(self.data_dir());
+        let arguments = self.settings.arguments.iter();
+        command.args(arguments.filter(|argument| argument.starts_with("--wal-dir=")));
+        command
+    }
+
     /// Removes the data directory. The child must not be running.
     pub fn wipe(&mut self) -> io::Result<()> {
         assert!(self.child.is_none(), "the child runs");
@@ -468,7 +496,7 @@ impl Server {
     }
 
     pub fn url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.client_port)
+        format!("{}://{}", self.settings.client_scheme, self.address())
     }
 
     pub fn peer_url(&self) -> String {
@@ -513,7 +541,7 @@ impl Drop for Server {
 }
 
 /// The minor version of the real etcd, such as 7 for 3.7.3.
-fn etcd_minor_version() -> u32 {
+pub fn etcd_minor_version() -> u32 {
     let output = Command::new(Program::Etcd.path()).arg("--version").output();
     let text = String::from_utf8(output.expect("etcd can be run").stdout).unwrap();
     let minor = text.split('.').nth(1).and_then(|minor| minor.parse().ok());

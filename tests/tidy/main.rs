@@ -58,6 +58,10 @@ const IMPORTS: &[(&str, &[&str])] = &[
         "import",
         &["entries", "machine", "snapshot", "storage", "wal"],
     ),
+    (
+        "export",
+        &["entries", "machine", "mvcc", "snapshot", "storage", "wal"],
+    ),
     ("watch", &["mvcc"]),
     // The transport needs `http` to dial peers, and `snapshot` for peers that run etcd.
     (
@@ -170,10 +174,12 @@ const IMPORTS: &[(&str, &[&str])] = &[
         "cli",
         &[
             "config",
+            "export",
             "http",
             "logging",
             "lease::table",
             "machine::Contents",
+            "machine::release",
             "mvcc",
             "node",
             "snapshot",

@@ -96,8 +96,8 @@ pub(super) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
     rename_durably(&new, path)
 }
 
-/// Every step of a restore, an import or an upgrade ends with a rename. The failpoints let tests
-/// crash the process before and after each rename.
+/// Every step of a restore, an import, an upgrade or a conversion for etcd ends with a rename or a
+/// removal. The failpoints let tests crash the process at each of them.
 pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fail_point!("data_dir_step", |_| std::process::abort());
     fs::rename(from, to)?;
@@ -146,6 +146,36 @@ pub(super) fn move_entries(
     Ok(())
 }
 
+/// Replaces the log in `wal_dir` with the one in its subfolder `new`, file by file, because
+/// `wal_dir` may be the root of a volume. `take_away` is called for each file of the old log. Then
+/// `new` is renamed to `ready`, so that a call after a crash does not take the new files for old
+/// ones. Does nothing if neither subfolder exists.
+pub(super) fn exchange_log(
+    wal_dir: &Path,
+    new: &str,
+    ready: &str,
+    take_away: impl Fn(&Path) -> Result<(), OpenError>,
+) -> Result<(), OpenError> {
+    let (new, ready) = (wal_dir.join(new), wal_dir.join(ready));
+    if exists(&new)? {
+        for name in names_in(wal_dir)? {
+            if [".wal", ".tmp", ".broken"]
+                .iter()
+                .any(|end| name.ends_with(end))
+            {
+                take_away(&wal_dir.join(name))?;
+            }
+        }
+        rename_durably(&new, &ready).map_err(at(&new))?;
+    }
+    move_entries(&ready, wal_dir, |_| true)?;
+    remove_durably(&ready)
+}
+
+pub(super) fn has_segments(wal_dir: &Path) -> Result<bool, OpenError> {
+    Ok(names_in(wal_dir)?.iter().any(|name| name.ends_with(".wal")))
+}
+
 /// Removes a file or a whole folder, if it exists.
 pub(super) fn remove_durably(path: &Path) -> Result<(), OpenError> {
     let removed = match (exists(path)?, path.is_dir()) {
@@ -155,7 +185,9 @@ pub(super) fn remove_durably(path: &Path) -> Result<(), OpenError> {
     };
     removed
         .and_then(|()| sync_dir(parent_of(path)))
-        .map_err(at(path))
+        .map_err(at(path))?;
+    fail_point!("data_dir_step", |_| std::process::abort());
+    Ok(())
 }
 
 /// Creates a directory and its missing parents. The parent of each new directory is synced, so that

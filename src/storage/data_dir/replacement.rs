@@ -17,9 +17,10 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::files::{
-    at, check_movable, exists, lock_file, move_entries, names_in, refused, remove_durably,
-    rename_durably, write_durably,
+    at, check_movable, exchange_log, exists, has_segments, lock_file, move_entries, refused,
+    remove_durably, rename_durably, write_durably,
 };
+use super::kept::{self, KeptLock};
 use super::{DirContent, LockedDir, MEMBER, SNAP, STATE, WAL, create_layout, etcd_database};
 use crate::storage::OpenError;
 
@@ -123,6 +124,8 @@ impl<'d> Replacement<'d> {
         };
         let text = serde_json::to_string(&switch).expect("strings and booleans are valid JSON");
         write_durably(&path.join(IMPORTING).join(SWITCH), &text).map_err(at(&path))?;
+        let database = self.database.try_clone().and_then(KeptLock::new);
+        self.dir.kept_lock = Some(database.map_err(at(&path))?);
         // Set this before the rename, which may take effect and still report an error.
         self.dir.content = DirContent::Stele;
         rename_durably(&path.join(MEMBER), &path.join(switch.kept)).map_err(at(&path))?;
@@ -156,6 +159,11 @@ pub(super) fn is_half_switched(path: &Path) -> Result<bool, OpenError> {
     exists(&path.join(switch.kept))
 }
 
+/// Whether an import was interrupted after step 3 of the module's list.
+pub(super) fn is_pending(path: &Path) -> Result<bool, OpenError> {
+    exists(&path.join(MEMBER).join(SWITCH))
+}
+
 /// Performs step 3 of the module's list, if it is pending.
 pub(super) fn switch_member(path: &Path) -> Result<(), OpenError> {
     if is_half_switched(path)? {
@@ -175,29 +183,27 @@ pub(super) fn switch_log(path: &Path, wal_dir: Option<&Path>) -> Result<(), Open
     if switch.has_separate_log {
         let problem = "its import began with another --wal-dir; start with that one again";
         let wal_dir = wal_dir.ok_or_else(|| refused(path, problem))?;
-        let [new, ready, old] = [NEW_LOG, READY_LOG, &switch.kept].map(|name| wal_dir.join(name));
-        if exists(&new)? {
-            let is_etcds = |name: &str| {
-                [".wal", ".tmp", ".broken"]
-                    .iter()
-                    .any(|end| name.ends_with(end))
-            };
-            move_entries(wal_dir, &old, is_etcds)?;
-            rename_durably(&new, &ready).map_err(at(&new))?;
-        }
-        move_entries(&ready, wal_dir, |_| true)?;
-        remove_durably(&ready)?;
-        if !names_in(wal_dir)?.iter().any(|name| name.ends_with(".wal")) {
+        let old = wal_dir.join(&switch.kept);
+        exchange_log(wal_dir, NEW_LOG, READY_LOG, |file| {
+            move_entries(wal_dir, &old, |name| file.ends_with(name))
+        })?;
+        if !has_segments(wal_dir)? {
             return Err(refused(path, problem));
         }
         kept.push(old);
     }
     for dir in kept {
-        match switch.keeps_files {
-            true => info!(path = %dir.display(), "etcd's files are kept as the way back"),
-            false => remove_durably(&dir)?,
+        if !switch.keeps_files {
+            remove_durably(&dir)?;
+        } else if exists(&dir)? {
+            kept::write_readme(&dir).map_err(at(&dir))?;
+            info!(path = %dir.display(), "etcd's files are kept; delete them once you have checked the data");
         }
     }
+    info!(
+        "to go back to etcd, use `stele convert --to-etcd`; a copy of member/snap/db is no \
+         backup any more, so use `etcdctl snapshot save`"
+    );
     remove_durably(&member.join(SWITCH))
 }
 

@@ -12,7 +12,10 @@ use super::files::{
     at, check_movable, exists, has_entries, lock_file, move_entries, names_in, refused,
     remove_durably,
 };
-use super::{FORMAT, FORMAT_VERSION, MEMBER, SNAP, WAL, create_layout, read_format, write_format};
+use super::{
+    FORMAT, FORMAT_VERSION, MEMBER, SNAP, WAL, create_layout, is_state_file, read_format,
+    write_format,
+};
 use crate::storage::OpenError;
 
 pub(super) const LOCK: &str = "LOCK";
@@ -32,7 +35,7 @@ pub(super) fn is_due(path: &Path) -> Result<bool, OpenError> {
 }
 
 pub(super) fn is_half_moved(path: &Path) -> Result<bool, OpenError> {
-    Ok(is_due(path)? && names_in(path)?.iter().any(|name| is_state(name)))
+    Ok(is_due(path)? && names_in(path)?.iter().any(|name| is_state_file(name)))
 }
 
 /// Fails if an upgrade would be unable to move the raft log, or would leave it in the old place.
@@ -60,7 +63,7 @@ pub(super) fn move_state(path: &Path) -> Result<(), OpenError> {
     let lock = path.join(LOCK);
     let _lock = exists(&lock)?.then(|| lock_file(path, &lock)).transpose()?;
     if from < FORMAT_VERSION {
-        for name in names_in(path)?.iter().filter(|name| is_state(name)) {
+        for name in names_in(path)?.iter().filter(|name| is_state_file(name)) {
             check_movable(path, &path.join(name))?;
         }
         write_format(path).map_err(at(path))?;
@@ -72,7 +75,7 @@ pub(super) fn move_state(path: &Path) -> Result<(), OpenError> {
     }
     let member = path.join(MEMBER);
     create_layout(&member).map_err(at(&member))?;
-    move_entries(path, &member.join(SNAP), is_state)?;
+    move_entries(path, &member.join(SNAP), is_state_file)?;
     for name in ["incoming", "outgoing", LOCK] {
         remove_durably(&path.join(name))?;
     }
@@ -92,11 +95,4 @@ pub(super) fn move_log(path: &Path, wal_dir: Option<&Path>) -> Result<(), OpenEr
         remove_durably(&old)?;
     }
     remove_durably(&path.join(FORMAT))
-}
-
-fn is_state(name: &str) -> bool {
-    match name.strip_prefix("state-") {
-        Some(number) => number.parse::<u64>().is_ok(),
-        None => matches!(name, "state" | "state.current" | "state.current.new"),
-    }
 }

@@ -15,6 +15,11 @@ use tower::{Service, service_fn};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/tls");
 
+/// The path of a certificate, which also holds its key.
+pub(crate) fn file(name: &str) -> String {
+    format!("{DIRECTORY}/{name}.pem")
+}
+
 /// Connects to `address` and ignores the requested URI. `name` selects the client certificate.
 pub(crate) fn connector(
     address: String,
@@ -38,7 +43,6 @@ pub(crate) fn connector(
 }
 
 fn client(name: &str) -> ClientConfig {
-    let file = |name: &str| format!("{DIRECTORY}/{name}.pem");
     let certificate = |name| CertificateDer::from_pem_file(file(name)).expect("a certificate");
     let mut roots = RootCertStore::empty();
     roots

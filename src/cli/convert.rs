@@ -1,0 +1,101 @@
+//! `convert --to-etcd`: turns the data directory of a stopped member into etcd's.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use bytesize::ByteSize;
+use clap::Args;
+
+use super::failure::{Failure, check_exists};
+use super::progress::ProgressBar;
+use crate::export::{self, ExportSummary, Exported};
+use crate::machine::release::{LOWEST_SAFE, Release};
+
+/// etcd's default for `--quota-backend-bytes`.
+const ETCD_QUOTA_BYTES: u64 = 2 << 30;
+
+#[derive(Debug, Args)]
+pub(super) struct ConvertOptions {
+    /// The data directory of a stopped member. It is converted in place
+    #[arg(long, value_name = "DIR")]
+    to_etcd: PathBuf,
+    /// The release of etcd that you will start, such as 3.6. Nothing is converted if it cannot
+    /// run on the directory
+    #[arg(long, value_name = "VERSION", value_parser = parse_release)]
+    etcd_version: Option<(u32, u32)>,
+    /// The member's --wal-dir, if it has one
+    #[arg(long, value_name = "DIR", env = "ETCD_WAL_DIR")]
+    wal_dir: Option<std::ffi::OsString>,
+}
+
+impl ConvertOptions {
+    pub(super) fn run(&self) -> Result<String, Failure> {
+        check_exists(&self.to_etcd)?;
+        // As for the server, an empty value means the default.
+        let wal_dir = self.wal_dir.as_ref().filter(|dir| !dir.is_empty());
+        let wal_dir = wal_dir.map(std::path::Path::new);
+        let mut bar = ProgressBar::new();
+        let progress = |part| bar.show(part, || "of etcd's database".to_owned());
+        let dir = self.to_etcd.display();
+        Ok(
+            match export::run(&self.to_etcd, wal_dir, self.etcd_version, progress)? {
+                Exported::Now(summary) => format!("converted {dir}: {}", describe(&summary)),
+                Exported::Resumed => format!("completed the interrupted conversion of {dir}\n"),
+                Exported::Before => format!("{dir} is a data directory of etcd already\n"),
+            },
+        )
+    }
+}
+
+fn describe(summary: &ExportSummary) -> String {
+    let size = ByteSize(summary.database_bytes);
+    let (id, revision) = (summary.member_id, summary.revision);
+    let mut text = format!("member {id:x}, revision {revision}, a database of {size}\n");
+    let is_of_cluster = |safe: &&Release| {
+        let version = summary.version;
+        version.is_none_or(|version| version.release() == (safe.major, safe.minor))
+    };
+    if let Some(safe) = LOWEST_SAFE.iter().rfind(is_of_cluster) {
+        let line = format!("{}.{}", safe.major, safe.minor);
+        _ = writeln!(
+            text,
+            "start etcd {line} on it ({safe} or later), without stele's own options"
+        );
+    }
+    if summary.database_bytes > ETCD_QUOTA_BYTES / 2 {
+        text += "etcd refuses writes once its database exceeds --quota-backend-bytes (default: \
+                 2 GiB), so check that option\n";
+    }
+    if !summary.alarms.is_empty() {
+        text += "an alarm is active, and etcd clears it only on `etcdctl alarm disarm`\n";
+    }
+    text
+}
+
+/// Parses `3.6`, `v3.6` or `3.6.14` into (major, minor).
+fn parse_release(text: &str) -> Result<(u32, u32), String> {
+    let number = text.trim().trim_start_matches(['v', 'V']);
+    let release = Release::parse(number).or_else(|| Release::parse(&format!("{number}.0")));
+    let line = |release: Release| (release.major, release.minor);
+    let known = LOWEST_SAFE.map(line);
+    let found = release.map(line).filter(|found| known.contains(found));
+    found.ok_or_else(|| {
+        let known = known.map(|(major, minor)| format!("{major}.{minor}"));
+        format!("the conversion supports etcd {}", known.join(", "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_is_read_as_people_write_it() {
+        for text in ["3.6", "v3.6", "3.6.14", " v3.6.4-0"] {
+            assert_eq!(parse_release(text), Ok((3, 6)), "{text}");
+        }
+        for text in ["", "3", "3.4", "3.8", "4.6", "latest"] {
+            assert!(parse_release(text).unwrap_err().contains("3.5, 3.6, 3.7"));
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Converts the members' data directories from etcd to stele and back.
+
+use std::process::Output;
+
+use stele::proto::client::etcdserverpb::StatusRequest;
+
+use crate::load::Load;
+use crate::membership::assert_writes_are_read;
+use crate::support::agreement::printed;
+use crate::support::mixed::Cluster;
+use crate::support::process::Program::{self, Etcd, Stele};
+use crate::support::process::{Server, etcd_minor_version};
+use crate::support::settings::setting;
+use crate::{hasty_settings, settings};
+
+const MEMBERS: usize = 3;
+
+/// The number of writes between two steps.
+const WRITES: usize = 50;
+
+/// In each round one member is killed, one is stopped while it leads, and one while it follows.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn members_move_in_place_under_load() {
+    let mut cluster = Cluster::start(&[Etcd; MEMBERS], settings().tls()).await;
+    let mut load = Load::start(&cluster).await;
+    for round in 1..=setting("STELE_MIXED_ROUNDS", 1) {
+        for program in [Stele, Etcd] {
+            for number in 0..MEMBERS {
+                let case = (round + number) % MEMBERS;
+                let other = (number + 1 + round % 2) % MEMBERS;
+                cluster.lead(if case == 0 { number } else { other }).await;
+                load.wait_for_writes(WRITES).await;
+                let server = &mut cluster.servers[number];
+                match case {
+                    1 => server.kill(),
+                    _ => server.stop().await,
+                }
+                start_as(server, program).await;
+                let how = ["stopped as leader", "killed", "stopped"][case];
+                let step =
+                    format!("round {round}: member {number} was {how}, and runs {program:?}");
+                load.check(&mut cluster, &step).await;
+            }
+        }
+    }
+    load.finish(&mut cluster).await;
+}
+
+/// The last writes are only in the logs, and the members have been killed at different entries.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn a_killed_cluster_with_a_learner_goes_back() {
+    let mut cluster = Cluster::start(&[Etcd; MEMBERS], hasty_settings()).await;
+    for server in &mut cluster.servers {
+        server.stop().await;
+        start_as(server, Stele).await;
+    }
+    let learner = cluster.reserve();
+    cluster.join(learner, Stele, 0).await;
+    let mut load = Load::start(&cluster).await;
+    load.wait_for_writes(WRITES).await;
+    let term = cluster.root(0).await.must(StatusRequest {}).await.raft_term;
+    cluster.servers.iter_mut().for_each(Server::kill);
+    for server in &mut cluster.servers {
+        assert_converted(&convert(server).await);
+        server.settings_mut().program = Etcd;
+        server.spawn();
+    }
+    for number in 0..=learner {
+        cluster.wait_until_serving(number).await;
+    }
+    let status = cluster.root(0).await.must(StatusRequest {}).await;
+    assert!(
+        status.raft_term > term,
+        "the members have forgotten their term"
+    );
+    load.check(&mut cluster, "all members run etcd again").await;
+    cluster.lead(0).await;
+    cluster.promote(learner, 0).await;
+    assert_writes_are_read(&cluster).await;
+}
+
+/// Starts a stopped member as `program`.
+pub async fn start_as(server: &mut Server, program: Program) {
+    if program == Etcd {
+        assert_converted(&convert(server).await);
+    }
+    server.settings_mut().program = program;
+    server.restart().await;
+}
+
+pub async fn convert(server: &Server) -> Output {
+    let mut command = server.convert_command();
+    command.arg(format!("--etcd-version=3.{}", etcd_minor_version()));
+    let output = tokio::task::spawn_blocking(move || command.output()).await;
+    output.unwrap().expect("stele can be run")
+}
+
+#[track_caller]
+pub fn assert_converted(output: &Output) {
+    assert!(printed(output).starts_with("converted "), "{output:?}");
+}
