@@ -27,6 +27,7 @@ mod error;
 mod fields;
 mod leases;
 mod messages;
+mod stele_only;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -36,6 +37,7 @@ pub use decode::{EntryDecoder, is_about_members, proposal_id};
 pub use encode::{adding_founder, encode, in_first_format};
 pub use error::EntryError;
 pub use leases::{LeaseEntry, lease_entry};
+pub(crate) use stele_only::{SteleRule, stele_rule};
 
 use crate::machine::command::Body;
 

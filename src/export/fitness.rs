@@ -1,7 +1,8 @@
 //! Decides whether etcd can continue with a member's state and log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use thiserror::Error;
 
 use crate::entries::{EntryDecoder, EntryError};
@@ -127,21 +128,18 @@ pub(super) fn check_entries(state: &Contents, entries: &[Entry]) -> Result<(), U
     Ok(())
 }
 
-/// The ends of the ranges that each role has been granted, by role and first key.
+/// The ranges that each role has been granted.
 #[derive(Default)]
-struct GrantedRanges(BTreeMap<(Vec<u8>, Vec<u8>), Vec<Vec<u8>>>);
+struct GrantedRanges(BTreeMap<Vec<u8>, BTreeSet<(Bytes, Bytes)>>);
 
 impl GrantedRanges {
-    /// Returns whether the role has had this range before, and also another one that begins at the
-    /// same key. Only then can etcd keep an old permission that stele replaces.
+    /// Returns whether two of the role's ranges now begin at the same key. Only then can a grant
+    /// have another result on etcd.
     fn add(&mut self, role: &[u8], permission: &Permission) -> bool {
-        let ends = self.0.entry((role.to_vec(), permission.key.to_vec()));
-        let ends = ends.or_default();
-        let is_repeated = ends.iter().any(|end| *end == permission.range_end);
-        if !is_repeated {
-            ends.push(permission.range_end.to_vec());
-        }
-        is_repeated && ends.len() > 1
+        let ranges = self.0.entry(role.to_vec()).or_default();
+        ranges.insert((permission.key.clone(), permission.range_end.clone()));
+        let mut pairs = ranges.iter().zip(ranges.iter().skip(1));
+        pairs.any(|(range, next)| range.0 == next.0)
     }
 }
 
@@ -222,8 +220,8 @@ mod tests {
             (vec![entry(3, put()), Entry::default()], true),
             (vec![in_first_format(header(), put())], false),
             (vec![entry(3, Body::QuotaSet(Default::default()))], false),
-            (vec![grant("b"), grant("b"), grant("c")], true),
-            (vec![grant("b"), grant("c"), grant("c")], false),
+            (vec![grant("b"), grant("b")], true),
+            (vec![grant("b"), grant("c")], false),
             (vec![member_change(3)], true),
             (vec![member_change(2)], false),
         ] {

@@ -90,7 +90,7 @@ pub async fn start_as(server: &mut Server, program: Program) {
     server.restart().await;
 }
 
-pub async fn convert(server: &Server) -> Output {
+async fn convert(server: &Server) -> Output {
     let mut command = server.convert_command();
     command.arg(format!("--etcd-version=3.{}", etcd_minor_version()));
     let output = tokio::task::spawn_blocking(move || command.output()).await;
@@ -98,6 +98,6 @@ pub async fn convert(server: &Server) -> Output {
 }
 
 #[track_caller]
-pub fn assert_converted(output: &Output) {
+fn assert_converted(output: &Output) {
     assert!(printed(output).starts_with("converted "), "{output:?}");
 }

@@ -3,11 +3,17 @@
 
 use std::process::Output;
 
+use stele::proto::client::etcdserverpb::request_op::Request as Op;
+use stele::proto::client::etcdserverpb::{Compare, RequestOp, TxnRequest};
+
 use crate::hasty_settings;
+use crate::in_place::start_as;
 use crate::membership::assert_writes_are_read;
+use crate::replacement::has_got_snapshot;
 use crate::support::agreement::{printed, run_stele};
 use crate::support::mixed::{Cluster, Wait};
 use crate::support::process::Program::{Etcd, Stele};
+use crate::support::requests::put_request;
 
 const REFUSAL: &str = "not every member supports quotas";
 
@@ -55,6 +61,41 @@ async fn etcd_cannot_join_while_there_are_quotas() {
     cluster.join(learner, Etcd, 0).await;
     cluster.promote(learner, 0).await;
     cluster.assert_agreement().await;
+}
+
+/// The other members cannot know that the stopped one will come back as etcd.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn a_converted_member_does_not_apply_writes_that_a_quota_has_refused() {
+    let mut cluster = Cluster::start(&[Stele; 3], hasty_settings()).await;
+    run_until_it_succeeds(&cluster, SET).await;
+    run_until_it_succeeds(&cluster, "quota remove /a/").await;
+    cluster.assert_agreement().await;
+    cluster.lead(0).await;
+    cluster.servers[2].stop().await;
+
+    run_until_it_succeeds(&cluster, SET).await;
+    let root = cluster.root(0).await;
+    let put = |key: &'static str| Op::RequestPut(put_request(&key.into(), &key.into(), 0));
+    root.must(put_request(&"/a/1".into(), &"".into(), 0)).await;
+    // This exceeds the quota only once it is applied, so it is in the log.
+    let op = |key| RequestOp {
+        request: Some(put(key)),
+    };
+    let txn = TxnRequest {
+        success: vec![op("/a/2"), op("/a/3")],
+        failure: vec![op("/b")],
+        compare: vec![Compare {
+            key: "missing".into(),
+            ..Compare::default()
+        }],
+    };
+    root.call(txn).await.unwrap_err();
+    run_until_it_succeeds(&cluster, "quota remove /a/").await;
+
+    start_as(&mut cluster.servers[2], Etcd).await;
+    cluster.assert_agreement().await;
+    assert!(has_got_snapshot(&cluster, 2).await);
 }
 
 /// Runs a `stele` subcommand against member 0.

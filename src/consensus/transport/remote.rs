@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::etcd::EtcdLink;
+use super::etcd::{self, EtcdLink};
 use super::lane::{LaneKind, LaneReceiver, LaneSender};
 use super::reverse::ReverseStreams;
 use super::{LocalMember, handshake};
@@ -124,6 +124,14 @@ impl Remote {
     }
 
     pub(super) fn send(&self, message: Message) {
+        if self.runs_etcd()
+            && let Some(request) = etcd::snapshot_request(&message)
+        {
+            if self.inbox.step(request).is_err() {
+                self.report_dropped();
+            }
+            return;
+        }
         let lane = match LaneKind::of(&message) {
             LaneKind::Fast => &self.fast,
             LaneKind::Bulk => &self.bulk,
@@ -131,6 +139,12 @@ impl Remote {
         if self.live.read().is_none() || !lane.push(message) {
             self.report_dropped();
         }
+    }
+
+    fn runs_etcd(&self) -> bool {
+        let live = self.live.read();
+        let link = live.as_ref().and_then(|live| live.link.as_ref());
+        matches!(link, Some(OwnLink::Etcd(link)) if !link.runs_stele())
     }
 
     /// Records that a message to this peer was dropped, and tells raft.

@@ -24,6 +24,7 @@
 //! | `stream` | a stream that a peer has opened to this member |
 //! | `releases` | refusing etcd below 3.5, and warning of old patch releases |
 //! | `tunnel` | stele's own calls, to a peer that runs stele behind an HTTP/1.1 proxy |
+//! | `withholding` | the entries that etcd must not get |
 //! | `codec` | the encoding of messages in streams |
 //! | `body` | reading a body in parts |
 //! | `bodies` | the JSON and protobuf bodies of calls |
@@ -42,6 +43,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 pub(super) mod tunnel;
+mod withholding;
 
 use std::time::Duration;
 
@@ -52,6 +54,7 @@ pub use link::EtcdLink;
 pub(super) use releases::PeerReleases;
 pub(super) use session::EtcdSession;
 pub(super) use stream::EtcdStream;
+pub(super) use withholding::snapshot_request;
 
 /// etcd gives up on a stream or a request after this much silence, and so do we.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
