@@ -65,8 +65,8 @@ dist-test: dist ## check the output of `make dist` and `make install`
 	tests/package/files.sh '$(target)/dist'
 
 .PHONY: deb-test
-deb-test: dist ## as root: install, run and remove the .deb in a new Debian with systemd
-	tests/package/debian.sh '$(target)'/dist/*.deb
+deb-test: dist etcd ## as root: install, run and remove the .deb in a new Debian with systemd
+	STELE_REFERENCE_ETCD=$(reference)/etcd tests/package/debian.sh '$(target)'/dist/*.deb
 
 .PHONY: prerequisites
 prerequisites: ## install missing compilers and build RocksDB, once
@@ -86,7 +86,7 @@ etcd: ## like `reference`, plus real etcd, etcdutl and etcd's load generator (te
 	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: server etcd h2spec differential mixed ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
+compat: server etcd h2spec differential mixed older-etcd ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
 	$(real_servers) $(cargo_test) --test it -- --ignored --test-threads 1 against_etcd members_of_a_cluster
 	STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
 	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
@@ -109,6 +109,14 @@ differential: server etcd ## the same random requests to stele and real etcd; ST
 mixed: server etcd ## stele and real etcd in one cluster; tests/mixed/main.rs lists the settings for longer runs
 	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
 	    $(cargo_test) --test mixed -- --ignored --nocapture $(OPTIONS)
+
+.PHONY: older-etcd
+older-etcd: server etcd ## moves in place and random requests, beside the oldest supported etcd 3.5 and 3.6
+	scripts/fetch-etcd.sh $(reference) 3.5 3.6
+	for release in 3.5 3.6; do \
+	    STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd-$$release \
+	        $(cargo_test) --test mixed --test differential -- --ignored --nocapture in_place:: mixed::; \
+	done
 
 .PHONY: crash
 crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 for more
@@ -148,7 +156,7 @@ etcd-robustness: etcd ## etcd's robustness suite on clusters of etcd and stele; 
 	    scripts/etcd-robustness.sh $(reference)
 
 .PHONY: kubernetes
-kubernetes: etcd ## replace etcd's members with stele and back under kube-apiserver; STELE_KUBERNETES_ROUNDS=20 for more
+kubernetes: etcd ## move etcd's members to stele and back under kube-apiserver; STELE_KUBERNETES_ROUNDS=20 for more
 	@[[ -n "$${STELE_BINARY:-}" ]] || $(MAKE) server
 	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/main.sh $(reference)
 

@@ -3,7 +3,8 @@
 #
 #   scripts/fetch-etcd.sh DIRECTORY [3.4|3.5|3.6]...    default: all
 #
-# 3.4 is unpacked from Debian's package, which needs a Debian host. 3.5 and 3.6 are compiled.
+# 3.4 is unpacked from Debian's package, which needs a Debian host. 3.5 and 3.6 are compiled, in
+# the lowest releases that stele supports (src/machine/release.rs).
 # A binary that is already in DIRECTORY is kept.
 set -euo pipefail
 scripts=$(realpath "$(dirname "$0")")
@@ -40,7 +41,7 @@ for version; do
     cd "$work/$version"
     case $version in
     3.4) unpack bookworm ;;
-    3.5) compile v3.5.37 ;;
+    3.5) compile v3.5.33 ;;
     3.6) compile v3.6.14 ;;
     *) echo "unknown version $version: choose 3.4, 3.5 or 3.6" >&2 && exit 2 ;;
     esac

@@ -1,6 +1,6 @@
-"""Replaces the members of a cluster one at a time while kube-apiserver uses it. See main.sh.
+"""Converts and replaces a cluster's members while kube-apiserver uses it. See main.sh.
 
-After each replacement it checks that
+After each step it checks that
 - the watchers got exactly the acknowledged writes, in order and with the same revisions,
 - a list contains every write acknowledged before it, and equals the events up to its revision,
 - all members have the same hash.
@@ -14,7 +14,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 from servers import MEMBERS, Cluster, Failure, NotYet, Processes, start_apiserver
@@ -61,6 +61,15 @@ def run(options: argparse.Namespace, processes: Processes) -> None:
     load.check()
     started = time.monotonic()
     for round in range(1, options.rounds + 1):
+        for kind, member in product(("stele", "etcd"), MEMBERS):
+            begun = time.monotonic()
+            cluster.convert(member, kind)
+            load.check()
+            print(
+                f"round {round}: {' '.join(cluster.kinds)}, converted in place, equal at",
+                f"revision {cluster.compare_hashes()}, {load.describe_pauses(begun)}",
+                flush=True,
+            )
         for kind in ("stele", "etcd"):
             for member in MEMBERS:
                 begun = time.monotonic()

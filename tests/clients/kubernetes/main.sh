@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Replaces the three members of an etcd cluster with stele, one at a time and on the same addresses,
-# and then back, while a real kube-apiserver writes, lists and watches. main.py lists the checks.
+# Moves the three members of an etcd cluster to stele and back while a real kube-apiserver writes,
+# lists and watches: first in place, then by replacing each member. main.py lists the checks.
 #
 #   tests/clients/kubernetes/main.sh REFERENCE    the directory of `make etcd`
 #
 # STELE_KUBERNETES_ROUNDS  how often to go to stele and back (default 1)
 # STELE_KUBERNETES_ETCD    etcd's release: 3.7 (default), 3.6 or 3.5
-# STELE_BINARY             another build, or the same etcd to validate this test
+# STELE_BINARY             another build of stele
 # STELE_KUBE_APISERVER     the binary of kube-apiserver; by default micromamba installs conda-forge's
 #
 # A failed run leaves the logs and the members' data in a folder below kubernetes/ in the target

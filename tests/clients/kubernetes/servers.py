@@ -133,6 +133,19 @@ class Cluster:
         self.processes.retry(promote)
         self.processes.retry(lambda: self._ask([member], "get", "health"))
 
+    def convert(self, member: int, kind: str) -> None:
+        """Stops a member, and starts the other kind of server on its data directory."""
+        name = f"member-{member}"
+        self.processes.stop(name)
+        if kind == "etcd":
+            command = [self.binaries["stele"], "convert", f"--to-etcd={self.processes.work / name}"]
+            result = subprocess.run(command, capture_output=True, text=True, check=False)
+            if result.returncode != 0:
+                raise Failure(f"stele convert: {result.stderr.strip()}")
+        self.kinds[member] = kind
+        self._start_member(member, "new")
+        self.processes.retry(lambda: self._ask([member], "get", "health"))
+
     def compare_hashes(self) -> int:
         """Requires the same hash from all members at the current revision, and returns that."""
 
