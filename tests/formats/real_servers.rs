@@ -58,7 +58,7 @@ async fn after_a_kill_stele_has_the_same_data_as_etcd() {
         check_acknowledged(&members[0], &acknowledged).await;
         let imported = summary(&members[0], 0).await;
 
-        // Roll back to etcd, as docs/moving.md describes.
+        // The kept files are unchanged, so etcd still starts on them.
         members[0].kill();
         let dir = members[0].data_dir();
         fs::remove_dir_all(dir.join("member")).unwrap();

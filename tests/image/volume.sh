@@ -1,15 +1,11 @@
 #!/usr/bin/env bash
-# Runs the recipe "Keeping etcd's volume" of docs/containers.md on the data of real etcd.
+# Runs the section "Compose" of docs/moving.md on the file in docs/containers.md, with real etcd.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
-page=$PWD/docs/containers.md
-# block NUMBER: prints the recipe's code block with that number.
-block() {
-    awk -v wanted="$1" '/^## / { inside = /Keeping etcd/ }
-        inside && /^```/ { fences++; next }
-        inside && fences == 2 * wanted - 1' "$page"
-}
+docs=$PWD/docs
+# shellcheck source=tests/support/page.sh
+source tests/support/page.sh
 
 mkdir "$scratch/etcd"
 cp "$STELE_REFERENCE_ETCD" "$scratch/etcd/etcd"
@@ -21,15 +17,24 @@ DOCKERFILE
 
 cd "$scratch"
 yaml=compose.yaml
-block 1 | sed 's|image: .*|image: stele-test-etcd|' >"$yaml"
+code_block "$docs/containers.md" "Keeping etcd's volume" 1 | sed 's|image: .*|image: stele-test-etcd|' >"$yaml"
 compose up -d
 in_time 'put with etcd' etcdctl put greeting hello
 compose exec -T etcd test -e /etcd-data/member/snap/db
 members=$(etcdctl member list)
 
 sed -i "s|image: .*|image: $STELE_IMAGE|" "$yaml"
-bash -ec "$(block 2)"
+bash -ec "$(code_block "$docs/moving.md" Compose 1)"
 wait_until_healthy "$(compose ps -q etcd)"
 expect 'get with stele' hello "$(etcdctl get greeting --print-value-only)"
 expect 'the same member' "$members" "$(etcdctl member list)"
 compose exec -T etcd test -e /etcd-data/member/FORMAT -a -e /etcd-data/member.before-stele/snap/db
+etcdctl put greeting again
+
+bash -ec "$(code_block "$docs/moving.md" Compose 2)"
+sed -i 's|image: .*|image: stele-test-etcd|' "$yaml"
+bash -ec "$(code_block "$docs/moving.md" Compose 1)"
+in_time 'etcd serves again' etcdctl get greeting
+expect 'get with etcd' again "$(etcdctl get greeting --print-value-only)"
+expect 'still the same member' "$members" "$(etcdctl member list)"
+compose exec -T etcd test ! -e /etcd-data/member/FORMAT

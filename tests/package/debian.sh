@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Boots a Debian made with debootstrap, without a network, and runs service.sh there on the
-# given .deb. Needs root.
+# given .deb. Needs root. STELE_REFERENCE_ETCD is the etcd to move from.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../../scripts/apt.sh"
@@ -13,10 +13,12 @@ install_packages "${packages[@]}"
 scratch=$(mktemp -d)
 trap 'rm -rf --one-file-system "$scratch"' EXIT
 root=$scratch/debian
-debootstrap --variant=minbase --include=systemd,curl "${STELE_DEBIAN:-bookworm}" "$root" >"$scratch/log" ||
+debootstrap --variant=minbase --include=systemd,curl,sudo,etcd-server "${STELE_DEBIAN:-bookworm}" "$root" >"$scratch/log" ||
     { tail -n 30 "$scratch/log" >&2 && exit 1; }
 cp "$deb" "$root/root/stele.deb"
-cp "$here/service.sh" "$root/root"
+cp "$here/service.sh" "$here/../support/page.sh" "$here/../../docs/moving.md" "$root/root"
+# Use the unit and the user of Debian's package, but a release that stele can go back to.
+cp "${STELE_REFERENCE_ETCD:?must name real etcd}" "$root/usr/bin/etcd"
 cat >"$root/etc/systemd/system/package-test.service" <<END
 [Unit]
 SuccessAction=poweroff

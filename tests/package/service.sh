@@ -1,21 +1,36 @@
 #!/usr/bin/env bash
-# Runs inside the system that debian.sh boots: installs, starts, restores, upgrades and removes
-# stele.
+# Runs inside the system that debian.sh boots: installs stele, moves etcd's service to it and back,
+# and then starts, restores, upgrades and removes stele's own service.
 set -euxo pipefail
-trap 'journalctl --unit stele --lines 30' ERR
+trap 'journalctl --unit stele --unit etcd --lines 30' ERR
 call() { curl --fail --silent "http://127.0.0.1:2379/v3/$1" --data "$2"; }
 has_key() { [[ $(call kv/range '{"key":"YQ=="}') == *'"value":"Yg=="'* ]]; }
 property() { systemctl show stele --value --property "$1"; }
 
 dpkg --install stele.deb
 [[ $(property ActiveState) == inactive ]]
+
+# shellcheck source=tests/support/page.sh
+source ./page.sh
+program_of_etcd_unit() { readlink "/proc/$(systemctl show etcd --value --property MainPID)/exe"; }
+systemctl start etcd
+stele check move
+bash -ec "$(code_block moving.md systemd 1)"
+[[ $(program_of_etcd_unit) == /usr/bin/stele ]]
+call kv/put '{"key":"YQ==","value":"Yg=="}'
+stele check cluster
+bash -ec "$(code_block moving.md systemd 2)"
+[[ $(program_of_etcd_unit) == /usr/bin/etcd ]]
+has_key
+
 echo ETCD_LOG_FORMAT=console >>/etc/default/stele
 systemctl enable --now stele
+[[ $(systemctl show etcd --value --property ActiveState) == inactive ]]
 call kv/put '{"key":"YQ==","value":"Yg=="}'
 grep -q ETCD_LOG_FORMAT=console "/proc/$(property MainPID)/environ"
 [[ $(stat --format %u "/proc/$(property MainPID)") != 0 ]]
 
-# Follow the migration in docs/install.md: restore as root, and let systemd change the files' owner.
+# Restore as root, and let systemd change the files' owner.
 stele snapshot save move.db
 systemctl stop stele
 rm -r /var/lib/stele /var/lib/private/stele
@@ -31,5 +46,6 @@ has_key
 last=$(property MainPID)
 dpkg --purge stele
 [[ ! -e /proc/$last && $(property LoadState) == not-found ]]
+rmdir /etc/systemd/system/etcd.service.d
 [[ -z $(find /etc /usr -name '*stele*') && -f /var/lib/stele/member/FORMAT ]]
 echo 'the package passed'
