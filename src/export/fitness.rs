@@ -146,6 +146,7 @@ impl GrantedRanges {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::auth::table::Accounts;
     use crate::entries::{encode, in_first_format};
     use crate::machine::command::{Header, MemberChange, Version};
     use crate::proto::etcdserverpb::{AuthRoleGrantPermissionRequest, Member, PutRequest};
@@ -162,7 +163,12 @@ mod tests {
             forced_term: 2,
             alarms: Vec::new(),
             leases: Vec::new(),
-            accounts: Default::default(),
+            accounts: Accounts {
+                is_enabled: false,
+                revision: 1,
+                users: Vec::new(),
+                roles: Vec::new(),
+            },
             quotas: Vec::new(),
             version: Some(Version {
                 minor,

@@ -40,7 +40,7 @@ pub(super) fn write_readme(kept: &Path) -> io::Result<()> {
 #[derive(Debug)]
 pub(super) struct KeptLock {
     /// Dropping this ends the thread that owns the file.
-    _stop: mpsc::Sender<()>,
+    _stop: mpsc::SyncSender<()>,
 }
 
 impl KeptLock {
@@ -48,7 +48,7 @@ impl KeptLock {
     pub(super) fn new(database: File) -> io::Result<KeptLock> {
         // etcd needs an exclusive lock. Tools that only read the file take a shared one.
         database.lock_shared()?;
-        let (stop, stopped) = mpsc::channel();
+        let (stop, stopped) = mpsc::sync_channel(0);
         let holding = move || {
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 match free_if_deleted(&database) {
