@@ -14,7 +14,8 @@ use std::ops::Bound::{Included, Unbounded};
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::permission::{Access, Permissions};
+use super::etcd_tree::TreeOrder;
+use super::permission::{Access, Permissions, UserPermissions};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
@@ -45,10 +46,12 @@ pub fn no_leases<'a>() -> &'a LeaseKeys<'a> {
 pub struct Check<'a> {
     pub permissions: &'a Permissions,
     /// `None` if the caller is not authenticated.
-    pub user: Option<&'a str>,
+    pub user: Option<&'a [u8]>,
     /// The auth revision at which the user was authenticated (AUT-7).
     pub auth_revision: u64,
     pub leases: &'a LeaseKeys<'a>,
+    /// An inverted range is refused if etcd refuses it with one of these orders.
+    pub etcd_trees: &'a [TreeOrder],
 }
 
 impl Check<'_> {
@@ -85,8 +88,11 @@ impl Check<'_> {
         if self.auth_revision < self.permissions.revision() {
             return Err(Denied::OldRevision);
         }
-        let user = self.permissions.user(name);
-        if user.is_some_and(|user| user.permits(access, key, range_end)) {
+        let permits = |user: &UserPermissions| {
+            let is_refused = |order: &TreeOrder| user.etcd_refuses(*order, access, key, range_end);
+            user.permits(access, key, range_end) && !self.etcd_trees.iter().any(is_refused)
+        };
+        if self.permissions.user(name).is_some_and(permits) {
             Ok(())
         } else {
             Err(Denied::PermissionDenied)
@@ -175,7 +181,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::auth::permission::UserPermissions;
     use crate::proto::authpb::{Permission, Role};
 
     proptest! {
@@ -192,7 +197,7 @@ mod tests {
                     role.key_permission.push(Permission { key, range_end, perm_type: 0 });
                 }
             }
-            let user = UserPermissions::merge(&["reader".to_owned()], |_| Some(&role));
+            let user = UserPermissions::merge(&["reader".into()], |_| Some(&role));
             let permissions = Permissions {
                 is_enabled: true,
                 revision: 1,
@@ -200,9 +205,10 @@ mod tests {
             };
             let check = Check {
                 permissions: &permissions,
-                user: Some("ann"),
+                user: Some(b"ann"),
                 auth_revision: 1,
                 leases: no_leases(),
+                etcd_trees: &[],
             };
             let mut seeks = 0;
             let verdict = check.key_set(Access::Read, |from| {

@@ -5,6 +5,7 @@
 //! The replicated half belongs to the state machine and is deterministic. [`table`] stores users
 //! and roles, [`permission`] computes each user's access, and [`check`] checks requests against it.
 //! The machine and `rpc` share these checks, so both check an operation in the same way.
+//! [`etcd_tree`] and [`go_sort`] reproduce two accidents of etcd that decide the result of an entry.
 //!
 //! The local half belongs to this member. [`password`] hashes and verifies passwords, which is slow
 //! and needs random salts. [`token`] maps a call's token to its user, and [`jwt`] implements signed
@@ -14,15 +15,19 @@
 //! token. The machine reports each command's effect on tokens as a [`TokenChange`].
 
 mod check;
+mod etcd_tree;
+mod go_sort;
 mod jwt;
 mod password;
 mod permission;
+mod range;
 pub mod table;
 pub mod token;
 
 use std::sync::Arc;
 
 pub use check::{Check, Denied, LeaseKeys, no_leases};
+pub use etcd_tree::TreeOrder;
 pub use jwt::{Jwt, JwtError, JwtSettings};
 pub use password::{PasswordError, Passwords, hash_password};
 pub use permission::{Access, Permissions, ROOT, UserPermissions};

@@ -8,8 +8,12 @@
 //! Adjacent ranges merge too: `[a, b)` and `[b, c)` permit `[a, c)` (AUT-29).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+
+use super::etcd_tree::{EtcdTree, TreeOrder};
+use super::range::{PermittedEnd, PermittedRange};
 use crate::proto::authpb::permission::Type;
 use crate::proto::authpb::{Permission, Role};
 
@@ -30,7 +34,7 @@ pub enum Access {
 pub struct Permissions {
     pub(super) is_enabled: bool,
     pub(super) revision: u64,
-    pub(super) users: BTreeMap<Arc<str>, Arc<UserPermissions>>,
+    pub(super) users: BTreeMap<Bytes, Arc<UserPermissions>>,
 }
 
 /// A new cluster has auth disabled (AUT-1) and auth revision 1 (AUT-6).
@@ -55,14 +59,8 @@ impl Permissions {
         self.revision
     }
 
-    pub fn user(&self, name: &str) -> Option<&UserPermissions> {
-        self.users.get(name).map(AsRef::as_ref)
-    }
-
-    /// Returns the stored copy of a user's name, which callers share to avoid an allocation.
-    pub fn name(&self, name: &str) -> Option<Arc<str>> {
-        let (name, _) = self.users.get_key_value(name)?;
-        Some(name.clone())
+    pub fn user(&self, name: impl AsRef<[u8]>) -> Option<&UserPermissions> {
+        self.users.get(name.as_ref()).map(AsRef::as_ref)
     }
 }
 
@@ -70,7 +68,7 @@ impl Permissions {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct UserPermissions {
     /// The names of the user's roles, sorted.
-    roles: Vec<String>,
+    roles: Vec<Bytes>,
     reads: PermittedRanges,
     writes: PermittedRanges,
 }
@@ -78,7 +76,7 @@ pub struct UserPermissions {
 impl UserPermissions {
     /// Merges the permissions of `roles`, which must be sorted. `find` looks up a role by name. The
     /// role `root` can be granted even if it was never created.
-    pub(super) fn merge<'a>(roles: &[String], find: impl Fn(&str) -> Option<&'a Role>) -> Self {
+    pub(super) fn merge<'a>(roles: &[Bytes], find: impl Fn(&[u8]) -> Option<&'a Role>) -> Self {
         let found = roles.iter().filter_map(|name| find(name));
         let permissions: Vec<&Permission> = found.flat_map(|role| &role.key_permission).collect();
         let merged = |refused: Type| {
@@ -102,7 +100,7 @@ impl UserPermissions {
 
     pub fn has_role(&self, role: &str) -> bool {
         self.roles
-            .binary_search_by(|each| each.as_str().cmp(role))
+            .binary_search_by(|each| each[..].cmp(role.as_bytes()))
             .is_ok()
     }
 
@@ -110,6 +108,23 @@ impl UserPermissions {
     /// just `key`, and a single zero byte means all keys from `key` on.
     pub fn permits(&self, access: Access, key: &[u8], range_end: &[u8]) -> bool {
         self.is_root() || self.ranges(access).cover(key, range_end)
+    }
+
+    /// Whether the range is inverted, and etcd with this order of its tree refuses it.
+    pub(super) fn etcd_refuses(
+        &self,
+        order: TreeOrder,
+        access: Access,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> bool {
+        if matches!(range_end, [] | [0]) || key <= range_end || self.is_root() {
+            return false;
+        }
+        let ranges = self.ranges(access);
+        let tree =
+            ranges.trees[order as usize].get_or_init(|| EtcdTree::of(&ranges.granted, order));
+        !tree.permits_inverted(key, range_end)
     }
 
     /// Given a permitted `key`, returns the next key that is not permitted, if any.
@@ -128,42 +143,20 @@ impl UserPermissions {
     }
 }
 
-/// The end of a range. An open end sorts after every key.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum PermittedEnd {
-    /// An exclusive bound.
-    Before(Box<[u8]>),
-    Open,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct PermittedRange {
-    start: Box<[u8]>,
-    end: PermittedEnd,
-}
-
-impl PermittedRange {
-    fn of(key: &[u8], range_end: &[u8]) -> PermittedRange {
-        let end = match range_end {
-            // The smallest key greater than `key`.
-            [] => PermittedEnd::Before([key, &[0]].concat().into()),
-            [0] => PermittedEnd::Open,
-            end => PermittedEnd::Before(end.into()),
-        };
-        PermittedRange {
-            start: key.into(),
-            end,
-        }
-    }
-}
-
-/// Sorted ranges that neither overlap nor touch.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct PermittedRanges(Vec<PermittedRange>);
+struct PermittedRanges {
+    /// Sorted ranges that neither overlap nor touch.
+    merged: Vec<PermittedRange>,
+    /// The ranges as the roles list them.
+    granted: Vec<PermittedRange>,
+    /// `granted` in each [`TreeOrder`]. A tree is built for the first inverted range.
+    trees: [OnceLock<EtcdTree>; 2],
+}
 
 impl PermittedRanges {
     fn merge(ranges: impl Iterator<Item = PermittedRange>) -> PermittedRanges {
-        let mut sorted: Vec<PermittedRange> = ranges.collect();
+        let granted: Vec<PermittedRange> = ranges.collect();
+        let mut sorted = granted.clone();
         sorted.sort_unstable();
         sorted.dedup_by(|next, last| {
             let touches = match &last.end {
@@ -176,17 +169,21 @@ impl PermittedRanges {
             touches
         });
         sorted.shrink_to_fit();
-        PermittedRanges(sorted)
+        PermittedRanges {
+            merged: sorted,
+            granted,
+            trees: Default::default(),
+        }
     }
 
     /// The last range that starts at or before `key`. No other range can contain `key`.
     fn last_starting_by(&self, key: &[u8]) -> Option<&PermittedRange> {
-        let after = self.0.partition_point(|range| *range.start <= *key);
-        self.0[..after].last()
+        let after = self.merged.partition_point(|range| *range.start <= *key);
+        self.merged[..after].last()
     }
 
-    /// Whether one of the ranges contains the whole given range. As in etcd, a range that ends
-    /// before it begins is checked as the single key `key`.
+    /// Whether one of the ranges contains the whole given range. A range that ends before it
+    /// begins is checked as the single key `key`. etcd may still refuse it; see [`EtcdTree`].
     fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         let Some(range) = self.last_starting_by(key) else {
             return false;
@@ -210,9 +207,9 @@ mod tests {
 
     /// A user with the given permissions, each in the named role.
     fn user(grants: &[(&str, Type, &'static str, &'static str)]) -> UserPermissions {
-        let mut roles = BTreeMap::<String, Role>::new();
+        let mut roles = BTreeMap::<Bytes, Role>::new();
         for &(name, kind, key, range_end) in grants {
-            let role = roles.entry(name.to_owned()).or_default();
+            let role = roles.entry(name.to_owned().into()).or_default();
             role.key_permission.push(Permission {
                 perm_type: kind.into(),
                 key: key.into(),
@@ -252,7 +249,7 @@ mod tests {
 
     #[test]
     fn root_has_all_permissions_without_a_stored_role() {
-        let root = UserPermissions::merge(&[ROOT.to_owned()], |_| None);
+        let root = UserPermissions::merge(&[ROOT.into()], |_| None);
         assert!(root.is_root());
         assert!(root.permits(Access::Read, b"\0", b"\0") && root.permits(Access::Write, b"a", b""));
     }

@@ -11,6 +11,8 @@
 //! | `auth/user/` name | `authpb.User` |
 //! | `auth/role/` name | `authpb.Role` |
 //!
+//! Names are bytes, because etcd 3.5 and 3.6 accept names that are not UTF-8.
+//!
 //! `auth/state` is missing until the first change. Each change copies the map of users but not the
 //! users' permissions, which are reference-counted. That is cheap enough, because users are few and
 //! rarely change.
@@ -19,16 +21,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base64::Engine as _;
+use base64::engine::{GeneralPurpose, general_purpose::PAD};
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use prost::Message as _;
 use thiserror::Error;
 
+use super::go_sort;
 use super::permission::{Permissions, ROOT, UserPermissions};
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::AuthUserAddRequest;
 use crate::storage::{Column, Engine, Lookup, MetaRows, StorageError};
 
+const ROOT_NAME: &[u8] = ROOT.as_bytes();
 const STATE_ROW: &[u8] = b"auth/state";
 const USER_PREFIX: &[u8] = b"auth/user/";
 const ROLE_PREFIX: &[u8] = b"auth/role/";
@@ -67,6 +72,17 @@ pub enum AuthError {
     BadHash,
 }
 
+/// How a grant treats the role's other permissions that have the same start key (AUT-19).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GrantRule {
+    /// The grant replaces the one with the same range. If there is none, it goes after them.
+    ReplaceAny,
+    /// Only the first of them can be replaced. Otherwise the grant goes after them.
+    ReplaceFirst,
+    /// Like `ReplaceFirst`, but an added permission may reorder the others, as in etcd.
+    AsEtcd,
+}
+
 /// The contents of a table, with users and roles sorted by name.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Accounts {
@@ -94,8 +110,8 @@ impl Accounts {
 /// Invariant: `permissions` always matches `users` and `roles`.
 #[derive(Debug, Default)]
 pub struct AuthTable {
-    users: BTreeMap<String, User>,
-    roles: BTreeMap<String, Role>,
+    users: BTreeMap<Bytes, User>,
+    roles: BTreeMap<Bytes, Role>,
     permissions: Arc<Permissions>,
 }
 
@@ -139,8 +155,11 @@ impl AuthTable {
         if self.permissions.is_enabled {
             return Ok(());
         }
-        let root = self.users.get(ROOT).ok_or(AuthError::RootUserNotFound)?;
-        if find_role(root, ROOT).is_err() {
+        let root = self
+            .users
+            .get(ROOT_NAME)
+            .ok_or(AuthError::RootUserNotFound)?;
+        if find_role(root, ROOT_NAME).is_err() {
             return Err(AuthError::RootRoleNotFound);
         }
         Arc::make_mut(&mut self.permissions).is_enabled = true;
@@ -158,16 +177,17 @@ impl AuthTable {
         was_enabled
     }
 
-    /// Adds a user. The request must contain a hash instead of the password (AUT-9).
+    /// Adds the user `name`. The request must contain a hash instead of the password (AUT-9).
     pub fn add_user(
         &mut self,
         rows: &mut impl MetaRows,
+        name: &[u8],
         request: &AuthUserAddRequest,
     ) -> Result<(), AuthError> {
-        if request.name.is_empty() {
+        if name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
-        if self.users.contains_key(&request.name) {
+        if self.users.contains_key(name) {
             return Err(AuthError::UserExists);
         }
         let options = request.options.unwrap_or_default();
@@ -176,18 +196,18 @@ impl AuthTable {
             false => decode_hash(&request.hashed_password)?,
         };
         let user = User {
-            name: Bytes::copy_from_slice(request.name.as_bytes()),
+            name: Bytes::copy_from_slice(name),
             password,
             roles: Vec::new(),
             options: Some(options),
         };
-        self.put_user(rows, &request.name, user);
+        self.put_user(rows, name, user);
         Ok(())
     }
 
     /// Deletes a user. The root user cannot be deleted while auth is enabled (AUT-12).
-    pub fn delete_user(&mut self, rows: &mut impl MetaRows, name: &str) -> Result<(), AuthError> {
-        if self.permissions.is_enabled && name == ROOT {
+    pub fn delete_user(&mut self, rows: &mut impl MetaRows, name: &[u8]) -> Result<(), AuthError> {
+        if self.permissions.is_enabled && name == ROOT_NAME {
             return Err(AuthError::InvalidManagement);
         }
         self.users.remove(name).ok_or(AuthError::UserNotFound)?;
@@ -202,7 +222,7 @@ impl AuthTable {
     pub fn change_password(
         &mut self,
         rows: &mut impl MetaRows,
-        name: &str,
+        name: &[u8],
         hashed_password: &str,
     ) -> Result<(), AuthError> {
         let mut user = self.users.get(name).ok_or(AuthError::UserNotFound)?.clone();
@@ -218,15 +238,15 @@ impl AuthTable {
     pub fn grant_role(
         &mut self,
         rows: &mut impl MetaRows,
-        name: &str,
-        role: &str,
+        name: &[u8],
+        role: &[u8],
     ) -> Result<(), AuthError> {
         let mut user = self.users.get(name).ok_or(AuthError::UserNotFound)?.clone();
-        if role != ROOT && !self.roles.contains_key(role) {
+        if role != ROOT_NAME && !self.roles.contains_key(role) {
             return Err(AuthError::RoleNotFound);
         }
         if let Err(place) = find_role(&user, role) {
-            user.roles.insert(place, role.to_owned());
+            user.roles.insert(place, Bytes::copy_from_slice(role));
             self.put_user(rows, name, user);
         }
         Ok(())
@@ -236,10 +256,10 @@ impl AuthTable {
     pub fn revoke_role(
         &mut self,
         rows: &mut impl MetaRows,
-        name: &str,
-        role: &str,
+        name: &[u8],
+        role: &[u8],
     ) -> Result<(), AuthError> {
-        if self.permissions.is_enabled && name == ROOT && role == ROOT {
+        if self.permissions.is_enabled && name == ROOT_NAME && role == ROOT_NAME {
             return Err(AuthError::InvalidManagement);
         }
         let mut user = self.users.get(name).ok_or(AuthError::UserNotFound)?.clone();
@@ -250,7 +270,7 @@ impl AuthTable {
     }
 
     /// Adds a role without permissions (AUT-17).
-    pub fn add_role(&mut self, rows: &mut impl MetaRows, name: &str) -> Result<(), AuthError> {
+    pub fn add_role(&mut self, rows: &mut impl MetaRows, name: &[u8]) -> Result<(), AuthError> {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
@@ -258,7 +278,7 @@ impl AuthTable {
             return Err(AuthError::RoleExists);
         }
         let role = Role {
-            name: Bytes::copy_from_slice(name.as_bytes()),
+            name: Bytes::copy_from_slice(name),
             key_permission: Vec::new(),
         };
         self.put_role(rows, name, role);
@@ -266,8 +286,8 @@ impl AuthTable {
     }
 
     /// Deletes a role and revokes it from all users (AUT-18).
-    pub fn delete_role(&mut self, rows: &mut impl MetaRows, name: &str) -> Result<(), AuthError> {
-        if self.permissions.is_enabled && name == ROOT {
+    pub fn delete_role(&mut self, rows: &mut impl MetaRows, name: &[u8]) -> Result<(), AuthError> {
+        if self.permissions.is_enabled && name == ROOT_NAME {
             return Err(AuthError::InvalidManagement);
         }
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
@@ -286,15 +306,13 @@ impl AuthTable {
     }
 
     /// Grants a permission to a role. If the role already has a permission for this range, that
-    /// permission's access type is replaced (AUT-19). With `follows_etcd`, only the role's first
-    /// permission with the same start key can be replaced, as in etcd. If that permission has a
-    /// different range end, the new permission is added and all old ones stay.
+    /// permission's access type is replaced, as far as `rule` allows.
     pub fn grant_permission(
         &mut self,
         rows: &mut impl MetaRows,
-        role_name: &str,
+        role_name: &[u8],
         permission: Option<&Permission>,
-        follows_etcd: bool,
+        rule: GrantRule,
     ) -> Result<(), AuthError> {
         let permission = permission.ok_or(AuthError::PermissionNotGiven)?;
         let (key, range_end) = (&permission.key, &permission.range_end);
@@ -308,9 +326,17 @@ impl AuthTable {
             .key_permission
             .iter_mut()
             .filter(|each| each.key == *key);
-        let mut granted = granted.take(if follows_etcd { 1 } else { usize::MAX });
+        let mut granted = granted.take(match rule {
+            GrantRule::ReplaceAny => usize::MAX,
+            GrantRule::ReplaceFirst | GrantRule::AsEtcd => 1,
+        });
         match granted.find(|each| each.range_end == *range_end) {
             Some(present) => present.perm_type = permission.perm_type,
+            None if rule == GrantRule::AsEtcd => {
+                go_sort::insert(&mut role.key_permission, permission.clone(), |each| {
+                    &each.key
+                });
+            }
             None => {
                 let place = role.key_permission.partition_point(|each| each.key <= *key);
                 role.key_permission.insert(place, permission.clone());
@@ -324,7 +350,7 @@ impl AuthTable {
     pub fn revoke_permission(
         &mut self,
         rows: &mut impl MetaRows,
-        role_name: &str,
+        role_name: &[u8],
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), AuthError> {
@@ -340,23 +366,23 @@ impl AuthTable {
         Ok(())
     }
 
-    fn put_user(&mut self, rows: &mut impl MetaRows, name: &str, user: User) {
+    fn put_user(&mut self, rows: &mut impl MetaRows, name: &[u8], user: User) {
         rows.put_meta(&row(USER_PREFIX, name), &user.encode_to_vec());
-        self.users.insert(name.to_owned(), user);
+        self.users.insert(Bytes::copy_from_slice(name), user);
         self.update_permissions(|each, _| each == name);
         self.raise_revision(rows);
     }
 
-    fn put_role(&mut self, rows: &mut impl MetaRows, name: &str, role: Role) {
+    fn put_role(&mut self, rows: &mut impl MetaRows, name: &[u8], role: Role) {
         rows.put_meta(&row(ROLE_PREFIX, name), &role.encode_to_vec());
-        self.roles.insert(name.to_owned(), role);
+        self.roles.insert(Bytes::copy_from_slice(name), role);
         self.update_permissions(|_, user| find_role(user, name).is_ok());
         self.raise_revision(rows);
     }
 
     /// Recomputes the permissions of the chosen users. Users with the same roles share the result.
-    fn update_permissions(&mut self, is_chosen: impl Fn(&str, &User) -> bool) {
-        let mut by_roles: BTreeMap<&[String], Arc<UserPermissions>> = BTreeMap::new();
+    fn update_permissions(&mut self, is_chosen: impl Fn(&[u8], &User) -> bool) {
+        let mut by_roles: BTreeMap<&[Bytes], Arc<UserPermissions>> = BTreeMap::new();
         let permissions = Arc::make_mut(&mut self.permissions);
         let chosen = self
             .users
@@ -365,7 +391,7 @@ impl AuthTable {
         for (name, user) in chosen {
             let merge = || UserPermissions::merge(&user.roles, |role| self.roles.get(role)).into();
             let merged = by_roles.entry(&user.roles).or_insert_with(merge).clone();
-            permissions.users.insert(name.as_str().into(), merged);
+            permissions.users.insert(name.clone(), merged);
         }
     }
 
@@ -390,7 +416,7 @@ pub fn role(engine: &Engine, name: &str) -> Result<Option<Role>, StorageError> {
     read(engine, ROLE_PREFIX, name)
 }
 
-/// The names of all users as of the last commit, sorted.
+/// The names of all users as of the last commit, sorted, and converted by [`name_as_text`].
 pub fn user_names(engine: &Engine) -> Result<Vec<String>, StorageError> {
     names(engine, USER_PREFIX)
 }
@@ -400,23 +426,34 @@ pub fn role_names(engine: &Engine) -> Result<Vec<String>, StorageError> {
     names(engine, ROLE_PREFIX)
 }
 
+/// A name for a response, which must be UTF-8. Invalid bytes become U+FFFD.
+pub fn name_as_text(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).into_owned()
+}
+
 /// Whether the user can authenticate only with a certificate.
 pub fn has_no_password(user: &User) -> bool {
     user.options.is_some_and(|options| options.no_password)
 }
 
 /// Binary search for `role` in the user's sorted roles.
-fn find_role(user: &User, role: &str) -> Result<usize, usize> {
-    user.roles.binary_search_by(|each| each.as_str().cmp(role))
+fn find_role(user: &User, role: &[u8]) -> Result<usize, usize> {
+    user.roles.binary_search_by(|each| each[..].cmp(role))
 }
 
 /// Encodes a hash for the `hashed_password` field of a request.
-pub fn encode_hash(hash: &str) -> String {
+pub fn encode_hash(hash: impl AsRef<[u8]>) -> String {
     BASE64_STANDARD.encode(hash)
 }
 
-fn decode_hash(text: &str) -> Result<Bytes, AuthError> {
-    let hash = BASE64_STANDARD.decode(text);
+/// Decodes the `hashed_password` field as Go does, which skips line breaks and ignores the unused
+/// bits of the last character.
+pub fn decode_hash(text: &str) -> Result<Bytes, AuthError> {
+    const LENIENT: GeneralPurpose = GeneralPurpose::new(
+        &base64::alphabet::STANDARD,
+        PAD.with_decode_allow_trailing_bits(true),
+    );
+    let hash = LENIENT.decode(text.replace(['\r', '\n'], ""));
     hash.map(Bytes::from).map_err(|_| AuthError::BadHash)
 }
 
@@ -430,8 +467,8 @@ fn decode_state(value: &[u8]) -> Option<(bool, u64)> {
     (is_enabled <= 1).then_some((is_enabled == 1, revision))
 }
 
-fn row(prefix: &[u8], name: &str) -> Vec<u8> {
-    [prefix, name.as_bytes()].concat()
+fn row(prefix: &[u8], name: &[u8]) -> Vec<u8> {
+    [prefix, name].concat()
 }
 
 fn read<T: prost::Message + Default>(
@@ -439,29 +476,26 @@ fn read<T: prost::Message + Default>(
     prefix: &[u8],
     name: &str,
 ) -> Result<Option<T>, StorageError> {
-    let row = row(prefix, name);
+    let row = row(prefix, name.as_bytes());
     let found = engine.get(Column::Meta, &row)?;
     found.map(|value| decode(&row, &value)).transpose()
 }
 
 fn names(engine: &Engine, prefix: &[u8]) -> Result<Vec<String>, StorageError> {
     let rows = engine.scan_prefix(Column::Meta, prefix)?;
-    rows.iter().map(|(row, _)| name_in(row, prefix)).collect()
+    let names = rows.iter().map(|(row, _)| &row[prefix.len()..]);
+    Ok(names.map(name_as_text).collect())
 }
 
 fn read_named<T: prost::Message + Default>(
     state: &impl Lookup,
     prefix: &[u8],
-) -> Result<BTreeMap<String, T>, StorageError> {
+) -> Result<BTreeMap<Bytes, T>, StorageError> {
     let rows = state.scan_prefix(Column::Meta, prefix)?;
+    let name = |row: &[u8]| Bytes::copy_from_slice(&row[prefix.len()..]);
     rows.iter()
-        .map(|(row, value)| Ok((name_in(row, prefix)?, decode(row, value)?)))
+        .map(|(row, value)| Ok((name(row), decode(row, value)?)))
         .collect()
-}
-
-fn name_in(row: &[u8], prefix: &[u8]) -> Result<String, StorageError> {
-    let name = String::from_utf8(row[prefix.len()..].to_vec());
-    name.map_err(|_| corrupt(row, "the name is not text"))
 }
 
 fn decode<T: prost::Message + Default>(row: &[u8], value: &[u8]) -> Result<T, StorageError> {

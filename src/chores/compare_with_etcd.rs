@@ -1,4 +1,4 @@
-//! Checks that this member has the same keys as the members that run etcd, if there are any.
+//! Checks that this member has the same keys and auth revision as the members that run etcd.
 //!
 //! In a mixed cluster, etcd and stele apply the same entries, so a bug in either could make their
 //! data diverge. etcd's data counts as correct, because the cluster ran etcd first. A stele member
@@ -7,6 +7,10 @@
 //! The member keeps running, and only logs the difference, if its data matches at least one voter
 //! that runs etcd or a majority of all voters. Without this exception, one damaged etcd member
 //! could stop the whole cluster.
+//!
+//! The keys are compared by hash. The auth revision comes from the entries that etcd proposes; see
+//! [`EtcdAuth`]. It counts as a difference only for a member that issues simple tokens. For other
+//! members it is only logged.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,6 +20,7 @@ use tracing::{error, info, warn};
 
 use super::check_hash::{Subject, ask_others, own_hash};
 use crate::consensus::Consensus;
+use crate::machine::EtcdAuth;
 
 /// The pause before the first comparison. Also used after a comparison that was inconclusive or
 /// found this member's data to be wrong.
@@ -31,16 +36,20 @@ const PAUSE_FACTOR: u32 = 30;
 /// How long the other members get to apply the revision that this member has hashed.
 const LAG: Duration = Duration::from_millis(200);
 
-/// This member's keys differ from those of the members that run etcd.
+/// This member's data differs from that of the members that run etcd.
 #[derive(Debug, Error)]
-#[error(
-    "at revision {revision} this member's keys differ from those of etcd (member {etcd_member:x}); \
-     one known cause is a bug of etcd, whose compaction loses a key that one transaction has \
-     deleted and put again"
-)]
-pub struct Divergence {
-    revision: i64,
-    etcd_member: u64,
+pub enum Divergence {
+    #[error(
+        "at revision {revision} this member's keys differ from those of etcd (member \
+         {etcd_member:x}); one known cause is a bug of etcd, whose compaction loses a key that one \
+         transaction has deleted and put again"
+    )]
+    Keys { revision: i64, etcd_member: u64 },
+    #[error(
+        "this member's users and roles differ from those of etcd (member {etcd_member:x}), whose \
+         auth revision is higher by {revisions}"
+    )]
+    Auth { revisions: u64, etcd_member: u64 },
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -78,10 +87,18 @@ pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
                 continue;
             }
             (&Verdict::DiffersFrom(etcd_member), Verdict::DiffersFrom(_)) => {
-                return Some(Divergence {
-                    revision,
-                    etcd_member,
-                });
+                return Some(
+                    match proven_lead(subject.published.etcd_auth(etcd_member)) {
+                        0 => Divergence::Keys {
+                            revision,
+                            etcd_member,
+                        },
+                        revisions => Divergence::Auth {
+                            revisions,
+                            etcd_member,
+                        },
+                    },
+                );
             }
             (Verdict::DiffersFrom(_), _) => {}
             (Verdict::OtherDiffers(id), _) => {
@@ -119,6 +136,25 @@ async fn compare(subject: &Subject) -> (i64, Verdict) {
         .iter()
         .map(|(id, answer)| (*id, answer.hash == own.hash))
         .collect();
+    for id in subject
+        .others()
+        .filter(|id| subject.peers.etcd_link(*id).is_some())
+    {
+        let auth = subject.published.etcd_auth(id);
+        if auth.revisions_ahead > 0 {
+            warn!(
+                member = format!("{id:x}"),
+                revisions = auth.revisions_ahead,
+                "etcd has used a higher auth revision than this member has; compare the users and \
+                 roles with `stele check cluster`"
+            );
+        }
+        // A member without a comparable hash stays unknown. Otherwise a compaction could hide the
+        // members that confirm this one.
+        if proven_lead(auth) > 0 {
+            is_equal.entry(id).and_modify(|is_equal| *is_equal = false);
+        }
+    }
     is_equal.insert(subject.member_id, true);
     let members = subject.published.members();
     let voters = members
@@ -132,10 +168,18 @@ async fn compare(subject: &Subject) -> (i64, Verdict) {
     (revision, judge(&voters.collect::<Vec<_>>()))
 }
 
+/// By how much an etcd member's auth revision is certainly higher than this member's.
+fn proven_lead(auth: EtcdAuth) -> u64 {
+    match auth.has_simple_tokens {
+        true => auth.revisions_ahead,
+        false => 0,
+    }
+}
+
 struct Voter {
     id: u64,
     is_etcd: bool,
-    /// Whether its hash equals this member's. `None` if it gave no comparable hash.
+    /// Whether its data equals this member's. `None` if it gave no comparable hash.
     is_equal: Option<bool>,
 }
 

@@ -176,12 +176,12 @@ impl Consensus {
         }
         let header = origin.header(inner.last_id.fetch_add(1, Ordering::Relaxed) + 1);
         let body = request.into();
-        match self.check_txn(&header, &body) {
+        match self.check(&header, &body) {
             // This member may not have applied an acknowledged change of permissions yet. Catch up,
             // and check again.
             Err(ProposeError::Rejected(CommandError::Denied(_))) => {
                 Box::pin(self.read_barrier()).await?;
-                self.check_txn(&header, &body)?;
+                self.check(&header, &body)?;
             }
             checked => checked?,
         }
@@ -195,26 +195,27 @@ impl Consensus {
         outcome.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Refuses a transaction that some member could not decode, or that etcd and stele would apply
+    /// Refuses a command that some member could not decode, or that etcd and stele would apply
     /// differently.
-    fn check_txn(&self, header: &Header, body: &Body) -> Result<(), ProposeError> {
-        let Body::Txn(txn) = body else {
-            return Ok(());
-        };
-        if message_levels(txn) > MAX_MESSAGE_LEVELS {
+    fn check(&self, header: &Header, body: &Body) -> Result<(), ProposeError> {
+        if matches!(body, Body::Txn(txn) if message_levels(txn) > MAX_MESSAGE_LEVELS) {
             return Err(ProposeError::TooLarge);
         }
         let published = &*self.inner.published;
-        if !published.uses_etcd_format() || published.is_stele_only() {
+        if published.is_stele_only() || !published.uses_etcd_format() {
             return Ok(());
         }
-        entries::check_beside_etcd(txn, header, published).map_err(ProposeError::Rejected)
+        let checked = match body {
+            Body::Txn(txn) => entries::check_beside_etcd(txn, header, published),
+            _ => entries::check_beside_etcd_3_5(body, header, published),
+        };
+        checked.map_err(ProposeError::Rejected)
     }
 
     /// Encodes a command in the format that all members can read.
     fn encode(
         &self,
-        header: Header,
+        mut header: Header,
         body: Body,
         reply: oneshot::Sender<Result<Reply, ProposeError>>,
         until: Milestone,
@@ -224,6 +225,7 @@ impl Consensus {
             return Err(ProposeError::NotCapable);
         }
         let (id, published) = (header.id, &*inner.published);
+        header.is_beside_etcd = matches!(body, Body::AuthChange(_)) && published.has_etcd();
         let leader_term = body.leader_term();
         let waiter = Waiter {
             reply,

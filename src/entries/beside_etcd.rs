@@ -1,9 +1,12 @@
-//! Refuses transactions that are unsafe in a cluster of both etcd and stele members: they would
-//! crash etcd, or the two programs would apply them differently. The check runs before a
-//! transaction is proposed, and only while some member may be running etcd.
+//! Refuses commands that are unsafe in a cluster of both etcd and stele members: they would crash
+//! etcd, or the two programs would apply them differently. The checks run before a command is
+//! proposed, and only while some member may be running etcd.
+//!
+//! Permissions can be checked that early. If they change after the check, the user's auth revision
+//! is out of date, and every member refuses the command for that reason.
 
-use crate::auth::{Check, no_leases};
-use crate::machine::command::Header;
+use crate::auth::{Check, Permissions, TreeOrder, no_leases};
+use crate::machine::command::{Body, Header};
 use crate::machine::{CommandError, Published};
 use crate::mvcc::KeyRange;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -20,38 +23,66 @@ pub fn check_beside_etcd(
     if keeps_deleted_key(txn, &mut Vec::new()) {
         return Err(CommandError::KeyNotFound);
     }
-    match published.decided_version() {
-        Some(version) if version.release() >= (3, 7) => Ok(()),
-        _ => check_ranges(txn, header, published),
+    // Before 3.7, etcd skips the range requests in a transaction that another member has proposed
+    // (etcd issue 18667). A range that is compacted or not permitted would therefore make the
+    // transaction fail on stele but succeed on etcd.
+    let skips_ranges = is_below(published, (3, 7));
+    let ops = txn.success.iter().chain(&txn.failure);
+    let mut ranges = ops.filter_map(RequestOp::as_range);
+    if skips_ranges && ranges.any(|range| range.revision != 0) {
+        return Err(CommandError::RevisionBesideEtcd);
     }
+    if header.is_member {
+        return Ok(());
+    }
+    // Members may run etcd 3.7 before the cluster version has risen.
+    let etcd_trees: &[TreeOrder] = match skips_ranges {
+        true => &[TreeOrder::ByStart, TreeOrder::ByStartAndEnd],
+        false => &[TreeOrder::ByStartAndEnd],
+    };
+    Ok(check_for(header, &published.permissions(), etcd_trees).txn(txn)?)
 }
 
-/// Refuses a transaction if one of its range requests could fail. Before 3.7, etcd skips the range
-/// requests in a transaction that another member has proposed (etcd issue 18667). A failing range
-/// would therefore make the transaction fail on stele but succeed on etcd.
-fn check_ranges(
-    txn: &TxnRequest,
+/// Fails if a command other than a transaction must not reach etcd 3.5. That release stops checking
+/// permissions when it applies an alarm, and resumes when it is restarted or the alarm is cleared
+/// (`Alarm` in its server/etcdserver/apply.go). Puts do not matter, because alarms forbid them.
+pub fn check_beside_etcd_3_5(
+    body: &Body,
     header: &Header,
     published: &Published,
 ) -> Result<(), CommandError> {
-    let ops = txn.success.iter().chain(&txn.failure);
-    let mut ranges = ops.filter_map(RequestOp::as_range);
-    // A compaction may remove the revision before the entry is applied.
-    if ranges.clone().any(|range| range.revision != 0) {
-        return Err(CommandError::RevisionBesideEtcd);
-    }
-    if header.is_member || ranges.next().is_none() {
+    if header.is_member || !is_below(published, (3, 6)) {
         return Ok(());
     }
-    // If permissions change after this check, the user's auth revision is out of date, and every
-    // member refuses the transaction for that reason.
-    let check = Check {
-        permissions: &published.permissions(),
-        user: (header.auth_revision != 0).then_some(&header.username),
+    let permissions = published.permissions();
+    let check = check_for(header, &permissions, &[]);
+    Ok(match body {
+        Body::DeleteRange(request) => check.delete_range(request),
+        Body::AuthChange(_) => check.root(),
+        // Only the machine knows the lease's keys, so nobody but root is known to be permitted.
+        Body::LeaseRevoke(_) if !published.alarms().is_empty() => check.root(),
+        _ => Ok(()),
+    }?)
+}
+
+/// Whether a member may run a release of etcd before `release`.
+fn is_below(published: &Published, release: (u32, u32)) -> bool {
+    let version = published.decided_version();
+    version.is_none_or(|version| version.release() < release)
+}
+
+fn check_for<'a>(
+    header: &'a Header,
+    permissions: &'a Permissions,
+    etcd_trees: &'a [TreeOrder],
+) -> Check<'a> {
+    Check {
+        permissions,
+        user: (header.auth_revision != 0).then_some(header.username.as_bytes()),
         auth_revision: header.auth_revision,
         leases: no_leases(),
-    };
-    Ok(check.txn(txn)?)
+        etcd_trees,
+    }
 }
 
 /// Whether a put with `ignore_value` or `ignore_lease` may find its key already deleted. `deleted`

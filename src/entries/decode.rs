@@ -12,7 +12,7 @@ use super::messages::{
     ChangeContext, ClusterVersionSet, ConfChange, DowngradeInfo, InternalLogin, MemberAttributes,
     V2Request, field,
 };
-use super::{EntryError, fields, is_checked_at_apply, txn};
+use super::{EntryError, fields, is_checked_at_apply, repair, txn};
 use crate::auth::{self, table::encode_hash};
 use crate::machine::command::{
     AuthChange, AuthChangeKind as Change, Body, Command, Downgrade, Header, LeaseCheckpoints,
@@ -55,20 +55,37 @@ impl EntryDecoder {
             EntryType::EntryConfChangeV2 => Err(EntryError::JointChange),
             EntryType::EntryConfChange => self.member_change(&entry.data).map(Some),
             EntryType::EntryNormal if entry.data.is_empty() => Ok(None),
-            EntryType::EntryNormal if entry.context.is_empty() => self.request(entry),
+            EntryType::EntryNormal if entry.context.is_empty() => {
+                match self.request(&entry.data, entry.term) {
+                    Err(error @ EntryError::Protobuf(_)) => self.repaired_request(entry, error),
+                    decoded => decoded,
+                }
+            }
             EntryType::EntryNormal => first_format(&entry.data).map(Some),
         }
     }
 
-    fn request(&self, entry: &Entry) -> Decoded<Option<Command>> {
+    fn repaired_request(&self, entry: &Entry, error: EntryError) -> Decoded<Option<Command>> {
+        let data = repair::request(&entry.data).ok_or(error)?;
+        let mut command = self.request(&data.into(), entry.term)?;
+        if let Some(command) = &mut command {
+            command.header.get_or_insert_default().has_wide_names = true;
+        }
+        Ok(command)
+    }
+
+    fn request(&self, data: &Bytes, term: u64) -> Decoded<Option<Command>> {
         let (mut header, mut request, mut extension) = (Header::default(), None, None);
-        for found in fields::delimited(&entry.data) {
+        for found in fields::delimited(data) {
             match found? {
                 (field::V2_METHOD, _) => {
-                    let body = v2_request(&V2Request::decode(entry.data.clone())?)?;
+                    let body = v2_request(&V2Request::decode(data.clone())?)?;
                     return Ok(body.map(|body| in_etcd_format(header, body)));
                 }
-                (field::HEADER, content) => header = Header::decode(content)?,
+                (field::HEADER, content) => {
+                    header = Header::decode(content)?;
+                    header.is_from_etcd = request.is_some();
+                }
                 (field::EXTENSION, content) => extension = Some(Command::decode(content)?),
                 other => request = Some(other),
             }
@@ -76,15 +93,18 @@ impl EntryDecoder {
         if header.is_etcd_format {
             // During an import from etcd, an earlier release converted this entry to stele's own
             // format (`first_format`), but left the entry's `context` empty.
-            return first_format(&entry.data).map(Some);
+            return first_format(data).map(Some);
         }
         let (number, content) = request.ok_or(UnknownCommand::Body)?;
         let is_from_stele = extension.is_some();
+        if matches!(number, field::AUTHENTICATE | field::ROLE_GRANT_PERMISSION) {
+            header.is_from_etcd = !is_from_stele;
+        }
         let Command { header: more, body } = extension.unwrap_or_default();
         header.stele_members = more.unwrap_or_default().stele_members;
         let mut body = match body {
             Some(body) => Some(body),
-            None => self.body(number, entry.data.slice_ref(content), entry.term)?,
+            None => self.body(number, data.slice_ref(content), term)?,
         };
         if let Some(Body::LeaseGrant(LeaseGrantRequest { ttl, .. })) = &mut body
             && !is_from_stele
@@ -174,7 +194,7 @@ impl EntryDecoder {
         let password = std::mem::take(password);
         if hash.is_empty() && !password.is_empty() {
             let hashed = auth::hash_password(&password, self.bcrypt_cost);
-            *hash = encode_hash(&hashed.map_err(|error| EntryError::Content(error.to_string()))?);
+            *hash = encode_hash(hashed.map_err(|error| EntryError::Content(error.to_string()))?);
         }
         Ok(())
     }

@@ -16,6 +16,10 @@
 //! | grant a permission | `auth_role_grant_permission` | the members that run stele |
 //! | set or remove a quota | `auth_status`, which changes nothing | the command, and the members that run stele |
 //!
+//! The decoder also finds out whether etcd has proposed an entry. stele writes the header first,
+//! and etcd writes the fields in the order of their numbers. Requests with a higher number than the
+//! header's differ only if stele adds the extension.
+//!
 //! Earlier releases of stele cannot read etcd's format. While one of them is a member, entries are
 //! in the *first format*: a `stele.Command`, with the proposal's id in the entry's `context`.
 //! Entries in etcd's format have an empty `context`, which tells the two formats apart.
@@ -27,12 +31,13 @@ mod error;
 mod fields;
 mod leases;
 mod messages;
+mod repair;
 mod stele_only;
 #[cfg(test)]
 mod tests;
 mod txn;
 
-pub use beside_etcd::check_beside_etcd;
+pub use beside_etcd::{check_beside_etcd, check_beside_etcd_3_5};
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
 pub use encode::{adding_founder, encode, in_first_format};
 pub use error::EntryError;

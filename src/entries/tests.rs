@@ -2,6 +2,8 @@
 //! how the machine applies entries when another member may run etcd. `tests/mixed` covers the same
 //! kinds of entries in a cluster with real etcd.
 
+mod accounts;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -623,7 +625,6 @@ fn transactions_that_etcd_mishandles_are_not_proposed_beside_it() {
     assert_eq!(check(read(0), &own), Ok(()));
     assert_eq!(check(read(1), &own), Err(CommandError::RevisionBesideEtcd));
     assert_eq!(check(read(0), &nobody), Err(Denied::UserEmpty.into()));
-    assert_eq!(check(txn([Op::RequestPut(put())]), &nobody), Ok(()));
     fixture.propose(release(7)).unwrap();
-    assert_eq!(check(read(1), &nobody), Ok(()));
+    assert_eq!(check(read(1), &own), Ok(()));
 }

@@ -4,6 +4,8 @@
 //! encodes them for the raft log. A [`CommandError`] is the same on every member, so it is a reply
 //! and does not stop the member.
 
+use std::borrow::Cow;
+
 use thiserror::Error;
 
 use crate::auth::{AuthError, AuthInfo, Denied};
@@ -50,6 +52,16 @@ impl Origin {
             Origin::Anybody => {}
         }
         header
+    }
+}
+
+impl Header {
+    /// The bytes of a user's or role's name in this command.
+    pub fn name<'a>(&self, name: &'a str) -> Cow<'a, [u8]> {
+        match self.has_wide_names {
+            true => name.chars().map(|wide| wide as u8).collect(),
+            false => name.as_bytes().into(),
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod alarms;
 mod auth;
 pub mod command;
 mod contents;
+mod etcd_auth;
 mod imported;
 mod install;
 mod kv;
@@ -38,7 +39,7 @@ pub use contents::Contents;
 pub use imported::ImportedCluster;
 pub use install::{Description, describe};
 pub use members::Conf;
-pub use published::Published;
+pub use published::{EtcdAuth, Published};
 pub use quotas::put_quota;
 
 use crate::auth::{TokenChange, table::AuthTable};
@@ -198,6 +199,9 @@ impl Machine {
         command: &Command,
     ) -> Result<Result<Reply, CommandError>, ApplyFault> {
         let body = version::read(command)?;
+        if let Some(header) = &command.header {
+            self.note_etcd_auth(header, body);
+        }
         let outcome = self.dispatch(index, term, command.header.as_ref(), body);
         self.skip(index, term);
         match outcome {

@@ -1,6 +1,7 @@
 //! The parts of the machine's state that other threads can read: alarms, members, versions and
 //! permissions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,7 +22,21 @@ pub struct Published {
     permissions: ArcSwap<Permissions>,
     versions: ArcSwap<Versions>,
     is_stele_only: AtomicBool,
+    etcd_auths: ArcSwap<EtcdAuths>,
 }
+
+/// What the entries of one etcd member have shown; see `etcd_auth.rs`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EtcdAuth {
+    /// By how much the auth revision in its latest entry exceeded this member's.
+    pub revisions_ahead: u64,
+    /// Whether it has issued a simple token. Otherwise it may use JWTs. It then copies the revision
+    /// from the token, which can be higher if it was issued before the cluster was restored.
+    pub has_simple_tokens: bool,
+}
+
+/// The key is the lowest 16 bits of the member's id. etcd begins each proposal's id with them.
+type EtcdAuths = BTreeMap<u16, EtcdAuth>;
 
 impl Published {
     /// The active alarms, sorted by member and type.
@@ -72,6 +87,20 @@ impl Published {
         self.is_stele_only.load(Ordering::Acquire)
     }
 
+    /// Whether a member is known to run etcd: it has published client URLs, but no version.
+    pub fn has_etcd(&self) -> bool {
+        let runs_etcd = |member: &Member| {
+            !member.client_ur_ls.is_empty() && self.version_of(member.id).is_none()
+        };
+        !self.is_stele_only() && self.uses_etcd_format() && self.members().iter().any(runs_etcd)
+    }
+
+    /// What the entries of a member that runs etcd have shown of its auth state.
+    pub fn etcd_auth(&self, member_id: u64) -> EtcdAuth {
+        let known = self.etcd_auths.load();
+        known.get(&(member_id as u16)).copied().unwrap_or_default()
+    }
+
     /// The ids of all members, if every one of them is known to run stele.
     pub fn stele_members(&self) -> Option<Vec<u64>> {
         let known = |member: &Member| self.version_of(member.id).map(|_| member.id);
@@ -108,6 +137,16 @@ impl Published {
 
     pub(super) fn set_permissions(&self, permissions: Arc<Permissions>) {
         self.permissions.store(permissions);
+    }
+
+    pub(super) fn set_etcd_auth(&self, member_id: u64, auth: EtcdAuth) {
+        let mut known = EtcdAuths::clone(&self.etcd_auths.load());
+        known.insert(member_id as u16, auth);
+        self.etcd_auths.store(Arc::new(known));
+    }
+
+    pub(super) fn clear_etcd_auths(&self) {
+        self.etcd_auths.store(Arc::default());
     }
 
     pub(super) fn set_alarms(&self, alarms: Vec<AlarmMember>) {

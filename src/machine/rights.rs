@@ -10,7 +10,7 @@
 
 use super::command::{Body, Header};
 use super::{CommandError, Machine};
-use crate::auth::{Access, Check, Denied};
+use crate::auth::{Access, Check, Denied, TreeOrder};
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 
 impl Machine {
@@ -25,11 +25,13 @@ impl Machine {
             return Ok(());
         }
         let signed = header.filter(|header| header.auth_revision != 0);
+        let user = signed.map(|header| header.name(&header.username));
         let check = Check {
             permissions,
-            user: signed.map(|header| header.username.as_str()),
+            user: user.as_deref(),
             auth_revision: signed.map_or(0, |header| header.auth_revision),
             leases: &|id| self.leases.keys(id),
+            etcd_trees: self.etcd_trees(header),
         };
         Ok(match body {
             Body::Put(request) => check.put(request),
@@ -50,5 +52,17 @@ impl Machine {
                 Err(Denied::PermissionDenied)
             }
         }?)
+    }
+
+    /// If etcd has proposed the entry, its tree decides on inverted ranges. Beside etcd, stele
+    /// proposes only inverted ranges that the tree permits (`entries::check_beside_etcd`).
+    fn etcd_trees(&self, header: Option<&Header>) -> &'static [TreeOrder] {
+        if !header.is_some_and(|header| header.is_from_etcd) {
+            return &[];
+        }
+        match self.versions.decided() {
+            Some(cluster) if cluster.release() < (3, 7) => &[TreeOrder::ByStart],
+            _ => &[TreeOrder::ByStartAndEnd],
+        }
     }
 }

@@ -73,7 +73,8 @@ impl AuthService {
         Ok(pb::AuthUserAddResponse { header })
     }
 
-    /// As in etcd, an empty password becomes an empty hash, which matches no password (AUT-13).
+    /// As in etcd, an empty password leaves the request's own hash in place. That hash is usually
+    /// empty, and then matches no password (AUT-13).
     pub(super) async fn user_change_password(
         &self,
         call: Call<pb::AuthUserChangePasswordRequest>,
@@ -81,7 +82,9 @@ impl AuthService {
         let (caller, mut message) = (call.caller, call.message);
         let password = Zeroizing::new(std::mem::take(&mut message.password));
         message.hashed_password = match password.is_empty() {
-            true => String::new(),
+            // Encode the hash again, because earlier releases decode only canonical base64.
+            true => table::decode_hash(&message.hashed_password)
+                .map_or(message.hashed_password, table::encode_hash),
             false => self.hash(&caller, password).await?,
         };
         let change = AuthChangeKind::UserChangePassword(message);
@@ -116,9 +119,10 @@ impl AuthService {
             principal.require(Right::Root)?;
         }
         let user = table::user(&self.engine, &name)?;
+        let roles = user.ok_or(status::USER_NOT_FOUND)?.roles;
         Ok(pb::AuthUserGetResponse {
             header: self.header.current(),
-            roles: user.ok_or(status::USER_NOT_FOUND)?.roles,
+            roles: roles.iter().map(|role| table::name_as_text(role)).collect(),
         })
     }
 
@@ -230,7 +234,7 @@ impl AuthService {
         Passwords::check_length(&password)?;
         self.authorizer.require(Right::Root, caller).await?;
         let hash = self.passwords.hash(password).await?;
-        Ok(table::encode_hash(&hash))
+        Ok(table::encode_hash(hash))
     }
 
     /// Identifies the caller after a read barrier, so the permissions are up to date.

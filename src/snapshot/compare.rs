@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::hash::hash_of_keys;
@@ -217,14 +218,16 @@ fn items_of(
 
 /// Shows a digest in place of the password's hash, which should not end up in a terminal's log.
 fn describe_user(user: &User, has_own_salt: bool) -> String {
+    let quoted = |role: &Bytes| format!("\"{}\"", role.escape_ascii());
+    let roles = Vec::from_iter(user.roles.iter().map(quoted)).join(", ");
     if has_no_password(user) {
-        return format!("roles {:?}, no password", user.roles);
+        return format!("roles [{roles}], no password");
     }
     if has_own_salt {
-        return format!("roles {:?}, a password", user.roles);
+        return format!("roles [{roles}], a password");
     }
     let digest = format!("{:x}", Sha256::digest(&user.password));
-    format!("roles {:?}, password digest {}", user.roles, &digest[..16])
+    format!("roles [{roles}], password digest {}", &digest[..16])
 }
 
 fn describe_role(role: &Role) -> String {

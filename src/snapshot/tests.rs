@@ -238,7 +238,7 @@ fn accounts() -> Accounts {
     let user = User {
         name: "alice".into(),
         password: "a hash".into(),
-        roles: vec!["reader".to_owned()],
+        roles: vec!["reader".into()],
         ..User::default()
     };
     Accounts {

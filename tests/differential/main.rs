@@ -10,6 +10,7 @@
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | STELE_REFERENCE_ETCD | the etcd to compare with | `etcd` in `PATH` |
+//! | STELE_ETCDUTL | restores the snapshots for mixed clusters | `etcdutl` beside that etcd |
 //! | STELE_DIFF_REQUESTS | total number of requests | 20,000 |
 //! | STELE_DIFF_SEEDS | number of seeds | 5 |
 //! | STELE_DIFF_SEED | replay only this seed, with the same number of requests per seed | |

@@ -4,9 +4,9 @@
 //! learner then runs as etcd, or stele imports its directory.
 
 use stele::proto::client::authpb::permission::Type::Read;
-use stele::proto::client::etcdserverpb::AlarmRequest;
+use stele::proto::client::etcdserverpb::{AlarmRequest, AuthRoleRevokePermissionRequest};
 
-use crate::accounts::{add_user, permission_request};
+use crate::accounts::{add_user, enable_auth, permission_request};
 use crate::hasty_settings;
 use crate::membership::assert_writes_are_read;
 use crate::support::agreement::{printed, run_stele};
@@ -41,6 +41,30 @@ async fn a_learner_with_different_keys_stops_for_good() {
     assert_eq!(alarms.alarms, []);
     cluster.remove(LEARNER, 0).await;
     cluster.assert_agreement().await;
+}
+
+/// The learner lacks the permission that root revokes, so its auth revision does not rise.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn a_learner_with_a_lower_auth_revision_stops() {
+    let mut cluster = with_changed_learner(Stele, PERMITTED).await;
+    cluster.servers[LEARNER].settings_mut().program = Stele;
+    cluster.servers[LEARNER].spawn();
+    let client = cluster.root(0).await;
+    let revoke = AuthRoleRevokePermissionRequest {
+        role: "ann".into(),
+        key: PERMITTED.into(),
+        ..AuthRoleRevokePermissionRequest::default()
+    };
+    client.must(revoke).await;
+    enable_auth(&client).await;
+    let root = cluster.root(0).await;
+    root.must(put_request(&"b".into(), &"1".into(), 0)).await;
+    let learner = &mut cluster.servers[LEARNER];
+    learner.wait_for_exit().await.expect("the learner stops");
+    let reason = std::fs::read_to_string(learner.data_dir().join("member/snap/diverged")).unwrap();
+    assert!(reason.contains("auth revision is higher by 1"), "{reason}");
+    cluster.assert_running();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

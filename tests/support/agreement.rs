@@ -9,6 +9,7 @@ use std::process::{Command, Output};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use prost::Message;
 use stele::proto::client::authpb::Permission;
 use stele::proto::client::etcdserverpb::{
     AlarmRequest, AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest,
@@ -17,7 +18,7 @@ use stele::proto::client::etcdserverpb::{
 
 use super::certified;
 use super::process::Program;
-use super::rpc::{Client, PASSWORD, PATIENCE, PAUSE, ROOT};
+use super::rpc::{Client, PASSWORD, PATIENCE, PAUSE, ROOT, Rpc};
 
 /// One member's state, as clients see it.
 #[derive(Debug, PartialEq)]
@@ -136,11 +137,14 @@ async fn view(client: &Client) -> Result<View> {
     };
     view.leases.sort_unstable();
     view.alarms.sort_unstable();
-    for name in client.insist(AuthUserListRequest {}).await?.users {
-        let request = AuthUserGetRequest { name: name.clone() };
-        view.users.push((name, client.insist(request).await?.roles));
+    // A name that is not UTF-8 cannot be sent to stele. Only `stele check cluster` compares such
+    // a user or role.
+    let is_text = |name: &String| !name.contains(char::REPLACEMENT_CHARACTER);
+    for name in names(client, AuthUserListRequest {}).await?.filter(is_text) {
+        let roles = names(client, AuthUserGetRequest { name: name.clone() }).await?;
+        view.users.push((name, roles.collect()));
     }
-    for role in client.insist(AuthRoleListRequest {}).await?.roles {
+    for role in names(client, AuthRoleListRequest {}).await?.filter(is_text) {
         let request = AuthRoleGetRequest { role: role.clone() };
         let mut permissions = client.insist(request).await?.perm;
         // Ignore the permissions of the role `root`. Since etcd 3.6, the response has one fixed
@@ -151,4 +155,20 @@ async fn view(client: &Client) -> Result<View> {
         view.roles.push((role, permissions));
     }
     Ok(view)
+}
+
+/// Sends a request whose response is a list of names. etcd 3.5 and 3.6 send any bytes as a name.
+async fn names<R: Rpc>(client: &Client, request: R) -> Result<impl Iterator<Item = String>> {
+    let names = client
+        .insist_as::<R, RawNames>(request)
+        .await?
+        .names
+        .into_iter();
+    Ok(names.map(|name| String::from_utf8_lossy(&name).into_owned()))
+}
+
+#[derive(Message)]
+struct RawNames {
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    names: Vec<Vec<u8>>,
 }

@@ -61,11 +61,21 @@ impl Cluster {
         settings: Settings,
         adjust: impl Fn(usize, &mut Settings),
     ) -> Cluster {
+        let adjust = |number, server: &mut Server| adjust(number, server.settings_mut());
+        Cluster::start_prepared(programs, settings, adjust).await
+    }
+
+    /// Like [`Cluster::start_with`], but `adjust` may also fill the member's data directory.
+    pub async fn start_prepared(
+        programs: &[Program],
+        settings: Settings,
+        adjust: impl Fn(usize, &mut Server),
+    ) -> Cluster {
         let names: Vec<String> = (0..programs.len()).map(name).collect();
         let prepare = |servers: &mut [Server]| {
             for (number, server) in servers.iter_mut().enumerate() {
                 server.settings_mut().program = programs[number];
-                adjust(number, server.settings_mut());
+                adjust(number, server);
             }
         };
         let servers = Server::start_named(&settings, &names, prepare).await;

@@ -36,6 +36,10 @@ pub trait Rpc: Message + Clone + 'static {
     const PATH: &'static str;
 }
 
+pub trait Decodable: Message + Default + 'static {}
+
+impl<M: Message + Default + 'static> Decodable for M {}
+
 macro_rules! methods {
     ($package:ident: $($request:ident => $response:ident, $path:literal;)*) => {$(
         impl Rpc for $package::$request {
@@ -68,6 +72,7 @@ methods! {
     MoveLeaderRequest => MoveLeaderResponse, "/etcdserverpb.Maintenance/MoveLeader";
     DowngradeRequest => DowngradeResponse, "/etcdserverpb.Maintenance/Downgrade";
     AuthEnableRequest => AuthEnableResponse, "/etcdserverpb.Auth/AuthEnable";
+    AuthDisableRequest => AuthDisableResponse, "/etcdserverpb.Auth/AuthDisable";
     AuthStatusRequest => AuthStatusResponse, "/etcdserverpb.Auth/AuthStatus";
     AuthenticateRequest => AuthenticateResponse, "/etcdserverpb.Auth/Authenticate";
     AuthUserAddRequest => AuthUserAddResponse, "/etcdserverpb.Auth/UserAdd";
@@ -120,8 +125,12 @@ impl Client {
 
     /// Sends a request once.
     pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, Status> {
+        self.call_as(request).await
+    }
+
+    async fn call_as<R: Rpc, M: Decodable>(&self, request: R) -> Result<M, Status> {
         let exchange = async {
-            let mut responses = self.stream(request).await?;
+            let mut responses = self.stream_as(request).await?;
             let response = responses.message().await?;
             // Read to the end, because dropping the stream earlier would reset it.
             responses.trailers().await?;
@@ -133,9 +142,14 @@ impl Client {
 
     /// Sends a request, and retries it after transient errors until [`PATIENCE`] has passed.
     pub async fn insist<R: Rpc>(&self, request: R) -> Result<R::Response, Status> {
+        self.insist_as(request).await
+    }
+
+    /// Like [`Client::insist`], but decodes the response as the message `M`.
+    pub async fn insist_as<R: Rpc, M: Decodable>(&self, request: R) -> Result<M, Status> {
         let started = Instant::now();
         loop {
-            match self.call(request.clone()).await {
+            match self.call_as(request.clone()).await {
                 Err(status) if is_transient(&status) && started.elapsed() < PATIENCE => {
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -152,6 +166,10 @@ impl Client {
 
     /// Sends one request and returns the stream of responses, without a time limit.
     pub async fn stream<R: Rpc>(&self, request: R) -> Result<Streaming<R::Response>, Status> {
+        self.stream_as(request).await
+    }
+
+    async fn stream_as<R: Rpc, M: Decodable>(&self, request: R) -> Result<Streaming<M>, Status> {
         let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let ready = grpc.ready().await;
         ready.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -39,6 +39,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "auth::AuthInfo",
             "auth::Permissions",
             "auth::TokenChange",
+            "auth::TreeOrder",
             "auth::table",
             "lease::table",
             "mvcc",
@@ -81,6 +82,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &[
             "consensus",
             "lease::Lessor",
+            "machine::EtcdAuth",
             "machine::CommandError",
             "machine::Published",
             "machine::command",

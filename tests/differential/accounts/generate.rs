@@ -2,7 +2,7 @@
 //!
 //! There are few names, so that requests interact. Key requests come from [`Generator`]. The whole
 //! sequence depends only on the seed and on the responses of etcd (the *reference*). Two cases are
-//! left out (see tests/data/differences.tsv):
+//! left out, and only `crate::mixed` sends them (see tests/data/differences.tsv):
 //! - Inverted ranges: if the user has several permissions, etcd's result depends on the shape of
 //!   its interval tree.
 //! - Two permissions of one role that start at the same key: etcd has a bug there.
@@ -205,10 +205,10 @@ impl Accounts {
 
     fn login(&mut self, user: &str) -> Request {
         let known = self.passwords.get(user).cloned().unwrap_or_default();
-        let is_right = user == ROOT || self.random.random_bool(0.8);
-        let password = match is_right {
-            true => known,
-            false => self.password(),
+        let password = match user {
+            ROOT => PASSWORD.to_owned(),
+            _ if self.random.random_bool(0.8) => known,
+            _ => self.password(),
         };
         let name = user.to_owned();
         account(Account::Authenticate(AuthenticateRequest {

@@ -113,6 +113,7 @@ async fn run_once(
 pub fn token(request: &Request, answer: &Answer) -> Option<String> {
     match request {
         Request::Account(request) => request.token(answer),
+        Request::Malformed { meaning, .. } => token(meaning, answer),
         _ => None,
     }
 }

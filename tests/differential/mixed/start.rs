@@ -1,0 +1,72 @@
+//! Starts a mixed cluster, either empty or from a snapshot that etcdutl has restored.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use stele::proto::client::etcdserverpb::StatusRequest;
+
+use crate::accounts;
+use crate::support::agreement::printed;
+use crate::support::mixed::{Cluster, Wait};
+use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::put_request;
+use crate::support::rpc::Client;
+use crate::support::web::fetch;
+
+/// Returns the cluster, and the minor version of its etcd members.
+pub async fn start(programs: &[Program], is_restored: bool) -> (Cluster, u32) {
+    // Skip fsync. Durability has its own tests.
+    let settings = Settings::new(Program::Etcd).log_level("error");
+    let flags = accounts::FLAGS.into_iter().chain(["--unsafe-no-fsync"]);
+    let settings = flags.fold(settings, Settings::argument);
+    let cluster = match is_restored {
+        false => Cluster::start(programs, settings).await,
+        true => {
+            let mut origin = Cluster::start(&[Program::Etcd], settings.clone()).await;
+            let root = origin.root(0).await;
+            for key in ["a", "b", "a"] {
+                root.must(put_request(&key.into(), &"old".into(), 0)).await;
+            }
+            origin.servers[0].stop().await;
+            let database = origin.servers[0].data_dir().join("member/snap/db");
+            let prepare = |_, server: &mut Server| restore(&database, server);
+            Cluster::start_prepared(programs, settings, prepare).await
+        }
+    };
+    let etcd = programs.iter().position(|it| *it == Program::Etcd);
+    let client = Client::new(&cluster.servers[etcd.expect("a member runs etcd")].url());
+    let version = client.must(StatusRequest {}).await.version;
+    let minor = version.split('.').nth(1).and_then(|it| it.parse().ok());
+    let minor = minor.expect("a version has three numbers");
+    // The cluster version decides how stele applies an inverted range.
+    let wait = Wait::until("the cluster version is etcd's");
+    let expected = format!(r#""etcdcluster":"3.{minor}.0""#);
+    for server in &cluster.servers {
+        loop {
+            match fetch(&server.address(), "GET", "/version").await {
+                Ok((_, text)) if text.contains(&expected) => break,
+                answer => wait.again(answer).await,
+            }
+        }
+    }
+    (cluster, minor)
+}
+
+/// Fills a member's data directory. A member that runs stele imports it.
+fn restore(database: &Path, server: &mut Server) {
+    let beside_etcd = || Program::Etcd.path().with_file_name("etcdutl");
+    let etcdutl = std::env::var_os("STELE_ETCDUTL").map_or_else(beside_etcd, PathBuf::from);
+    let member = server.settings_mut().membership.clone();
+    let member = member.expect("the member has a name");
+    let output = Command::new(&etcdutl)
+        .args(["snapshot", "restore", "--skip-hash-check"])
+        .args(["--bump-revision=1000", "--mark-compacted"])
+        .args(["--name", &member.name])
+        .args(["--initial-cluster", &member.initial_cluster])
+        .args(["--initial-advertise-peer-urls", &member.advertised_peer_url])
+        .arg("--data-dir")
+        .args([&server.data_dir(), database])
+        .output();
+    let output = output.unwrap_or_else(|error| panic!("{}: {error}", etcdutl.display()));
+    assert!(output.status.success(), "{}", printed(&output));
+}
