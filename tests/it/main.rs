@@ -8,8 +8,6 @@ mod accounts;
 mod alone;
 mod calls;
 mod certainty;
-#[path = "../support/certified.rs"]
-mod certified;
 mod compat;
 mod contenders;
 mod coverage;

@@ -15,8 +15,8 @@ use stele::proto::client::etcdserverpb::{
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 
-use crate::certified;
 use crate::show::Cluster;
+use crate::support::certified;
 use crate::support::ports::{Port, free_port};
 use crate::support::process::{Program, Server, Settings};
 
