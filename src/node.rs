@@ -12,6 +12,7 @@
 //! running calls finish. Those calls still need the peers, so the peer port closes after them.
 //! Finally the node applies the remaining committed entries and flushes the state.
 
+mod admission;
 mod chores;
 mod clients;
 mod directory;
@@ -54,9 +55,10 @@ use crate::machine::Published;
 /// The version of etcd that this server reports.
 pub use crate::rpc::SERVER_VERSION;
 use crate::rpc::{self, STORAGE_VERSION};
-use crate::storage::data_dir::{DataDir, LockedDir};
+use crate::storage::data_dir::{DataDir, DirContent, LockedDir};
 use crate::storage::{Engine, OpenError, StorageError};
 use crate::watch::Hub;
+pub use admission::{AdmissionError, comparable_hash};
 use chores::Chores;
 use clients::Clients;
 pub use discovery::DiscoveryError;
@@ -79,6 +81,8 @@ pub enum StartError {
     Open(#[from] OpenError),
     #[error("cannot import etcd's data: {0}")]
     Import(#[from] ImportError),
+    #[error("this member does not enter the cluster, and has changed nothing: {0}")]
+    Admission(#[from] AdmissionError),
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
@@ -165,11 +169,14 @@ impl Node {
     /// When a port, a certificate or the data directory cannot be used, or
     /// when the options do not fit the data or the cluster.
     pub async fn open(config: Config) -> Result<Node, StartError> {
-        // Detect bad certificates and busy ports before any data is converted. Lock the directory
-        // before binding, because Unix sockets may be in it.
+        // Detect bad certificates, bad keys and busy ports before any data is converted. Lock the
+        // directory before binding, because Unix sockets may be in it.
         let data_dir = lock_directory(&config).await?;
         let audit_log = open_audit_log(&config)?;
         let ports = Ports::bind(&config)?;
+        if data_dir.content() == DirContent::Etcd {
+            drop(bind(&config, &config.listen.peer)?);
+        }
         let client_addrs = ports.client_addrs();
         let (mut listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
         let probes = http::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
@@ -396,19 +403,23 @@ async fn lock_directory(config: &Config) -> Result<LockedDir, StartError> {
         for self_made in [client, peer].into_iter().flatten() {
             self_made.make_if_missing()?;
         }
-        check_tls(&config)?;
+        check_key_files(&config)?;
         Ok(data_dir)
     };
     tokio::task::spawn_blocking(opening).await?
 }
 
-/// Reads all certificates once, so that an invalid certificate is detected at startup.
-fn check_tls(config: &Config) -> Result<(), TlsError> {
+/// Reads all certificates and the keys of `--auth-token` once.
+///
+/// # Errors
+/// Fails if a server with these options could not use one of the files.
+pub fn check_key_files(config: &Config) -> Result<(), StartError> {
     for settings in [&config.tls, &config.peer_tls.listen].into_iter().flatten() {
         settings.check()?;
     }
-    match &config.peer_tls.dial {
-        Some(dial) => dial.check(),
-        None => Ok(()),
+    if let Some(dial) = &config.peer_tls.dial {
+        dial.check()?;
     }
+    settings::tokens(config)?;
+    Ok(())
 }

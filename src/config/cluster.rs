@@ -34,6 +34,8 @@ pub struct Cluster {
     pub promotes_learners: bool,
     /// `--force-new-cluster`: keep the data but become a cluster of one member.
     pub is_forced_new: bool,
+    /// Whether to enter a cluster in which a release of etcd applies entries differently.
+    pub allows_old_etcd: bool,
 }
 
 pub(super) fn cluster(values: &FlagValues, features: &[Feature]) -> Result<Cluster, ConfigError> {
@@ -56,6 +58,7 @@ pub(super) fn cluster(values: &FlagValues, features: &[Feature]) -> Result<Clust
         has_lease_checkpoints: is_on(features, "LeaseCheckpoint"),
         promotes_learners: is_on(features, "AutoPromoteLearners"),
         is_forced_new: values.get(flags::FORCE_NEW_CLUSTER),
+        allows_old_etcd: values.get(flags::STELE_ALLOW_OLD_ETCD),
     })
 }
 

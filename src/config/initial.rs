@@ -207,7 +207,11 @@ fn check_not_started(member: &Member) -> Result<(), ConfigError> {
     let id = member.id;
     match member.client_ur_ls.is_empty() {
         true => Ok(()),
-        false => invalid(format!("member {id:x} has already been bootstrapped")),
+        false => invalid(format!(
+            "member {id:x} has already been bootstrapped, but its data is not here; run \
+             `etcdctl member remove {id:x}`, empty the data directory and any --wal-dir, and add \
+             the member again"
+        )),
     }
 }
 
@@ -361,7 +365,11 @@ mod tests {
         let mut members = bootstrap.members.clone();
         assert_eq!(bootstrap.check_not_started(&members), Ok(()));
         members[0].client_ur_ls = vec!["http://127.0.0.1:2379".to_owned()];
-        let error = invalid("member d59c526614b4a24c has already been bootstrapped");
-        assert_eq!(bootstrap.check_not_started(&members), error);
+        let error = bootstrap
+            .check_not_started(&members)
+            .unwrap_err()
+            .to_string();
+        assert!(error.starts_with("member d59c526614b4a24c has already been bootstrapped"));
+        assert!(error.contains("etcdctl member remove d59c526614b4a24c"));
     }
 }

@@ -107,6 +107,7 @@ fn without_options_everything_has_its_default() {
         has_lease_checkpoints: true,
         promotes_learners: false,
         is_forced_new: false,
+        allows_old_etcd: false,
     };
     assert_eq!(config.cluster, cluster);
 }
@@ -713,7 +714,8 @@ fn the_cluster_settings_follow_their_options() {
     let cluster = config(
         "--pre-vote=false --initial-election-tick-advance=false --strict-reconfig-check=false \
          --max-learners 3 --snapshot-count 50 --snapshot-catchup-entries 7 --corrupt-check-time 5m \
-         --feature-gates LeaseCheckpoint=false,AutoPromoteLearners=true --force-new-cluster",
+         --feature-gates LeaseCheckpoint=false,AutoPromoteLearners=true --force-new-cluster \
+         --stele-allow-old-etcd",
     )
     .cluster;
     let expected = Cluster {
@@ -728,6 +730,7 @@ fn the_cluster_settings_follow_their_options() {
         has_lease_checkpoints: false,
         promotes_learners: true,
         is_forced_new: true,
+        allows_old_etcd: true,
     };
     assert_eq!(cluster, expected);
 }

@@ -60,4 +60,4 @@ pub use snapshot::{SnapshotInstaller, SnapshotSource};
 pub(crate) use tests::fixture::NoSnapshots;
 pub use threads::assembly::Links;
 pub use threads::{Threads, start};
-pub use transport::{Peer, PeerCalls, PeerTransport, Peers, Transport, members_of};
+pub use transport::{Peer, PeerCalls, PeerInquiry, PeerTransport, Peers, Transport, members_of};

@@ -2,10 +2,12 @@
 
 use std::error::Error;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use bytes::Bytes;
 use prost::Message;
+use tracing::warn;
 
 use super::{ImportError, unfit};
 use crate::machine::ImportedCluster;
@@ -21,18 +23,27 @@ struct SnapFile {
     snapshot: Bytes,
 }
 
-/// The members in the newest snapshot at or before `index`. Empty if there is no such snapshot.
+/// The members in the newest snapshot at or before `index`. Like etcd, it skips damaged files.
+/// Empty if there is no such snapshot.
 pub(super) fn newest(dir: &Path, index: u64) -> Result<ImportedCluster, ImportError> {
-    let mut newest = None;
-    for entry in fs::read_dir(dir).map_err(|error| unfit(dir, error))? {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ImportedCluster::default()),
+        entries => entries.map_err(|error| unfit(dir, error))?,
+    };
+    let mut files = Vec::new();
+    for entry in entries {
         let path = entry.map_err(|error| unfit(dir, error))?.path();
         let applied = index_and_term(&path).filter(|applied| applied.0 <= index);
-        newest = newest.max(applied.map(|applied| (applied, path)));
+        files.extend(applied.map(|applied| (applied, path)));
     }
-    match newest {
-        Some((applied, path)) => read(&path, applied).map_err(|error| unfit(&path, error)),
-        None => Ok(ImportedCluster::default()),
+    files.sort();
+    for (applied, path) in files.into_iter().rev() {
+        match parse(&fs::read(&path).map_err(|error| unfit(&path, error))?) {
+            Ok(cluster) => return Ok(ImportedCluster { applied, ..cluster }),
+            Err(error) => warn!(file = %path.display(), %error, "skipped a damaged snapshot file"),
+        }
     }
+    Ok(ImportedCluster::default())
 }
 
 fn index_and_term(path: &Path) -> Option<(u64, u64)> {
@@ -42,13 +53,12 @@ fn index_and_term(path: &Path) -> Option<(u64, u64)> {
     number(index).zip(number(term))
 }
 
-fn read(path: &Path, applied: (u64, u64)) -> Result<ImportedCluster, Box<dyn Error>> {
-    let file = SnapFile::decode(fs::read(path)?.as_slice())?;
+fn parse(file: &[u8]) -> Result<ImportedCluster, Box<dyn Error>> {
+    let file = SnapFile::decode(file)?;
     if crc32c::crc32c(&file.snapshot) != file.checksum {
-        return Err("the checksum is wrong; delete the file to use the previous one".into());
+        return Err("the checksum is wrong".into());
     }
     let snapshot = RaftSnapshot::decode(file.snapshot)?;
     let conf = snapshot.metadata.and_then(|metadata| metadata.conf_state);
-    let cluster = v2_store::read(&snapshot.data, &conf.unwrap_or_default().learners)?;
-    Ok(ImportedCluster { applied, ..cluster })
+    v2_store::read(&snapshot.data, &conf.unwrap_or_default().learners)
 }

@@ -66,3 +66,31 @@ fn a_gap_is_refused() {
     assert!(tail((5, 2), 9).unwrap_err().contains("are missing"));
     assert!(tail((10, 0), 6).unwrap_err().contains("lacks entry 10"));
 }
+
+/// The rows of a database with a storage version, at index 7 and term 9.
+fn rows(cluster_version: Option<&str>) -> snapshot::ClusterRows {
+    let version = |text| snapshot::parse_version(text).unwrap();
+    let mut rows = snapshot::ClusterRows::default();
+    rows.cluster.applied = (7, 9);
+    rows.cluster.version = cluster_version.map(version);
+    rows.storage_version = Some(version("3.7.0"));
+    rows
+}
+
+#[test]
+fn rows_that_a_restore_has_left_are_not_trusted() {
+    for (cluster_version, term, is_reliable) in [
+        (Some("3.6.0"), 2, true),
+        (Some("3.5.0"), 2, false),
+        (Some("3.4.0"), 2, false),
+        (None, 2, false),
+        (Some("3.7.0"), 1, false),
+    ] {
+        let found = source::has_reliable_members(&rows(cluster_version), (7, term));
+        assert_eq!(found, is_reliable, "{cluster_version:?} {term}");
+    }
+    // With the stale term, entry 8 would count as a deposed leader's, and would be dropped.
+    let applied = source::applied_in(&rows(Some("3.4.0")), &log(6), false);
+    let tail = tail(applied, 6).unwrap();
+    assert_eq!((tail.base, tail.entries.len()), ((7, 2), 1));
+}

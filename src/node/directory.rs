@@ -3,19 +3,22 @@
 
 use std::sync::Arc;
 
+use super::admission::Admission;
+use super::side_runtime::SideRuntime;
 use super::{StartError, divergence, settings};
 use crate::config::Config;
+use crate::import::Import;
 use crate::machine::members::Identity;
 use crate::storage::data_dir::{DataDir, DirContent, LockedDir};
 use crate::storage::{Engine, IncompleteState};
-use crate::{consensus, import, mvcc, wal};
+use crate::{consensus, mvcc, wal};
 
 pub(super) fn open(
     config: &Config,
     mut dir: LockedDir,
 ) -> Result<(DataDir, Arc<Engine>), StartError> {
     if dir.content() == DirContent::Etcd {
-        import::run(&mut dir, &settings::import(config))?;
+        import_etcd(config, &mut dir)?;
     }
     let dir = dir.open(config.wal_dir.as_deref())?;
     divergence::check_none(dir.diverged_file())?;
@@ -30,4 +33,35 @@ pub(super) fn open(
     }
     let engine = Engine::open(&dir.state_dir(), &settings::storage(config))?;
     Ok((dir, Arc::new(engine)))
+}
+
+/// Imports etcd's data, unless the peers show that this member must not take its place.
+fn import_etcd(config: &Config, dir: &mut LockedDir) -> Result<(), StartError> {
+    let settings = settings::import(config);
+    let own_urls = || Vec::from_iter(config.initial.peer_urls.iter().map(ToString::to_string));
+    let import = Import::begin(dir, &settings, config.cluster.is_forced_new.then(own_urls))?;
+    // With `--force-new-cluster` the member leaves its peers.
+    let Some(own) = import.identity().filter(|_| !config.cluster.is_forced_new) else {
+        import.convert()?;
+        return Ok(import.commit()?);
+    };
+    // The main runtime may shut down while this thread works, so use another one.
+    let runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
+    let (runtime, admission) = (runtime.handle(), Admission::new(config));
+    let voters = runtime.block_on(admission.check_cluster(own, import.members()))?;
+    // The peers compute their hashes during the conversion.
+    let hashes = import
+        .revisions()
+        .filter(|_| !voters.is_empty())
+        .map(|revisions| {
+            let _there = runtime.enter();
+            admission.ask_hashes(voters, revisions)
+        });
+    if let (Some(engine), Some(hashes)) = (import.convert()?, hashes) {
+        let store = mvcc::Store::open_read_only(engine)?;
+        if let Some(own) = hashes.own_hash(&store)? {
+            runtime.block_on(hashes.compare(own))?;
+        }
+    }
+    Ok(import.commit()?)
 }

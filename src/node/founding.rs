@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
+use super::admission::Admission;
 use super::discovery::discover;
 use super::{StartError, directory};
 use crate::config::{Bootstrap, Config, FirstStart, Joining};
@@ -17,7 +18,7 @@ use crate::mvcc::Store;
 use crate::proto::etcdserverpb::Member;
 use crate::rpc::SERVER_VERSION;
 use crate::storage::Engine;
-use crate::storage::data_dir::{DataDir, LockedDir};
+use crate::storage::data_dir::{DataDir, DirContent, LockedDir};
 
 /// How long to wait for the other initial members to answer. A running member answers at once. But
 /// a proxy in front of a member that has not started may accept the connection and never respond.
@@ -33,11 +34,17 @@ pub(super) struct Opened {
 }
 
 pub(super) async fn open(config: &Config, dir: LockedDir) -> Result<Opened, StartError> {
+    // Ask the peers before anything is written, so that etcd can use the directory after a refusal.
+    let planned = match dir.content() {
+        DirContent::Empty => Some(plan(config).await?),
+        DirContent::Etcd | DirContent::Stele => None,
+    };
     let opening = config.clone();
     let (data_dir, engine) = spawn_blocking(move || directory::open(&opening, dir)).await??;
-    let identity = match Identity::load(&engine)? {
-        Some(identity) => identity,
-        None => begin(config, engine.clone()).await?,
+    let identity = match (Identity::load(&engine)?, planned) {
+        (Some(identity), _) => identity,
+        (None, Some(planned)) => planned.write(engine.clone()).await?,
+        (None, None) => plan(config).await?.write(engine.clone()).await?,
     };
     // The task owns `data_dir`, so the lock is held even if this future is dropped.
     let opening = move || {
@@ -62,8 +69,23 @@ pub(super) async fn open(config: &Config, dir: LockedDir) -> Result<Opened, Star
     Ok(opened)
 }
 
-/// Determines this member's ids and its peers, and writes them to the empty state.
-async fn begin(config: &Config, engine: Arc<Engine>) -> Result<Identity, StartError> {
+/// How a member without data begins.
+struct FirstState {
+    start: Start,
+    identity: Identity,
+    members: Vec<Member>,
+}
+
+impl FirstState {
+    async fn write(self, engine: Arc<Engine>) -> Result<Identity, StartError> {
+        let identity = self.identity;
+        spawn_blocking(move || identity.bootstrap(&engine, &self.members, self.start)).await??;
+        Ok(identity)
+    }
+}
+
+/// Determines this member's ids and its peers.
+async fn plan(config: &Config) -> Result<FirstState, StartError> {
     let (mut initial, name) = (config.initial.clone(), config.name.clone());
     if let Some(members) = discover(config).await? {
         initial.set_discovered(members);
@@ -75,31 +97,34 @@ async fn begin(config: &Config, engine: Arc<Engine>) -> Result<Identity, StartEr
         }
         FirstStart::Existing(joining) => (Start::Joining, join(config, joining).await?),
     };
-    spawn_blocking(move || identity.bootstrap(&engine, &members, start)).await??;
-    Ok(identity)
+    Ok(FirstState {
+        start,
+        identity,
+        members,
+    })
 }
 
-/// Asks the other founders that are reachable whether this member has started before.
+/// Asks the other founders that are reachable for their releases, and whether this member has
+/// started before.
 async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartError> {
-    let urls = new.other_urls();
-    if urls.is_empty() {
-        return Ok(());
-    }
-    let tls = config.peer_tls.dial.as_ref();
-    let asking = consensus::members_of(&urls, tls, config.peer_local_address);
-    match tokio::time::timeout(FOUNDERS_LIMIT, asking).await {
-        // Another cluster runs at the peers' URLs. This is not an error, because the operator may
-        // be replacing it one member at a time.
-        Ok(Ok((found, _))) if found != new.identity.cluster_id => warn!(
-            found = format!("{found:x}"),
-            own = format!("{:x}", new.identity.cluster_id),
+    let admission = Admission::new(config);
+    // A founder that does not answer has not started yet.
+    let (mut peers, _) = admission.ask(new.other_urls(), FOUNDERS_LIMIT).await;
+    let own = new.identity.cluster_id;
+    // Another cluster runs at the peers' URLs. This is not an error, because the operator may be
+    // replacing it one member at a time.
+    if let Some(foreign) = peers.iter().find(|peer| peer.cluster_id != own) {
+        warn!(
+            found = format!("{:x}", foreign.cluster_id),
+            own = format!("{own:x}"),
             "cluster ID mismatch: other members run at the URLs of --initial-cluster"
-        ),
-        Ok(Ok((_, members))) => new.check_not_started(&members)?,
-        // The other founders have not started yet.
-        Ok(Err(_)) | Err(_) => {}
+        );
     }
-    Ok(())
+    peers.retain(|peer| peer.cluster_id == own);
+    for peer in &peers {
+        new.check_not_started(&peer.members)?;
+    }
+    Ok(admission.check_releases(&peers)?)
 }
 
 async fn join(config: &Config, joining: Joining) -> Result<(Identity, Vec<Member>), StartError> {
@@ -115,5 +140,7 @@ async fn join(config: &Config, joining: Joining) -> Result<(Identity, Vec<Member
         cluster_id,
         member_id: spawn_blocking(move || joining.find_id(&existing)).await??,
     };
+    let admission = Admission::new(config);
+    admission.check_releases(&admission.ask_cluster(cluster_id, urls).await)?;
     Ok((identity, members))
 }

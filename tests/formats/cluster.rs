@@ -30,6 +30,19 @@ async fn raft_decides_the_ends_of_the_logs() {
     }
 }
 
+#[tokio::test]
+async fn a_lost_database_is_rebuilt_from_a_whole_log() {
+    let dir = tempfile::tempdir().unwrap();
+    extract("etcd-3.5-cluster", dir.path());
+    let expected = std::fs::read(dir.path().join("hash.json")).unwrap();
+    let expected: Value = serde_json::from_slice(&expected).unwrap();
+    std::fs::remove_dir_all(dir.path().join("m1/member/snap")).unwrap();
+    std::fs::write(dir.path().join("m2/member/snap/db"), "").unwrap();
+    for member in &mut ["m1", "m2"].map(|name| spawn(dir.path(), name)) {
+        check(member, &expected).await;
+    }
+}
+
 fn spawn(dir: &Path, name: &str) -> Server {
     let mut settings = Settings::new(Program::Stele)
         .argument(&format!("--data-dir={name}"))

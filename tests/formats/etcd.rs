@@ -82,6 +82,38 @@ async fn a_received_but_uninstalled_database_is_imported() {
 }
 
 #[tokio::test]
+async fn a_damaged_snapshot_file_is_skipped() {
+    let mut server = unpack("etcd-3.5");
+    let newest = "member/snap/0000000000000002-000000000000001a.snap";
+    File::create(server.data_dir().join(newest)).unwrap();
+    server.restart().await;
+    check_import(&server).await;
+}
+
+#[tokio::test]
+async fn a_backup_of_etcdctl_starts_as_a_new_cluster() {
+    let mut server = unpack("etcd-3.4-backup");
+    refusal(&mut server).await;
+    let flag = "--force-new-cluster".to_owned();
+    server.settings_mut().arguments.push(flag);
+    server.restart().await;
+    assert!(server.log_tail().contains("v2 API are not imported"));
+    let mut clients = server.clients();
+    clients.put("k6", "value").await;
+    let found = clients
+        .kv
+        .range(get_request("k5"))
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!((found.count, found.header.unwrap().revision), (1, 7));
+    let list = clients.cluster.member_list(MemberListRequest::default());
+    let members = list.await.unwrap().into_inner().members;
+    let urls = Vec::from_iter(members.into_iter().map(|member| member.peer_ur_ls));
+    assert_eq!(urls, [[server.peer_url()]]);
+}
+
+#[tokio::test]
 async fn a_refused_import_changes_nothing() {
     type Damage = fn(&std::path::Path);
     let flip: Damage = |path| {

@@ -60,7 +60,7 @@ use crate::http::dial::{self, Dialer};
 use crate::http::tls::ClientTls;
 use crate::http::{Url, listener};
 pub use calls::Peers;
-pub use etcd::{BodyReader, EtcdLink, members_of};
+pub use etcd::{BodyReader, EtcdLink, PeerInquiry, members_of};
 pub(super) use lane::MAX_WAITING_BYTES;
 pub(super) use outbox::peers_of;
 pub use outbox::{Peer, Transport};

@@ -55,11 +55,10 @@ impl<'d> Replacement<'d> {
     /// Locks etcd's database. Changes nothing.
     pub fn begin(dir: &'d mut LockedDir, wal_dir: Option<&Path>) -> Result<Self, OpenError> {
         let path = dir.path();
-        if !exists(&etcd_database(path))? {
-            let problem = "etcd's database member/snap/db is missing; restore a snapshot";
-            return Err(refused(path, problem));
-        }
-        let database = lock_file(path, &etcd_database(path))?;
+        let database = match exists(&etcd_database(path))? {
+            true => lock_file(path, &etcd_database(path))?,
+            false => super::lock(path, &path.join(MEMBER))?,
+        };
         let member = path.join(MEMBER);
         let old_wal_dir = wal_dir.map_or_else(|| member.join(WAL), Path::to_path_buf);
         check_movable(path, &member)?;
@@ -81,6 +80,7 @@ impl<'d> Replacement<'d> {
         })
     }
 
+    /// etcd's database file, or the folder `member` if that file is missing.
     pub fn old_database(&self) -> &File {
         &self.database
     }

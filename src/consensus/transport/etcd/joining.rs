@@ -1,20 +1,23 @@
-//! Asks a cluster for its id and member list, before this member knows its own id. Both etcd and
-//! stele answer this request.
+//! Asks peers about their cluster before this member takes part in it: for the cluster's id and
+//! members, and for a peer's release and hash. Both etcd and stele answer these requests.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, StatusCode};
 use tokio::task::JoinSet;
 use tonic::body::Body;
 
 use super::bodies::members_from_json;
 use super::calls::accepted;
 use super::{EtcdLink, header};
+use crate::consensus::transport::handshake;
 use crate::http::dial::{self, Dialer};
 use crate::http::tls::ClientTls;
 use crate::http::{Url, UrlError};
-use crate::proto::etcdserverpb::Member;
+use crate::machine::members::Identity;
+use crate::machine::version::Version;
+use crate::proto::etcdserverpb::{HashKvResponse, Member};
 
 /// How long a joining member waits for a response from each URL.
 const JOIN_LIMIT: Duration = Duration::from_secs(5);
@@ -28,19 +31,13 @@ pub async fn members_of(
     tls: Option<&ClientTls>,
     local_address: Option<IpAddr>,
 ) -> Result<(u64, Vec<Member>), String> {
-    let dialer = Dialer::new(dial::DialSettings {
-        tls: tls.cloned(),
-        local_address,
-        connect_limit: JOIN_LIMIT,
-        ping_interval: JOIN_LIMIT,
-        ping_timeout: JOIN_LIMIT,
-    });
+    let inquiry = PeerInquiry::new(tls, local_address);
     // Ask concurrently, so that a silent URL does not delay the others.
     let mut asking = JoinSet::new();
     for url in urls {
-        let (dialer, url) = (dialer.clone(), url.clone());
+        let (inquiry, url) = (inquiry.clone(), url.clone());
         asking.spawn(async move {
-            let answer = tokio::time::timeout(JOIN_LIMIT, ask_members(dialer, &url)).await;
+            let answer = tokio::time::timeout(JOIN_LIMIT, inquiry.members(&url)).await;
             answer.unwrap_or_else(|_| Err(format!("{url} does not answer")))
         });
     }
@@ -57,18 +54,71 @@ pub async fn members_of(
     Err(failures.join("; "))
 }
 
-async fn ask_members(dialer: Dialer, text: &str) -> Result<(u64, Vec<Member>), String> {
-    let url: Url = text.parse().map_err(|error: UrlError| error.to_string())?;
-    let link = EtcdLink::with_headers(dialer, url, HeaderMap::new());
-    link.connect().await.map_err(|error| error.to_string())?;
-    let failed = |status: tonic::Status| format!("{text}: {}", status.message());
-    let response = link
-        .call(link.request(Method::GET, "/members", Body::empty()))
-        .await
-        .map_err(failed)?;
-    let cluster_id = header::id(response.headers(), header::CLUSTER_ID);
-    let members = members_from_json(&accepted(response).map_err(failed)?);
-    cluster_id
-        .zip(members.ok())
-        .ok_or_else(|| format!("{text} is not a peer URL: it has no list of members"))
+/// Asks one peer at a time, by its peer URL. The caller must set a timeout. Cheap to clone.
+#[derive(Clone)]
+pub struct PeerInquiry {
+    dialer: Dialer,
+}
+
+impl PeerInquiry {
+    pub fn new(tls: Option<&ClientTls>, local_address: Option<IpAddr>) -> PeerInquiry {
+        let dialer = Dialer::new(dial::DialSettings {
+            tls: tls.cloned(),
+            local_address,
+            connect_limit: JOIN_LIMIT,
+            ping_interval: JOIN_LIMIT,
+            ping_timeout: JOIN_LIMIT,
+        });
+        PeerInquiry { dialer }
+    }
+
+    /// The id of the peer's cluster, and its members.
+    pub async fn members(&self, url: &str) -> Result<(u64, Vec<Member>), String> {
+        let link = self.connect(url, HeaderMap::new()).await?;
+        let request = link.request(Method::GET, "/members", Body::empty());
+        let response = link.call(request).await.map_err(failed(url))?;
+        let cluster_id = header::id(response.headers(), header::CLUSTER_ID);
+        let members = members_from_json(&accepted(response).map_err(failed(url))?);
+        cluster_id
+            .zip(members.ok())
+            .ok_or_else(|| format!("{url} is not a peer URL: it has no list of members"))
+    }
+
+    /// The release of etcd that the peer reports, such as `3.5.16`.
+    pub async fn release(&self, url: &str) -> Result<String, String> {
+        let link = self.connect(url, HeaderMap::new()).await?;
+        Ok(link.version().await.map_err(failed(url))?.server)
+    }
+
+    /// The peer's HashKV at `revision`. 0 is its latest revision.
+    pub async fn hash_kv(&self, url: &str, revision: i64) -> Result<HashKvResponse, String> {
+        let link = self.connect(url, HeaderMap::new()).await?;
+        link.hash_kv(revision).await.map_err(failed(url))
+    }
+
+    /// Whether the peer knows that this member was removed. Only the request for a stream tells
+    /// that. The request names no receiver, so etcd does not open the stream.
+    pub async fn has_removed(&self, url: &str, own: Identity) -> Result<bool, String> {
+        let headers = handshake::header_map([
+            (header::CLUSTER_ID, format!("{:x}", own.cluster_id)),
+            (header::VERSION, Version::OWN.text()),
+            (header::MIN_CLUSTER_VERSION, "3.0.0".to_owned()),
+        ]);
+        let link = self.connect(url, headers).await?;
+        let path = format!("/raft/stream/message/{:x}", own.member_id);
+        let request = link.request(Method::GET, &path, Body::empty());
+        let response = link.open(request).await.map_err(failed(url))?;
+        Ok(response.status() == StatusCode::GONE)
+    }
+
+    async fn connect(&self, url: &str, headers: HeaderMap) -> Result<EtcdLink, String> {
+        let url: Url = url.parse().map_err(|error: UrlError| error.to_string())?;
+        let link = EtcdLink::with_headers(self.dialer.clone(), url, headers);
+        link.connect().await.map_err(|error| error.to_string())?;
+        Ok(link)
+    }
+}
+
+fn failed(url: &str) -> impl Fn(tonic::Status) -> String {
+    move |status| format!("{url}: {}", status.message())
 }

@@ -28,7 +28,7 @@
 //! | `codec` | the encoding of messages in streams |
 //! | `body` | reading a body in parts |
 //! | `bodies` | the JSON and protobuf bodies of calls |
-//! | `joining` | asking for the members before this member has an id |
+//! | `joining` | asking the peers before this member takes part in the cluster |
 
 mod bodies;
 mod body;
@@ -49,7 +49,7 @@ use std::time::Duration;
 
 pub use body::BodyReader;
 pub(super) use endpoint::service;
-pub use joining::members_of;
+pub use joining::{PeerInquiry, members_of};
 pub use link::EtcdLink;
 pub(super) use releases::PeerReleases;
 pub(super) use session::EtcdSession;

@@ -1,0 +1,308 @@
+//! Asks the peers whether this member may enter their cluster, by an import, by joining or as a
+//! founder.
+//!
+//! It may not if a peer runs an unsafe release of etcd ([`crate::machine::release`]). An import is
+//! also refused if the member was removed, or if its converted keys differ from the peers' keys.
+//! The caller asks before it changes the data directory, so etcd can still use it after a refusal.
+//!
+//! A peer that does not answer never prevents a start, because stopping all members first is a
+//! valid way to move.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use thiserror::Error;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::{info, warn};
+
+use super::StartError;
+use crate::config::Config;
+use crate::consensus::PeerInquiry;
+use crate::import::ImportError;
+use crate::machine::members::Identity;
+use crate::machine::release::{Compatibility, LOWEST_SAFE, Release};
+use crate::mvcc::{ReadError, Store};
+use crate::proto::etcdserverpb::{HashKvResponse, Member};
+use crate::storage::StorageError;
+
+/// How long each question may delay the start. A running peer answers within milliseconds, and has
+/// had the time of the conversion to compute its hash.
+const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+
+/// Why this member may not enter the cluster.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub enum AdmissionError {
+    #[error(
+        "the peer at {url} runs etcd {release}, which crashes if stele is in its cluster; stop \
+         etcd on all members before you start stele on their data directories, or first upgrade \
+         etcd to {} or later",
+        LOWEST_SAFE[0]
+    )]
+    Harmful { url: String, release: Release },
+    #[error(
+        "the peer at {url} runs etcd {release}, which applies some writes differently from stele; \
+         first upgrade etcd to {lowest_safe} or later, or stop etcd on all members before you \
+         start stele on their data directories, or accept that writes can get lost with \
+         --stele-allow-old-etcd"
+    )]
+    OldRelease {
+        url: String,
+        release: Release,
+        lowest_safe: Release,
+    },
+    #[error(
+        "at revision {revision} its keys have the hash {own}, but those of the peer at {url} have \
+         {theirs}, and no peer agrees with it; start etcd here again and run `stele check move`, \
+         which shows whose data differs"
+    )]
+    OtherHash {
+        url: String,
+        revision: i64,
+        own: u32,
+        theirs: u32,
+    },
+}
+
+/// What a peer has answered.
+pub(super) struct PeerReport {
+    url: String,
+    release: String,
+    pub(super) cluster_id: u64,
+    pub(super) members: Vec<Member>,
+}
+
+/// Asks the peers, with this member's options for connections to them.
+pub(super) struct Admission {
+    inquiry: PeerInquiry,
+    allows_old_etcd: bool,
+}
+
+impl Admission {
+    pub(super) fn new(config: &Config) -> Admission {
+        Admission {
+            inquiry: PeerInquiry::new(config.peer_tls.dial.as_ref(), config.peer_local_address),
+            allows_old_etcd: config.cluster.allows_old_etcd,
+        }
+    }
+
+    /// Asks all `urls` at once. Returns the answers, and why the others are missing.
+    pub(super) async fn ask(
+        &self,
+        urls: impl IntoIterator<Item = String>,
+        limit: Duration,
+    ) -> (Vec<PeerReport>, Vec<String>) {
+        let ask_one = async |url: String| {
+            let (members, release) = (self.inquiry.members(&url), self.inquiry.release(&url));
+            let answer = timeout(limit, async { tokio::try_join!(members, release) }).await;
+            let ((cluster_id, members), release) =
+                answer.map_err(|_| format!("{url} does not answer"))??;
+            Ok(PeerReport {
+                url,
+                release,
+                cluster_id,
+                members,
+            })
+        };
+        let (mut reports, mut failures) = (Vec::new(), Vec::new());
+        for answer in join_all(urls.into_iter().map(ask_one)).await {
+            match answer {
+                Ok(report) => reports.push(report),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        (reports, failures)
+    }
+
+    /// Returns the answers of the peers in this cluster, and logs the other `urls`.
+    pub(super) async fn ask_cluster(
+        &self,
+        cluster_id: u64,
+        urls: impl IntoIterator<Item = String>,
+    ) -> Vec<PeerReport> {
+        let (mut peers, mut failures) = self.ask(urls, ANSWER_LIMIT).await;
+        let foreign = peers.extract_if(.., |peer| peer.cluster_id != cluster_id);
+        failures.extend(foreign.map(|peer| format!("{} is in another cluster", peer.url)));
+        for reason in failures {
+            info!(reason, "a peer was not checked");
+        }
+        peers
+    }
+
+    pub(super) fn check_releases(&self, peers: &[PeerReport]) -> Result<(), AdmissionError> {
+        // Report the oldest release, because it has the fewest ways out.
+        let mut releases = BTreeSet::new();
+        for PeerReport { url, release, .. } in peers {
+            match Release::parse(release) {
+                Some(release) => _ = releases.insert((release, url)),
+                None => warn!(url, release, "the peer's release is unknown"),
+            }
+        }
+        for (release, url) in releases {
+            let url = url.clone();
+            match release.compatibility(false) {
+                Compatibility::Safe => {}
+                Compatibility::Harmed => return Err(AdmissionError::Harmful { url, release }),
+                Compatibility::AppliesDifferently { lowest_safe } if self.allows_old_etcd => warn!(
+                    url,
+                    %release,
+                    %lowest_safe,
+                    "--stele-allow-old-etcd admits a peer that applies some writes differently"
+                ),
+                Compatibility::AppliesDifferently { lowest_safe } => {
+                    return Err(AdmissionError::OldRelease {
+                        url,
+                        release,
+                        lowest_safe,
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The checks before an import's conversion. `members` are those in etcd's files. Returns one
+    /// URL of each voter that has answered.
+    pub(super) async fn check_cluster(
+        &self,
+        own: Identity,
+        members: &[Member],
+    ) -> Result<Vec<String>, StartError> {
+        let urls_in = |members: &[Member]| -> BTreeSet<String> {
+            let others = members.iter().filter(|each| each.id != own.member_id);
+            others.flat_map(|each| each.peer_ur_ls.clone()).collect()
+        };
+        let known = urls_in(members);
+        let mut peers = self.ask_cluster(own.cluster_id, known.clone()).await;
+        // Members may have joined since etcd stopped here.
+        let listed = BTreeSet::from_iter(peers.iter().flat_map(|peer| urls_in(&peer.members)));
+        peers.extend(self.ask_cluster(own.cluster_id, &listed - &known).await);
+
+        if self.is_removed(own, &peers).await {
+            return Err(ImportError::Removed(own.member_id).into());
+        }
+        self.check_releases(&peers)?;
+        let voters = peers.iter().filter_map(|peer| {
+            let mut members = peer.members.iter();
+            let itself = members.find(|each| each.peer_ur_ls.contains(&peer.url))?;
+            (!itself.is_learner).then(|| (itself.id, peer.url.clone()))
+        });
+        Ok(BTreeMap::from_iter(voters).into_values().collect())
+    }
+
+    /// Whether no peer lists this member, and one knows of its removal. A peer that lags may just
+    /// not have heard of this member yet.
+    async fn is_removed(&self, own: Identity, peers: &[PeerReport]) -> bool {
+        let mut listed = peers.iter().flat_map(|peer| &peer.members);
+        if listed.any(|each| each.id == own.member_id) {
+            return false;
+        }
+        let ask = |peer| timeout(ANSWER_LIMIT, self.inquiry.has_removed(peer, own));
+        let answers = join_all(peers.iter().map(|peer| peer.url.as_str()).map(ask)).await;
+        let is_removed = answers.contains(&Ok(Ok(true)));
+        if !is_removed && !peers.is_empty() {
+            warn!(
+                ?answers,
+                "no peer lists this member, but none confirms its removal"
+            );
+        }
+        is_removed
+    }
+
+    /// Starts tasks that ask the peers at `urls` for their hashes. `revisions` are the revision and
+    /// the compacted revision of etcd's database.
+    pub(super) fn ask_hashes(&self, urls: Vec<String>, revisions: (i64, i64)) -> PeerHashes {
+        let mut asking = JoinSet::new();
+        for url in urls {
+            let inquiry = self.inquiry.clone();
+            asking.spawn(async move {
+                let ask = |revision| inquiry.hash_kv(&url, revision);
+                let hash = comparable_hash(revisions, ask).await;
+                (url, hash)
+            });
+        }
+        PeerHashes { revisions, asking }
+    }
+}
+
+/// Gets a member's hash at `revision` through `ask`, to compare it with the hash of a database that
+/// is at `revision` and was compacted to `compacted_revision`.
+///
+/// If the two are equal, etcd refuses that revision or returns the hash from before the compaction.
+/// Its latest hash is then the only comparable one, as long as nothing has been written.
+///
+/// # Errors
+/// Fails if `ask` fails, or if the member has no comparable hash.
+pub async fn comparable_hash<Asking: Future<Output = Result<HashKvResponse, String>>>(
+    (revision, compacted_revision): (i64, i64),
+    ask: impl FnOnce(i64) -> Asking,
+) -> Result<u32, String> {
+    let wants_latest = revision == compacted_revision;
+    let answer = ask(if wants_latest { 0 } else { revision }).await?;
+    if answer.compact_revision != compacted_revision {
+        return Err("it has compacted to another revision".to_owned());
+    }
+    if wants_latest && answer.header.is_none_or(|at| at.revision != revision) {
+        return Err(format!("it cannot hash the compacted revision {revision}"));
+    }
+    Ok(answer.hash)
+}
+
+/// The hashes that the peers are computing.
+pub(super) struct PeerHashes {
+    revisions: (i64, i64),
+    asking: JoinSet<(String, Result<u32, String>)>,
+}
+
+impl PeerHashes {
+    /// The hash of the converted state, unless the import has applied a later compaction.
+    pub(super) fn own_hash(&self, store: &Store) -> Result<Option<u32>, StorageError> {
+        let (revision, compacted_revision) = self.revisions;
+        match store.hash_kv(revision) {
+            Ok(own) if own.compact_revision == compacted_revision => Ok(Some(own.hash)),
+            Err(ReadError::Storage(error)) => Err(error),
+            Ok(_) | Err(ReadError::Compacted | ReadError::FutureRevision) => {
+                info!("the keys were not compared with the peers', because of a compaction");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Fails if a peer has another hash and no peer has the same. One damaged peer must not keep
+    /// out a member that agrees with the others.
+    pub(super) async fn compare(mut self, own: u32) -> Result<(), AdmissionError> {
+        const SKIPPED: &str = "the keys were not compared with a peer's keys";
+        let (revision, deadline) = (self.revisions.0, Instant::now() + ANSWER_LIMIT);
+        let (mut is_confirmed, mut differing) = (false, Vec::new());
+        while let Ok(Some(asked)) = timeout_at(deadline, self.asking.join_next()).await {
+            match asked {
+                Ok((_, Ok(hash))) if hash == own => is_confirmed = true,
+                Ok((url, Ok(hash))) => differing.push((url, hash)),
+                Ok((url, Err(reason))) => info!(url, reason, "{SKIPPED}"),
+                Err(reason) => info!(%reason, "{SKIPPED}"),
+            }
+        }
+        if !self.asking.is_empty() {
+            info!(reason = "its hash has not arrived in time", "{SKIPPED}");
+        }
+        if is_confirmed {
+            info!(revision, "the imported keys are the same as a peer's");
+            for (url, _) in differing {
+                warn!(
+                    url,
+                    revision, "the peer's keys differ from those of the others"
+                );
+            }
+            return Ok(());
+        }
+        differing.pop().map_or(Ok(()), |(url, theirs)| {
+            Err(AdmissionError::OtherHash {
+                url,
+                revision,
+                own,
+                theirs,
+            })
+        })
+    }
+}
