@@ -57,7 +57,7 @@ fn arguments(args: impl Iterator<Item = OsString>) -> Result<Vec<String>, Config
 }
 
 /// The environment. Variables that are not UTF-8 are skipped.
-fn variables() -> Vec<(String, String)> {
+pub(super) fn variables() -> Vec<(String, String)> {
     let text = |(name, value): (OsString, OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };

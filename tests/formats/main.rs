@@ -15,6 +15,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod admission;
 mod cluster;
 mod convert;
 mod etcd;

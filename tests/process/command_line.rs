@@ -15,7 +15,7 @@ fn stele(line: &str) -> (i32, String) {
     output_of(Command::new(Program::Stele.path()).args(line.split(' ')))
 }
 
-const COMMANDS: [&str; 16] = [
+const COMMANDS: [&str; 17] = [
     "snapshot",
     "snapshot save",
     "snapshot status",
@@ -28,6 +28,7 @@ const COMMANDS: [&str; 16] = [
     "quota set",
     "quota list",
     "quota remove",
+    "check move",
     "defrag",
     "completion",
     "man",

@@ -187,6 +187,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "snapshot",
             "storage",
             "undo",
+            "wal::metadata",
         ],
     ),
     ("main", &["cli"]),

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use futures_util::future::try_join_all;
 
+use super::check_move::MoveOptions;
 use super::save::download;
 use super::{ClientOptions, Connector, Link, status_text};
 use crate::cli::failure::{EXIT_ERROR, Failure};
@@ -53,6 +54,12 @@ pub(in crate::cli) enum CheckTool {
     ///
     /// Downloads a snapshot from each member into TMPDIR. Exits with 1 if the members differ.
     Cluster(CheckOptions),
+    /// Checks whether a running cluster of etcd can move to stele; changes nothing
+    ///
+    /// Prints one line of pass, warn or fail for each check, with the remedy. Exits with 1 if a
+    /// check fails. Downloads a snapshot into TMPDIR and imports it there. On a member's machine,
+    /// and as root or etcd's user, it also checks that member's options and disk.
+    Move(MoveOptions),
 }
 
 #[derive(Debug, Args)]
@@ -64,7 +71,10 @@ pub(in crate::cli) struct CheckOptions {
 impl CheckTool {
     /// Returns the text to print if the members have the same data.
     pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
-        let CheckTool::Cluster(CheckOptions { client }) = self;
+        let client = match self {
+            CheckTool::Cluster(CheckOptions { client }) => client,
+            CheckTool::Move(options) => return options.run(),
+        };
         let limit = client.command_timeout.unwrap_or(START_LIMIT);
         let deadline = Instant::now() + limit.min(START_LIMIT);
         let is_starting = |text: &str| WHILE_STARTING.iter().any(|part| text.contains(part));

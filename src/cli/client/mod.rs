@@ -2,6 +2,7 @@
 //! environment variables are those of etcdctl.
 
 mod check;
+mod check_move;
 mod quota;
 mod restore_range;
 mod save;

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use self::process::Process;
+pub(super) use self::process::Process;
 use super::failure::{EXIT_ERROR, Failure};
 use crate::http::tls::KeyPair;
 

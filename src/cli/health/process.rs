@@ -1,6 +1,7 @@
 //! Finds a running member in `/proc` and reads its options.
 
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::{env, fs};
 
 use crate::config::{self, Action, Config};
@@ -14,8 +15,8 @@ const STARTERS: [&str; 2] = [
     "/opt/bitnami/scripts/etcd/run.sh",
 ];
 
-pub(super) struct Process {
-    pid: u32,
+pub(in crate::cli) struct Process {
+    pub(in crate::cli) pid: u32,
     /// The program, then its arguments.
     command: Vec<String>,
 }
@@ -38,6 +39,29 @@ impl Process {
         Ok(processes.collect())
     }
 
+    /// All visible processes that run a server.
+    pub(in crate::cli) fn members() -> io::Result<Vec<Process>> {
+        let processes = fs::read_dir("/proc")?.filter_map(|entry| {
+            Process::read(entry.ok()?.file_name().to_str()?.parse().ok()?).ok()
+        });
+        Ok(processes.filter(Process::is_member).collect())
+    }
+
+    /// The path of `name` in the process's folder of `/proc`.
+    pub(in crate::cli) fn file(&self, name: &str) -> PathBuf {
+        format!("/proc/{}/{name}", self.pid).into()
+    }
+
+    /// The server's flags.
+    pub(in crate::cli) fn flags(&self) -> impl Iterator<Item = String> {
+        let args = self.command.iter().skip(1).cloned();
+        args.skip_while(|arg| arg == "serve")
+    }
+
+    pub(in crate::cli) fn variables(&self) -> io::Result<Vec<(String, String)>> {
+        read_variables(&format!("/proc/{}/environ", self.pid))
+    }
+
     pub(super) fn is_member(&self) -> bool {
         serves(&self.command)
     }
@@ -58,21 +82,16 @@ impl Process {
     /// Reads the member's options. Enters its working directory, so that relative paths resolve.
     pub(super) fn enter(&self) -> Result<Config, String> {
         let pid = self.pid;
-        let environment = env::set_current_dir(format!("/proc/{pid}/cwd"))
-            .and_then(|()| read_list(&format!("/proc/{pid}/environ")))
+        let variables = env::set_current_dir(format!("/proc/{pid}/cwd"))
+            .and_then(|()| self.variables())
             .or_else(|error| match error.kind() {
                 // We cannot read the environment of a member that runs as another user. Use our
                 // own, which comes from the same container.
-                ErrorKind::PermissionDenied => read_list("/proc/self/environ"),
+                ErrorKind::PermissionDenied => read_variables("/proc/self/environ"),
                 _ => Err(error),
             })
             .map_err(|error| format!("process {pid}: {error}"))?;
-        let variables = environment
-            .iter()
-            .filter_map(|entry| entry.split_once('='))
-            .map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let args = self.command.iter().skip(1).cloned();
-        match config::read(args.skip_while(|arg| arg == "serve"), variables) {
+        match config::read(self.flags(), variables) {
             Ok(Action::Serve(config)) => Ok(*config),
             Ok(Action::Help | Action::Version) => Err(format!("process {pid} does not serve")),
             Err(error) => Err(format!("options of process {pid}: {error}")),
@@ -88,6 +107,13 @@ fn serves(command: &[impl AsRef<str>]) -> bool {
         && words
             .next()
             .is_none_or(|first| first == "serve" || first.starts_with('-'))
+}
+
+fn read_variables(path: &str) -> io::Result<Vec<(String, String)>> {
+    let entries = read_list(path)?;
+    let pairs = entries.iter().filter_map(|entry| entry.split_once('='));
+    let owned = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    Ok(owned.collect())
 }
 
 /// Reads a file of strings that each end with a zero byte.

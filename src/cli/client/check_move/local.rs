@@ -1,0 +1,147 @@
+//! Reads the options and measures the disk of the members on this machine.
+//!
+//! A server's process belongs to the cluster if the log that it has open names the cluster's id.
+//! Its files are read through `/proc`, so a member in a container is found from the host too.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+use super::facts::{ClusterFacts, DiskFacts, LocalFacts, OptionFacts};
+use crate::cli::health::Process;
+use crate::cli::serve;
+use crate::config::{self, Action, Config};
+use crate::node::check_key_files;
+use crate::storage::data_dir::etcd_database;
+use crate::storage::free_bytes;
+use crate::wal::metadata;
+
+/// Examines flags that the operator has given.
+pub(super) fn of_flags(flags: &[String]) -> LocalFacts {
+    let config = read_config(flags.to_vec(), serve::variables());
+    let disk = match &config {
+        Ok(config) => measure(&etcd_database(&config.data_dir)),
+        Err(_) => Err("its data directory is unknown".to_owned()),
+    };
+    LocalFacts {
+        name: "the given member".to_owned(),
+        options: examine(config, true),
+        disk,
+    }
+}
+
+/// Examines the cluster's members that run on this machine. Changes the working directory.
+pub(super) fn of_processes(cluster: &ClusterFacts) -> Result<Vec<LocalFacts>, String> {
+    let mut found = Vec::new();
+    for process in Process::members().map_err(|error| format!("/proc: {error}"))? {
+        let files = open_files(&process);
+        let segment = files
+            .iter()
+            .find(|file| file.extension().is_some_and(|end| end == "wal"));
+        // A log that cannot be read does not count, and the verdict names each member not found.
+        let owner = segment.and_then(|file| metadata(file.parent()?).ok()?);
+        let owner = owner.filter(|owner| owner.cluster_id == cluster.id);
+        let mut members = cluster.members.iter();
+        let Some(member) = owner.and_then(|owner| members.find(|each| each.id == owner.member_id))
+        else {
+            continue;
+        };
+        let database = files.iter().find(|file| file.ends_with("member/snap/db"));
+        let database = database.ok_or_else(|| "it has no database open".to_owned());
+        let options = options_of(&process).unwrap_or_else(|error| {
+            OptionFacts::Unknown(format!("process {}: {error}", process.pid))
+        });
+        found.push(LocalFacts {
+            name: member.name.clone(),
+            options,
+            disk: database.and_then(|database| measure(database)),
+        });
+    }
+    found.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(found)
+}
+
+/// The files that a process has open. Empty if it belongs to another user, or has ended.
+fn open_files(process: &Process) -> Vec<PathBuf> {
+    let links = fs::read_dir(process.file("fd")).into_iter().flatten();
+    let targets = links.filter_map(|link| fs::read_link(link.ok()?.path()).ok());
+    targets.map(|target| seen_by(process, &target)).collect()
+}
+
+/// The path by which we reach the file that `process` knows as `path`.
+fn seen_by(process: &Process, path: &Path) -> PathBuf {
+    match path.strip_prefix("/") {
+        Ok(below_root) => process.file("root").join(below_root),
+        Err(_) => process.file("cwd").join(path),
+    }
+}
+
+fn options_of(process: &Process) -> io::Result<OptionFacts> {
+    let (mut flags, mut variables) = (Vec::from_iter(process.flags()), process.variables()?);
+    redirect_config_file(&mut flags, &mut variables, |path| {
+        seen_by(process, path.as_ref()).display().to_string()
+    });
+    env::set_current_dir(process.file("cwd"))?;
+    let file_id = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
+    let has_our_root = file_id(&process.file("root"))? == file_id("/".as_ref())?;
+    Ok(examine(read_config(flags, variables), has_our_root))
+}
+
+/// Replaces the path of the configuration file, wherever it is given.
+pub(super) fn redirect_config_file(
+    flags: &mut [String],
+    variables: &mut [(String, String)],
+    redirect: impl Fn(&str) -> String,
+) {
+    let mut is_path = false;
+    for flag in flags {
+        let bare = flag
+            .strip_prefix('-')
+            .map(|rest| rest.trim_start_matches('-'));
+        let is_next_path = bare == Some("config-file");
+        match bare.and_then(|bare| bare.strip_prefix("config-file=")) {
+            Some(path) if !path.is_empty() => *flag = format!("--config-file={}", redirect(path)),
+            None if is_path && !flag.is_empty() => *flag = redirect(flag),
+            _ => {}
+        }
+        is_path = is_next_path;
+    }
+    for (name, path) in variables {
+        if name == "ETCD_CONFIG_FILE" && !path.is_empty() {
+            *path = redirect(path);
+        }
+    }
+}
+
+fn read_config(flags: Vec<String>, variables: Vec<(String, String)>) -> Result<Config, String> {
+    match config::read(flags, variables).map_err(|error| error.to_string())? {
+        Action::Serve(config) => Ok(*config),
+        Action::Help | Action::Version => Err("--help and --version start no server".to_owned()),
+    }
+}
+
+/// `has_our_root` says whether the paths in the options mean the same files for us.
+fn examine(config: Result<Config, String>, has_our_root: bool) -> OptionFacts {
+    let config = match config {
+        Ok(config) => config,
+        Err(reason) => return OptionFacts::Refused(reason),
+    };
+    let makes_files = config.self_made.client.is_some() || config.self_made.peer.is_some();
+    match check_key_files(&config) {
+        Err(error) if has_our_root && !makes_files => OptionFacts::Refused(error.to_string()),
+        Err(error) => OptionFacts::Unknown(format!("its keys cannot be read from here: {error}")),
+        Ok(()) => OptionFacts::Accepted {
+            quota_bytes: config.quota_bytes.unwrap_or(u64::MAX),
+            allows_old_etcd: config.cluster.allows_old_etcd,
+            notices: config.notices,
+        },
+    }
+}
+
+fn measure(database: &Path) -> Result<DiskFacts, String> {
+    let failed = |error: io::Error| format!("{}: {error}", database.display());
+    Ok(DiskFacts {
+        database_bytes: fs::metadata(database).map_err(failed)?.len(),
+        free_bytes: free_bytes(database).map_err(failed)?,
+    })
+}

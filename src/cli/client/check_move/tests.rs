@@ -1,0 +1,152 @@
+//! Tests the verdict on each kind of fact. `tests/formats/admission.rs` runs the whole command.
+
+use super::facts::*;
+use super::local::redirect_config_file;
+use super::verdict::{Grade, judge};
+
+const GB: u64 = 1_000_000_000;
+
+fn accepted(notices: &[&str], quota_bytes: u64, allows_old_etcd: bool) -> OptionFacts {
+    OptionFacts::Accepted {
+        notices: notices.iter().map(ToString::to_string).collect(),
+        quota_bytes,
+        allows_old_etcd,
+    }
+}
+
+/// Two healthy members, both on this machine.
+fn healthy() -> MoveFacts {
+    let member = |id| MemberFacts {
+        id,
+        name: format!("m{id}"),
+        release: Ok("3.6.14".to_owned()),
+        hash: Ok(7),
+        quota_bytes: Ok(2 * GB),
+        v2_api: Ok(V2Api::Off),
+    };
+    let local = |id| LocalFacts {
+        name: format!("m{id}"),
+        options: accepted(&[], 2 * GB, false),
+        disk: Ok(DiskFacts {
+            free_bytes: 3 * GB,
+            database_bytes: GB,
+        }),
+    };
+    let trial = TrialImport {
+        revision: 9,
+        compacted_revision: -1,
+        hash: 7,
+        counted_bytes: GB,
+        file_bytes: GB,
+    };
+    let cluster = ClusterFacts {
+        id: 1,
+        members: vec![member(1), member(2)],
+        alarms: Ok(Vec::new()),
+        trial: Ok(trial),
+    };
+    let local = Ok(vec![local(1), local(2)]);
+    MoveFacts { cluster, local }
+}
+
+fn member(facts: &mut MoveFacts) -> &mut MemberFacts {
+    &mut facts.cluster.members[0]
+}
+
+fn local(facts: &mut MoveFacts) -> &mut LocalFacts {
+    &mut facts.local.as_mut().unwrap()[0]
+}
+
+fn release(facts: &mut MoveFacts, text: &str) {
+    member(facts).release = Ok(text.to_owned());
+}
+
+fn free(facts: &mut MoveFacts, bytes: u64) {
+    local(facts).disk.as_mut().unwrap().free_bytes = bytes;
+}
+
+fn unknown<T>() -> Result<T, String> {
+    Err("no answer".to_owned())
+}
+
+/// A change to [`healthy`], the lines that then do not pass, and words in the first of them.
+type VerdictCase = (fn(&mut MoveFacts), &'static str, &'static str);
+
+#[rustfmt::skip]
+const CASES: &[VerdictCase] = &[
+    (|_| {}, "", ""),
+    (|it| release(it, "3.4.23"), "Fail release", "stop etcd on all members"),
+    (|it| release(it, "3.5.16"), "Fail release", "3.5.33 or later"),
+    (|it| release(it, "3.7.0"), "Fail release", "3.7.1 or later"),
+    (|it| release(it, crate::node::SERVER_VERSION), "", ""),
+    (|it| release(it, "nightly"), "Warn release", "no known release"),
+    (|it| { release(it, "3.5.16"); local(it).options = accepted(&[], 2 * GB, true); }, "Warn release", "can get lost"),
+    (|it| { release(it, "3.4.23"); local(it).options = accepted(&[], 2 * GB, true); }, "Fail release", "crashes"),
+    (|it| { release(it, "3.4.23"); it.cluster.members.truncate(1); }, "Warn release", "in place"),
+    (|it| member(it).release = unknown(), "Warn release", "not checked for m1: no answer"),
+    (|it| member(it).hash = Ok(8), "Fail hash", "replace the damaged member"),
+    (|it| it.cluster.trial.as_mut().unwrap().hash = 8, "Fail hash", "Stay with etcd"),
+    (|it| member(it).hash = unknown(), "Warn hash", "not checked for m1"),
+    (|it| it.cluster.trial = Err(TrialFault::Refused("odd".into())), "Fail hash, Warn quota", "odd"),
+    (|it| it.cluster.trial = Err(TrialFault::NotTried("denied".into())), "Warn hash, Warn quota", "denied"),
+    (|it| it.cluster.alarms = Ok(vec!["NOSPACE".into(); 2]), "Fail alarms", "raise the quota"),
+    (|it| it.cluster.alarms = Ok(vec!["CORRUPT".into()]), "Fail alarms", "damaged member"),
+    (|it| it.cluster.alarms = unknown(), "Warn alarms", "alarm list"),
+    (|it| member(it).quota_bytes = Ok(GB), "Fail quota", "1.0 GB of 1.0 GB"),
+    (|it| member(it).quota_bytes = Ok(GB + GB / 10), "Warn quota", "1.0 GB of 1.1 GB"),
+    (|it| member(it).quota_bytes = Ok(u64::MAX), "", ""),
+    (|it| member(it).quota_bytes = unknown(), "Warn quota", "not checked for m1"),
+    (|it| local(it).options = accepted(&[], GB / 2, false), "Fail quota", "of 500 MB"),
+    (|it| member(it).v2_api = Ok(V2Api::WithKeys), "Fail v2 API", "has keys on m1"),
+    (|it| member(it).v2_api = Ok(V2Api::WithoutKeys), "Warn v2 API", "no client needs it"),
+    (|it| member(it).v2_api = unknown(), "Warn v2 API", "etcdctl ls"),
+    (|it| local(it).options = OptionFacts::Refused("--odd".into()), "Fail options", "m1: --odd"),
+    (|it| local(it).options = OptionFacts::Unknown("denied".into()), "Warn options", "denied"),
+    (|it| local(it).options = accepted(&["--old"], 2 * GB, false), "Warn options", "--old"),
+    (|it| it.local.as_mut().unwrap().truncate(1), "Warn options, Warn disk", "not checked for m2."),
+    (|it| it.local = unknown(), "Warn options, Warn disk", "after `--`"),
+    (|it| free(it, 2 * GB), "Warn disk", "m1 has 2.0 GB free"),
+    (|it| free(it, GB), "Fail disk", "needs up to 2.1 GB"),
+    (|it| local(it).disk = unknown(), "Warn disk", "twice the size"),
+];
+
+#[test]
+fn each_fact_has_its_verdict() {
+    for (change, expected, words) in CASES {
+        let mut facts = healthy();
+        change(&mut facts);
+        let mut lines = judge(&facts);
+        assert_eq!(
+            lines.chunk_by(|a, b| a.topic == b.topic).count(),
+            8,
+            "{lines:?}"
+        );
+        let reminder = lines.pop().unwrap().to_string();
+        assert!(reminder.starts_with("warn") && reminder.contains("member/snap/db"));
+        lines.retain(|line| line.grade != Grade::Pass);
+        let found = lines
+            .iter()
+            .map(|line| format!("{:?} {}", line.grade, line.topic));
+        assert_eq!(Vec::from_iter(found).join(", "), *expected, "{lines:?}");
+        let first = lines.first().map(ToString::to_string).unwrap_or_default();
+        assert!(first.contains(words), "{words:?} is not in {first:?}");
+    }
+}
+
+#[test]
+fn the_configuration_file_is_found_in_each_spelling() {
+    let mut flags = [
+        "-config-file",
+        "a",
+        "--name",
+        "config-file",
+        "--config-file=b",
+    ]
+    .map(String::from);
+    let mut variables = [("ETCD_CONFIG_FILE", "c"), ("ETCD_NAME", "d")]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    redirect_config_file(&mut flags, &mut variables, |path| format!("/root/{path}"));
+    let expected = "-config-file /root/a --name config-file --config-file=/root/b";
+    assert_eq!(flags.join(" "), expected);
+    assert_eq!(variables.map(|(_, value)| value), ["/root/c", "d"]);
+}
