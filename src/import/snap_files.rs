@@ -5,23 +5,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use bytes::Bytes;
-use prost::Message;
 use tracing::warn;
 
 use super::{ImportError, unfit};
 use crate::machine::ImportedCluster;
-use crate::proto::peer::RaftSnapshot;
-use crate::snapshot::v2_store;
-
-/// `snappb.Snapshot`.
-#[derive(Message)]
-struct SnapFile {
-    #[prost(uint32, tag = "1")]
-    checksum: u32,
-    #[prost(bytes = "bytes", tag = "2")]
-    snapshot: Bytes,
-}
+use crate::snapshot::{snap_file, v2_store};
 
 /// The members in the newest snapshot at or before `index`. Like etcd, it skips damaged files.
 /// Empty if there is no such snapshot.
@@ -33,7 +21,7 @@ pub(super) fn newest(dir: &Path, index: u64) -> Result<ImportedCluster, ImportEr
     let mut files = Vec::new();
     for entry in entries {
         let path = entry.map_err(|error| unfit(dir, error))?.path();
-        let applied = index_and_term(&path).filter(|applied| applied.0 <= index);
+        let applied = snap_file::index_and_term(&path).filter(|applied| applied.0 <= index);
         files.extend(applied.map(|applied| (applied, path)));
     }
     files.sort();
@@ -46,19 +34,8 @@ pub(super) fn newest(dir: &Path, index: u64) -> Result<ImportedCluster, ImportEr
     Ok(ImportedCluster::default())
 }
 
-fn index_and_term(path: &Path) -> Option<(u64, u64)> {
-    let name = path.file_name()?.to_str()?.strip_suffix(".snap")?;
-    let (term, index) = name.split_once('-')?;
-    let number = |text| u64::from_str_radix(text, 16).ok();
-    number(index).zip(number(term))
-}
-
 fn parse(file: &[u8]) -> Result<ImportedCluster, Box<dyn Error>> {
-    let file = SnapFile::decode(file)?;
-    if crc32c::crc32c(&file.snapshot) != file.checksum {
-        return Err("the checksum is wrong".into());
-    }
-    let snapshot = RaftSnapshot::decode(file.snapshot)?;
+    let snapshot = snap_file::decode(file)?;
     let conf = snapshot.metadata.and_then(|metadata| metadata.conf_state);
     v2_store::read(&snapshot.data, &conf.unwrap_or_default().learners)
 }

@@ -1,5 +1,8 @@
 //! The format of etcd's `*.snap` files. Each holds a raft snapshot with the members, but no keys.
 
+use std::error::Error;
+use std::path::Path;
+
 use bytes::Bytes;
 use prost::Message;
 
@@ -17,6 +20,22 @@ struct SnapFile {
 /// The name of the file for a snapshot with this index and term.
 pub(crate) fn name((index, term): (u64, u64)) -> String {
     format!("{term:016x}-{index:016x}.snap")
+}
+
+/// The inverse of [`name`]. `None` for any other file.
+pub(crate) fn index_and_term(path: &Path) -> Option<(u64, u64)> {
+    let name = path.file_name()?.to_str()?.strip_suffix(".snap")?;
+    let (term, index) = name.split_once('-')?;
+    let number = |text| u64::from_str_radix(text, 16).ok();
+    number(index).zip(number(term))
+}
+
+pub(crate) fn decode(file: &[u8]) -> Result<RaftSnapshot, Box<dyn Error>> {
+    let file = SnapFile::decode(file)?;
+    if crc32c::crc32c(&file.snapshot) != file.checksum {
+        return Err("the checksum is wrong".into());
+    }
+    Ok(RaftSnapshot::decode(file.snapshot)?)
 }
 
 pub(crate) fn encode(snapshot: &RaftSnapshot) -> Vec<u8> {

@@ -124,8 +124,10 @@ impl<'d> Replacement<'d> {
         };
         let text = serde_json::to_string(&switch).expect("strings and booleans are valid JSON");
         write_durably(&path.join(IMPORTING).join(SWITCH), &text).map_err(at(&path))?;
-        let database = self.database.try_clone().and_then(KeptLock::new);
-        self.dir.kept_lock = Some(database.map_err(at(&path))?);
+        if exists(&etcd_database(&path))? {
+            let database = self.database.try_clone().and_then(KeptLock::new);
+            self.dir.kept_lock = Some(database.map_err(at(&path))?);
+        }
         // Set this before the rename, which may take effect and still report an error.
         self.dir.content = DirContent::Stele;
         rename_durably(&path.join(MEMBER), &path.join(switch.kept)).map_err(at(&path))?;
