@@ -25,32 +25,37 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// Runs until consensus stops.
 pub async fn run(consensus: Consensus, peers: Peers, published: Arc<Published>) {
     let mut rounds = Rounds::every(INTERVAL);
+    // The term in which this member last proposed a version.
+    let mut proposed_in = 0;
     while rounds.next(&consensus).await {
-        if !consensus.status().is_leader
-            || published.is_stele_only()
-            || !published.uses_etcd_format()
-        {
+        let status = consensus.status();
+        if !status.is_leader || published.is_stele_only() || !published.uses_etcd_format() {
             continue;
         }
-        let Some(lowest) = lowest_of_etcd(&peers, &published).await else {
+        let Some((lowest, is_known_to_all)) = ask_etcd(&peers, &published).await else {
             continue;
         };
-        let Some(version) =
-            next_version(published.decided_version(), published.downgrade(), lowest)
+        let current = published.decided_version();
+        // A restored etcd 3.5 ignores the version in its database, and waits for an entry.
+        let repeated = current.filter(|_| !is_known_to_all && proposed_in != status.term);
+        let Some(version) = next_version(current, published.downgrade(), lowest).or(repeated)
         else {
             continue;
         };
         match consensus.propose_first(version).await {
-            Ok(()) => tracing::info!(to = version.text(), "updated cluster version"),
+            Ok(()) => {
+                proposed_in = status.term;
+                tracing::info!(to = version.text(), "updated cluster version");
+            }
             Err(error) => tracing::warn!(%error, "the cluster version was not updated, will retry"),
         }
     }
 }
 
-/// The lowest version of the members that run etcd. `None` if there is no such member, or if a
-/// member that may run etcd does not answer.
-async fn lowest_of_etcd(peers: &Peers, published: &Published) -> Option<Version> {
-    let mut versions = Vec::new();
+/// The lowest version of the members that run etcd, and whether all of them have a cluster version.
+/// `None` if there is no such member, or if a member that may run etcd does not answer.
+async fn ask_etcd(peers: &Peers, published: &Published) -> Option<(Version, bool)> {
+    let (mut versions, mut is_known_to_all) = (Vec::new(), true);
     for member in published.members().iter() {
         if published.version_of(member.id).is_some() {
             continue;
@@ -59,9 +64,11 @@ async fn lowest_of_etcd(peers: &Peers, published: &Published) -> Option<Version>
         let answer = answer.ok()?.ok()?;
         if peers.etcd_link(member.id).is_some() {
             versions.push(parse_version(&answer.server).ok()?);
+            is_known_to_all &= !answer.cluster.is_empty();
         }
     }
-    versions.into_iter().min_by_key(Version::release)
+    let lowest = versions.into_iter().min_by_key(Version::release)?;
+    Some((lowest, is_known_to_all))
 }
 
 /// The cluster version to propose, or `None` if it would not change. The cluster version is never

@@ -4,7 +4,9 @@
 //! learner then runs as etcd, or stele imports its directory.
 
 use stele::proto::client::authpb::permission::Type::Read;
-use stele::proto::client::etcdserverpb::{AlarmRequest, AuthRoleRevokePermissionRequest};
+use stele::proto::client::etcdserverpb::{
+    AlarmRequest, AuthRoleRevokePermissionRequest, CompactionRequest,
+};
 
 use crate::accounts::{add_user, enable_auth, permission_request};
 use crate::hasty_settings;
@@ -12,7 +14,7 @@ use crate::membership::assert_writes_are_read;
 use crate::support::agreement::{printed, run_stele};
 use crate::support::mixed::Cluster;
 use crate::support::process::Program::{self, Etcd, Stele};
-use crate::support::requests::put_request;
+use crate::support::requests::{get_request, put_request};
 
 /// `VALUE` and `PERMITTED` each occur once in the cluster's state.
 const VALUE: &str = "the value of a key";
@@ -26,6 +28,19 @@ async fn a_learner_with_different_keys_stops_for_good() {
     let mut cluster = with_changed_learner(Etcd, VALUE).await;
     let learner = &mut cluster.servers[LEARNER];
     learner.settings_mut().program = Stele;
+    learner.spawn();
+    assert!(!learner.wait_for_exit().await.unwrap().success());
+    let log = learner.log_tail();
+    assert!(log.contains("no peer agrees with it"), "{log}");
+    assert!(!learner.data_dir().join("member/FORMAT").exists());
+
+    // After a compaction the import cannot compare the hashes, so only the running member can.
+    let root = cluster.root(0).await;
+    let put = root.must(put_request(&"b".into(), &"1".into(), 0)).await;
+    let (revision, physical) = (put.header.unwrap().revision, true);
+    root.must(CompactionRequest { revision, physical }).await;
+    cluster.root(1).await.must(get_request("b")).await;
+    let learner = &mut cluster.servers[LEARNER];
     for start in ["first", "second"] {
         std::fs::write(learner.log_path(), "").unwrap();
         learner.spawn();
