@@ -115,7 +115,8 @@ older-etcd: server etcd ## moves in place and random requests, beside the oldest
 	scripts/fetch-etcd.sh $(reference) 3.5 3.6
 	for release in 3.5 3.6; do \
 	    STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd-$$release \
-	        $(cargo_test) --test mixed --test differential -- --ignored --nocapture in_place:: mixed::; \
+	        STELE_DIFF_REQUESTS=$${STELE_DIFF_REQUESTS:-8000} STELE_DIFF_SEEDS=4 \
+	        $(cargo_test) --test mixed --test differential -- --ignored --nocapture in_place:: a_mixed_cluster; \
 	done
 
 .PHONY: crash
