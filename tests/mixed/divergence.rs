@@ -14,7 +14,7 @@ use crate::membership::assert_writes_are_read;
 use crate::support::agreement::{printed, run_stele};
 use crate::support::mixed::Cluster;
 use crate::support::process::Program::{self, Etcd, Stele};
-use crate::support::requests::{get_request, put_request};
+use crate::support::requests::put_request;
 
 /// `VALUE` and `PERMITTED` each occur once in the cluster's state.
 const VALUE: &str = "the value of a key";
@@ -39,7 +39,9 @@ async fn a_learner_with_different_keys_stops_for_good() {
     let put = root.must(put_request(&"b".into(), &"1".into(), 0)).await;
     let (revision, physical) = (put.header.unwrap().revision, true);
     root.must(CompactionRequest { revision, physical }).await;
-    cluster.root(1).await.must(get_request("b")).await;
+    // For the compacted revision itself, etcd would answer with an earlier hash (MNT-23).
+    let other = cluster.root(1).await;
+    other.must(put_request(&"b".into(), &"2".into(), 0)).await;
     let learner = &mut cluster.servers[LEARNER];
     for start in ["first", "second"] {
         std::fs::write(learner.log_path(), "").unwrap();
