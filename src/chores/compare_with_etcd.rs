@@ -41,8 +41,8 @@ const LAG: Duration = Duration::from_millis(200);
 pub enum Divergence {
     #[error(
         "at revision {revision} this member's keys differ from those of etcd (member \
-         {etcd_member:x}); one known cause is a bug of etcd, whose compaction loses a key that one \
-         transaction has deleted and put again"
+         {etcd_member:x}); known causes are bugs of etcd: its compaction loses a key that one \
+         transaction has deleted and put again, and 3.5 checks no permissions during an alarm"
     )]
     Keys { revision: i64, etcd_member: u64 },
     #[error(

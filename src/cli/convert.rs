@@ -1,6 +1,5 @@
 //! `convert --to-etcd`: turns the data directory of a stopped member into etcd's.
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
@@ -10,6 +9,7 @@ use super::failure::{Failure, check_exists};
 use super::progress::ProgressBar;
 use crate::export::{self, ExportSummary, Exported};
 use crate::machine::release::{LOWEST_SAFE, Release};
+use crate::machine::version::Version;
 
 /// etcd's default for `--quota-backend-bytes`.
 const ETCD_QUOTA_BYTES: u64 = 2 << 30;
@@ -37,13 +37,17 @@ impl ConvertOptions {
         let mut bar = ProgressBar::new();
         let progress = |part| bar.show(part, || "of etcd's database".to_owned());
         let dir = self.to_etcd.display();
-        Ok(
-            match export::run(&self.to_etcd, wal_dir, self.etcd_version, progress)? {
-                Exported::Now(summary) => format!("converted {dir}: {}", describe(&summary)),
-                Exported::Resumed => format!("completed the interrupted conversion of {dir}\n"),
-                Exported::Before => format!("{dir} is a data directory of etcd already\n"),
-            },
-        )
+        let text = match export::run(&self.to_etcd, wal_dir, self.etcd_version, progress)? {
+            Exported::Now(summary) => {
+                return Ok(format!("converted {dir}: {}", describe(&summary)));
+            }
+            Exported::Resumed => format!("completed the interrupted conversion of {dir}\n"),
+            Exported::Before => format!("{dir} is a data directory of etcd already\n"),
+        };
+        Ok(match self.etcd_version {
+            Some(_) => text + "--etcd-version was not checked this time\n",
+            None => text,
+        })
     }
 }
 
@@ -51,17 +55,12 @@ fn describe(summary: &ExportSummary) -> String {
     let size = ByteSize(summary.database_bytes);
     let (id, revision) = (summary.member_id, summary.revision);
     let mut text = format!("member {id:x}, revision {revision}, a database of {size}\n");
-    let is_of_cluster = |safe: &&Release| {
-        let version = summary.version;
-        version.is_none_or(|version| version.release() == (safe.major, safe.minor))
-    };
-    if let Some(safe) = LOWEST_SAFE.iter().rfind(is_of_cluster) {
-        let line = format!("{}.{}", safe.major, safe.minor);
-        _ = writeln!(
-            text,
-            "start etcd {line} on it ({safe} or later), without stele's own options"
-        );
-    }
+    let (major, minor) = summary.version.unwrap_or(Version::OWN).release();
+    let safe = LOWEST_SAFE
+        .iter()
+        .find(|safe| (safe.major, safe.minor) == (major, minor));
+    let patch = safe.map_or(String::new(), |safe| format!(" ({safe} or later)"));
+    text += &format!("start etcd {major}.{minor} on it{patch}, without stele's own options\n");
     if summary.database_bytes > ETCD_QUOTA_BYTES / 2 {
         text += "etcd refuses writes once its database exceeds --quota-backend-bytes (default: \
                  2 GiB), so check that option\n";
@@ -76,13 +75,10 @@ fn describe(summary: &ExportSummary) -> String {
 fn parse_release(text: &str) -> Result<(u32, u32), String> {
     let number = text.trim().trim_start_matches(['v', 'V']);
     let release = Release::parse(number).or_else(|| Release::parse(&format!("{number}.0")));
-    let line = |release: Release| (release.major, release.minor);
-    let known = LOWEST_SAFE.map(line);
-    let found = release.map(line).filter(|found| known.contains(found));
-    found.ok_or_else(|| {
-        let known = known.map(|(major, minor)| format!("{major}.{minor}"));
-        format!("the conversion supports etcd {}", known.join(", "))
-    })
+    let line = release.map(|release| (release.major, release.minor));
+    let known = (3, 4)..=Version::OWN.release();
+    line.filter(|line| known.contains(line))
+        .ok_or_else(|| "name a release from 3.4 to 3.7, such as 3.6".to_owned())
 }
 
 #[cfg(test)]
@@ -94,8 +90,8 @@ mod tests {
         for text in ["3.6", "v3.6", "3.6.14", " v3.6.4-0"] {
             assert_eq!(parse_release(text), Ok((3, 6)), "{text}");
         }
-        for text in ["", "3", "3.4", "3.8", "4.6", "latest"] {
-            assert!(parse_release(text).unwrap_err().contains("3.5, 3.6, 3.7"));
+        for text in ["", "3", "3.3", "3.8", "4.6", "latest"] {
+            assert!(parse_release(text).unwrap_err().contains("from 3.4 to 3.7"));
         }
     }
 }

@@ -174,14 +174,14 @@ impl Consensus {
         if priority == Priority::Ordinary && inner.shared.raft.apply_backlog() > MAX_APPLY_BACKLOG {
             return Err(ProposeError::TooManyRequests);
         }
-        let header = origin.header(inner.last_id.fetch_add(1, Ordering::Relaxed) + 1);
+        let mut header = origin.header(inner.last_id.fetch_add(1, Ordering::Relaxed) + 1);
         let body = request.into();
-        match self.check(&header, &body) {
+        match self.check(&mut header, &body) {
             // This member may not have applied an acknowledged change of permissions yet. Catch up,
             // and check again.
             Err(ProposeError::Rejected(CommandError::Denied(_))) => {
                 Box::pin(self.read_barrier()).await?;
-                self.check(&header, &body)?;
+                self.check(&mut header, &body)?;
             }
             checked => checked?,
         }
@@ -196,19 +196,23 @@ impl Consensus {
     }
 
     /// Refuses a command that some member could not decode, or that etcd and stele would apply
-    /// differently.
-    fn check(&self, header: &Header, body: &Body) -> Result<(), ProposeError> {
+    /// differently. If all members run stele, such a command is only marked in its header.
+    fn check(&self, header: &mut Header, body: &Body) -> Result<(), ProposeError> {
         if matches!(body, Body::Txn(txn) if message_levels(txn) > MAX_MESSAGE_LEVELS) {
             return Err(ProposeError::TooLarge);
         }
         let published = &*self.inner.published;
-        if published.is_stele_only() || !published.uses_etcd_format() {
+        if !published.uses_etcd_format() {
             return Ok(());
         }
         let checked = match body {
             Body::Txn(txn) => entries::check_beside_etcd(txn, header, published),
             _ => entries::check_beside_etcd_3_5(body, header, published),
         };
+        if checked.is_err() && published.is_stele_only() {
+            header.is_refused_beside_etcd = true;
+            return Ok(());
+        }
         checked.map_err(ProposeError::Rejected)
     }
 

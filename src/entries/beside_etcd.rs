@@ -1,6 +1,7 @@
 //! Refuses commands that are unsafe in a cluster of both etcd and stele members: they would crash
 //! etcd, or the two programs would apply them differently. The checks run before a command is
-//! proposed, and only while some member may be running etcd.
+//! proposed. If all members run stele, a command that fails them is proposed with a mark
+//! (`stele_only`).
 //!
 //! Permissions can be checked that early. If they change after the check, the user's auth revision
 //! is out of date, and every member refuses the command for that reason.
@@ -18,20 +19,8 @@ pub fn check_beside_etcd(
     header: &Header,
     published: &Published,
 ) -> Result<(), CommandError> {
-    // etcd panics if a put with `ignore_value` or `ignore_lease` finds its key deleted by the same
-    // transaction. Return the same error that stele returns when it applies such a put.
-    if keeps_deleted_key(txn, &mut Vec::new()) {
-        return Err(CommandError::KeyNotFound);
-    }
-    // Before 3.7, etcd skips the range requests in a transaction that another member has proposed
-    // (etcd issue 18667). A range that is compacted or not permitted would therefore make the
-    // transaction fail on stele but succeed on etcd.
     let skips_ranges = is_below(published, (3, 7));
-    let ops = txn.success.iter().chain(&txn.failure);
-    let mut ranges = ops.filter_map(RequestOp::as_range);
-    if skips_ranges && ranges.any(|range| range.revision != 0) {
-        return Err(CommandError::RevisionBesideEtcd);
-    }
+    check_shape(txn, skips_ranges)?;
     if header.is_member {
         return Ok(());
     }
@@ -41,6 +30,25 @@ pub fn check_beside_etcd(
         false => &[TreeOrder::ByStartAndEnd],
     };
     Ok(check_for(header, &published.permissions(), etcd_trees).txn(txn)?)
+}
+
+/// The part of [`check_beside_etcd`] that does not depend on permissions.
+///
+/// Before 3.7, etcd `skips_ranges` in a transaction that another member has proposed (etcd issue
+/// 18667). A range that is compacted or not permitted would therefore make the transaction fail on
+/// stele but succeed on etcd.
+pub(crate) fn check_shape(txn: &TxnRequest, skips_ranges: bool) -> Result<(), CommandError> {
+    // etcd panics if a put with `ignore_value` or `ignore_lease` finds its key deleted by the same
+    // transaction. Return the same error that stele returns when it applies such a put.
+    if keeps_deleted_key(txn, &mut Vec::new()) {
+        return Err(CommandError::KeyNotFound);
+    }
+    let ops = txn.success.iter().chain(&txn.failure);
+    let mut ranges = ops.filter_map(RequestOp::as_range);
+    if skips_ranges && ranges.any(|range| range.revision != 0) {
+        return Err(CommandError::RevisionBesideEtcd);
+    }
+    Ok(())
 }
 
 /// Fails if a command other than a transaction must not reach etcd 3.5. That release stops checking

@@ -37,12 +37,13 @@ mod stele_only;
 mod tests;
 mod txn;
 
+pub(crate) use beside_etcd::check_shape;
 pub use beside_etcd::{check_beside_etcd, check_beside_etcd_3_5};
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
 pub use encode::{adding_founder, encode, in_first_format};
 pub use error::EntryError;
 pub use leases::{LeaseEntry, lease_entry};
-pub(crate) use stele_only::{SteleRule, stele_rule};
+pub(crate) use stele_only::{EtcdHazard, etcd_hazard};
 
 use crate::machine::command::Body;
 

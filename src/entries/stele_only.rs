@@ -1,33 +1,52 @@
-//! Finds the entries whose result depends on every member running stele.
+//! Finds the entries that stele has proposed on the assumption that no member runs etcd.
+//!
+//! That assumption fails if a stopped member is converted, or if a new member turns out to be etcd.
 
 use prost::Message as _;
 
-use super::fields;
+use super::beside_etcd::check_shape;
 use super::messages::field;
-use crate::machine::command::{Body, Command};
+use super::{fields, txn};
+use crate::machine::command::{Body, Command, Header};
 use crate::wal::{Entry, EntryType};
 
-/// A rule that etcd lacks.
+/// What may happen if etcd applies an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SteleRule {
-    /// The entry sets a quota. etcd would apply the writes that the quota refuses.
-    Quota,
-    /// The entry grants a permission. etcd's result differs only for unusual roles.
-    Grant,
+pub(crate) enum EtcdHazard {
+    /// etcd crashes or accepts writes that stele refuses: the entry sets a quota, or has a
+    /// transaction that fails [`check_shape`].
+    Likely,
+    /// etcd's result differs only for unusual permissions: the entry grants one, or its user may
+    /// lack one.
+    Rare,
 }
 
-/// The rule that the entry uses, if its proposer has listed the members as running stele.
-pub(crate) fn stele_rule(entry: &Entry) -> Option<SteleRule> {
+/// `None` if etcd applies the entry as stele does.
+pub(crate) fn etcd_hazard(entry: &Entry) -> Option<EtcdHazard> {
     if entry.entry_type != EntryType::EntryNormal {
         return None;
     }
     let mut found = fields::delimited(&entry.data).flatten();
-    let (_, extension) = found.find(|(number, _)| *number == field::EXTENSION)?;
-    let Command { header, body } = Command::decode(extension).ok()?;
-    match body {
-        _ if header?.stele_members.is_empty() => None,
-        Some(Body::QuotaSet(_)) => Some(SteleRule::Quota),
-        Some(_) => None,
-        None => Some(SteleRule::Grant),
+    // stele writes the header, the request and any extension, in this order.
+    let (field::HEADER, header) = found.next()? else {
+        return None;
+    };
+    let header = Header::decode(header).ok()?;
+    let (number, request) = found.next()?;
+    if header.is_refused_beside_etcd {
+        let txn = (number == field::TXN).then(|| txn::decode(entry.data.slice_ref(request)));
+        return Some(match txn {
+            Some(Ok(txn)) if check_shape(&txn, true).is_err() => EtcdHazard::Likely,
+            _ => EtcdHazard::Rare,
+        });
     }
+    let (field::EXTENSION, extension) = found.next()? else {
+        return None;
+    };
+    if number == field::ROLE_GRANT_PERMISSION {
+        return (!header.is_beside_etcd).then_some(EtcdHazard::Rare);
+    }
+    let Command { header, body } = Command::decode(extension).ok()?;
+    let is_accepted = !header?.stele_members.is_empty();
+    (is_accepted && matches!(body, Some(Body::QuotaSet(_)))).then_some(EtcdHazard::Likely)
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::entries::{EntryDecoder, EntryError};
+use crate::entries::{EntryDecoder, EntryError, check_shape, etcd_hazard};
 use crate::machine::Contents;
 use crate::machine::command::{AuthChange, AuthChangeKind, Body};
 use crate::machine::version::ETCD_FORMAT;
@@ -48,8 +48,8 @@ pub(crate) enum Unfit {
     )]
     TooOld(u32, u32, u32),
     #[error(
-        "the cluster version is {0}.{1}, and etcd {0}.{2} cannot skip a release; convert for etcd \
-         {0}.{1}, and then upgrade etcd"
+        "the cluster version is {0}.{1}, and etcd supports no upgrade from there to {0}.{2} in one \
+         step; convert for etcd {0}.{1}, and then upgrade etcd"
     )]
     TooNew(u32, u32, u32),
     #[error(
@@ -94,6 +94,9 @@ fn check_release((major, minor): (u32, u32), release: Option<(u32, u32)>) -> Res
 
 /// Checks that etcd applies the `entries` after `state` as stele would.
 pub(super) fn check_entries(state: &Contents, entries: &[Entry]) -> Result<(), Unfit> {
+    let skips_ranges = state
+        .version
+        .is_none_or(|version| version.release() < (3, 7));
     let mut ranges = GrantedRanges::default();
     for role in &state.accounts.roles {
         for permission in &role.key_permission {
@@ -107,19 +110,22 @@ pub(super) fn check_entries(state: &Contents, entries: &[Entry]) -> Result<(), U
         else {
             continue;
         };
-        let is_for_stele = !header.stele_members.is_empty();
+        let has_hazard = etcd_hazard(entry).is_some();
         let differs = match &body {
             _ if !header.is_etcd_format => true,
-            Body::QuotaSet(_) => is_for_stele,
+            // The release 931e005 did not mark such transactions.
+            Body::Txn(txn) if !header.is_from_etcd && check_shape(txn, skips_ranges).is_err() => {
+                true
+            }
             Body::AuthChange(AuthChange {
                 change: Some(AuthChangeKind::RoleGrantPermission(grant)),
             }) => {
                 let add = |permission| ranges.add(grant.name.as_ref(), permission);
-                grant.perm.as_ref().is_some_and(add) && is_for_stele
+                grant.perm.as_ref().is_some_and(add) && has_hazard
             }
             // stele ignores the changes from before `--force-new-cluster`.
             Body::MemberChange(_) => entry.term <= state.forced_term,
-            _ => false,
+            _ => has_hazard,
         };
         if differs {
             return Err(Unfit::Entry(entry.index));
@@ -149,7 +155,11 @@ mod tests {
     use crate::auth::table::Accounts;
     use crate::entries::{encode, in_first_format};
     use crate::machine::command::{Header, MemberChange, Version};
-    use crate::proto::etcdserverpb::{AuthRoleGrantPermissionRequest, Member, PutRequest};
+    use crate::proto::etcdserverpb::request_op::Request as Op;
+    use crate::proto::etcdserverpb::{
+        AuthRoleGrantPermissionRequest, DeleteRangeRequest, Member, PutRequest, RequestOp,
+        TxnRequest,
+    };
 
     fn state(minor: u32) -> Contents {
         Contents {
@@ -221,6 +231,23 @@ mod tests {
             entry(3, Body::AuthChange(AuthChange { change }))
         };
         let put = || Body::Put(PutRequest::default());
+        let op = |request| RequestOp {
+            request: Some(request),
+        };
+        let key = || "k".into();
+        let delete = Op::RequestDeleteRange(DeleteRangeRequest {
+            key: key(),
+            ..Default::default()
+        });
+        let keep = Op::RequestPut(PutRequest {
+            key: key(),
+            ignore_value: true,
+            ..Default::default()
+        });
+        let crashing = TxnRequest {
+            success: vec![op(delete), op(keep)],
+            ..Default::default()
+        };
         let member_change = |term| entry(term, Body::MemberChange(MemberChange::default()));
         for (entries, is_fit) in [
             (vec![entry(3, put()), Entry::default()], true),
@@ -228,6 +255,7 @@ mod tests {
             (vec![entry(3, Body::QuotaSet(Default::default()))], false),
             (vec![grant("b"), grant("b")], true),
             (vec![grant("b"), grant("c")], false),
+            (vec![entry(3, Body::Txn(crashing))], false),
             (vec![member_change(3)], true),
             (vec![member_change(2)], false),
         ] {

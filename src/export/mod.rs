@@ -153,7 +153,8 @@ fn build(
         is_stele: false,
     };
     let log_dir = files.new_wal_dir();
-    wal::create_for_etcd(&log_dir, owner, &metadata, &hard_state, &entries)?;
+    wal::create_for_etcd(&log_dir, owner, &metadata, &hard_state, &entries)
+        .map_err(|error| not_written(&log_dir, error))?;
     let read = wal::WalReader::open(&log_dir)?.read(metadata.index + 1)?;
     if (read.hard_state, read.entries, read.snapshots)
         != (hard_state, entries, vec![contents.applied])

@@ -24,7 +24,7 @@ use crate::import::ImportError;
 use crate::machine::members::Identity;
 use crate::machine::release::{Compatibility, LOWEST_SAFE, Release};
 use crate::mvcc::{ReadError, Store};
-use crate::proto::etcdserverpb::{HashKvResponse, Member};
+use crate::proto::etcdserverpb::{HashKvResponse, Member, RangeRequest};
 use crate::storage::StorageError;
 
 /// How long each question may delay the start. A running peer answers within milliseconds, and has
@@ -259,8 +259,21 @@ impl PeerHashes {
     /// The hash of the converted state, unless the import has applied a later compaction.
     pub(super) fn own_hash(&self, store: &Store) -> Result<Option<u32>, StorageError> {
         let (revision, compacted_revision) = self.revisions;
+        // A peer that has compacted at `revision` answers with the hash that it computed then. If
+        // no key was live, that hash includes other tombstones than a fresh one.
+        let all_keys = RangeRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            revision,
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let is_empty = store.range(&all_keys).is_ok_and(|found| found.count == 0);
+        let is_comparable = compacted_revision < 0 || !is_empty;
         match store.hash_kv(revision) {
-            Ok(own) if own.compact_revision == compacted_revision => Ok(Some(own.hash)),
+            Ok(own) if own.compact_revision == compacted_revision && is_comparable => {
+                Ok(Some(own.hash))
+            }
             Err(ReadError::Storage(error)) => Err(error),
             Ok(_) | Err(ReadError::Compacted | ReadError::FutureRevision) => {
                 info!("the keys were not compared with the peers', because of a compaction");

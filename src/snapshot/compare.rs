@@ -156,7 +156,8 @@ fn items_of(
         file.compacted_revision().to_string(),
     );
     if let Some(revision) = file.bumped_revision() {
-        let name = "row of --bump-revision, which counts in HashKV";
+        let name = "row of --bump-revision, which counts in HashKV; remove \
+            a member that lacks it, and add it again";
         add(name.into(), format!("revision {revision}"));
     }
     for lease in all_of::<Lease>(file, schema::LEASE)? {

@@ -1,15 +1,20 @@
 //! Converts the members' data directories from etcd to stele and back.
 
+use std::fs;
 use std::process::Output;
+use std::time::Duration;
 
-use stele::proto::client::etcdserverpb::StatusRequest;
+use stele::proto::client::etcdserverpb::request_op::Request as Op;
+use stele::proto::client::etcdserverpb::{PutRequest, RequestOp, StatusRequest, TxnRequest};
 
 use crate::load::Load;
 use crate::membership::assert_writes_are_read;
 use crate::support::agreement::printed;
-use crate::support::mixed::Cluster;
+use crate::support::mixed::{Cluster, Wait};
+use crate::support::ports::free_port;
 use crate::support::process::Program::{self, Etcd, Stele};
 use crate::support::process::{Server, etcd_minor_version};
+use crate::support::requests::{delete_request, put_request};
 use crate::support::settings::setting;
 use crate::{hasty_settings, settings};
 
@@ -79,6 +84,62 @@ async fn a_killed_cluster_with_a_learner_goes_back() {
     cluster.lead(0).await;
     cluster.promote(learner, 0).await;
     assert_writes_are_read(&cluster).await;
+}
+
+/// The others count the stopped member as running stele, so they accept a transaction that crashes
+/// etcd. The leader cannot dial etcd, which it therefore knows only by etcd's own connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn a_converted_member_does_not_get_a_transaction_that_would_crash_it() {
+    let mut cluster = Cluster::start(&[Etcd; MEMBERS], settings()).await;
+    for server in &mut cluster.servers {
+        server.stop().await;
+        start_as(server, Stele).await;
+    }
+    cluster.lead(0).await;
+    cluster.assert_agreement().await;
+    cluster.servers[2].stop().await;
+    let root = cluster.root(0).await;
+    let put = put_request(&"k".into(), &"".into(), 0);
+    root.must(put.clone()).await;
+    let ops = [
+        Op::RequestDeleteRange(delete_request(&"k".into(), &"\0".into())),
+        Op::RequestPut(PutRequest {
+            ignore_value: true,
+            ..put
+        }),
+    ];
+    let success = ops.map(|op| RequestOp { request: Some(op) }).into();
+    let refusal = root
+        .call(TxnRequest {
+            success,
+            ..TxnRequest::default()
+        })
+        .await
+        .unwrap_err();
+    assert!(refusal.message().ends_with("key not found"), "{refusal}");
+
+    let server = &mut cluster.servers[2];
+    fs::write(server.log_path(), "").unwrap();
+    assert_converted(&convert(server).await);
+    server.settings_mut().program = Etcd;
+    server.settings_mut().arguments.push(format!(
+        "--listen-peer-urls=http://127.0.0.1:{}",
+        free_port()
+    ));
+    server.spawn();
+    let wait = Wait::until("etcd has heard from the leader");
+    let has_leader = |log: String| log.contains("elected leader");
+    while !has_leader(fs::read_to_string(server.log_path()).unwrap()) && server.is_running() {
+        wait.again(()).await;
+    }
+    // The leader now has several heartbeats in which it could send the entry.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(server.is_running(), "{}", server.log_tail());
+    server.kill();
+    server.settings_mut().arguments.pop();
+    server.restart().await;
+    cluster.assert_agreement().await;
 }
 
 /// Starts a stopped member as `program`.

@@ -182,6 +182,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "lease::table",
             "machine::Contents",
             "machine::release",
+            "machine::version",
             "mvcc",
             "node",
             "snapshot",

@@ -6,12 +6,14 @@
 //! next round of snapshots shows it again. A member that is starting gets a short time to come up.
 
 use std::fmt::Write as _;
-use std::fs::File;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use futures_util::future::try_join_all;
+use tempfile::TempDir;
 
 use super::check_move::MoveOptions;
 use super::save::download;
@@ -98,6 +100,13 @@ impl CheckTool {
     }
 }
 
+/// A temporary directory for snapshots, which other users must not read.
+pub(super) fn private_dir() -> Result<TempDir, String> {
+    let mut builder = tempfile::Builder::new();
+    let created = builder.permissions(Permissions::from_mode(0o700)).tempdir();
+    created.map_err(|error| format!("cannot create a temporary directory: {error}"))
+}
+
 async fn list_members(link: Link) -> Result<Vec<Member>, String> {
     let request = MemberListRequest { linearizable: true };
     let response = ClusterClient::new(link).member_list(request).await;
@@ -111,8 +120,7 @@ async fn compare_in_rounds(
     connector: &Connector,
     members: &[Member],
 ) -> Result<Result<(i64, Vec<String>), Vec<DifferingItem>>, String> {
-    let dir = tempfile::tempdir()
-        .map_err(|error| format!("cannot create a temporary directory: {error}"))?;
+    let dir = private_dir()?;
     let mut earlier: Option<Vec<DifferingItem>> = None;
     for _ in 0..MAX_ROUNDS {
         let files = members.iter().map(|member| async {
@@ -249,4 +257,18 @@ fn report(members: &[Member], differences: &[DifferingItem]) -> String {
         write!(text, "\nand {more} more").expect("a string grows");
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_users_cannot_read_the_snapshots() {
+        let dir = private_dir().unwrap();
+        assert_eq!(
+            dir.path().metadata().unwrap().permissions().mode() & 0o077,
+            0
+        );
+    }
 }

@@ -1,6 +1,7 @@
 //! One peer: its URLs, its queues, and whether it is reachable.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -9,8 +10,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
+use tracing::warn;
 
-use super::etcd::{self, EtcdLink};
+use super::etcd::{self, EtcdLink, Withheld};
 use super::lane::{LaneKind, LaneReceiver, LaneSender};
 use super::reverse::ReverseStreams;
 use super::{LocalMember, handshake};
@@ -38,6 +40,8 @@ pub(super) struct Remote {
     pub(super) reverse_streams: watch::Sender<ReverseStreams>,
     last_report: Mutex<Option<Instant>>,
     round_trip: Mutex<Option<Duration>>,
+    /// The index of the last uncommitted entry that was withheld. It is logged once.
+    last_withheld: AtomicU64,
     pub(super) closing: CancellationToken,
     pub(super) metrics: PeerMetrics,
 }
@@ -103,6 +107,7 @@ impl Remote {
             reverse_streams: watch::Sender::default(),
             last_report: Mutex::new(None),
             round_trip: Mutex::new(None),
+            last_withheld: AtomicU64::new(0),
             closing: local.closing.child_token(),
             metrics,
         }
@@ -125,12 +130,9 @@ impl Remote {
 
     pub(super) fn send(&self, message: Message) {
         if self.runs_etcd()
-            && let Some(request) = etcd::snapshot_request(&message)
+            && let Some(withheld) = etcd::withhold(&message)
         {
-            if self.inbox.step(request).is_err() {
-                self.report_dropped();
-            }
-            return;
+            return self.handle(withheld);
         }
         let lane = match LaneKind::of(&message) {
             LaneKind::Fast => &self.fast,
@@ -141,10 +143,34 @@ impl Remote {
         }
     }
 
+    /// Whether the peer is known to run etcd, from our connection or else from its own.
     fn runs_etcd(&self) -> bool {
-        let live = self.live.read();
-        let link = live.as_ref().and_then(|live| live.link.as_ref());
-        matches!(link, Some(OwnLink::Etcd(link)) if !link.runs_stele())
+        match self.live.read().as_ref().map(|live| &live.link) {
+            None | Some(Some(OwnLink::Stele(_))) => false,
+            Some(Some(OwnLink::Etcd(link))) => !link.runs_stele(),
+            Some(None) => self.reverse_streams.borrow().are_of_etcd(),
+        }
+    }
+
+    fn handle(&self, withheld: Withheld) {
+        match withheld {
+            Withheld::Answered(request) => {
+                if self.inbox.step(request).is_err() {
+                    self.report_dropped();
+                }
+            }
+            Withheld::Uncommitted(index) => {
+                if self.last_withheld.swap(index, Ordering::Relaxed) != index {
+                    warn!(
+                        member = format!("{:x}", self.id),
+                        index,
+                        "the member runs etcd now, and must not apply this entry; if the cluster \
+                         has no majority without it, start stele on that member again"
+                    );
+                }
+                self.report_dropped();
+            }
+        }
     }
 
     /// Records that a message to this peer was dropped, and tells raft.

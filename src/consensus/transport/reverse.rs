@@ -54,6 +54,11 @@ impl ReverseStreams {
         })
     }
 
+    /// Whether etcd has opened the latest stream for appends.
+    pub(super) fn are_of_etcd(&self) -> bool {
+        matches!(&self.bulk, Some(ReverseStream::Etcd(stream)) if stream.is_of_etcd)
+    }
+
     /// Returns both streams if both are open.
     pub(super) fn open(&self) -> Option<(ReverseStream, ReverseStream)> {
         self.of_lane(LaneKind::Fast)

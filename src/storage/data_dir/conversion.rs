@@ -90,20 +90,16 @@ impl Conversion {
         remove_new_files(self.dir.path(), &self.wal_dir)?;
         for dir in [self.new_snap_dir(), self.new_wal_dir()] {
             create_dir_durably(&dir).map_err(at(&dir))?;
+            self.give_to_owner(&dir)?;
         }
         Ok(())
     }
 
     /// Switches to the new files, which must be synced and closed. stele's must be closed too.
     pub fn commit(mut self) -> Result<(), OpenError> {
-        // root may convert the directory of a service that runs as another user.
-        let snap_dir = self.dir.snap_dir();
-        let owner = fs::metadata(&snap_dir).map_err(at(&snap_dir))?;
         for dir in [self.new_snap_dir(), self.new_wal_dir()] {
-            for file in names_in(&dir)?.iter().map(|name| dir.join(name)) {
-                if fs::metadata(&file).map_err(at(&file))?.uid() != owner.uid() {
-                    chown(&file, Some(owner.uid()), Some(owner.gid())).map_err(at(&file))?;
-                }
+            for name in names_in(&dir)? {
+                self.give_to_owner(&dir.join(name))?;
             }
             sync_dir(&dir).map_err(at(&dir))?;
         }
@@ -111,7 +107,19 @@ impl Conversion {
         self.is_decided = true;
         let format = self.dir.member_dir().join(FORMAT);
         write_durably(&format, DECIDED).map_err(at(&format))?;
+        self.give_to_owner(&format)?;
         finish(self.dir.path(), Some(&self.wal_dir))
+    }
+
+    /// Gives a new file or folder the owner of the old ones, because root may convert the directory
+    /// of a service that runs as another user.
+    fn give_to_owner(&self, path: &Path) -> Result<(), OpenError> {
+        let snap_dir = self.dir.snap_dir();
+        let owner = fs::metadata(&snap_dir).map_err(at(&snap_dir))?;
+        if fs::metadata(path).map_err(at(path))?.uid() != owner.uid() {
+            chown(path, Some(owner.uid()), Some(owner.gid())).map_err(at(path))?;
+        }
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use super::facts::{ClusterFacts, MemberFacts, TrialFault, TrialImport, V2Api};
+use crate::cli::client::check::private_dir;
 use crate::cli::client::save::download;
 use crate::cli::client::{ClientOptions, Connector, Link, status_text};
 use crate::cli::print::rounded_bytes;
@@ -92,7 +93,7 @@ async fn status(link: Link) -> Result<StatusResponse, String> {
 }
 
 async fn try_import(link: Link) -> Result<TrialImport, TrialFault> {
-    let dir = tempfile::tempdir().map_err(not_tried)?;
+    let dir = private_dir().map_err(not_tried)?;
     // The snapshot, the state and a sort take up to four times the database's size. A member may
     // share this disk, so never fill it.
     let database_bytes = status(link.clone()).await.map_err(not_tried)?.db_size;
@@ -191,21 +192,28 @@ impl AskedMember<'_> {
         }
     }
 
-    /// Returns the first client URL at which the member answers, and its status.
+    /// Returns the first URL at which the member answers, and its status. Behind a tunnel, only one
+    /// of the given endpoints may work.
     async fn reach(&self) -> Result<(Url, StatusResponse), String> {
+        let is_own = |status: &StatusResponse| {
+            status
+                .header
+                .is_some_and(|at| at.member_id == self.member.id)
+        };
         let mut failure = "it has not started yet".to_owned();
         for text in &self.member.client_ur_ls {
             let url = self.client.url(text)?;
             match self.call(&url, status).await {
-                Ok(status)
-                    if status
-                        .header
-                        .is_some_and(|at| at.member_id == self.member.id) =>
-                {
-                    return Ok((url, status));
-                }
+                Ok(status) if is_own(&status) => return Ok((url, status)),
                 Ok(_) => failure = format!("another member answers at {text}"),
                 Err(error) => failure = error,
+            }
+        }
+        for text in &self.client.endpoints {
+            let url = self.client.url(text)?;
+            let status = self.call(&url, status).await.ok().filter(is_own);
+            if let Some(status) = status {
+                return Ok((url, status));
             }
         }
         Err(failure)

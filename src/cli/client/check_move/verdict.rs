@@ -254,7 +254,7 @@ fn v2_api(facts: &MoveFacts, lines: &mut TopicLines) {
         match api {
             V2Api::Off => lines.pass(format!("off on {names}, so no client uses it")),
             V2Api::WithoutKeys => lines.warn(
-                &format!("on, without keys, on {names}; stele does not serve it"),
+                &format!("on, without visible keys, on {names}; stele does not serve it"),
                 "Make sure that no client needs it",
             ),
             V2Api::WithKeys => lines.fail(

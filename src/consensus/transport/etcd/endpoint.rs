@@ -185,7 +185,8 @@ fn open_stream(peers: &PeerService, headers: &HeaderMap, kind: LaneKind, from: &
     )?;
     let remote = peers.group.remote(from);
     let remote = remote.ok_or_else(|| refused(StatusCode::NOT_FOUND, "error sender not found"))?;
-    let (stream, body) = EtcdStream::open(kind, &remote.closing);
+    let is_of_etcd = !headers.contains_key(header::STELE);
+    let (stream, body) = EtcdStream::open(kind, is_of_etcd, &remote.closing);
     remote
         .reverse_streams
         .send_modify(|streams| streams.set(kind, ReverseStream::Etcd(stream)));

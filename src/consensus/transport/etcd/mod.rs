@@ -54,7 +54,7 @@ pub use link::EtcdLink;
 pub(super) use releases::PeerReleases;
 pub(super) use session::EtcdSession;
 pub(super) use stream::EtcdStream;
-pub(super) use withholding::snapshot_request;
+pub(super) use withholding::{Withheld, withhold};
 
 /// etcd gives up on a stream or a request after this much silence, and so do we.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);

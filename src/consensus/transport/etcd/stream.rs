@@ -23,6 +23,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(SILENCE_LIMIT.as_mill
 #[derive(Clone)]
 pub(in crate::consensus::transport) struct EtcdStream {
     kind: LaneKind,
+    /// False if the peer runs stele, and only uses etcd's protocol.
+    pub(in crate::consensus::transport) is_of_etcd: bool,
     chunks: mpsc::Sender<Bytes>,
     closed: CancellationToken,
 }
@@ -30,7 +32,11 @@ pub(in crate::consensus::transport) struct EtcdStream {
 impl EtcdStream {
     /// Returns a stream and the response body that it writes to. The body sends heartbeats by
     /// itself, and ends when `closing` is cancelled.
-    pub(super) fn open(kind: LaneKind, closing: &CancellationToken) -> (EtcdStream, Body) {
+    pub(super) fn open(
+        kind: LaneKind,
+        is_of_etcd: bool,
+        closing: &CancellationToken,
+    ) -> (EtcdStream, Body) {
         // Buffer one chunk while another is being sent.
         let (chunks, receiver) = mpsc::channel(1);
         let closed = closing.child_token();
@@ -53,6 +59,7 @@ impl EtcdStream {
         (
             EtcdStream {
                 kind,
+                is_of_etcd,
                 chunks,
                 closed,
             },
