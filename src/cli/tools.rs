@@ -71,6 +71,7 @@ enum Tool {
     /// Checks the health of the member in this container
     Healthcheck(HealthOptions),
     /// Prints the completion script for a shell
+    #[command(alias = "co")]
     Completion { shell: clap_complete::Shell },
     /// Prints the manual page
     Man {

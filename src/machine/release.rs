@@ -2,7 +2,7 @@
 //!
 //! All members apply the same entries, so they must apply them in the same way. stele follows
 //! etcd's newest patch releases. Earlier ones accept some writes that stele refuses: a put in a
-//! nested transaction during a NOSPACE alarm, or a put with `prev_kv` by a user who may not read.
+//! nested transaction during a NOSPACE alarm, or a put with `prev_kv` by a write-only user.
 
 use std::fmt;
 

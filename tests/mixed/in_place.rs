@@ -5,7 +5,9 @@ use std::process::Output;
 use std::time::Duration;
 
 use stele::proto::client::etcdserverpb::request_op::Request as Op;
-use stele::proto::client::etcdserverpb::{PutRequest, RequestOp, StatusRequest, TxnRequest};
+use stele::proto::client::etcdserverpb::{
+    CompactionRequest, PutRequest, RequestOp, StatusRequest, TxnRequest,
+};
 
 use crate::load::Load;
 use crate::membership::assert_writes_are_read;
@@ -140,6 +142,30 @@ async fn a_converted_member_does_not_get_a_transaction_that_would_crash_it() {
     server.settings_mut().arguments.pop();
     server.restart().await;
     cluster.assert_agreement().await;
+}
+
+/// The peers answer with the hash from their compaction, which differs if the store has no keys.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn an_emptied_store_is_imported_after_its_peers_have_compacted() {
+    let mut cluster = Cluster::start(&[Etcd; MEMBERS], settings()).await;
+    cluster.lead(0).await;
+    let root = cluster.root(0).await;
+    let compaction = |revision| CompactionRequest {
+        revision,
+        physical: true,
+    };
+    for key in ["a", "a", "b", "c"] {
+        root.must(put_request(&key.into(), &"".into(), 0)).await;
+    }
+    root.must(compaction(4)).await;
+    let deleted = root.must(delete_request(&"a".into(), &"z".into())).await;
+    cluster.assert_agreement().await;
+    cluster.servers[2].stop().await;
+    root.must(compaction(deleted.header.unwrap().revision))
+        .await;
+    start_as(&mut cluster.servers[2], Stele).await;
+    assert_writes_are_read(&cluster).await;
 }
 
 /// Starts a stopped member as `program`.

@@ -61,7 +61,7 @@ const MOST_LOST: u64 = 200;
 /// The changes in one round of the second part. The users then send twice as many requests.
 const ROUND: usize = 12;
 
-/// Who sends a request, as far as it matters to [`Clients::may_reach_etcd`].
+/// The sender of a request, as far as it matters to [`Clients::may_reach_etcd`].
 #[derive(Clone, Copy, PartialEq)]
 enum Sender {
     Root,
