@@ -348,7 +348,7 @@ flags! {
     STELE_COMPACT_WHEN_FULL: String = flag("stele-compact-when-full", "auto", Stele, "Whether a nearly full member compacts history: always, never, or auto (only if a caller who may compact deletes 5 % of the quota during a NOSPACE alarm).");
     STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024", Stele, "Values of at least this size are stored once, separately from their key and history.");
     STELE_KEEP_ETCD_FILES: bool = flag("stele-keep-etcd-files", "true", Stele, "When importing etcd's data directory, keep its files in member.before-stele.");
-    STELE_ALLOW_OLD_ETCD: bool = flag("stele-allow-old-etcd", "false", Stele, "Import, join or found a cluster although a peer runs an early patch release of etcd 3.5 to 3.7. Such a peer applies some writes differently, so they can get lost.");
+    STELE_ALLOW_OLD_ETCD: bool = flag("stele-allow-old-etcd", "false", Stele, "Enter a cluster with an early patch release of etcd 3.5 to 3.7, and let such a release enter. Such a peer applies some writes differently, so they can get lost.");
     STELE_CLIENT_CERT_ALLOWED_CN: Vec<String> = flag("stele-client-cert-allowed-cn", "", Stele, "Common names of which a client's certificate must have one. etcd has this option only in its configuration file.").file("client-transport-security/allowed-cn");
     STELE_CONSOLE: String = flag("stele-console", "off", Stele, "Serve the web console under /console/: off, read or write.");
     STELE_AUDIT_LOG: String = flag("stele-audit-log", "", Stele, "File to log calls in, as lines of JSON: who asked for which keys, and the outcome. Full files are put aside as --log-rotation-config-json says.");

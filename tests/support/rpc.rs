@@ -53,6 +53,7 @@ methods! {
     api:
     RangeRequest => RangeResponse, "/etcdserverpb.KV/Range";
     PutRequest => PutResponse, "/etcdserverpb.KV/Put";
+    DeleteRangeRequest => DeleteRangeResponse, "/etcdserverpb.KV/DeleteRange";
     TxnRequest => TxnResponse, "/etcdserverpb.KV/Txn";
     CompactionRequest => CompactionResponse, "/etcdserverpb.KV/Compact";
     WatchRequest => WatchResponse, "/etcdserverpb.Watch/Watch";

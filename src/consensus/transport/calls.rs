@@ -20,6 +20,7 @@ use super::remote::OwnLink;
 use super::service::{PeerCalls, PeerService, SnapshotReceiver};
 use super::{PeerGroup, PeerLink};
 use crate::http::GrpcChannel;
+use crate::machine::Published;
 use crate::proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, Member, MemberPromoteRequest,
@@ -48,6 +49,11 @@ pub struct Peers {
 }
 
 impl Peers {
+    /// Refuses old patch releases of etcd, unless `published` lists them as etcd members already.
+    pub(crate) fn keep_out_old_etcd(&self, published: Arc<Published>) {
+        self.group.local.releases.keep_out_old_etcd(published);
+    }
+
     /// Renews a lease on the leader. Returns its TTL in seconds, or 0 if it does not exist.
     pub async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };

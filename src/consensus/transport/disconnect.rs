@@ -11,7 +11,7 @@ pub(super) enum Disconnect {
     Failed(String),
     /// The peer says that this member has been removed.
     Removed,
-    /// The peer runs etcd below 3.5. This has been logged.
+    /// The peer runs a release of etcd that is refused. This has been logged.
     TooOld,
     /// The peer's URLs have changed.
     Moved,
