@@ -129,26 +129,30 @@ impl Remote {
     }
 
     pub(super) fn send(&self, message: Message) {
-        if self.runs_etcd()
-            && let Some(withheld) = etcd::withhold(&message)
-        {
+        // Read the route only once. If etcd connected between two reads, it would get the message
+        // unchecked.
+        let route = self.live.read().as_ref().map(|live| self.runs_etcd(live));
+        let Some(runs_etcd) = route else {
+            return self.report_dropped();
+        };
+        if runs_etcd && let Some(withheld) = etcd::withhold(&message) {
             return self.handle(withheld);
         }
         let lane = match LaneKind::of(&message) {
             LaneKind::Fast => &self.fast,
             LaneKind::Bulk => &self.bulk,
         };
-        if self.live.read().is_none() || !lane.push(message) {
+        if !lane.push(message) {
             self.report_dropped();
         }
     }
 
     /// Whether the peer is known to run etcd, from our connection or else from its own.
-    fn runs_etcd(&self) -> bool {
-        match self.live.read().as_ref().map(|live| &live.link) {
-            None | Some(Some(OwnLink::Stele(_))) => false,
-            Some(Some(OwnLink::Etcd(link))) => !link.runs_stele(),
-            Some(None) => self.reverse_streams.borrow().are_of_etcd(),
+    fn runs_etcd(&self, route: &PeerRoute) -> bool {
+        match &route.link {
+            Some(OwnLink::Stele(_)) => false,
+            Some(OwnLink::Etcd(link)) => !link.runs_stele(),
+            None => self.reverse_streams.borrow().are_of_etcd(),
         }
     }
 
