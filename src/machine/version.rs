@@ -128,6 +128,11 @@ impl Version {
         (self.major, self.minor)
     }
 
+    /// Whether this is the version of an earlier etcd that can share a cluster with stele.
+    pub(crate) fn is_of_older_etcd(&self) -> bool {
+        KEPT_RELEASES.contains(&self.release())
+    }
+
     /// Formats a cluster version as etcd does: `3.7.0`.
     pub fn text(&self) -> String {
         format!("{}.{}.0", self.major, self.minor)
@@ -265,7 +270,7 @@ impl Versions {
         let lowest = all.into_iter().flatten().reduce(Version::common);
         let is_of_older_etcd = self
             .decided()
-            .is_some_and(|cluster| KEPT_RELEASES.contains(&cluster.release()));
+            .is_some_and(|cluster| cluster.is_of_older_etcd());
         match (lowest, self.cluster) {
             (Some(lowest), _) if is_of_older_etcd => {
                 self.raise_commands(writer, lowest.commands);

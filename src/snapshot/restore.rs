@@ -14,7 +14,6 @@ use super::schema::{self, Lease};
 use crate::auth::table::Accounts;
 use crate::lease::table::{Checkpoint, LeaseTable};
 use crate::machine::members::{Identity, Start};
-use crate::machine::release::LOWEST_SAFE;
 use crate::machine::version::Version;
 use crate::machine::{ImportedCluster, put_alarm, put_quota};
 use crate::mvcc::{Earlier, FoundChange, Loader};
@@ -87,7 +86,7 @@ pub fn restore(
     }
     engine.write(rows)?;
     // As in a converted cluster, the etcd that the data came from can still take it back.
-    if let Some(version) = cluster_version(file)?.filter(is_of_older_etcd) {
+    if let Some(version) = cluster_version(file)?.filter(Version::is_of_older_etcd) {
         let cluster = ImportedCluster {
             version: Some(version),
             ..ImportedCluster::default()
@@ -100,12 +99,6 @@ pub fn restore(
     drop(engine);
     new.finish().map_err(RestoreError::Finish)?;
     Ok(restored)
-}
-
-/// Whether this is the version of an earlier etcd that can share a cluster with stele.
-fn is_of_older_etcd(version: &Version) -> bool {
-    let oldest = (LOWEST_SAFE[0].major, LOWEST_SAFE[0].minor);
-    (oldest..Version::OWN.release()).contains(&version.release())
 }
 
 /// Loads everything except the members into an empty engine. `dir` must be on the engine's disk.

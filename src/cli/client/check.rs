@@ -30,7 +30,7 @@ use crate::snapshot::{
 /// How long to wait for members that are starting.
 const START_LIMIT: Duration = Duration::from_secs(15);
 
-const NOT_STARTED: &str = "it has not started yet";
+pub(super) const NOT_STARTED: &str = "it has not started yet";
 
 /// Parts of the errors that a starting member causes.
 const WHILE_STARTING: [&str; 4] = [

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use super::facts::{ClusterFacts, MemberFacts, TrialFault, TrialImport, V2Api};
-use crate::cli::client::check::private_dir;
+use crate::cli::client::check::{NOT_STARTED, private_dir};
 use crate::cli::client::save::download;
 use crate::cli::client::{ClientOptions, Connector, Link, status_text};
 use crate::cli::print::rounded_bytes;
@@ -200,7 +200,7 @@ impl AskedMember<'_> {
                 .header
                 .is_some_and(|at| at.member_id == self.member.id)
         };
-        let mut failure = "it has not started yet".to_owned();
+        let mut failure = NOT_STARTED.to_owned();
         for text in &self.member.client_ur_ls {
             let url = self.client.url(text)?;
             match self.call(&url, status).await {
