@@ -22,7 +22,7 @@
 //! | `session` | reading a peer's streams, and sending to it |
 //! | `endpoint` | the paths that peers request from this member |
 //! | `stream` | a stream that a peer has opened to this member |
-//! | `releases` | refusing etcd below 3.5, and warning of old patch releases |
+//! | `releases` | refusing etcd below 3.5, and new members with an old patch release |
 //! | `tunnel` | stele's own calls, to a peer that runs stele behind an HTTP/1.1 proxy |
 //! | `withholding` | the entries that etcd must not get |
 //! | `codec` | the encoding of messages in streams |
