@@ -4,7 +4,7 @@
 #   scripts/fetch-etcd.sh DIRECTORY [3.4|3.5|3.6]...    default: all
 #
 # 3.4 is unpacked from Debian's package, which needs a Debian host. 3.5 and 3.6 are compiled, in
-# the lowest releases that stele supports (src/machine/release.rs).
+# the lowest releases that stele supports (src/state/machine/release.rs).
 # A binary that is already in DIRECTORY is kept.
 set -euo pipefail
 scripts=$(realpath "$(dirname "$0")")

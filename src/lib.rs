@@ -1,44 +1,41 @@
 //! stele: a drop-in replacement for etcd, over RocksDB.
 //!
-//! Read the modules in the order that a request passes through them. A request enters at [`rpc`],
-//! and [`consensus`] orders it and makes it durable. [`machine`] applies it to [`mvcc`],
-//! [`storage`] stores the result, and [`watch`] sends the events. `ARCHITECTURE.md` has the code
-//! map, the invariants and the table of allowed imports.
-
-pub mod proto;
-
-pub mod bolt;
-pub mod storage;
-pub mod wal;
-
-pub mod auth;
-pub mod lease;
-pub mod mvcc;
-
-pub mod machine;
-pub mod snapshot;
-pub mod space;
-mod undo;
-pub mod watch;
-
-pub mod entries;
-mod export;
-pub mod import;
-
-pub mod consensus;
-
-pub mod chores;
-
-pub mod h2;
-pub mod http;
-pub mod rpc;
-pub mod traces;
+//! The supported interfaces are the server's protocols and its command line. The Rust modules are
+//! public for the project's tests and benchmarks.
+//!
+//! ```text
+//! cli, config, node     the process: options, wiring, start and stop
+//!
+//! api                   what clients call            --+
+//! cluster               how members agree            --+--> net    sockets, TLS, HTTP
+//! formats               etcd's bytes and files
+//! state                 the data, and how commands change it
+//!
+//! logging, metrics, proto
+//! ```
+//!
+//! A layer imports only the layers below it. [`net`] serves [`api`] and [`cluster`], and knows no
+//! layer. To follow a request, read [`api`], [`cluster`] and [`state`] in this order.
+//! `ARCHITECTURE.md` is the tour.
 
 pub mod cli;
 pub mod config;
+pub mod node;
+
+pub mod api;
+pub mod cluster;
+pub mod formats;
+pub mod state;
+
+pub mod net;
+
 pub mod logging;
 pub mod metrics;
-pub mod node;
+pub mod proto;
+
+mod released;
+#[doc(hidden)]
+pub use released::*;
 
 #[cfg(test)]
 #[path = "../tests/support/fuzz.rs"]

@@ -7,9 +7,9 @@ use clap::Args;
 
 use super::failure::{Failure, check_exists};
 use super::progress::ProgressBar;
-use crate::export::{self, ExportSummary, Exported};
-use crate::machine::release::{LOWEST_SAFE, Release};
-use crate::machine::version::Version;
+use crate::formats::export::{self, ExportSummary, Exported};
+use crate::state::machine::release::{LOWEST_SAFE, Release};
+use crate::state::machine::version::Version;
 
 /// etcd's default for `--quota-backend-bytes`.
 const ETCD_QUOTA_BYTES: u64 = 2 << 30;

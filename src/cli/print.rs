@@ -1,7 +1,7 @@
 //! Prints the tools' results in etcdutl's output formats.
 
-use crate::mvcc::HashKv;
-use crate::snapshot::SnapshotStatus;
+use crate::formats::snapshot::SnapshotStatus;
+use crate::state::mvcc::HashKv;
 
 /// The output format that `--write-out` selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use super::is_called_etcdutl;
 use super::progress::ProgressBar;
 use super::snapshot_path::SnapshotPath;
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
-use crate::snapshot::{self, Founding, SnapshotFile};
-use crate::storage::data_dir::{DirContent, NewDataDir};
+use crate::formats::snapshot::{self, Founding, SnapshotFile};
+use crate::state::storage::data_dir::{DirContent, NewDataDir};
 
 /// This limit leaves half of the revision range for the restored cluster's future writes.
 const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;

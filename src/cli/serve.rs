@@ -12,7 +12,7 @@ use super::diagnosis::diagnose;
 use super::{print, restore, systemd, tools};
 use crate::config::{self, Action, Config, ConfigError};
 use crate::node::{Ending, Node, SERVER_VERSION, StartError, priority};
-use crate::storage::OpenError;
+use crate::state::storage::OpenError;
 use crate::{logging, metrics};
 
 /// How long the runtime waits for threads that are still busy after the node

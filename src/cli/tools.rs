@@ -16,9 +16,9 @@ use super::print::Form;
 use super::restore::RestoreOptions;
 use super::snapshot_path::SnapshotPath;
 use super::{pages, print};
+use crate::formats::snapshot::{self, SnapshotFile};
 use crate::node::SERVER_VERSION;
-use crate::snapshot::{self, SnapshotFile};
-use crate::storage::{Engine, IncompleteState, RewriteScope, Settings, open_data_dir};
+use crate::state::storage::{Engine, IncompleteState, RewriteScope, Settings, open_data_dir};
 
 /// Works on snapshots and on data directories that no server uses.
 #[derive(Debug, Parser)]

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 use super::source::FlagValues;
 use super::value::parse_duration;
 use super::{ConfigError, flags, invalid, note_list};
-use crate::auth::JwtSettings;
+use crate::state::auth::JwtSettings;
 
 /// etcd's error text for any invalid `--auth-token`.
 const INVALID_OPTIONS: &str = "auth: invalid auth options";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::source::FlagValues;
 use super::tls::key_pair;
 use super::{ConfigError, flags, invalid, path};
-use crate::http::tls::{ClientTls, Trust};
+use crate::net::tls::{ClientTls, Trust};
 
 /// Where to discover the initial members.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use super::value::{FlagKind, Typed};
-use crate::http::Url;
+use crate::net::Url;
 use Group::*;
 
 /// One option: a flag, its environment variable and its key in a configuration file.

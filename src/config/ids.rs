@@ -5,7 +5,7 @@
 
 use sha1::{Digest, Sha1};
 
-use crate::http::Url;
+use crate::net::Url;
 
 pub(super) fn member_id(peer_urls: &[Url], cluster_token: &str) -> u64 {
     let mut urls: Vec<&str> = peer_urls.iter().map(Url::as_str).collect();

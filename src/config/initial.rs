@@ -12,9 +12,9 @@ use super::listening::advertised;
 use super::source::FlagValues;
 use super::value::split_list;
 use super::{ConfigError, Discovery, discovery, flags, ids, invalid};
-use crate::http::Url;
-use crate::machine::members::Identity;
+use crate::net::Url;
 use crate::proto::etcdserverpb::Member;
+use crate::state::machine::members::Identity;
 
 /// The `initial-*` options.
 #[derive(Debug, Clone, PartialEq, Eq)]

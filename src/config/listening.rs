@@ -3,7 +3,8 @@
 use super::flags::{self, Key};
 use super::source::FlagValues;
 use super::{ConfigError, invalid};
-use crate::http::{AllowLists, ConsoleMode, Url, listener};
+use crate::api::web::ConsoleMode;
+use crate::net::{AllowLists, Url, listener};
 
 /// Where to accept connections.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -38,10 +38,11 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::http::{AllowLists, ConsoleMode, Url, listener};
+use crate::api::traces::TraceSettings;
+use crate::api::web::ConsoleMode;
+use crate::cluster::space::{CompactWhenFull, DiskReserve};
 use crate::logging;
-use crate::space::{CompactWhenFull, DiskReserve};
-use crate::traces::TraceSettings;
+use crate::net::{AllowLists, Url, listener};
 pub use auth::{Auth, AuthToken, Password};
 pub use cluster::Cluster;
 pub use command::command;
@@ -88,7 +89,7 @@ pub struct Config {
     /// Connection settings that apply to all listeners.
     pub connections: listener::PortSettings,
     /// TLS for the client and metrics listeners. `None` if none of them uses TLS.
-    pub tls: Option<crate::http::tls::ServerTls>,
+    pub tls: Option<crate::net::tls::ServerTls>,
     pub peer_tls: PeerTls,
     /// The certificates to generate if their files are missing.
     pub self_made: AutoTls,

@@ -2,7 +2,7 @@
 
 use super::source::FlagValues;
 use super::{ConfigError, flags, invalid};
-use crate::space::{CompactWhenFull, DiskReserve};
+use crate::cluster::space::{CompactWhenFull, DiskReserve};
 
 pub(super) fn disk_reserve(values: &FlagValues) -> DiskReserve {
     match u64::try_from(values.get(flags::STELE_DISK_RESERVE_BYTES)) {

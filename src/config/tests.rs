@@ -4,8 +4,8 @@ use tracing::Level;
 
 use super::*;
 use crate::fuzz::fuzz;
-use crate::http::tls::{SelfMade, Trust};
 use crate::logging::{AuditClass, LogOutput};
+use crate::net::tls::{SelfMade, Trust};
 
 /// The assignments at the start of a shell command: `ETCD_NAME=a ETCD_LOGGER=zap --flag`.
 pub(super) fn variables(line: &str) -> Variables {

@@ -11,8 +11,8 @@ use indexmap::IndexSet;
 use super::flags::{Flag, Key};
 use super::source::FlagValues;
 use super::{ConfigError, Listen, flags, invalid, path};
-use crate::http::Url;
-use crate::http::tls::{
+use crate::net::Url;
+use crate::net::tls::{
     ClientAuth, ClientTls, KeyPair, SelfMade, ServerTls, Trust, Version, is_cipher_suite,
 };
 

@@ -2,7 +2,7 @@
 
 use super::source::FlagValues;
 use super::{ConfigError, flags, invalid};
-use crate::traces::{MILLION, TraceSettings};
+use crate::api::traces::{MILLION, TraceSettings};
 
 /// Returns `None` if tracing is disabled. The other options are validated only if it is enabled.
 pub(super) fn settings(values: &FlagValues) -> Result<Option<TraceSettings>, ConfigError> {

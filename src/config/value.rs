@@ -5,7 +5,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::http::Url;
+use crate::net::Url;
 
 /// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Asks the peers whether this member may enter their cluster, by an import, by joining or as a
 //! founder.
 //!
-//! It may not if a peer runs an unsafe release of etcd ([`crate::machine::release`]). An import is
+//! It may not if a peer runs an unsafe release of etcd ([`crate::state::machine::release`]). An import is
 //! also refused if the member was removed, or if its converted keys differ from the peers' keys.
 //! The caller asks before it changes the data directory, so etcd can still use it after a refusal.
 //!
@@ -18,14 +18,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::StartError;
+use crate::cluster::peers::PeerInquiry;
 use crate::config::Config;
-use crate::consensus::PeerInquiry;
-use crate::import::ImportError;
-use crate::machine::members::Identity;
-use crate::machine::release::{Compatibility, LOWEST_SAFE, Release};
-use crate::mvcc::{ReadError, Store};
+use crate::formats::import::ImportError;
 use crate::proto::etcdserverpb::{HashKvResponse, Member, RangeRequest};
-use crate::storage::StorageError;
+use crate::state::machine::members::Identity;
+use crate::state::machine::release::{Compatibility, LOWEST_SAFE, Release};
+use crate::state::mvcc::{ReadError, Store};
+use crate::state::storage::StorageError;
 
 /// How long each question may delay the start. A running peer answers within milliseconds, and has
 /// had the time of the conversion to compute its hash.

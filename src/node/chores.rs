@@ -9,12 +9,12 @@ use tracing::error;
 
 use super::participant::Participant;
 use super::{divergence, live_copy, settings};
-use crate::chores::{
+use crate::api::rpc::LocalPeerCalls;
+use crate::cluster::chores::{
     auto_compact, check_hash, checkpoint_leases, cluster_version, expire_leases, promote_learners,
 };
+use crate::cluster::space::{Disks, SpaceKeeper};
 use crate::config::Config;
-use crate::rpc::LocalPeerCalls;
-use crate::space::{Disks, SpaceKeeper};
 
 /// The running chores and their supervisor.
 pub(super) struct Chores {

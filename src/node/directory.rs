@@ -6,12 +6,14 @@ use std::sync::Arc;
 use super::admission::Admission;
 use super::side_runtime::SideRuntime;
 use super::{StartError, divergence, settings};
+use crate::cluster::consensus;
 use crate::config::Config;
-use crate::import::Import;
-use crate::machine::members::Identity;
-use crate::storage::data_dir::{DataDir, DirContent, LockedDir};
-use crate::storage::{Engine, IncompleteState};
-use crate::{consensus, mvcc, wal};
+use crate::formats::import::Import;
+use crate::formats::wal;
+use crate::state::machine::members::Identity;
+use crate::state::mvcc;
+use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
+use crate::state::storage::{Engine, IncompleteState};
 
 pub(super) fn open(
     config: &Config,

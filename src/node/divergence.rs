@@ -11,9 +11,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::StartError;
-use crate::chores::{check_hash, compare_with_etcd};
-use crate::consensus::Consensus;
-use crate::storage::data_dir::sync_dir;
+use crate::cluster::chores::{check_hash, compare_with_etcd};
+use crate::cluster::consensus::Consensus;
+use crate::state::storage::data_dir::sync_dir;
 
 /// Regularly compares this member's data with etcd's. If they differ, writes the reason to `file`
 /// and cancels `unfit`, which stops the member.

@@ -9,16 +9,16 @@ use tracing::{info, warn};
 use super::admission::Admission;
 use super::discovery::discover;
 use super::{StartError, directory};
+use crate::api::rpc::SERVER_VERSION;
+use crate::cluster::peers;
 use crate::config::{Bootstrap, Config, FirstStart, Joining};
-use crate::consensus;
-use crate::machine::Machine;
-use crate::machine::members::{Identity, Start};
 use crate::metrics;
-use crate::mvcc::Store;
 use crate::proto::etcdserverpb::Member;
-use crate::rpc::SERVER_VERSION;
-use crate::storage::Engine;
-use crate::storage::data_dir::{DataDir, DirContent, LockedDir};
+use crate::state::machine::Machine;
+use crate::state::machine::members::{Identity, Start};
+use crate::state::mvcc::Store;
+use crate::state::storage::Engine;
+use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
 
 /// How long to wait for the other initial members to answer. A running member answers at once. But
 /// a proxy in front of a member that has not started may accept the connection and never respond.
@@ -130,7 +130,7 @@ async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartErr
 async fn join(config: &Config, joining: Joining) -> Result<(Identity, Vec<Member>), StartError> {
     let urls = joining.other_urls();
     let tls = config.peer_tls.dial.as_ref();
-    let asking = consensus::members_of(&urls, tls, config.peer_local_address);
+    let asking = peers::members_of(&urls, tls, config.peer_local_address);
     let (cluster_id, members) = asking.await.map_err(|reason| {
         warn!(reason, "no member of the cluster has answered");
         StartError::NoCluster

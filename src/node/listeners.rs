@@ -9,9 +9,10 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::api::web;
 use crate::config::Config;
-use crate::http::listener::{self, BindError, Listener, PortServices};
-use crate::http::{self, GrpcServer, Slots, Url, tls};
+use crate::net::listener::{self, BindError, Listener, PortServices};
+use crate::net::{GrpcServer, Slots, Url, tls};
 
 /// How long running calls may take to finish when the node stops.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
@@ -63,12 +64,12 @@ impl Listeners {
     pub(super) fn serve_probes(
         &mut self,
         ports: Vec<Listener>,
-        probes: http::RouteState,
+        probes: web::RouteState,
         config: &Config,
     ) {
         self.serving.spawn(listener::serve(
             with_slots(ports, &Slots::for_probes()),
-            PortServices::from_router(http::metrics_router(probes)),
+            PortServices::from_router(web::metrics_router(probes)),
             metrics_tls(config),
             config.connections.clone(),
             self.shutdown.clone(),

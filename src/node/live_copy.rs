@@ -35,7 +35,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use crate::storage::{DataDir, Engine, HeldFiles, Hold, MIN_FREE_BYTES, free_bytes, used_bytes};
+use crate::state::storage::{
+    DataDir, Engine, HeldFiles, Hold, MIN_FREE_BYTES, free_bytes, used_bytes,
+};
 
 /// A sign counts for as long as kubeadm retries, plus the time of one copy on a slow disk.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -233,7 +235,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::storage::{Batch, Column, Settings, open_data_dir};
+    use crate::state::storage::{Batch, Column, Settings, open_data_dir};
 
     #[tokio::test]
     async fn only_a_reader_starts_a_hold_and_its_bytes_end_it() {

@@ -14,21 +14,22 @@ use tokio_util::sync::CancellationToken;
 use super::founding::Opened;
 use super::probe::Probe;
 use super::{StartError, settings};
-use crate::auth::{Passwords, Tokens};
-use crate::chores::check_hash;
+use crate::api::rpc;
+use crate::cluster::chores::check_hash;
+use crate::cluster::consensus::{self, Consensus, Links};
+use crate::cluster::peers::transfer::{self, IncomingSnapshots, OutgoingSnapshots};
+use crate::cluster::peers::{PeerTransport, Peers};
+use crate::cluster::space::StoreLimit;
 use crate::config::Config;
-use crate::consensus::transfer::{self, IncomingSnapshots, OutgoingSnapshots};
-use crate::consensus::{self, Consensus, Links, PeerTransport, Peers};
-use crate::lease::Lessor;
 use crate::logging::AuditLog;
-use crate::machine::members::Identity;
-use crate::machine::{Effects, Published};
-use crate::mvcc::Store;
-use crate::rpc;
-use crate::space::StoreLimit;
-use crate::storage::Engine;
-use crate::storage::data_dir::DataDir;
-use crate::watch::Hub;
+use crate::state::auth::{Passwords, Tokens};
+use crate::state::lease::Lessor;
+use crate::state::machine::members::Identity;
+use crate::state::machine::{Effects, Published};
+use crate::state::mvcc::Store;
+use crate::state::storage::Engine;
+use crate::state::storage::data_dir::DataDir;
+use crate::state::watch::Hub;
 
 /// A member that runs raft but does not serve requests yet.
 pub(super) struct Participant {

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::consensus::Consensus;
-use crate::http::{self, BoxFuture};
-use crate::machine::Published;
+use crate::api::rpc::status;
+use crate::api::web;
+use crate::api::web::BoxFuture;
+use crate::cluster::consensus::Consensus;
 use crate::metrics;
-use crate::mvcc::Store;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member, RangeRequest};
-use crate::rpc::status;
+use crate::state::machine::Published;
+use crate::state::mvcc::Store;
 
 pub(super) struct Probe {
     pub(super) consensus: Consensus,
@@ -20,10 +21,10 @@ pub(super) struct Probe {
     pub(super) member_id: u64,
 }
 
-impl http::MemberProbe for Probe {
-    fn status(&self) -> http::MemberStatus {
+impl web::MemberProbe for Probe {
+    fn status(&self) -> web::MemberStatus {
         let status = self.consensus.status();
-        http::MemberStatus {
+        web::MemberStatus {
             member_id: self.member_id,
             leader: status.leader,
             term: status.term,

@@ -9,11 +9,11 @@ use std::time::Duration;
 use tracing::info;
 use zeroize::Zeroizing;
 
-use crate::auth::{PasswordError, Passwords, ROOT, table};
-use crate::consensus::{Consensus, ProposeError};
-use crate::machine::Published;
-use crate::machine::command::{AuthChange, AuthChangeKind, Origin};
+use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
+use crate::state::auth::{PasswordError, Passwords, ROOT, table};
+use crate::state::machine::Published;
+use crate::state::machine::command::{AuthChange, AuthChangeKind, Origin};
 
 /// Delay between retries, for example while there is no leader.
 const RETRY: Duration = Duration::from_millis(100);

@@ -1,14 +1,17 @@
 //! Derives each component's settings from the [`Config`].
 
-use crate::auth::{Jwt, JwtError, token};
-use crate::chores::auto_compact;
+use crate::api::rpc;
+use crate::cluster::chores::auto_compact;
+use crate::cluster::consensus::{self};
+use crate::cluster::peers::{transfer, transport};
 use crate::config::{AuthToken, AutoCompaction, Config};
-use crate::consensus::{self, transfer, transport};
-use crate::entries::EntryDecoder;
-use crate::lease::Lessor;
-use crate::machine::members::Identity;
-use crate::storage::data_dir::DataDir;
-use crate::{import, rpc, storage, watch};
+use crate::formats::entries::EntryDecoder;
+use crate::formats::import;
+use crate::state::auth::{Jwt, JwtError, token};
+use crate::state::lease::Lessor;
+use crate::state::machine::members::Identity;
+use crate::state::storage::data_dir::DataDir;
+use crate::state::{storage, watch};
 
 pub(super) fn storage(config: &Config) -> storage::Settings {
     storage::Settings {
@@ -140,7 +143,7 @@ pub(super) fn auto_compaction(config: &Config) -> auto_compact::Mode {
 mod tests {
     use super::*;
     use crate::config::tests::config;
-    use crate::storage::data_dir::open_data_dir;
+    use crate::state::storage::data_dir::open_data_dir;
 
     fn of(args: &str) -> consensus::ConsensusSettings {
         let dir = tempfile::tempdir().unwrap();

@@ -6,7 +6,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tracing::{info, warn};
 
 use super::priority;
-use crate::rpc::max_turns;
+use crate::api::rpc::max_turns;
 
 const USUAL_PRIORITY: &str = "long lists are read with the priority of short requests";
 

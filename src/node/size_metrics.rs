@@ -7,8 +7,8 @@ use prometheus::core::Collector as _;
 use prometheus::proto::MetricFamily;
 
 use crate::metrics;
-use crate::mvcc::Store;
 use crate::proto::space::{Quota, QuotaStatus};
+use crate::state::mvcc::Store;
 
 pub(super) fn refresh(store: &Store) {
     // While a very large deletion is being committed, reading the sizes would block a thread that

@@ -11,12 +11,12 @@ use tokio::task::JoinSet;
 use tower::Service as _;
 
 use super::*;
-use crate::auth::{Passwords, ROOT, table};
 use crate::config::tests as options;
-use crate::http::dial::{self, Dialer};
-use crate::http::tls::{ClientTls, KeyPair, Trust};
-use crate::machine::command::{MemberChange, MemberChangeKind, Origin};
+use crate::net::dial::{self, Dialer};
+use crate::net::tls::{ClientTls, KeyPair, Trust};
 use crate::proto::etcdserverpb::Member;
+use crate::state::auth::{Passwords, ROOT, table};
+use crate::state::machine::command::{MemberChange, MemberChangeKind, Origin};
 
 /// Options for a single member on free ports. `args` can override them.
 fn command_line(data_dir: &Path, args: &str) -> String {

@@ -1,5 +1,5 @@
 //! Tests with clients that would use too many resources. There is one test for each row of the
-//! table in `src/h2/limits.rs`.
+//! table in `src/net/h2/limits.rs`.
 
 use stele::h2::{End, ErrorCode, Limits};
 

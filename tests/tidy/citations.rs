@@ -67,7 +67,7 @@ fn collect(folder: &Path, texts: &mut Vec<PathBuf>) {
     }
 }
 
-fn entries(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn entries(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).expect("a folder of the project can be listed");
     let mut paths: Vec<PathBuf> = entries
         .map(|entry| entry.expect("a folder of the project can be listed").path())

@@ -9,7 +9,7 @@ use crate::is_at_or_below;
 use crate::source::{Import, Source, read_all_sources};
 
 /// Imports that are allowed to form a cycle. Each entry has the importing module, the imported one,
-/// and the reason. Modules are written as `src::rpc::grpc` and include their submodules.
+/// and the reason. Modules are written as `src::api::rpc` and include their submodules.
 const ALLOWED: &[(&str, &str, &str)] = &[];
 
 /// Pairs of an importing and an imported module.

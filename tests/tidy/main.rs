@@ -1,11 +1,12 @@
 //! Checks the project's rules that the compiler and clippy cannot check: imports, crates,
 //! determinism, file lengths and names. Each rule is a table and a test.
 //!
-//! ARCHITECTURE.md explains the tables. `source.rs` removes comments, strings and unit tests from
-//! the files, and `citations.rs` checks references in comments and docs.
+//! `imports.rs` has the layers and the allowed imports. `source.rs` removes comments, strings and
+//! unit tests from the files, and `citations.rs` checks references in comments and docs.
 
 mod citations;
 mod cycles;
+mod imports;
 mod source;
 #[path = "../support/statements.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]
@@ -13,239 +14,19 @@ mod statements;
 
 use std::collections::HashMap;
 use std::fmt::{Display, Write as _};
+use std::path::Path;
 
 use source::{Source, read_all_sources, read_sources};
-
-/// The paths that each top-level module may import. A path includes everything below it and nothing
-/// else, so `lease::table` does not allow `lease::lessor`.
-const IMPORTS: &[(&str, &[&str])] = &[
-    // Every module may import these (see FOR_ALL), so they must not import any module themselves.
-    ("metrics", &[]),
-    ("proto", &[]),
-    // The lowest layer handles only bytes, so it may not import `proto` (see `NO_PROTO`).
-    ("bolt", &[]),
-    ("storage", &[]),
-    ("wal", &["storage"]),
-    ("mvcc", &["storage"]),
-    ("lease", &["storage"]),
-    ("auth", &["storage"]),
-    (
-        "machine",
-        &[
-            "auth::Access",
-            "auth::AuthError",
-            "auth::Check",
-            "auth::Denied",
-            "auth::AuthInfo",
-            "auth::Permissions",
-            "auth::TokenChange",
-            "auth::TreeOrder",
-            "auth::table",
-            "lease::table",
-            "mvcc",
-            "storage",
-        ],
-    ),
-    // Conversions from and to etcd's files.
-    (
-        "snapshot",
-        &["auth", "bolt", "lease::table", "machine", "mvcc", "storage"],
-    ),
-    (
-        "entries",
-        &["auth", "machine", "mvcc::KeyRange", "snapshot", "wal"],
-    ),
-    (
-        "import",
-        &["entries", "machine", "snapshot", "storage", "wal"],
-    ),
-    (
-        "export",
-        &["entries", "machine", "mvcc", "snapshot", "storage", "wal"],
-    ),
-    ("watch", &["mvcc"]),
-    // The transport needs `http` to dial peers, and `snapshot` for peers that run etcd.
-    (
-        "consensus",
-        &[
-            "entries",
-            "http",
-            "machine",
-            "mvcc::Store",
-            "snapshot",
-            "storage",
-            "wal",
-        ],
-    ),
-    (
-        "chores",
-        &[
-            "consensus",
-            "lease::Lessor",
-            "machine::EtcdAuth",
-            "machine::CommandError",
-            "machine::Published",
-            "machine::command",
-            "mvcc",
-            "snapshot::parse_version",
-        ],
-    ),
-    (
-        "space",
-        &[
-            "consensus",
-            "machine::CommandError",
-            "machine::Published",
-            "machine::command",
-            "mvcc",
-            "storage",
-        ],
-    ),
-    // `rpc` needs `storage` only for `Defragment`, for the error type, and to pass the engine to
-    // the functions that read the auth and lease tables.
-    (
-        "rpc",
-        &[
-            "auth",
-            "consensus",
-            "h2",
-            "http::CallTimeout",
-            "http::ClientInfo",
-            "http::ResponseMemory",
-            "http::Url",
-            "lease::Lessor",
-            "lease::lessor",
-            "lease::table",
-            "logging::AuditClass",
-            "logging::AuditLog",
-            "logging::timestamp",
-            "machine::CommandError",
-            "machine::Published",
-            "machine::command",
-            "machine::txn",
-            "mvcc",
-            "snapshot",
-            "space",
-            "storage",
-            "undo",
-            "watch",
-            "traces",
-        ],
-    ),
-    ("undo", &[]),
-    ("h2", &[]),
-    ("http", &["h2"]),
-    ("logging", &[]),
-    // The exporter needs `http` to dial the collector.
-    ("traces", &["http"]),
-    // `config` imports these modules because it builds their settings.
-    (
-        "config",
-        &[
-            "auth::JwtSettings",
-            "http",
-            "logging",
-            "machine::members",
-            "space",
-            "traces",
-        ],
-    ),
-    (
-        "node",
-        &[
-            "auth",
-            "chores",
-            "config",
-            "consensus",
-            "entries",
-            "http",
-            "import",
-            "lease",
-            "logging::AuditLog",
-            "machine",
-            "mvcc",
-            "rpc",
-            "space",
-            "storage",
-            "wal",
-            "watch",
-        ],
-    ),
-    // The tools use the lower layers directly, without a node.
-    (
-        "cli",
-        &[
-            "config",
-            "export",
-            "http",
-            "logging",
-            "lease::table",
-            "machine::Contents",
-            "machine::release",
-            "machine::version",
-            "mvcc",
-            "node",
-            "snapshot",
-            "storage",
-            "undo",
-            "wal::metadata",
-        ],
-    ),
-    ("main", &["cli"]),
-];
-
-/// Every module may import these, except as listed in [`NO_PROTO`].
-const FOR_ALL: &[&str] = &["metrics", "proto"];
-
-/// Modules that may not import the generated messages.
-const NO_PROTO: &[&str] = &["bolt", "storage", "logging", "main"];
-
-/// External crates, each with the files and folders that may use it.
-const CRATES: &[(&str, &[&str])] = &[
-    ("rocksdb", &["storage"]),
-    ("raft", &["consensus", "wal"]),
-    ("protobuf", &["consensus"]),
-    (
-        "tonic",
-        &[
-            "rpc",
-            "proto.rs",
-            "proto/codec.rs",
-            "http",
-            "consensus/transport",
-            "consensus/transfer",
-            "node/discovery/service.rs",
-            "cli/client",
-            "traces",
-        ],
-    ),
-    ("tonic_reflection", &["rpc"]),
-    ("axum", &["http"]),
-    ("hyper", &["http"]),
-    ("hyper_util", &["http"]),
-    ("rustls", &["http"]),
-    ("tokio_rustls", &["http"]),
-    ("webpki", &["http"]),
-    ("x509_cert", &["auth/jwt.rs", "http"]),
-    ("rcgen", &["http"]),
-    ("aws_lc_rs", &["auth/jwt.rs", "http"]),
-    ("bcrypt", &["auth/password.rs"]),
-    ("dns_lookup", &["http"]),
-    ("simple_dns", &["http"]),
-    ("resolv_conf", &["http"]),
-    ("flate2", &["logging", "rpc"]),
-    ("clap", &["cli", "config/command.rs"]),
-];
 
 /// Files whose results must depend on nothing but their input: the same
 /// entries give the same state on every member.
 const DETERMINISTIC: &[&str] = &[
-    "machine",
-    "mvcc",
-    "lease/table.rs",
-    "auth/check.rs",
-    "auth/permission.rs",
-    "auth/table.rs",
+    "state/machine",
+    "state/mvcc",
+    "state/lease/table.rs",
+    "state/auth/check.rs",
+    "state/auth/permission.rs",
+    "state/auth/table",
 ];
 
 /// Names that deterministic files must not use, each with advice on what to use instead.
@@ -292,99 +73,21 @@ const MAX_LINES_OF_BENCHES: usize = 400;
 
 const MAX_LINES_OF_MAIN: usize = 60;
 
-#[test]
-fn modules_import_only_what_the_table_allows() {
-    let mut wrong = Findings::default();
-    for source in read_sources() {
-        let module = source.module();
-        let Some((_, allowed)) = IMPORTS.iter().find(|(name, _)| *name == module) else {
-            if module != "lib" {
-                wrong.add(
-                    &source,
-                    1,
-                    format!("the module {module} is not in the import table"),
-                );
-            }
-            continue;
-        };
-        let for_all = FOR_ALL
-            .iter()
-            .filter(|name| **name != "proto" || !NO_PROTO.contains(&module));
-        let allowed: Vec<&str> = allowed
-            .iter()
-            .chain(for_all)
-            .copied()
-            .chain([module])
-            .collect();
-        for import in source.crate_paths() {
-            if !allowed
-                .iter()
-                .any(|path| is_at_or_below(&import.path, path))
-            {
-                wrong.add(
-                    &source,
-                    import.line,
-                    format!("{module} may not import {}", import.path),
-                );
-            }
-        }
-    }
-    wrong.assert_none();
-}
-
-/// An unused entry in the import table would let someone add that import later without a review.
-#[test]
-fn the_import_table_allows_nothing_unused() {
-    let sources = read_sources();
-    let mut unused = Vec::new();
-    for (module, allowed) in IMPORTS {
-        for path in *allowed {
-            let is_used = sources
-                .iter()
-                .filter(|source| source.module() == *module)
-                .flat_map(Source::crate_paths)
-                .any(|import| is_at_or_below(&import.path, path));
-            if !is_used {
-                unused.push(format!("{module} -> {path}"));
-            }
-        }
-    }
-    assert!(
-        unused.is_empty(),
-        "allowed in IMPORTS but not used: {unused:#?}"
-    );
-}
+/// The most files and folders in one folder of `src`. A longer list no longer shows a structure.
+const MAX_ENTRIES: usize = 20;
 
 #[test]
-fn the_import_table_has_no_cycle() {
-    // Repeatedly remove the modules that import none of the remaining ones.
-    let mut left: Vec<&(&str, &[&str])> = IMPORTS.iter().collect();
-    while !left.is_empty() {
-        let names: Vec<&str> = left.iter().map(|(name, _)| *name).collect();
-        let before = left.len();
-        left.retain(|(_, allowed)| {
-            allowed
-                .iter()
-                .any(|path| names.contains(&first_segment(path)))
-        });
-        assert!(left.len() < before, "a cycle among {names:?}");
+fn folders_have_few_entries() {
+    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(folder) = folders.pop() {
+        let entries = citations::entries(&folder);
+        let (count, name) = (entries.len(), folder.display());
+        assert!(
+            count <= MAX_ENTRIES,
+            "{name} has {count} entries: group them by subject"
+        );
+        folders.extend(entries.into_iter().filter(|path| path.is_dir()));
     }
-}
-
-#[test]
-fn crates_stay_in_their_folders() {
-    let mut wrong = Findings::default();
-    for source in read_sources() {
-        for (name, places) in CRATES {
-            if places.iter().any(|place| source.is_in(place)) {
-                continue;
-            }
-            for line in source.lines_naming_crate(name) {
-                wrong.add(&source, line, format!("only {places:?} may use {name}"));
-            }
-        }
-    }
-    wrong.assert_none();
 }
 
 #[test]
@@ -496,10 +199,6 @@ fn no_two_shared_types_have_the_same_name() {
 fn is_at_or_below(path: &str, allowed: &str) -> bool {
     path.strip_prefix(allowed)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
-}
-
-fn first_segment(path: &str) -> &str {
-    path.split("::").next().unwrap_or(path)
 }
 
 /// Collects all violations of a rule, so that one run reports them all.

@@ -91,7 +91,7 @@ impl Source {
     }
 
     /// The top-level module that the file belongs to.
-    pub(crate) fn module(&self) -> &str {
+    pub(crate) fn top_module(&self) -> &str {
         self.path
             .split('/')
             .next()
@@ -114,25 +114,28 @@ impl Source {
             .map(|(index, line)| (index + 1, line))
     }
 
-    /// Every path into the crate, with groups expanded: `use crate::a::{b, c::d}` gives `a::b` and
-    /// `a::c::d`. In `main.rs` such paths start with `stele::`.
+    /// Every path into the crate, with groups expanded and `super` resolved: `use crate::a::{b, c}`
+    /// gives `a::b` and `a::c`. In `main.rs` such paths start with `stele::`.
     pub(crate) fn crate_paths(&self) -> Vec<Import> {
-        let root = if self.path == "main.rs" {
-            "stele"
-        } else {
-            "crate"
+        let roots: &[&str] = match self.path.as_str() {
+            "main.rs" => &["stele"],
+            _ => &["crate", "super"],
         };
-        let mut imports = Vec::new();
-        for at in words(&self.code, root) {
-            let rest = &self.code[at + root.len()..];
-            if let Some(tree) = rest.strip_prefix("::") {
-                expand(tree, "", self.line_of(at), &mut imports);
-            }
+        let starts = roots.iter().flat_map(|root| words(&self.code, root));
+        let is_path = |&at: &usize| {
+            !self.code[..at].ends_with("::")
+                && !self.code[..at].ends_with("(in ")
+                && !self.code[..at].ends_with("pub(")
+        };
+        let mut imports = self.resolve(starts.filter(is_path));
+        for import in &mut imports {
+            let path = import.path.trim_start_matches("src::");
+            import.path = path.trim_start_matches("stele::").to_owned();
         }
         imports
     }
 
-    /// The file's module path, such as `src::mvcc::store` or `benches::load`.
+    /// The file's module path, such as `src::state::mvcc` or `benches::load`.
     pub(crate) fn module_path(&self) -> String {
         let segments = self.path.trim_end_matches(".rs").split('/');
         let segments = segments.filter(|name| !["mod", "lib", "main"].contains(name));
@@ -144,8 +147,13 @@ impl Source {
     pub(crate) fn absolute_imports(&self) -> Vec<Import> {
         let trees = words(&self.code, "use").map(|at| at + "use".len());
         let paths = words(&self.code, "crate").chain(words(&self.code, "super"));
+        self.resolve(trees.chain(paths.filter(|&at| !self.code[..at].ends_with("::"))))
+    }
+
+    /// Expands the paths and `use` trees that begin at `starts`, and makes them absolute.
+    fn resolve(&self, starts: impl Iterator<Item = usize>) -> Vec<Import> {
         let mut imports = Vec::new();
-        for at in trees.chain(paths.filter(|&at| !self.code[..at].ends_with("::"))) {
+        for at in starts {
             expand(&self.code[at..], "", self.line_of(at), &mut imports);
         }
         let own = self.module_path();

@@ -19,13 +19,13 @@ use super::check_move::MoveOptions;
 use super::save::download;
 use super::{ClientOptions, Connector, Link, status_text};
 use crate::cli::failure::{EXIT_ERROR, Failure};
-use crate::http::Url;
+use crate::formats::snapshot::{
+    Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
+};
+use crate::net::Url;
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::proto::client::etcdserverpb::{Member, MemberListRequest, StatusRequest};
-use crate::snapshot::{
-    Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
-};
 
 /// How long to wait for members that are starting.
 const START_LIMIT: Duration = Duration::from_secs(15);

@@ -22,9 +22,9 @@ pub(super) use self::save::SaveOptions;
 pub(super) use self::top::TopOptions;
 use super::failure::{EXIT_INTERRUPTED, Failure};
 use crate::config::parse_duration;
-use crate::http::Url;
-use crate::http::dial::{self, Dialer};
-use crate::http::tls::{ClientTls, KeyPair, Trust};
+use crate::net::Url;
+use crate::net::dial::{self, Dialer};
+use crate::net::tls::{ClientTls, KeyPair, Trust};
 use crate::proto::client::etcdserverpb::AuthenticateRequest;
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
 

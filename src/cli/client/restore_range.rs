@@ -1,7 +1,7 @@
 //! `restore-range`: resets the keys under a prefix to an earlier revision, on a running cluster.
 //!
 //! It lists the prefix at the old and the current revision in parallel, and passes the differences
-//! to [`crate::undo`]. It uses only etcd's API. The old revision must not be compacted.
+//! to [`crate::api::undo`]. It uses only etcd's API. The old revision must not be compacted.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -12,6 +12,7 @@ use clap::{ArgAction, Args};
 use prost::Message;
 
 use super::{ClientOptions, Link, status_text};
+use crate::api::undo::{Repair, RepairOutcome, Undo, UndoTarget, UndoTotals};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::print;
 use crate::cli::print::printable;
@@ -20,8 +21,7 @@ use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::client::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, TxnRequest};
 use crate::proto::etcdserverpb as server;
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::keys::prefix_end;
-use crate::undo::{Repair, RepairOutcome, Undo, UndoTarget, UndoTotals};
+use crate::state::storage::keys::prefix_end;
 
 /// Keys per page. This is low because a value can exceed a megabyte.
 const PAGE_KEYS: i64 = 200;

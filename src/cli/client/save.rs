@@ -14,9 +14,9 @@ use super::{ClientOptions, Link, status_text};
 use crate::cli::failure::{EXIT_BAD_ARGS, Failure};
 use crate::cli::progress::ProgressBar;
 use crate::cli::snapshot_path::SnapshotPath;
+use crate::formats::snapshot::CHECKSUM_LEN;
 use crate::proto::client::etcdserverpb::SnapshotRequest;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::snapshot::CHECKSUM_LEN;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SaveOptions {

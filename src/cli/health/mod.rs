@@ -12,7 +12,7 @@ use clap::Args;
 
 pub(super) use self::process::Process;
 use super::failure::{EXIT_ERROR, Failure};
-use crate::http::tls::KeyPair;
+use crate::net::tls::KeyPair;
 
 #[derive(Debug, Args)]
 pub(super) struct HealthOptions {

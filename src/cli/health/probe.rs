@@ -11,9 +11,9 @@ use tokio::net::{TcpStream, UnixStream};
 use tower::Service as _;
 
 use crate::config::Config;
-use crate::http::Url;
-use crate::http::dial::{self, DialError, Dialer};
-use crate::http::tls::{self, ClientTls, KeyPair, TlsError, Trust};
+use crate::net::Url;
+use crate::net::dial::{self, DialError, Dialer};
+use crate::net::tls::{self, ClientTls, KeyPair, TlsError, Trust};
 
 /// Shorter than the image's health check timeout of 10 s, so that Docker records our error message.
 const TIME_LIMIT: Duration = Duration::from_secs(9);

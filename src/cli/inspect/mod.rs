@@ -21,8 +21,8 @@ use self::source::InspectSource;
 use super::client::quota_table;
 use super::failure::{EXIT_ERROR, Failure};
 use super::print::printable;
-use crate::mvcc::FoundChange;
 use crate::proto::client::space::{Quota, QuotaStatus};
+use crate::state::mvcc::FoundChange;
 
 #[derive(Debug, Args)]
 pub(super) struct InspectOptions {

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::cli::failure::{EXIT_ERROR, Failure, check_exists};
-use crate::lease::table::attached_keys;
-use crate::machine::Contents;
-use crate::mvcc::{FoundChange, ReadError, Store};
+use crate::formats::snapshot::{self, SnapshotFile};
 use crate::proto::space::Quota;
-use crate::snapshot::{self, SnapshotFile};
-use crate::storage::data_dir::{DirContent, etcd_database};
-use crate::storage::{DataDir, Engine, Settings, look_into};
+use crate::state::lease::table::attached_keys;
+use crate::state::machine::Contents;
+use crate::state::mvcc::{FoundChange, ReadError, Store};
+use crate::state::storage::data_dir::{DirContent, etcd_database};
+use crate::state::storage::{DataDir, Engine, Settings, look_into};
 
 pub(super) enum InspectSource {
     Directory {
@@ -122,7 +122,7 @@ impl InspectSource {
         let checked = store.check();
         let mut problems: Vec<String> = checked.problems.iter().map(ToString::to_string).collect();
         // Opening the lease table detects keys that are attached to a missing lease.
-        if let Err(problem) = crate::lease::table::LeaseTable::open(&**engine) {
+        if let Err(problem) = crate::state::lease::table::LeaseTable::open(&**engine) {
             problems.push(problem.to_string());
         }
         match Contents::read(&store.changes()?) {

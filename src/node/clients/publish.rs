@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, warn};
 
+use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::config::Config;
-use crate::consensus::{Consensus, ProposeError};
-use crate::machine::version::Version;
-use crate::machine::{Published, command};
 use crate::metrics;
 use crate::proto::etcdserverpb::Member;
+use crate::state::machine::version::Version;
+use crate::state::machine::{Published, command};
 
 /// The timeout of one attempt to publish. It is short because a proposal can be lost while the
 /// members are still connecting, and publishing twice is harmless.

@@ -10,8 +10,8 @@ use tonic::Status;
 use tracing::{info, warn};
 
 use crate::config::{Config, ServiceDiscovery};
-use crate::http::Url;
-use crate::http::dial::{self, DialError, Dialer, Link};
+use crate::net::Url;
+use crate::net::dial::{self, DialError, Dialer, Link};
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::{AuthenticateRequest, PutRequest, RangeRequest};
@@ -29,7 +29,7 @@ pub enum ServiceError {
     #[error("discovery: cluster is full")]
     Full,
     #[error("discovery: {0}")]
-    BadUrl(#[from] crate::http::UrlError),
+    BadUrl(#[from] crate::net::UrlError),
     #[error("discovery: no endpoint answers")]
     NoEndpoint,
     #[error(transparent)]

@@ -9,7 +9,7 @@ tools=$(realpath -m "${1:?the folder for the linters}")/console
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cd "$here/../../.."
 source scripts/apt.sh
-page=$PWD/src/http/console/page
+page=$PWD/src/api/web/console/page
 
 command -v npm >/dev/null || install_packages nodejs npm
 if ! cmp --silent "$here/package-lock.json" "$tools/installed"; then

@@ -11,10 +11,10 @@ use super::facts::{ClusterFacts, DiskFacts, LocalFacts, OptionFacts};
 use crate::cli::health::Process;
 use crate::cli::serve;
 use crate::config::{self, Action, Config};
+use crate::formats::wal::metadata;
 use crate::node::check_key_files;
-use crate::storage::data_dir::etcd_database;
-use crate::storage::free_bytes;
-use crate::wal::metadata;
+use crate::state::storage::data_dir::etcd_database;
+use crate::state::storage::free_bytes;
 
 /// Examines flags that the operator has given.
 pub(super) fn of_flags(flags: &[String]) -> LocalFacts {

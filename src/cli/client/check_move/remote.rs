@@ -16,9 +16,8 @@ use crate::cli::client::check::{NOT_STARTED, private_dir};
 use crate::cli::client::save::download;
 use crate::cli::client::{ClientOptions, Connector, Link, status_text};
 use crate::cli::print::rounded_bytes;
-use crate::http::Url;
-use crate::machine::release::Release;
-use crate::mvcc::Store;
+use crate::formats::snapshot::{self, FileError, RestoreError, SnapshotFile};
+use crate::net::Url;
 use crate::node::comparable_hash;
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -26,8 +25,9 @@ use crate::proto::client::etcdserverpb::{
     AlarmRequest, HashKvRequest, Member, MemberListRequest, StatusRequest, StatusResponse,
 };
 use crate::proto::etcdserverpb::{HashKvResponse, ResponseHeader};
-use crate::snapshot::{self, FileError, RestoreError, SnapshotFile};
-use crate::storage::{Engine, MIN_FREE_BYTES, Settings, free_bytes};
+use crate::state::machine::release::Release;
+use crate::state::mvcc::Store;
+use crate::state::storage::{Engine, MIN_FREE_BYTES, Settings, free_bytes};
 
 /// Limit on a question that a healthy member answers at once.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);

@@ -8,8 +8,8 @@ use std::fmt;
 
 use super::facts::{LocalFacts, MemberFacts, MoveFacts, OptionFacts, TrialFault, V2Api};
 use crate::cli::print::rounded_bytes;
-use crate::machine::release::{Compatibility, LOWEST_SAFE, Release};
-use crate::storage::MIN_FREE_BYTES;
+use crate::state::machine::release::{Compatibility, LOWEST_SAFE, Release};
+use crate::state::storage::MIN_FREE_BYTES;
 
 /// A store that takes more than this share of its quota gets a warning.
 const NEARLY_FULL_PERCENT: u64 = 80;

@@ -1,0 +1,105 @@
+//! Connects each method in the table (`proto/methods.rs`) to the function that answers it.
+//!
+//! Every request reaches its function through [`Api::run`], which checks the permission.
+
+use std::sync::{Arc, LazyLock};
+
+use prost::{Message, Name};
+use tonic::Result;
+
+use super::audit::Auditor;
+use super::auth::AuthService;
+use super::authorizer::{Authorizer, Right};
+use super::caller::{Call, Caller};
+use super::cluster::ClusterService;
+use super::console::ConsoleService;
+use super::contenders::Contenders;
+use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Leadership, Method, RawMessage};
+use super::health::HealthService;
+use super::kv::KvService;
+use super::lease::LeaseService;
+use super::maintenance::MaintenanceService;
+use super::reflection::ReflectionService;
+use super::space::SpaceService;
+use super::watch::WatchService;
+use crate::api::traces::Tracer;
+use crate::cluster::consensus::Consensus;
+use crate::proto::with_methods;
+
+pub(super) type RunMethod = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<CallReply>>;
+
+macro_rules! methods {
+    ($({
+        $service:literal, $name:literal, $cardinality:ident, $field:ident, $function:ident,
+        $right:ident, $($rest:tt)*
+    })*) => {
+        pub(super) static METHODS: LazyLock<Vec<(Method, RunMethod)>> = LazyLock::new(|| vec![$(
+            (
+                Method::new(concat!("/", $service, "/", $name), Cardinality::$cardinality),
+                |api, caller, request| Box::pin(async move {
+                    api.run(Right::$right, caller, request, |call| api.$field.$function(call)).await
+                }),
+            ),
+        )*]);
+    };
+}
+
+with_methods!(methods);
+
+/// The services of one member, and the state that all calls share.
+// The alignment keeps the fields off the cache line that holds the `Arc`'s reference count.
+#[repr(align(128))]
+pub(super) struct Api {
+    pub(super) kv: Arc<KvService>,
+    pub(super) watch: Arc<WatchService>,
+    pub(super) lease: Arc<LeaseService>,
+    pub(super) cluster: Arc<ClusterService>,
+    pub(super) maintenance: MaintenanceService,
+    pub(super) auth: AuthService,
+    pub(super) contenders: Arc<Contenders>,
+    pub(super) space: SpaceService,
+    pub(super) console: ConsoleService,
+    pub(super) health: HealthService,
+    pub(super) reflection: ReflectionService,
+    pub(super) alpha_reflection: ReflectionService,
+
+    pub(super) consensus: Consensus,
+    pub(super) leadership: Leadership,
+    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) auditor: Option<Auditor>,
+    pub(super) tracer: Option<Tracer>,
+    pub(super) max_message_bytes: usize,
+}
+
+impl Api {
+    /// Decodes a request, checks the permission, calls `function`, and writes the audit line. A
+    /// bidirectional method gets a placeholder request, and must read and audit its stream itself.
+    async fn run<In, Out, Running>(
+        &self,
+        right: Right,
+        caller: Caller,
+        request: RawMessage,
+        function: impl FnOnce(Call<In>) -> Running,
+    ) -> Result<CallReply>
+    where
+        In: Message + Name + Default + 'static,
+        Out: IntoReply,
+        Running: Future<Output = Result<Out>>,
+    {
+        let method = request.method();
+        let message: In = request.decode().await?;
+        let auditor = self
+            .auditor
+            .as_ref()
+            .filter(|_| method.cardinality != Cardinality::BidiStream);
+        let entry = auditor.and_then(|auditor| auditor.begin(method.path, &caller, &message));
+        let outcome = match self.authorizer.require(right, &caller).await {
+            Ok(()) => function(Call { caller, message }).await,
+            Err(refusal) => Err(refusal.into()),
+        };
+        if let Some(entry) = entry {
+            entry.finish(outcome.as_ref().map(Out::message));
+        }
+        outcome?.into_reply()
+    }
+}

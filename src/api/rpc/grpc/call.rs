@@ -1,0 +1,254 @@
+//! One call, from its headers to its status.
+//!
+//! A call waits for its request message, runs its method, and sends the [`CallReply`]. A single-key
+//! read can do all of that in one poll. The client's deadline can end a call at any stage.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use http::HeaderMap;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tonic::{Code, Result, Status};
+
+use super::io::CallIo;
+use super::message::{self, MessageReader};
+use super::metadata::CallMetadata;
+use super::record::{CallRecord, Tally};
+use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming};
+use crate::api::rpc::api::{Api, RunMethod};
+use crate::api::rpc::caller::Caller;
+use crate::api::rpc::reservation::Reservation;
+use crate::api::rpc::status::{self, Refusal};
+use crate::net::ClientInfo;
+
+/// A call that was admitted. Dropping it cancels its method.
+pub struct ActiveCall {
+    pub(super) record: CallRecord,
+    stage: CallStage,
+    reader: MessageReader,
+    content_type: Cow<'static, [u8]>,
+    deadline: Option<Instant>,
+    /// Resolves when the leader is lost. Set only for streams that require a leader (GEN-19).
+    leader_lost: Option<BoxFuture<()>>,
+    /// The response's memory reservation, released when the last byte has been sent.
+    memory: Option<Arc<Reservation>>,
+}
+
+enum CallStage {
+    Receiving(RunMethod, Caller),
+    Running(BoxFuture<Result<CallReply>>),
+    Sending(Streaming),
+    Finished,
+}
+
+impl ActiveCall {
+    /// Admits a call, or sends its refusal.
+    pub(super) fn open(
+        api: &Api,
+        decoding_turns: &'static Arc<Semaphore>,
+        metadata: &CallMetadata<'_>,
+        connection: Option<Arc<ClientInfo>>,
+        transport: &mut impl CallIo,
+        tally: &mut Tally,
+    ) -> Option<ActiveCall> {
+        let content_type = metadata.response_type();
+        let (method, run) = match metadata.check() {
+            Ok(row) => row,
+            // As in etcd, these refusals are not counted in any metric.
+            Err((http_status, status)) => {
+                refuse(transport, http_status, &content_type, &status);
+                return None;
+            }
+        };
+        let now = transport.now();
+        let caller = Caller {
+            token: metadata.token.map(Box::from),
+            connection,
+            is_proxied: metadata.is_proxied,
+        };
+        let mut record = CallRecord::start(method, now.into_std(), caller.remote(), tally);
+        if let Err(refusal) = admit(api, metadata, &record, tally) {
+            record.finish(refusal.code, tally);
+            refuse(transport, 200, &content_type, &refusal.into());
+            return None;
+        }
+        record.begin_span(api.tracer.as_ref(), metadata.traceparent);
+        let follows_leader = metadata.requires_leader && !method.is_unary();
+        Some(ActiveCall {
+            record,
+            stage: CallStage::Receiving(*run, caller),
+            reader: MessageReader {
+                method,
+                max_bytes: api.max_message_bytes,
+                is_gzip: metadata.is_gzip(),
+                decoding_turns,
+            },
+            content_type,
+            deadline: metadata
+                .timeout
+                .and_then(|timeout| now.checked_add(timeout)),
+            leader_lost: follows_leader.then(|| api.leadership.lost()),
+            memory: None,
+        })
+    }
+
+    /// The call has no timer, so its owner must poll it when this deadline passes.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Counts a failure in the metrics. The owner counts a success, once the whole response has
+    /// been sent.
+    pub(super) fn poll(
+        &mut self,
+        api: &Arc<Api>,
+        transport: &mut impl CallIo,
+        tally: &mut Tally,
+        cx: &mut Context<'_>,
+    ) {
+        if matches!(self.stage, CallStage::Finished) {
+            return;
+        }
+        let outcome = match self.advance(api, transport, tally, cx) {
+            Poll::Ready(outcome) => outcome,
+            Poll::Pending => match self.interruption(transport, cx) {
+                Some(refusal) => Err(refusal.into()),
+                None => return,
+            },
+        };
+        match &outcome {
+            Ok(()) => transport.finish(&[("grpc-status", b"0")]),
+            Err(status) if self.unfinished_message().is_some() => transport.abort(status),
+            Err(status) if matches!(self.stage, CallStage::Sending(_)) => {
+                with_fields(status, |fields| transport.finish(&fields));
+            }
+            Err(status) => {
+                self.record
+                    .answered(api.tracer.as_ref(), &api.console.slow_calls, status.code());
+                refuse(transport, 200, &self.content_type, status);
+            }
+        }
+        if let Err(status) = outcome {
+            self.record.finish(status.code(), tally);
+        }
+        self.stage = CallStage::Finished;
+        self.deadline = None;
+    }
+
+    fn advance(
+        &mut self,
+        api: &Arc<Api>,
+        transport: &mut impl CallIo,
+        tally: &mut Tally,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<()>> {
+        let method = self.record.method;
+        loop {
+            self.stage = match &mut self.stage {
+                CallStage::Receiving(run, caller) => {
+                    let request = match method.cardinality {
+                        Cardinality::BidiStream => RawMessage::empty(self.reader),
+                        _ => ready!(self.reader.only(transport, tally))?,
+                    };
+                    CallStage::Running(run(Arc::clone(api), std::mem::take(caller), request))
+                }
+                CallStage::Running(running) => {
+                    let now = transport.now().into_std();
+                    let reply =
+                        ready!(self.record.steps.during(now, || running.as_mut().poll(cx)))?;
+                    self.record
+                        .answered(api.tracer.as_ref(), &api.console.slow_calls, Code::Ok);
+                    transport.keep(0);
+                    match reply {
+                        CallReply::Encoded(encoded) => {
+                            self.send_encoded(encoded, transport, tally);
+                            CallStage::Finished
+                        }
+                        CallReply::Streaming(mut streaming) => {
+                            transport.begin(&[("content-type", &self.content_type)]);
+                            self.memory = streaming.memory.take().map(Arc::new);
+                            if let Some(memory) = &self.memory {
+                                transport.expire(memory, self.deadline);
+                            }
+                            CallStage::Sending(streaming)
+                        }
+                    }
+                }
+                CallStage::Sending(streaming) => {
+                    return streaming.poll(self.reader, transport, tally, cx);
+                }
+                CallStage::Finished => return Poll::Ready(Ok(())),
+            };
+        }
+    }
+
+    /// As in grpc-go, the response is compressed only if the request declared gzip encoding.
+    fn send_encoded(&self, mut encoded: Vec<u8>, transport: &mut impl CallIo, tally: &mut Tally) {
+        let content_type = ("content-type", &*self.content_type);
+        if self.reader.is_gzip {
+            encoded = message::compress_if_small(encoded);
+            transport.begin(&[content_type, ("grpc-encoding", b"gzip")]);
+        } else {
+            transport.begin(&[content_type]);
+        }
+        tally.sent(self.record.method, 1, encoded.len());
+        transport.send(encoded.into());
+    }
+
+    fn interruption(&mut self, transport: &impl CallIo, cx: &mut Context<'_>) -> Option<Refusal> {
+        if self.deadline.is_some_and(|time| time <= transport.now()) {
+            return Some(status::DEADLINE_EXCEEDED);
+        }
+        if self.leader_lost.as_mut()?.as_mut().poll(cx).is_pending() {
+            return None;
+        }
+        self.leader_lost = None;
+        let Some(streaming) = self.unfinished_message() else {
+            return Some(status::NO_LEADER);
+        };
+        streaming.fail(status::NO_LEADER.into());
+        None
+    }
+
+    fn unfinished_message(&self) -> Option<&Streaming> {
+        match &self.stage {
+            CallStage::Sending(streaming) if streaming.is_inside_message() => Some(streaming),
+            _ => None,
+        }
+    }
+}
+
+/// Checks, in etcd's order, whether a learner may serve the method (CLU-11), whether the client's
+/// version is valid (GEN-20), and whether a required leader exists (GEN-18).
+fn admit(
+    api: &Api,
+    metadata: &CallMetadata<'_>,
+    record: &CallRecord,
+    tally: &mut Tally,
+) -> Result<(), Refusal> {
+    let group = api.consensus.status();
+    if group.is_learner && !record.method.is_served_by_learners() {
+        return Err(status::NOT_SUPPORTED_FOR_LEARNER);
+    }
+    tally.client_version(record.method, metadata.client_api_version)?;
+    let lacks_leader = metadata.requires_leader && group.leader == 0;
+    status::refuse_if(lacks_leader, status::NO_LEADER)
+}
+
+fn refuse(transport: &mut impl CallIo, http_status: u16, content_type: &[u8], status: &Status) {
+    with_fields(status, |[code, text]| {
+        transport.refuse(http_status, &[("content-type", content_type), code, text]);
+    });
+}
+
+/// Passes the code and the escaped text of a status to `send`.
+fn with_fields(status: &Status, send: impl FnOnce([(&'static str, &[u8]); 2])) {
+    let mut headers = HeaderMap::new();
+    status
+        .add_header(&mut headers)
+        .expect("escaped text is a valid header value");
+    let value = |name| headers.get(name).map_or(&[][..], |value| value.as_bytes());
+    send(["grpc-status", "grpc-message"].map(|name| (name, value(name))));
+}

@@ -1,0 +1,173 @@
+//! The gRPC calls of one HTTP/2 connection.
+//!
+//! In one pass, the connection reads its input and polls its calls. At the end of each pass, the
+//! proposals and read barriers of all calls are submitted to consensus as one batch, and the
+//! metrics are updated.
+
+use std::sync::Arc;
+use std::task::Context;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::call::ActiveCall;
+use super::io::{CallIo, Headers};
+use super::metadata::CallMetadata;
+use super::record::Tally;
+use crate::api::rpc::api::Api;
+use crate::api::rpc::reservation::Reservation;
+use crate::cluster::consensus::ProposalBatch;
+use crate::net::ClientInfo;
+use crate::net::h2::{End, ErrorCode, Head, RequestBudget, STALL_LIMIT, Service, Stream};
+
+pub struct GrpcConnection {
+    services: GrpcServices,
+    connection: Arc<ClientInfo>,
+    batch: ProposalBatch,
+    tally: Tally,
+}
+
+/// All gRPC services. Cheap to clone.
+#[derive(Clone)]
+pub struct GrpcServices {
+    pub(in crate::api::rpc) api: Arc<Api>,
+    /// Limits how many slow decodes run at once: a 2 MB request of empty operations decodes to
+    /// 150 MB.
+    pub(super) decoding_turns: &'static Arc<Semaphore>,
+    requests: Arc<RequestBudget>,
+}
+
+impl GrpcServices {
+    pub(in crate::api::rpc) fn new(
+        api: Arc<Api>,
+        turns: usize,
+        request_bytes: usize,
+    ) -> GrpcServices {
+        GrpcServices {
+            api,
+            // Leaked once per member. Every message refers to it, and a reference count that all
+            // threads share would slow down small calls.
+            decoding_turns: Box::leak(Box::new(Arc::new(Semaphore::new(turns)))),
+            requests: Arc::new(RequestBudget::new(request_bytes)),
+        }
+    }
+
+    pub fn connect(&self, connection: Arc<ClientInfo>) -> GrpcConnection {
+        GrpcConnection {
+            services: self.clone(),
+            connection,
+            batch: ProposalBatch::new(self.api.consensus.clone()),
+            tally: Tally::default(),
+        }
+    }
+}
+
+impl Service for GrpcConnection {
+    /// `None` if the call was refused when its headers arrived.
+    type Call = Option<ActiveCall>;
+
+    fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call {
+        let metadata = CallMetadata::read(head.method(), head.path(), head.fields());
+        let connection = Some(Arc::clone(&self.connection));
+        let (api, turns) = (&self.services.api, self.services.decoding_turns);
+        ActiveCall::open(api, turns, &metadata, connection, stream, &mut self.tally)
+    }
+
+    fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
+        let Some(call) = call else { return };
+        let timeout = self.batch.collect(stream.now(), || {
+            call.poll(&self.services.api, stream, &mut self.tally, cx);
+        });
+        if let Some(time) = timeout.into_iter().chain(call.deadline()).min() {
+            stream.wake_at(time);
+        }
+    }
+
+    fn close(&mut self, call: Self::Call, end: End) {
+        let code = match end {
+            End::Finished => Code::Ok,
+            End::Deadline => Code::DeadlineExceeded,
+            End::Cancelled | End::Stalled | End::Disconnected => Code::Cancelled,
+        };
+        if let Some(mut call) = call {
+            call.record.finish(code, &mut self.tally);
+        }
+    }
+
+    fn end_pass(&mut self) {
+        self.batch.flush();
+        self.tally.flush();
+    }
+
+    fn report_panic(&mut self, call: &mut Self::Call) {
+        if let Some(call) = call {
+            call.record.finish(Code::Internal, &mut self.tally);
+        }
+    }
+
+    fn request_budget(&self) -> Option<Arc<RequestBudget>> {
+        Some(Arc::clone(&self.services.requests))
+    }
+}
+
+impl CallIo for Stream<'_> {
+    fn now(&self) -> Instant {
+        self.now()
+    }
+
+    fn received(&self) -> &[u8] {
+        self.received()
+    }
+
+    fn is_request_complete(&self) -> bool {
+        self.is_request_complete()
+    }
+
+    fn want(&mut self, len: usize) {
+        self.want(len);
+    }
+
+    fn take_received(&mut self, len: usize) -> Bytes {
+        self.take(len)
+    }
+
+    fn keep(&mut self, len: usize) {
+        self.keep(len);
+    }
+
+    fn refuse(&mut self, http_status: u16, fields: &Headers<'_>) {
+        self.send_headers_only(http_status, fields.iter().copied());
+    }
+
+    fn begin(&mut self, fields: &Headers<'_>) {
+        self.send_headers(200, fields.iter().copied());
+    }
+
+    fn expire(&mut self, _: &Arc<Reservation>, deadline: Option<Instant>) {
+        self.set_stall_limit(STALL_LIMIT);
+        if let Some(deadline) = deadline {
+            self.set_deadline(deadline);
+        }
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.is_flushed()
+    }
+
+    fn send(&mut self, data: Bytes) {
+        self.send_bytes(data);
+    }
+
+    fn finish(&mut self, trailers: &Headers<'_>) {
+        self.finish(trailers.iter().copied());
+    }
+
+    fn abort(&mut self, status: &Status) {
+        self.reset(match status.code() {
+            Code::DeadlineExceeded => ErrorCode::Cancel,
+            _ => ErrorCode::Internal,
+        });
+    }
+}

@@ -1,0 +1,33 @@
+//! The interface between a call and its transport: an HTTP/2 stream, or a tower service.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::api::rpc::reservation::Reservation;
+
+pub(super) type Headers<'a> = [(&'static str, &'a [u8])];
+
+/// The HTTP stream of a call. See [`crate::net::h2::Stream`] for the rules.
+pub(super) trait CallIo {
+    fn now(&self) -> Instant;
+    fn received(&self) -> &[u8];
+    fn is_request_complete(&self) -> bool;
+    fn want(&mut self, len: usize);
+    fn take_received(&mut self, len: usize) -> Bytes;
+    fn keep(&mut self, len: usize);
+    /// Sends a response that has only headers.
+    fn refuse(&mut self, http_status: u16, fields: &Headers<'_>);
+    /// Sends the headers of a response with a body.
+    fn begin(&mut self, fields: &Headers<'_>);
+    /// Arranges to drop the response, freeing `memory`, at `deadline` or if the client stalls.
+    fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>);
+    fn is_flushed(&self) -> bool;
+    fn send(&mut self, data: Bytes);
+    fn finish(&mut self, trailers: &Headers<'_>);
+    /// Aborts the response. Used when a message is only partly sent, because the client would not
+    /// read trailers at that point.
+    fn abort(&mut self, status: &Status);
+}

@@ -1,0 +1,220 @@
+//! Messages on the wire: a compression flag, a length of four bytes, and protobuf.
+//!
+//! Status codes match grpc-go's. Error texts match too, if a client library can cause the error.
+//! Requests that are slow to decompress or decode are handled in the blocking pool.
+
+use std::io::Read as _;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use bytes::{Buf as _, Bytes};
+use flate2::Compression;
+use flate2::bufread::{GzDecoder, GzEncoder};
+use prost::{Message, Name};
+use tokio::sync::Semaphore;
+use tonic::{Result, Status};
+
+use super::io::CallIo;
+use super::record::Tally;
+use super::{Cardinality, Method};
+use crate::api::rpc::blocking::in_turn;
+use crate::api::rpc::status;
+use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};
+use crate::proto::cost::is_quick_to_decode;
+
+const PREFIX_BYTES: usize = 5;
+
+/// gzip handles this much in less than a millisecond. Larger responses are sent
+/// uncompressed, which gRPC allows for each message.
+const QUICK_GZIP_BYTES: usize = 64 << 10;
+
+/// Splits a call's request body into messages.
+#[derive(Clone, Copy)]
+pub(super) struct MessageReader {
+    pub(super) method: &'static Method,
+    /// The size limit of one message (LIM-2).
+    pub(super) max_bytes: usize,
+    pub(super) is_gzip: bool,
+    pub(super) decoding_turns: &'static Arc<Semaphore>,
+}
+
+impl MessageReader {
+    /// Reads the request of a method that takes exactly one message.
+    pub(super) fn only(
+        self,
+        transport: &mut impl CallIo,
+        tally: &mut Tally,
+    ) -> Poll<Result<RawMessage>> {
+        let message = ready!(self.next(transport, tally))?;
+        Poll::Ready(message.ok_or_else(|| self.ended_early("EOF")))
+    }
+
+    /// The next message, or `None` after the last one. A message counts as the connection's memory
+    /// until the call asks for another one or responds.
+    pub(super) fn next(
+        self,
+        transport: &mut impl CallIo,
+        tally: &mut Tally,
+    ) -> Poll<Result<Option<RawMessage>>> {
+        transport.keep(0);
+        let (received, is_complete) = (transport.received().len(), transport.is_request_complete());
+        let Some(&[flag, ref length @ ..]) = transport.received().first_chunk::<PREFIX_BYTES>()
+        else {
+            if is_complete {
+                return Poll::Ready(Ok(None));
+            }
+            if received > 0 {
+                transport.want(PREFIX_BYTES);
+            }
+            return Poll::Pending;
+        };
+        let (length, limit) = (u32::from_be_bytes(*length) as usize, self.max_bytes);
+        if length > limit {
+            let text = format!("grpc: received message larger than max ({length} vs. {limit})");
+            return Poll::Ready(Err(Status::resource_exhausted(text)));
+        }
+        let end = PREFIX_BYTES + length;
+        // A server-streaming call must refuse a second request message. So it also waits for the
+        // next message's prefix, or for the end of the request.
+        let is_server_stream = self.method.cardinality == Cardinality::ServerStream;
+        let wanted = end + if is_server_stream { PREFIX_BYTES } else { 0 };
+        if received < wanted && !is_complete {
+            transport.want(wanted);
+            return Poll::Pending;
+        }
+        Poll::Ready(if received < end {
+            Err(self.ended_early("unexpected EOF"))
+        } else if flag > u8::from(self.is_gzip) {
+            Err(Status::internal(format!(
+                "grpc: the compression flag {flag} does not match grpc-encoding"
+            )))
+        } else if is_server_stream && received >= wanted {
+            Err(Status::internal("grpc: this method takes only one message"))
+        } else {
+            tally.received(self.method, end);
+            let mut bytes = transport.take_received(end);
+            bytes.advance(PREFIX_BYTES);
+            if !self.method.waits_for_other_calls {
+                transport.keep(end);
+            }
+            Ok(Some(RawMessage {
+                bytes,
+                is_compressed: flag == 1,
+                reader: self,
+            }))
+        })
+    }
+
+    fn ended_early(self, text: &str) -> Status {
+        match self.method.is_unary() {
+            true => Status::unknown(text),
+            false => Status::internal(text),
+        }
+    }
+}
+
+pub(in crate::api::rpc) struct RawMessage {
+    bytes: Bytes,
+    is_compressed: bool,
+    reader: MessageReader,
+}
+
+impl RawMessage {
+    pub(super) fn empty(reader: MessageReader) -> RawMessage {
+        RawMessage {
+            bytes: Bytes::new(),
+            is_compressed: false,
+            reader,
+        }
+    }
+
+    pub(in crate::api::rpc) fn method(&self) -> &'static Method {
+        self.reader.method
+    }
+
+    pub(in crate::api::rpc) async fn decode<M: Message + Name + Default + 'static>(
+        mut self,
+    ) -> Result<M> {
+        if self.is_compressed && self.bytes.len() <= QUICK_GZIP_BYTES {
+            self.decompress(QUICK_GZIP_BYTES)?;
+        }
+        if !self.is_compressed && is_quick_to_decode::<M>(&self.bytes) {
+            return self.decode_here();
+        }
+        // Boxed, to keep the futures of ordinary calls small.
+        Box::pin(in_turn(self.reader.decoding_turns, || self.decode_here())).await
+    }
+
+    pub(in crate::api::rpc) fn into_plain(mut self) -> Result<Bytes> {
+        let limit = self.reader.max_bytes;
+        if self.is_compressed && !self.decompress(limit)? {
+            let text =
+                format!("grpc: received message after decompression larger than max {limit}");
+            return Err(Status::resource_exhausted(text));
+        }
+        Ok(self.bytes)
+    }
+
+    fn decode_here<M: Message + Name + Default>(self) -> Result<M> {
+        let is_unary = self.reader.method.is_unary();
+        let reason = match codec::decode(self.into_plain()?).map_err(DecodeFailure::from) {
+            Ok(message) => return Ok(message),
+            // Transactions are the only requests that nest, so report "too many operations".
+            Err(DecodeFailure::TooDeep) => return Err(status::TOO_MANY_OPS.into()),
+            Err(DecodeFailure::NotUtf8) => "string field contains invalid UTF-8",
+            Err(DecodeFailure::Malformed) => "proto: cannot parse invalid wire-format data",
+        };
+        Err(Status::internal(match is_unary {
+            true => format!("grpc: error unmarshalling request: {reason}"),
+            false => format!("grpc: failed to unmarshal the received message: {reason}"),
+        }))
+    }
+
+    /// Decompresses in place. Returns false and changes nothing if the result exceeds `max_bytes`.
+    fn decompress(&mut self, max_bytes: usize) -> Result<bool> {
+        let mut plain = Vec::new();
+        let mut decoder = GzDecoder::new(&*self.bytes).take((max_bytes as u64).saturating_add(1));
+        let failed =
+            |error| Status::internal(format!("grpc: failed to decompress the message: {error}"));
+        if decoder.read_to_end(&mut plain).map_err(failed)? <= max_bytes {
+            (self.bytes, self.is_compressed) = (plain.into(), false);
+        }
+        Ok(!self.is_compressed)
+    }
+}
+
+/// Appends a message with its prefix. `len` must be its encoded length.
+pub(in crate::api::rpc) fn encode(
+    message: &impl Message,
+    len: usize,
+    buffer: &mut Vec<u8>,
+) -> Result<()> {
+    debug_assert_eq!(len, message.encoded_len());
+    let prefix = prefix(len)?;
+    buffer.reserve(PREFIX_BYTES + len);
+    buffer.extend_from_slice(&prefix);
+    message.encode_raw(buffer);
+    Ok(())
+}
+
+/// Builds the gRPC prefix of an uncompressed message. Fails if `len` exceeds the limit (LIM-4).
+pub(in crate::api::rpc) fn prefix(len: usize) -> Result<[u8; PREFIX_BYTES]> {
+    if len > MAX_MESSAGE_BYTES {
+        return Err(status::too_large(len));
+    }
+    let [a, b, c, d] = (len as u32).to_be_bytes();
+    Ok([0, a, b, c, d])
+}
+
+/// Compresses a message unless it is large. Both input and output include gRPC's prefix.
+pub(super) fn compress_if_small(encoded: Vec<u8>) -> Vec<u8> {
+    let plain = &encoded[PREFIX_BYTES..];
+    if plain.len() > QUICK_GZIP_BYTES {
+        return encoded;
+    }
+    let mut compressed = vec![1; PREFIX_BYTES];
+    let len = GzEncoder::new(plain, Compression::fast()).read_to_end(&mut compressed);
+    let len = len.expect("a slice can be read") as u32;
+    compressed[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+    compressed
+}

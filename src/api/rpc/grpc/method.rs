@@ -1,0 +1,81 @@
+//! A method's name and counters.
+//!
+//! Every method's counters are exported from startup, with a zero for each status code, so that
+//! Prometheus's `rate()` sees the first call as an increase.
+
+use std::sync::OnceLock;
+
+use prometheus::{Histogram, IntCounter};
+use tonic::Code;
+
+use crate::api::rpc::status;
+use crate::metrics;
+
+const CODES: usize = 17;
+
+/// Whether a method streams its requests or responses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::api::rpc) enum Cardinality {
+    Unary,
+    ServerStream,
+    BidiStream,
+}
+
+pub(in crate::api::rpc) struct Method {
+    /// `/package.Service/Method`.
+    pub(in crate::api::rpc) path: &'static str,
+    pub(in crate::api::rpc) cardinality: Cardinality,
+    pub(super) service: &'static str,
+    /// Whether the response may depend on a later call, such as an unlock.
+    pub(super) waits_for_other_calls: bool,
+    pub(super) started: IntCounter,
+    pub(super) handled: [IntCounter; CODES],
+    pub(super) received: IntCounter,
+    pub(super) sent: IntCounter,
+    labels: [&'static str; 3],
+    seconds: OnceLock<Histogram>,
+}
+
+impl Method {
+    pub(in crate::api::rpc) fn new(path: &'static str, cardinality: Cardinality) -> Method {
+        let (service, name) = path[1..].split_once('/').expect("a path has two parts");
+        let kind = match cardinality {
+            Cardinality::Unary => "unary",
+            Cardinality::ServerStream => "server_stream",
+            Cardinality::BidiStream => "bidi_stream",
+        };
+        let labels = [kind, service, name];
+        Method {
+            path,
+            cardinality,
+            service,
+            waits_for_other_calls: ["Lock", "Campaign"].contains(&name),
+            started: metrics::GRPC_SERVER_STARTED_TOTAL.with_label_values(&labels),
+            handled: std::array::from_fn(|code| {
+                let code = &status::code_name(Code::from_i32(code as i32));
+                metrics::GRPC_SERVER_HANDLED_TOTAL.with_label_values(&[kind, service, name, code])
+            }),
+            received: metrics::GRPC_SERVER_MSG_RECEIVED_TOTAL.with_label_values(&labels),
+            sent: metrics::GRPC_SERVER_MSG_SENT_TOTAL.with_label_values(&labels),
+            labels,
+            seconds: OnceLock::new(),
+        }
+    }
+
+    /// The histogram of durations, which exists only with `--metrics extensive`.
+    pub(in crate::api::rpc) fn seconds(&self) -> Option<&Histogram> {
+        let register = || metrics::GRPC_SERVER_HANDLING_SECONDS.with_label_values(&self.labels);
+        metrics::is_extensive().then(|| self.seconds.get_or_init(register))
+    }
+
+    pub(super) fn is_unary(&self) -> bool {
+        self.cardinality == Cardinality::Unary
+    }
+
+    /// Learners serve the same methods as in etcd (CLU-11), plus reflection. `Range` itself refuses
+    /// linearizable reads on a learner.
+    pub(super) fn is_served_by_learners(&self) -> bool {
+        let [_, _, name] = self.labels;
+        ["Range", "Status", "Snapshot", "ServerReflectionInfo"].contains(&name)
+    }
+}

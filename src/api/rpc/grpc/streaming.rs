@@ -1,0 +1,242 @@
+//! Responses that are sent over time: streams, and single messages that are long.
+//!
+//! Such a response is an async block that writes to a [`Pipe`] and may read requests from it. The
+//! call polls the block and moves bytes between the pipe and the transport. The call and the block
+//! run in the same task, so the pipe has no waker. The pipe must therefore not move to another
+//! task.
+
+use std::future::poll_fn;
+use std::mem::take;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::{Message, Name};
+use tokio::sync::mpsc;
+use tonic::{Result, Status};
+
+use super::io::CallIo;
+use super::message::{MessageReader, encode, prefix};
+use super::record::Tally;
+use super::{BoxFuture, RawMessage};
+use crate::api::rpc::reservation::Reservation;
+
+/// Small messages that are ready together are sent together, up to this size.
+const GATHER_BYTES: usize = 32 << 10;
+
+/// The call yields to other calls after this many requests or writes in one poll.
+const ROUNDS_PER_POLL: usize = 32;
+
+pub(in crate::api::rpc) struct Streaming {
+    task: BoxFuture<Result<()>>,
+    state: Arc<Mutex<PipeState>>,
+    pub(super) memory: Option<Reservation>,
+}
+
+/// The handle through which a method writes a [`Streaming`] response and reads requests.
+pub(in crate::api::rpc) struct Pipe {
+    state: Arc<Mutex<PipeState>>,
+}
+
+#[derive(Default)]
+struct PipeState {
+    /// The pending output consists of `chunks` followed by `tail`.
+    chunks: Vec<Bytes>,
+    tail: Vec<u8>,
+    messages: usize,
+    /// How many bytes of the current long message are still unwritten. The call's status must wait
+    /// until this is zero.
+    missing_bytes: usize,
+    /// If set, the call ends with this status as soon as `missing_bytes` is zero.
+    failure: Option<Status>,
+    is_transport_flushed: bool,
+    wants_to_write: bool,
+    wants_request: bool,
+    request: Option<Result<Option<RawMessage>>>,
+}
+
+impl Streaming {
+    /// Creates a response that `task` writes. The task's result becomes the call's status.
+    pub(in crate::api::rpc) fn new<F>(task: impl FnOnce(Pipe) -> F) -> Streaming
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let state = Arc::<Mutex<PipeState>>::default();
+        let task = Box::pin(task(Pipe {
+            state: state.clone(),
+        }));
+        Streaming {
+            task,
+            state,
+            memory: None,
+        }
+    }
+
+    /// Sends the messages that another thread produces.
+    pub(in crate::api::rpc) fn forward<M: Message + 'static>(
+        mut messages: mpsc::Receiver<Result<M>>,
+    ) -> Streaming {
+        Streaming::new(|pipe| async move {
+            while let Some(message) = messages.recv().await {
+                pipe.send(&message?).await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Keeps `memory` until the call ends, and ends the call if the client stops reading.
+    pub(in crate::api::rpc) fn holding(mut self, memory: Reservation) -> Streaming {
+        self.memory = Some(memory);
+        self
+    }
+
+    pub(super) fn is_inside_message(&self) -> bool {
+        self.state.lock().missing_bytes > 0
+    }
+
+    /// Ends the call with `status` once the message that is being sent is complete.
+    pub(super) fn fail(&self, status: Status) {
+        self.state.lock().failure.get_or_insert(status);
+    }
+
+    pub(super) fn poll(
+        &mut self,
+        reader: MessageReader,
+        transport: &mut impl CallIo,
+        tally: &mut Tally,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<()>> {
+        for _ in 0..ROUNDS_PER_POLL {
+            self.state.lock().is_transport_flushed = transport.is_flushed();
+            let polled = self.task.as_mut().poll(cx);
+            let state = &mut *self.state.lock();
+            state.close_tail();
+            for chunk in state.chunks.drain(..) {
+                tally.sent(reader.method, take(&mut state.messages), chunk.len());
+                transport.send(chunk);
+            }
+            if let Some(status) = state.failure.take_if(|_| state.missing_bytes == 0) {
+                return Poll::Ready(Err(status));
+            }
+            let mut can_continue = take(&mut state.wants_to_write) && transport.is_flushed();
+            if take(&mut state.wants_request)
+                && let Poll::Ready(request) = reader.next(transport, tally)
+            {
+                state.request = Some(request);
+                can_continue = true;
+            }
+            if polled.is_ready() || !can_continue {
+                return polled;
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl Pipe {
+    /// The next request, or `None` when the client has closed its side.
+    pub(in crate::api::rpc) async fn receive<M: Message + Name + Default + 'static>(
+        &self,
+    ) -> Result<Option<M>> {
+        match self.receive_raw().await? {
+            Some(request) => request.decode().await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    pub(in crate::api::rpc) fn receive_raw(
+        &self,
+    ) -> impl Future<Output = Result<Option<RawMessage>>> {
+        poll_fn(|_| {
+            let mut state = self.state.lock();
+            state.wants_request = state.request.is_none();
+            state.request.take().map_or(Poll::Pending, Poll::Ready)
+        })
+    }
+
+    /// Sends a small message, then waits until there is room for more.
+    pub(in crate::api::rpc) async fn send(&self, message: &impl Message) -> Result<()> {
+        self.write_message(|buffer| encode(message, message.encoded_len(), buffer))?;
+        self.writable().await;
+        Ok(())
+    }
+
+    /// Calls the closure `write`, which must append one whole message with its gRPC prefix.
+    pub(in crate::api::rpc) fn write_message<T>(&self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let mut state = self.state.lock();
+        state.messages += 1;
+        write(&mut state.tail)
+    }
+
+    /// Begins a message of `len` bytes. Returns its prefix, which the caller writes first.
+    pub(in crate::api::rpc) fn begin_long_message(&self, len: usize) -> Result<Vec<u8>> {
+        let prefix = prefix(len)?;
+        let mut state = self.state.lock();
+        state.messages += 1;
+        state.missing_bytes = prefix.len() + len;
+        Ok(prefix.into())
+    }
+
+    /// Ends the call with `status` once the message that is being sent is complete.
+    pub(in crate::api::rpc) fn fail(&self, status: Status) {
+        self.state.lock().failure.get_or_insert(status);
+    }
+
+    /// Appends the next chunk of a long message, without copying or waiting.
+    pub(in crate::api::rpc) fn write(&self, chunk: Bytes) {
+        let mut state = self.state.lock();
+        state.missing_bytes -= chunk.len();
+        state.close_tail();
+        state.chunks.extend((!chunk.is_empty()).then_some(chunk));
+    }
+
+    /// Waits until the connection has taken all large writes. It does not wait for room in the
+    /// client's windows, because the call's status needs none.
+    pub(in crate::api::rpc) fn writable(&self) -> impl Future<Output = ()> {
+        poll_fn(|_| {
+            let mut state = self.state.lock();
+            if state.is_transport_flushed
+                && state.chunks.is_empty()
+                && state.tail.len() < GATHER_BYTES
+            {
+                return Poll::Ready(());
+            }
+            state.wants_to_write = true;
+            Poll::Pending
+        })
+    }
+}
+
+impl PipeState {
+    fn close_tail(&mut self) {
+        if !self.tail.is_empty() {
+            self.chunks.push(take(&mut self.tail).into());
+        }
+    }
+}
+
+/// Returns the bytes that `task` writes. If `is_writable` is false, the client is stalled.
+#[cfg(test)]
+pub(in crate::api::rpc) async fn capture(
+    is_writable: bool,
+    task: impl AsyncFnOnce(&Pipe) -> Result<()>,
+) -> Vec<u8> {
+    let state = Arc::default();
+    let (pipe, mut sent) = (Pipe { state }, Vec::new());
+    pipe.state.lock().is_transport_flushed = is_writable;
+    let mut task = std::pin::pin!(task(&pipe));
+    let running = poll_fn(|cx| {
+        let polled = task.as_mut().poll(cx);
+        let mut state = pipe.state.lock();
+        state.close_tail();
+        for chunk in state.chunks.drain(..) {
+            sent.extend_from_slice(&chunk);
+            cx.waker().wake_by_ref();
+        }
+        polled
+    });
+    running.await.unwrap();
+    sent
+}

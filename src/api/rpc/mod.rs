@@ -1,0 +1,361 @@
+//! The gRPC API: one file per service, and the parts that they share.
+//!
+//! A method is an async function from a [`Call`] to a response. It knows the API's messages, but
+//! not HTTP, RocksDB or raft. [`services`] builds all services.
+//!
+//! ```text
+//! grpc         the protocol around each call: metadata, framing, deadlines, metrics
+//! api          the table of methods and their permissions
+//! authorizer   identifies callers and checks permissions
+//! validate     rules for requests that need no state
+//! reader       chooses the thread for a read
+//! list         sends long responses, within the budget of `memory`
+//! status       the table from errors to gRPC statuses
+//! ```
+
+mod api;
+mod audit;
+mod auth;
+mod authorizer;
+mod blocking;
+mod caller;
+mod cluster;
+mod console;
+mod contenders;
+mod deferred;
+mod election;
+mod fields;
+mod grpc;
+mod guarded_read;
+mod hashing;
+mod header;
+mod health;
+mod keep_alive;
+mod kv;
+mod lease;
+mod lease_time;
+mod list;
+mod lock;
+mod maintenance;
+mod memory;
+mod metered;
+mod peer_calls;
+mod quota;
+mod range_stream;
+mod reader;
+mod reflection;
+mod renewal;
+mod reservation;
+mod slow_calls;
+mod snapshot;
+mod space;
+pub mod status;
+#[cfg(test)]
+mod tests;
+mod timing;
+pub mod validate;
+mod watch;
+mod watches;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tonic_reflection::server::Builder;
+
+use crate::api::traces::{TraceSettings, Tracer};
+use crate::cluster::consensus::Consensus;
+use crate::cluster::peers::Peers;
+use crate::cluster::space::StoreLimit;
+use crate::logging::AuditLog;
+use crate::state::auth::{Passwords, Tokens};
+use crate::state::lease::Lessor;
+use crate::state::machine::Published;
+use crate::state::mvcc::Store;
+use crate::state::storage::Engine;
+use crate::state::watch::Hub;
+use api::Api;
+use audit::Auditor;
+use auth::AuthService;
+pub use authorizer::{Authorizer, Principal};
+pub use blocking::{max_readers, max_turns};
+pub use caller::{Call, Caller};
+use cluster::ClusterService;
+use console::ConsoleService;
+use contenders::Contenders;
+use grpc::Leadership;
+pub use grpc::{GrpcConnection, GrpcServices};
+pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
+use hashing::Hashing;
+use header::HeaderSource;
+use health::HealthService;
+pub use keep_alive::renew_in_order;
+use kv::KvService;
+use lease::LeaseService;
+use lease_time::LeaseTimes;
+use maintenance::MaintenanceService;
+use memory::MemoryBudget;
+pub use peer_calls::LocalPeerCalls;
+use reader::KvReader;
+use reflection::ReflectionService;
+pub use renewal::renew_as_leader;
+use snapshot::Snapshots;
+use space::SpaceService;
+use watch::WatchService;
+use watches::Watches;
+pub use watches::end_denied;
+
+/// The etcd version that we report. Clients enable features based on it (CLI-5, CLI-18).
+pub const SERVER_VERSION: &str = "3.7.4";
+
+pub use crate::formats::snapshot::STORAGE_VERSION;
+
+/// gRPC's size limit exceeds the request limit by this much, so that a slightly oversized request
+/// gets etcd's error instead of gRPC's (LIM-2).
+const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
+
+/// The memory for request data if the member has no memory limit. With a limit, it is an eighth.
+const REQUEST_BYTES: usize = 1 << 30;
+
+/// A request waits for a leader this long, plus two election timeouts.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone)]
+pub struct RpcSettings {
+    /// `--max-request-bytes` (LIM-1).
+    pub max_request_bytes: usize,
+    /// `--max-txn-ops` (TXN-20).
+    pub max_txn_ops: usize,
+    /// The memory budget for large responses.
+    pub max_inflight_bytes: usize,
+    /// The most memory that one response may hold.
+    pub max_response_bytes: usize,
+    /// Raft's election timeout. It affects how long a request waits for a leader (GEN-12, GEN-19).
+    pub election_timeout: Duration,
+    /// How often idle watchers get a progress notification (WAT-37).
+    pub progress_notify_interval: Duration,
+    /// `--strict-reconfig-check` (CLU-7).
+    pub checks_reconfiguration: bool,
+    /// `--max-learners` (CLU-6).
+    pub max_learners: u32,
+    /// A call that takes longer than this is logged, with the duration of each step.
+    pub slow_request: Duration,
+    pub traces: Option<TraceSettings>,
+}
+
+impl RpcSettings {
+    /// How long a request may wait for the cluster (GEN-12).
+    fn request_timeout(&self) -> Duration {
+        REQUEST_TIMEOUT + 2 * self.election_timeout
+    }
+}
+
+/// The parts of a node that the services use.
+pub struct Handles {
+    pub consensus: Consensus,
+    pub store: Store,
+    pub limit: Arc<StoreLimit>,
+    pub hub: Arc<Hub>,
+    pub lessor: Arc<Lessor>,
+    pub engine: Arc<Engine>,
+    pub published: Arc<Published>,
+    pub tokens: Arc<Tokens>,
+    pub passwords: Arc<Passwords>,
+    pub peers: Peers,
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub settings: RpcSettings,
+    /// The runtime whose blocking pool runs long reads.
+    pub long_reads: Handle,
+    pub audit_log: Option<Arc<AuditLog>>,
+    /// Ends open streams and waiting calls when the server stops.
+    pub shutdown: CancellationToken,
+}
+
+/// Builds the services for clients and for peers. Must be called on the runtime.
+pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
+    services_within(handles, None)
+}
+
+/// Like [`services`], for a member that may have a memory limit.
+pub fn services_within(
+    handles: Handles,
+    memory_bytes: Option<usize>,
+) -> (GrpcServices, Arc<LocalPeerCalls>) {
+    for (method, _) in api::METHODS.iter() {
+        // Registers the histogram, so that it appears before the first call.
+        method.seconds();
+    }
+    tokio::spawn(watches::cancel_suspended(Arc::downgrade(&handles.hub)));
+    let turns = max_turns(memory_bytes);
+    let api = Arc::new(handles.api(turns));
+    let for_peers = LocalPeerCalls {
+        times: api.lease.times.clone(),
+        cluster: api.cluster.clone(),
+        hashing: api.maintenance.hashing.clone(),
+    };
+    let request_bytes = memory_bytes.map_or(REQUEST_BYTES, |bytes| bytes / 8);
+    let services = GrpcServices::new(api, turns, request_bytes);
+    (services, Arc::new(for_peers))
+}
+
+impl Handles {
+    /// `turns` is how many long tasks of one kind may run at once.
+    fn api(&self, turns: usize) -> Api {
+        let settings = &self.settings;
+        let max_message_bytes = settings
+            .max_request_bytes
+            .saturating_add(MESSAGE_OVERHEAD_BYTES);
+        let auditor = self.audit_log.clone().map(|log| Auditor {
+            log,
+            authorizer: self.authorizer(),
+        });
+        let memory = MemoryBudget::new(
+            settings.max_inflight_bytes,
+            turns,
+            settings.request_timeout(),
+        );
+        let memory = Arc::new(memory);
+        let contenders = Arc::new(Contenders {
+            kv: Arc::new(self.kv(memory.clone())),
+            lease: Arc::new(self.lease(memory, turns)),
+            watches: Watches {
+                hub: self.hub.clone(),
+                authorizer: self.authorizer(),
+            },
+            consensus: self.consensus.clone(),
+            shutdown: self.shutdown.clone(),
+        });
+        let cluster = Arc::new(ClusterService {
+            consensus: self.consensus.clone(),
+            published: self.published.clone(),
+            peers: self.peers.clone(),
+            header: self.header(),
+            authorizer: self.authorizer(),
+            settings: settings.clone(),
+        });
+        Api {
+            kv: contenders.kv.clone(),
+            watch: Arc::new(WatchService {
+                watches: contenders.watches.clone(),
+                header: self.header(),
+                auditor: auditor.clone(),
+                fragment_bytes: max_message_bytes,
+                progress_interval: settings.progress_notify_interval,
+            }),
+            lease: contenders.lease.clone(),
+            console: ConsoleService::new(
+                contenders.kv.clone(),
+                contenders.lease.clone(),
+                cluster.clone(),
+                turns,
+            ),
+            cluster,
+            maintenance: self.maintenance(),
+            auth: AuthService {
+                consensus: self.consensus.clone(),
+                engine: self.engine.clone(),
+                header: self.header(),
+                authorizer: self.authorizer(),
+                passwords: self.passwords.clone(),
+                tokens: self.tokens.clone(),
+            },
+            contenders,
+            space: SpaceService {
+                consensus: self.consensus.clone(),
+                store: self.store.clone(),
+                header: self.header(),
+                authorizer: self.authorizer(),
+                turns: Arc::new(Semaphore::new(turns)),
+                samples: Default::default(),
+                limit: self.limit.clone(),
+                published: self.published.clone(),
+            },
+            health: HealthService {
+                shutdown: self.shutdown.clone(),
+            },
+            reflection: ReflectionService::new(Builder::build_v1),
+            alpha_reflection: ReflectionService::new(Builder::build_v1alpha),
+            consensus: self.consensus.clone(),
+            leadership: Leadership::follow(self.consensus.clone(), settings.election_timeout),
+            authorizer: self.authorizer(),
+            auditor,
+            tracer: settings.traces.clone().map(Tracer::start),
+            max_message_bytes,
+        }
+    }
+
+    fn kv(&self, memory: Arc<MemoryBudget>) -> KvService {
+        KvService {
+            consensus: self.consensus.clone(),
+            reader: KvReader {
+                store: self.store.clone(),
+                header: self.header(),
+                memory,
+                max_response_bytes: self.settings.max_response_bytes,
+                long_reads: self.long_reads.clone(),
+            },
+            limit: self.limit.clone(),
+            authorizer: self.authorizer(),
+            max_request_bytes: self.settings.max_request_bytes,
+            max_txn_ops: self.settings.max_txn_ops,
+        }
+    }
+
+    fn lease(&self, memory: Arc<MemoryBudget>, turns: usize) -> LeaseService {
+        LeaseService {
+            consensus: self.consensus.clone(),
+            engine: self.engine.clone(),
+            lessor: self.lessor.clone(),
+            times: Arc::new(LeaseTimes {
+                consensus: self.consensus.clone(),
+                lessor: self.lessor.clone(),
+                engine: self.engine.clone(),
+                peers: self.peers.clone(),
+                request_timeout: self.settings.request_timeout(),
+                key_turns: Arc::new(Semaphore::new(turns)),
+            }),
+            header: self.header(),
+            limit: self.limit.clone(),
+            authorizer: self.authorizer(),
+            memory,
+            list_turns: Arc::new(Semaphore::new(turns)),
+        }
+    }
+
+    fn maintenance(&self) -> MaintenanceService {
+        let quota_bytes = quota::shown(self.limit.quota_bytes);
+        crate::metrics::SERVER_QUOTA_BACKEND_BYTES.set(quota_bytes);
+        MaintenanceService {
+            consensus: self.consensus.clone(),
+            store: self.store.clone(),
+            published: self.published.clone(),
+            header: self.header(),
+            authorizer: self.authorizer(),
+            hashing: Hashing {
+                store: self.store.clone(),
+                header: self.header(),
+                turn: Arc::new(Semaphore::new(1)),
+            },
+            snapshots: Snapshots::new(self.store.clone(), self.shutdown.clone()),
+            defragmenting: Arc::default(),
+            limit: self.limit.clone(),
+        }
+    }
+
+    fn header(&self) -> HeaderSource {
+        HeaderSource {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+            consensus: self.consensus.clone(),
+            store: self.store.clone(),
+        }
+    }
+
+    fn authorizer(&self) -> Arc<Authorizer> {
+        let (published, tokens) = (self.published.clone(), self.tokens.clone());
+        Arc::new(Authorizer::new(published, tokens, self.consensus.clone()))
+    }
+}

@@ -1,0 +1,137 @@
+//! The plain HTTP paths of the client, metrics and peer ports.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::any;
+use http::{Method, StatusCode, Uri, header};
+use tower::ServiceExt as _;
+
+use super::{Console, Gateway, MemberProbe, RouteState, health, paths};
+use crate::metrics;
+use crate::net::response::{GetOnly, error, json, method_not_allowed, not_found};
+use crate::net::{AllowLists, ClientInfo, GrpcChannel, access};
+use crate::proto::JsonMember;
+
+/// The paths of a client listener. Without a gateway there is nothing below
+/// `/v3/` (`--enable-grpc-gateway=false`).
+pub fn router(
+    state: RouteState,
+    access: Arc<AllowLists>,
+    gateway: Option<Gateway>,
+    console: Option<Console>,
+) -> Router {
+    let mut router = probes()
+        .route("/version", any(version))
+        .route("/debug/vars", any(debug_vars));
+    if let Some(gateway) = gateway {
+        let gateway = any(move |state, request| call_gateway(gateway, state, request));
+        router = router.route("/v3", any(gateway_root));
+        for path in ["/v3/", "/v3/{*path}", "/v3beta/", "/v3beta/{*path}"] {
+            router = router.route(path, gateway.clone());
+        }
+    }
+    if let Some(console) = console {
+        router = router.merge(console.routes());
+    }
+    let router = router.fallback(async || not_found()).with_state(state);
+    access::guard(access, paths::normalize(router))
+}
+
+pub fn metrics_router(state: RouteState) -> Router {
+    paths::normalize(probes().fallback(async || not_found()).with_state(state))
+}
+
+/// The paths of the peer port. The service `members` handles etcd's HTTP protocol between members.
+/// Members that run stele use gRPC on the same port.
+pub fn peer_router(state: RouteState, members: GrpcChannel) -> Router {
+    let members = members.map_request(|request: Request| request.map(tonic::body::Body::new));
+    let router = Router::new()
+        .route("/version", any(version))
+        .route("/members", any(self::members))
+        .fallback_service(members)
+        .with_state(state);
+    paths::normalize(router)
+}
+
+fn probes() -> Router<RouteState> {
+    health::routes().route("/metrics", any(scrape))
+}
+
+async fn version(_: GetOnly, State(state): State<RouteState>) -> Response {
+    let (server, storage) = (state.server_version, state.storage_version);
+    let cluster = state.member().and_then(MemberProbe::cluster_version);
+    let cluster = cluster.as_deref().unwrap_or("not_decided");
+    // The keys are in etcd's order. Versions need no escaping.
+    let body =
+        format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#);
+    json(StatusCode::OK, body)
+}
+
+async fn members(_: GetOnly, State(state): State<RouteState>) -> Response {
+    let Some(member) = state.member() else {
+        return error(StatusCode::SERVICE_UNAVAILABLE, "the member is starting");
+    };
+    let (cluster_id, members) = member.members();
+    let members: Vec<JsonMember> = members.iter().map(JsonMember::from).collect();
+    let headers = [("X-Etcd-Cluster-ID", format!("{cluster_id:x}"))];
+    let body = serde_json::to_string(&members).expect("members are plain data") + "\n";
+    (headers, json(StatusCode::OK, body)).into_response()
+}
+
+async fn scrape(State(state): State<RouteState>, method: Method) -> Response {
+    if method != Method::GET && method != Method::HEAD {
+        return method_not_allowed();
+    }
+    metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT.inc();
+    if let Some(member) = state.member() {
+        member.refresh_metrics();
+    }
+    let text = metrics::render();
+    metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT.dec();
+    metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL
+        .with_label_values(&["200"])
+        .inc();
+    ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
+}
+
+/// Reports a few process variables, under the names that etcd publishes with Go's `expvar`.
+async fn debug_vars(_: GetOnly, State(state): State<RouteState>) -> Response {
+    let status = state.member().map(MemberProbe::status).unwrap_or_default();
+    let body = serde_json::json!({
+        "cmdline": std::env::args_os()
+            .map(|arg| arg.to_string_lossy().into_owned())
+            .collect::<Vec<_>>(),
+        "file_descriptor_limit": metrics::OS_FD_LIMIT.get(),
+        "raft.status": {
+            "id": format!("{:x}", status.member_id),
+            "term": status.term,
+            "lead": format!("{:x}", status.leader),
+            "commit": status.committed_index,
+            "applied": status.applied_index,
+        },
+    });
+    json(StatusCode::OK, body.to_string())
+}
+
+/// Redirects `/v3` to `/v3/`, as Go's router does.
+async fn gateway_root(method: Method, uri: Uri) -> Response {
+    paths::redirection(&method, "/v3/", uri.query())
+}
+
+/// The gateway does not authenticate by certificate. As in etcd, a client whose certificate names a
+/// user is refused instead of being treated as anonymous.
+async fn call_gateway(gateway: Gateway, state: State<RouteState>, request: Request) -> Response {
+    let client = request.extensions().get::<Arc<ClientInfo>>();
+    let common_name = client.and_then(|client| client.common_name.as_deref());
+    if common_name.is_some_and(|name| !name.is_empty())
+        && state.member().is_some_and(MemberProbe::is_auth_enabled)
+    {
+        let text = "CommonName of client sending a request against gateway will be ignored and \
+                    not used as expected";
+        return error(StatusCode::BAD_REQUEST, text);
+    }
+    gateway.respond(request).await
+}

@@ -1,0 +1,229 @@
+//! Checks that this member has the same keys and auth revision as the members that run etcd.
+//!
+//! In a mixed cluster, etcd and stele apply the same entries, so a bug in either could make their
+//! data diverge. etcd's data counts as correct, because the cluster ran etcd first. A stele member
+//! whose data differs must stop before it votes for more writes or sends its state to others.
+//!
+//! The member keeps running, and only logs the difference, if its data matches at least one voter
+//! that runs etcd or a majority of all voters. Without this exception, one damaged etcd member
+//! could stop the whole cluster.
+//!
+//! The keys are compared by hash. The auth revision comes from the entries that etcd proposes; see
+//! [`EtcdAuth`]. It counts as a difference only for a member that issues simple tokens. For other
+//! members it is only logged.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use thiserror::Error;
+use tracing::{error, info, warn};
+
+use super::check_hash::{Subject, ask_others, own_hash};
+use crate::cluster::consensus::Consensus;
+use crate::state::machine::EtcdAuth;
+
+/// The pause before the first comparison. Also used after a comparison that was inconclusive or
+/// found this member's data to be wrong.
+const SHORT_PAUSE: Duration = Duration::from_secs(2);
+
+/// The pause after a comparison that confirmed this member's data.
+const LONG_PAUSE: Duration = Duration::from_secs(60);
+
+/// The pause is at least this many times as long as the last comparison took. A comparison reads
+/// all keys on every member, so a fixed pause would keep a large store busy most of the time.
+const PAUSE_FACTOR: u32 = 30;
+
+/// How long the other members get to apply the revision that this member has hashed.
+const LAG: Duration = Duration::from_millis(200);
+
+/// This member's data differs from that of the members that run etcd.
+#[derive(Debug, Error)]
+pub enum Divergence {
+    #[error(
+        "at revision {revision} this member's keys differ from those of etcd (member \
+         {etcd_member:x}); known causes are bugs of etcd: its compaction loses a key that one \
+         transaction has deleted and put again, and 3.5 checks no permissions during an alarm"
+    )]
+    Keys { revision: i64, etcd_member: u64 },
+    #[error(
+        "this member's users and roles differ from those of etcd (member {etcd_member:x}), whose \
+         auth revision is higher by {revisions}"
+    )]
+    Auth { revisions: u64, etcd_member: u64 },
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// No voter that runs etcd gave a comparable hash.
+    Unknown,
+    Equal,
+    /// This member's data is confirmed, and the given member differs.
+    OtherDiffers(u64),
+    DiffersFrom(u64),
+}
+
+/// Runs until this member's data differs from etcd's in two comparisons in a row. Returns `None` if
+/// consensus stops first.
+pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
+    let (mut pause, mut last) = (SHORT_PAUSE, Verdict::Unknown);
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = consensus.stopped() => return None,
+        }
+        pause = SHORT_PAUSE;
+        let has_etcd = subject
+            .others()
+            .any(|id| subject.peers.etcd_link(id).is_some());
+        if !has_etcd || consensus.read_barrier().await.is_err() {
+            continue;
+        }
+        let began = Instant::now();
+        let (revision, verdict) = compare(&subject).await;
+        let rest = PAUSE_FACTOR * began.elapsed().saturating_sub(LAG);
+        match (&verdict, &last) {
+            (Verdict::Unknown, _) => {
+                pause = rest.max(SHORT_PAUSE);
+                continue;
+            }
+            (&Verdict::DiffersFrom(etcd_member), Verdict::DiffersFrom(_)) => {
+                return Some(
+                    match proven_lead(subject.published.etcd_auth(etcd_member)) {
+                        0 => Divergence::Keys {
+                            revision,
+                            etcd_member,
+                        },
+                        revisions => Divergence::Auth {
+                            revisions,
+                            etcd_member,
+                        },
+                    },
+                );
+            }
+            (Verdict::DiffersFrom(_), _) => {}
+            (Verdict::OtherDiffers(id), _) => {
+                error!(
+                    member = format!("{id:x}"),
+                    revision, "the member's data differ from those of the others"
+                );
+                pause = rest.max(LONG_PAUSE);
+            }
+            (Verdict::Equal, _) => {
+                if last != Verdict::Equal {
+                    info!(revision, "this member has the same keys as etcd");
+                }
+                pause = rest.max(LONG_PAUSE);
+            }
+        }
+        last = verdict;
+    }
+}
+
+/// Returns the revision that was compared, and the result.
+async fn compare(subject: &Subject) -> (i64, Verdict) {
+    let own = match own_hash(&subject.store).await {
+        Ok(found) => found,
+        Err(error) => {
+            warn!(%error, "the keys were not compared with etcd's");
+            return (0, Verdict::Unknown);
+        }
+    };
+    tokio::time::sleep(LAG).await;
+    let mut answers = ask_others(subject, own).await;
+    let (revision, own) = (own.at, own.answer);
+    answers.retain(|_, answer| answer.compact_revision == own.compact_revision);
+    let mut is_equal: BTreeMap<u64, bool> = answers
+        .iter()
+        .map(|(id, answer)| (*id, answer.hash == own.hash))
+        .collect();
+    for id in subject
+        .others()
+        .filter(|id| subject.peers.etcd_link(*id).is_some())
+    {
+        let auth = subject.published.etcd_auth(id);
+        if auth.revisions_ahead > 0 {
+            warn!(
+                member = format!("{id:x}"),
+                revisions = auth.revisions_ahead,
+                "etcd has used a higher auth revision than this member has; compare the users and \
+                 roles with `stele check cluster`"
+            );
+        }
+        // A member without a comparable hash stays unknown. Otherwise a compaction could hide the
+        // members that confirm this one.
+        if proven_lead(auth) > 0 {
+            is_equal.entry(id).and_modify(|is_equal| *is_equal = false);
+        }
+    }
+    is_equal.insert(subject.member_id, true);
+    let members = subject.published.members();
+    let voters = members
+        .iter()
+        .filter(|member| !member.is_learner)
+        .map(|member| Voter {
+            id: member.id,
+            is_etcd: subject.peers.etcd_link(member.id).is_some(),
+            is_equal: is_equal.get(&member.id).copied(),
+        });
+    (revision, judge(&voters.collect::<Vec<_>>()))
+}
+
+/// By how much an etcd member's auth revision is certainly higher than this member's.
+fn proven_lead(auth: EtcdAuth) -> u64 {
+    match auth.has_simple_tokens {
+        true => auth.revisions_ahead,
+        false => 0,
+    }
+}
+
+struct Voter {
+    id: u64,
+    is_etcd: bool,
+    /// Whether its data equals this member's. `None` if it gave no comparable hash.
+    is_equal: Option<bool>,
+}
+
+fn judge(voters: &[Voter]) -> Verdict {
+    let of_etcd = |is_equal| {
+        voters
+            .iter()
+            .find(|each| each.is_etcd && each.is_equal == Some(is_equal))
+    };
+    let equal = voters
+        .iter()
+        .filter(|each| each.is_equal == Some(true))
+        .count();
+    match (of_etcd(true), of_etcd(false)) {
+        (None, None) => Verdict::Unknown,
+        (Some(_), None) => Verdict::Equal,
+        (None, Some(other)) if equal <= voters.len() / 2 => Verdict::DiffersFrom(other.id),
+        (_, Some(other)) => Verdict::OtherDiffers(other.id),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `voters` has one character per voter: `E` for etcd and `S` for stele. Lower case means that
+    /// the voter's hash differs from ours. `?` is an etcd voter that did not respond.
+    fn verdict(voters: &str) -> Verdict {
+        let voter = |(id, letter): (u64, char)| Voter {
+            id,
+            is_etcd: "Ee?".contains(letter),
+            is_equal: (letter != '?').then(|| letter.is_uppercase()),
+        };
+        judge(&(1..).zip(voters.chars()).map(voter).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_member_leaves_unless_an_etcd_or_a_majority_confirms_it() {
+        assert_eq!(verdict("EEE"), Verdict::Equal);
+        assert_eq!(verdict("S??"), Verdict::Unknown);
+        assert_eq!(verdict("eee"), Verdict::DiffersFrom(1));
+        assert_eq!(verdict("S?e"), Verdict::DiffersFrom(3));
+        assert_eq!(verdict("Sse"), Verdict::DiffersFrom(3));
+        assert_eq!(verdict("SEe"), Verdict::OtherDiffers(3));
+        assert_eq!(verdict("SSe"), Verdict::OtherDiffers(3));
+    }
+}

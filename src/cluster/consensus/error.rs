@@ -1,0 +1,56 @@
+//! The errors that can occur when consensus starts or a command is proposed.
+
+use thiserror::Error;
+
+use crate::formats::wal::WalError;
+use crate::state::machine::CommandError;
+use crate::state::storage::StorageError;
+
+/// Why consensus could not start.
+#[derive(Debug, Error)]
+pub enum ConsensusStartError {
+    #[error(transparent)]
+    Log(#[from] WalError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("starting raft: {0}")]
+    Raft(#[from] raft::Error),
+    #[error("starting a thread: {0}")]
+    Thread(#[from] std::io::Error),
+    #[error("entry {index} of the raft log is not the one the store has applied last")]
+    OtherHistory { index: u64 },
+}
+
+/// Why a proposal has no reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum ProposeError {
+    /// The command was committed, but the state machine refused it. Nothing has changed.
+    #[error(transparent)]
+    Rejected(CommandError),
+    #[error("request is too large")]
+    TooLarge,
+    #[error("too many requests")]
+    TooManyRequests,
+    #[error("no leader")]
+    NoLeader,
+    #[error("leader changed")]
+    LeaderChanged,
+    #[error("request timed out")]
+    Timeout,
+    /// The leader was lost while the request waited.
+    #[error("request timed out, possibly due to previous leader failure")]
+    TimeoutLeaderFailed,
+    /// The leader, or a majority, was out of reach while the request waited.
+    #[error("request timed out, possibly due to connection lost")]
+    TimeoutConnectionLost,
+    #[error("request timed out, leader transfer took too long")]
+    LeaderTransferTimeout,
+    /// The operation requires the leader, and this member is not the leader.
+    #[error("not leader")]
+    NotLeader,
+    /// Not every member supports this command yet.
+    #[error("not capable")]
+    NotCapable,
+    #[error("server stopped")]
+    Stopped,
+}

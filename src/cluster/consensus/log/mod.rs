@@ -1,0 +1,122 @@
+//! Opens the raft log at startup, and makes it consistent with the store.
+//!
+//! The log and the store become durable independently. Usually the log is ahead, and the entries
+//! that the store lacks are applied again. The store can be ahead after a crash during a snapshot
+//! install, or in a copy of a live directory. In that case the log is emptied, and continues from
+//! the store's applied index. This is safe because the store contains only committed entries.
+
+mod raft_engine;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use super::error::ConsensusStartError;
+use super::replica::{Recovered, StoredLog};
+use crate::formats::entries::adding_founder;
+use crate::formats::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
+use crate::proto::etcdserverpb::Member;
+use crate::state::machine::members::FIRST_APPLIED;
+use raft_engine::OldFiles;
+
+/// Opens, converts or creates a member's log. `applied` is the index and term of the last entry
+/// that the store has applied, and `members` is the store's member list, sorted by id. See
+/// [`Wal::open`] for `history_entries`.
+pub(super) fn open(
+    settings: &WalSettings,
+    owner: Metadata,
+    applied: (u64, u64),
+    members: &[Member],
+    history_entries: u64,
+) -> Result<Wal, ConsensusStartError> {
+    let old_files = OldFiles::find(&*settings.dir)?;
+    let log = match Wal::open(settings, owner.member_id, applied.0, history_entries)? {
+        Some(log) => log,
+        None => match old_files.convert(settings, owner, applied.0)? {
+            Some(log) => log,
+            None => create(settings, owner, applied, members)?,
+        },
+    };
+    if log.term(applied.0) != Some(applied.1) {
+        restart_after(&log, applied)?;
+    }
+    old_files.remove()?;
+    // A member that joins later needs a snapshot, because the cluster's initial state may contain
+    // data that is not in the log, for example after a restore. Every member trims its first entry,
+    // so any leader has to send a snapshot.
+    log.trim(FIRST_APPLIED.0.min(applied.0));
+    Ok(log)
+}
+
+fn create(
+    settings: &WalSettings,
+    owner: Metadata,
+    applied: (u64, u64),
+    members: &[Member],
+) -> Result<Wal, WalError> {
+    let (index, term) = applied;
+    if index > FIRST_APPLIED.0 {
+        return Err(WalError::NoLog(settings.dir.path().to_owned()));
+    }
+    // A founding member starts in term 1, so that its first election results in term 2, as in etcd
+    // (GEN-6). A member that joins has no term.
+    let hard_state = HardState {
+        term,
+        commit: index,
+        ..HardState::default()
+    };
+    // As in etcd, a founder's log begins with one entry per founder, so all founders have the same
+    // log. Applying these entries changes nothing, because the state already has the members.
+    let founders = if index > 0 { members } else { &[] };
+    let adding = |(index, founder)| Entry {
+        index,
+        term,
+        ..adding_founder(founder)
+    };
+    let entries: Vec<Entry> = (1..).zip(founders).map(adding).collect();
+    Wal::create(settings, owner, (0, 0), &hard_state, &entries)
+}
+
+/// Empties a log that lacks the last applied entry.
+fn restart_after(log: &Wal, applied: (u64, u64)) -> Result<(), ConsensusStartError> {
+    let (index, term) = applied;
+    let mut hard_state = log.hard_state();
+    if index <= hard_state.commit {
+        return Err(ConsensusStartError::OtherHistory { index });
+    }
+    tracing::warn!(
+        applied = index,
+        "last-index" = log.last_index(),
+        "the store is ahead of the raft log, which restarts after it; the member stopped \
+         while it installed a snapshot, or was copied while it ran, or its log lost its end"
+    );
+    if hard_state.term < term {
+        (hard_state.term, hard_state.vote) = (term, 0);
+    }
+    hard_state.commit = index;
+    Ok(log.write(Some(applied), &[], Some(hard_state))?)
+}
+
+/// The state with which raft starts.
+pub(super) fn recovered(log: &Wal, applied_index: u64) -> Recovered {
+    let mut hard_state = log.hard_state();
+    // A new commit index is usually persisted only with the next write to the log, so the store's
+    // applied index may be higher.
+    hard_state.commit = hard_state.commit.max(applied_index);
+    Recovered {
+        hard_state,
+        truncated: log.base(),
+        last_index: log.last_index(),
+    }
+}
+
+impl StoredLog for Arc<Wal> {
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> raft::Result<Vec<Entry>> {
+        let entries = self.read(low, high, max_bytes);
+        entries.map_err(|error| raft::StorageError::Other(error.into()).into())
+    }
+
+    fn term(&self, index: u64) -> raft::Result<u64> {
+        Wal::term(self, index).ok_or_else(|| raft::StorageError::Unavailable.into())
+    }
+}

@@ -1,0 +1,489 @@
+//! The handle through which other modules propose commands, wait at read barriers and ask for the
+//! status.
+//!
+//! A proposal gets a typed reply within the request timeout. `Ok` means durable, applied and
+//! visible (invariant 1 in ARCHITECTURE.md). A refusal by the state machine means that nothing has
+//! changed. After a timeout the command may still take effect (GEN-13).
+//!
+//! Proposals and reads are queued for the *drive loop*, which runs raft. *Permits* limit the number
+//! and the total size of the proposals in flight.
+
+mod batch;
+mod permits;
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+use super::error::ProposeError;
+use super::queues::callers::{CallerQueue, CallerQueues, Refused};
+use super::queues::channel::{Sender, TrySendError};
+use super::queues::inbox::DriveEvent;
+use super::queues::waiter::{Milestone, Reader, Waiter};
+use super::replica::{Progress, Proposal};
+use super::settings::ConsensusSettings;
+use super::shared::{GroupStatus, SharedState};
+use crate::formats::entries;
+use crate::metrics;
+use crate::proto::etcdserverpb::TxnRequest;
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::state::machine::Published;
+use crate::state::machine::command::{Body, CommandError, Header, Origin, Reply, Request};
+use batch::Callers;
+pub use batch::{ProposalBatch, timeout_at};
+use permits::{PERMITS, Permits};
+
+/// Limit on readers that wait for a read index. The limits on client connections are normally
+/// reached before this one.
+const MAX_READERS: usize = 1 << 16;
+
+/// Extra queue capacity for proposals with `Priority::First`, which need no permit.
+const FIRST_PROPOSALS: usize = 256;
+
+/// The queue has room for all proposals in flight.
+const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
+
+/// Limit on committed entries that wait to be applied. Above it, proposals are refused (LIM-7).
+const MAX_APPLY_BACKLOG: u64 = 5000;
+
+/// prost decodes at most this many levels of messages inside a command. Earlier releases of stele
+/// cannot decode a deeper command, and would stop on finding it in the log.
+const MAX_MESSAGE_LEVELS: usize = 100;
+
+/// The public handle of consensus. Cheap to clone.
+#[derive(Clone)]
+pub struct Consensus {
+    inner: Arc<ConsensusInner>,
+}
+
+struct ConsensusInner {
+    drive: Sender<DriveEvent>,
+    shared: Arc<SharedState>,
+    published: Arc<Published>,
+    permits: Permits,
+    last_id: AtomicU64,
+    max_request_bytes: usize,
+    request_timeout: Duration,
+    election_timeout: Duration,
+}
+
+/// An `Ordinary` command needs a permit. A `First` command is accepted even under overload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Priority {
+    Ordinary,
+    First,
+}
+
+impl Consensus {
+    pub(super) fn new(
+        settings: &ConsensusSettings,
+        first_id: u64,
+        drive: Sender<DriveEvent>,
+        shared: Arc<SharedState>,
+        published: Arc<Published>,
+    ) -> Consensus {
+        let inner = ConsensusInner {
+            drive,
+            shared,
+            published,
+            permits: Permits::new(),
+            last_id: AtomicU64::new(first_id),
+            max_request_bytes: settings.max_request_bytes,
+            request_timeout: settings.request_timeout(),
+            election_timeout: settings.election_timeout,
+        };
+        Consensus {
+            inner: Arc::new(inner),
+        }
+    }
+
+    /// Proposes a command, and returns its reply once it is durable and applied. The
+    /// machine checks the permissions of `origin`.
+    ///
+    /// # Errors
+    /// See [`ProposeError`]. After `Timeout` or `Stopped` the command may still take
+    /// effect.
+    pub fn propose<R: Request>(
+        &self,
+        origin: Origin,
+        request: R,
+    ) -> impl Future<Output = Result<R::Reply, ProposeError>> {
+        self.propose_as(origin, request, Priority::Ordinary, Milestone::Applied)
+    }
+
+    /// Like [`Consensus::propose`], but without the overload limits. It is for the member's
+    /// own commands, and the caller must bound their number.
+    pub async fn propose_first<R: Request>(&self, request: R) -> Result<R::Reply, ProposeError> {
+        self.propose_as(Origin::Member, request, Priority::First, Milestone::Applied)
+            .await
+    }
+
+    /// Like [`Consensus::propose_first`], but returns as soon as the command is committed. The
+    /// caller does not learn whether the machine accepts the command.
+    pub async fn commit_first(
+        &self,
+        request: impl Request<Reply = ()>,
+    ) -> Result<(), ProposeError> {
+        self.propose_as(
+            Origin::Member,
+            request,
+            Priority::First,
+            Milestone::Committed,
+        )
+        .await
+    }
+
+    async fn propose_as<R: Request>(
+        &self,
+        origin: Origin,
+        request: R,
+        priority: Priority,
+        until: Milestone,
+    ) -> Result<R::Reply, ProposeError> {
+        let _pending = Pending::begin();
+        let began = batch::now();
+        let submitted = pin!(self.submit(origin, request, priority, until));
+        let outcome = match timeout_at(began + self.inner.request_timeout, submitted).await {
+            None | Some(Err(ProposeError::Timeout)) => Err(self.cause_of_timeout(began.into_std())),
+            Some(outcome) => outcome,
+        };
+        if let Err(error) = &outcome
+            && !matches!(error, ProposeError::Rejected(_))
+        {
+            metrics::SERVER_PROPOSALS_FAILED_TOTAL.inc();
+        }
+        Ok(R::unwrap_reply(outcome?).expect("the machine answers a request with its own reply"))
+    }
+
+    async fn submit(
+        &self,
+        origin: Origin,
+        request: impl Request,
+        priority: Priority,
+        until: Milestone,
+    ) -> Result<Reply, ProposeError> {
+        let inner = &*self.inner;
+        if inner.shared.lifecycle.is_stopped() || inner.shared.membership.is_removed() {
+            return Err(ProposeError::Stopped);
+        }
+        // After startup, wait until the existing log has been applied.
+        inner.shared.lifecycle.caught_up().await;
+        if priority == Priority::Ordinary && inner.shared.raft.apply_backlog() > MAX_APPLY_BACKLOG {
+            return Err(ProposeError::TooManyRequests);
+        }
+        let mut header = origin.header(inner.last_id.fetch_add(1, Ordering::Relaxed) + 1);
+        let body = request.into();
+        match self.check(&mut header, &body) {
+            // This member may not have applied an acknowledged change of permissions yet. Catch up,
+            // and check again.
+            Err(ProposeError::Rejected(CommandError::Denied(_))) => {
+                Box::pin(self.read_barrier()).await?;
+                self.check(&mut header, &body)?;
+            }
+            checked => checked?,
+        }
+        let (reply, outcome) = oneshot::channel();
+        let mut proposal = self.encode(header, body, reply, until)?;
+        if priority == Priority::Ordinary {
+            let bytes = proposal.entry.data.len();
+            proposal.waiter.permit = Some(inner.permits.acquire(bytes).await?);
+        }
+        batch::add(self, |callers| callers.proposals.push(proposal));
+        outcome.await.unwrap_or(Err(ProposeError::Stopped))
+    }
+
+    /// Refuses a command that some member could not decode, or that etcd and stele would apply
+    /// differently. If all members run stele, such a command is only marked in its header.
+    fn check(&self, header: &mut Header, body: &Body) -> Result<(), ProposeError> {
+        if matches!(body, Body::Txn(txn) if message_levels(txn) > MAX_MESSAGE_LEVELS) {
+            return Err(ProposeError::TooLarge);
+        }
+        let published = &*self.inner.published;
+        if !published.uses_etcd_format() {
+            return Ok(());
+        }
+        let checked = match body {
+            Body::Txn(txn) => entries::check_beside_etcd(txn, header, published),
+            _ => entries::check_beside_etcd_3_5(body, header, published),
+        };
+        if checked.is_err() && published.is_stele_only() {
+            header.is_refused_beside_etcd = true;
+            return Ok(());
+        }
+        checked.map_err(ProposeError::Rejected)
+    }
+
+    /// Encodes a command in the format that all members can read.
+    fn encode(
+        &self,
+        mut header: Header,
+        body: Body,
+        reply: oneshot::Sender<Result<Reply, ProposeError>>,
+        until: Milestone,
+    ) -> Result<Proposal<Waiter>, ProposeError> {
+        let inner = &*self.inner;
+        if !inner.published.may_propose(&body) {
+            return Err(ProposeError::NotCapable);
+        }
+        let (id, published) = (header.id, &*inner.published);
+        header.is_beside_etcd = matches!(body, Body::AuthChange(_)) && published.has_etcd();
+        let leader_term = body.leader_term();
+        let waiter = Waiter {
+            reply,
+            until,
+            changes_data_only: body.changes_data_only(),
+            permit: None,
+        };
+        let entry = match published.uses_etcd_format() {
+            true => entries::encode(header, body, || published.stele_members()),
+            false => entries::in_first_format(header, body),
+        };
+        if entry.data.len() > inner.max_request_bytes {
+            return Err(ProposeError::TooLarge);
+        }
+        Ok(Proposal {
+            id,
+            entry,
+            leader_term,
+            waiter,
+        })
+    }
+
+    /// Queues proposals and reads for the drive loop. If a queue is full or closed, the callers
+    /// that it refuses get an error.
+    fn enqueue(&self, callers: &mut Callers) {
+        let waiting = &self.inner.shared.waiting;
+        let for_proposals = add_or_fail(
+            &waiting.proposals,
+            &mut callers.proposals,
+            |proposal, error| {
+                // Sending fails if the caller has given up.
+                let _ = proposal.waiter.reply.send(Err(error));
+            },
+        );
+        let for_readers = add_or_fail(&waiting.readers, &mut callers.readers, Reader::fail);
+        if for_proposals || for_readers {
+            // A failed send is harmless. If the inbox is full, the loop is awake and will check the
+            // queues. If the loop has ended, it has closed the queues and dropped the callers.
+            let _ = self.inner.drive.try_send(DriveEvent::Waiting);
+        }
+    }
+
+    fn send(&self, event: DriveEvent) -> Result<(), ProposeError> {
+        match self.inner.drive.try_send(event) {
+            Ok(()) if self.inner.shared.waiting.is_closed() => Err(ProposeError::Stopped),
+            Ok(()) => Ok(()),
+            Err(TrySendError::Full(_)) => Err(ProposeError::TooManyRequests),
+            Err(TrySendError::Disconnected(_)) => Err(ProposeError::Stopped),
+        }
+    }
+
+    /// Chooses among etcd's three timeout errors, as its `parseProposeCtxErr` does.
+    fn cause_of_timeout(&self, began: Instant) -> ProposeError {
+        let shared = &self.inner.shared;
+        let two_elections = 2 * self.inner.election_timeout.as_millis() as u64;
+        if shared.raft.lost_leader_since(began, two_elections) {
+            ProposeError::TimeoutLeaderFailed
+        } else if shared.raft.lost_contact_since(began) {
+            ProposeError::TimeoutConnectionLost
+        } else {
+            ProposeError::Timeout
+        }
+    }
+
+    /// Returns when this member has applied every write that any member acknowledged before
+    /// the call (GEN-10, GEN-15).
+    ///
+    /// In a one-member cluster this returns at once, because the member applies each write before
+    /// acknowledging it. Members of a larger cluster ask the leader for a read index. Concurrent
+    /// readers share one request.
+    ///
+    /// # Errors
+    /// `LeaderChanged` after an election, `Timeout` after the request timeout.
+    pub fn read_barrier(&self) -> impl Future<Output = Result<(), ProposeError>> {
+        self.barrier(Milestone::Applied)
+    }
+
+    /// Like [`Consensus::read_barrier`], but does not wait for the apply thread. When it returns, a
+    /// majority has confirmed the leader after the call began. If this member is that leader, its
+    /// commit index covers every write that any member acknowledged before the call.
+    pub fn confirm_leader(&self) -> impl Future<Output = Result<(), ProposeError>> {
+        self.barrier(Milestone::Committed)
+    }
+
+    /// Waits until this member has applied each grant and revocation of the lease that it knows to
+    /// be committed. Usually there is none. The caller must set a timeout.
+    pub async fn lease_entries_applied(&self, id: i64) {
+        let shared = &self.inner.shared;
+        let committed_index = shared.raft.committed_index();
+        shared.lease_entries.wait(id, committed_index).await;
+    }
+
+    /// The last grant or revocation of the lease that is committed but not applied here.
+    pub fn unapplied_lease_entry(&self, id: i64) -> Option<entries::LeaseEntry> {
+        let shared = &self.inner.shared;
+        shared.lease_entries.last(id, shared.raft.committed_index())
+    }
+
+    /// The leases that unapplied entries try to grant or revoke.
+    pub fn changing_leases(&self) -> BTreeSet<i64> {
+        self.inner.shared.lease_entries.leases()
+    }
+
+    /// The current term, if this member leads it and has applied all entries of earlier terms.
+    pub fn caught_up_leader_term(&self) -> Option<u64> {
+        self.inner.shared.caught_up_leader_term()
+    }
+
+    async fn barrier(&self, until: Milestone) -> Result<(), ProposeError> {
+        let shared = &self.inner.shared;
+        if shared.lifecycle.has_failed() {
+            return Err(ProposeError::Stopped);
+        }
+        if shared.may_read_alone() {
+            return Ok(());
+        }
+        if shared.membership.is_removed() {
+            return Err(ProposeError::Stopped);
+        }
+        let (reply, outcome) = oneshot::channel();
+        batch::add(self, |callers| {
+            callers.readers.push(Reader { reply, until });
+        });
+        let answered = async { outcome.await.unwrap_or(Err(ProposeError::Stopped)) };
+        let outcome = self.bounded(answered).await;
+        if let Err(ProposeError::Timeout) = outcome {
+            metrics::SERVER_READ_INDEXES_FAILED_TOTAL.inc();
+        }
+        outcome
+    }
+
+    /// Transfers leadership to the voter with id `to`, and waits until that voter is the leader.
+    ///
+    /// # Errors
+    /// `NotLeader` when this member does not lead, `LeaderTransferTimeout`
+    /// after the request timeout.
+    pub async fn transfer_leadership(&self, to: u64) -> Result<(), ProposeError> {
+        let status = self.status();
+        if !status.is_leader {
+            return Err(ProposeError::NotLeader);
+        }
+        if status.leader == to {
+            return Ok(());
+        }
+        self.send(DriveEvent::TransferLeadership(to))?;
+        let raft = &self.inner.shared.raft;
+        let leads = raft.wait_for_leader(|leader| leader == to);
+        let leads = tokio::time::timeout(self.inner.request_timeout, leads);
+        leads.await.map_err(|_| ProposeError::LeaderTransferTimeout)
+    }
+
+    /// If this member leads, tries once to transfer the leadership to a responsive voter.
+    pub fn step_aside(&self) {
+        if let Err(error) = self.send(DriveEvent::StepAside) {
+            tracing::warn!(%error, "leadership was not handed over");
+        }
+    }
+
+    /// Resolves when the id of the known leader differs from `from`. The id 0 means no leader.
+    pub async fn leader_changed(&self, from: u64) {
+        let raft = &self.inner.shared.raft;
+        raft.wait_for_leader(|leader| leader != from).await;
+    }
+
+    /// The replication progress of a member. `None` on a follower, and for an unknown id.
+    pub async fn progress(&self, member_id: u64) -> Result<Option<Progress>, ProposeError> {
+        let (reply, answer) = oneshot::channel();
+        self.send(DriveEvent::AskProgress { member_id, reply })?;
+        let answered = async { answer.await.map_err(|_| ProposeError::Stopped) };
+        self.bounded(answered).await
+    }
+
+    /// Resolves when this member is removed from the cluster. It should then be stopped (CLU-8).
+    pub async fn removed(&self) {
+        self.inner.shared.membership.removed().await;
+    }
+
+    /// The current leader, term and indexes.
+    pub fn status(&self) -> GroupStatus {
+        self.inner.shared.status()
+    }
+
+    /// Resolves when this member must stop: a write, a sync or an apply has
+    /// failed. No write is accepted after that.
+    pub async fn failed(&self) {
+        self.inner.shared.lifecycle.failed().await;
+    }
+
+    /// Resolves when no more proposals are taken, because of a failure or an
+    /// orderly stop.
+    pub async fn stopped(&self) {
+        self.inner.shared.lifecycle.stopped().await;
+    }
+
+    /// Whether a write, a sync or an apply has failed. See [`Consensus::failed`].
+    pub fn has_failed(&self) -> bool {
+        self.inner.shared.lifecycle.has_failed()
+    }
+
+    async fn bounded<T>(
+        &self,
+        work: impl Future<Output = Result<T, ProposeError>>,
+    ) -> Result<T, ProposeError> {
+        let deadline = batch::now() + self.inner.request_timeout;
+        let outcome = timeout_at(deadline, pin!(work)).await;
+        outcome.unwrap_or(Err(ProposeError::Timeout))
+    }
+}
+
+/// Adds `callers` (proposals or reads) to the queue. If the queue refuses them, calls `fail` on
+/// each. Returns whether the drive loop must be woken.
+fn add_or_fail<T>(
+    queue: &CallerQueue<T>,
+    callers: &mut Vec<T>,
+    fail: impl Fn(T, ProposeError),
+) -> bool {
+    let error = match queue.add_all(callers) {
+        Ok(must_wake) => return must_wake,
+        Err(Refused::Full) => ProposeError::TooManyRequests,
+        Err(Refused::Closed) => ProposeError::Stopped,
+    };
+    callers.drain(..).for_each(|caller| fail(caller, error));
+    false
+}
+
+/// How deeply messages are nested in a transaction, counting the transaction itself.
+fn message_levels(txn: &TxnRequest) -> usize {
+    let ops = txn.success.iter().chain(&txn.failure);
+    let of_ops = ops.map(|op| match &op.request {
+        Some(Op::RequestTxn(nested)) => 1 + message_levels(nested),
+        Some(_) => 2,
+        None => 1,
+    });
+    let of_compares = usize::from(!txn.compare.is_empty());
+    1 + of_ops.fold(of_compares, usize::max)
+}
+
+/// A guard that counts a proposal in the pending metric until it is dropped.
+struct Pending;
+
+impl Pending {
+    fn begin() -> Pending {
+        metrics::SERVER_PROPOSALS_PENDING.inc();
+        Pending
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        metrics::SERVER_PROPOSALS_PENDING.dec();
+    }
+}
+
+pub(super) fn caller_queues() -> CallerQueues {
+    CallerQueues::new(MAX_PROPOSALS, MAX_READERS)
+}

@@ -1,0 +1,201 @@
+//! The drive loop's inbox: its events, and the handle that the transport delivers through.
+//!
+//! The drive loop feeds raft with ticks, messages and proposals. Delivering to it never blocks. A
+//! message that does not fit is dropped, and raft retries.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use raft::eraftpb::Message;
+use thiserror::Error;
+use tokio::sync::oneshot;
+
+use super::channel::{Receiver, Sender, bounded};
+use crate::cluster::consensus::replica::Progress;
+use crate::state::machine::Conf;
+
+/// Limit on queued messages from peers. Raft keeps some tens of appends in flight per peer, plus
+/// heartbeats and responses.
+pub(in crate::cluster::consensus) const MAX_MESSAGES: usize = 4096;
+
+/// Limit on the total size of the entries in queued messages: a few dozen full appends. A longer
+/// queue would not help a drive loop that is this far behind.
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
+
+/// The inbox's capacity: the peers' messages plus some events from local threads. A local thread
+/// blocks if the inbox is full.
+pub(in crate::cluster::consensus) const CAPACITY: usize = MAX_MESSAGES + 256;
+
+/// Everything that the drive loop reacts to, besides the clock.
+pub(in crate::cluster) enum DriveEvent {
+    /// Proposals or linearizable reads are waiting in their queues.
+    Waiting,
+    Persisted(Persisted),
+    /// The state machine has accepted or refused a membership change.
+    ConfApplied {
+        index: u64,
+        conf: Conf,
+    },
+    /// The members or their URLs have changed.
+    MembersChanged,
+    /// A received snapshot has durably replaced the store.
+    SnapshotInstalled,
+    /// The store is durable up to this index, so the log may be trimmed.
+    Flushed {
+        applied: u64,
+        /// Dropped once the log has been trimmed.
+        pending: oneshot::Sender<()>,
+    },
+    TransferLeadership(u64),
+    /// Transfers the leadership, if this member has it, to the best successor.
+    StepAside,
+    AskProgress {
+        member_id: u64,
+        reply: oneshot::Sender<Option<Progress>>,
+    },
+    Received(Received),
+    /// The last message to this peer was not sent.
+    Unreachable(u64),
+    /// A snapshot transfer to a peer has succeeded or failed.
+    SnapshotSent {
+        id: u64,
+        ok: bool,
+    },
+    /// A peer says that this member has been removed.
+    Removed,
+    /// Tells the drive loop to finish the work in flight and exit.
+    Stop,
+}
+
+/// A log write is durable, and so are all earlier ones.
+pub(in crate::cluster) struct Persisted {
+    pub(in crate::cluster::consensus) number: u64,
+    /// The messages that could not be sent until the write was durable.
+    pub(in crate::cluster::consensus) messages: Vec<Message>,
+}
+
+/// The receiving end of a [`PeerInbox`], for [`start`](crate::cluster::consensus::start).
+pub struct Events {
+    pub(in crate::cluster::consensus) sender: Sender<DriveEvent>,
+    pub(in crate::cluster::consensus) receiver: Receiver<DriveEvent>,
+}
+
+#[cfg(test)]
+impl Events {
+    /// Takes the oldest event, in the drive loop's place.
+    pub(in crate::cluster) fn next(&self) -> Option<DriveEvent> {
+        self.receiver.try_recv().ok()
+    }
+}
+
+/// Creates the drive loop's inbox.
+pub fn inbox() -> (PeerInbox, Events) {
+    let (sender, receiver) = bounded(CAPACITY);
+    (PeerInbox::new(sender.clone()), Events { sender, receiver })
+}
+
+/// The message was dropped: the inbox is full, or the loop has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error("too many messages of peers wait")]
+pub struct Full;
+
+/// Accepts messages from peers. It is created before [`start`](crate::cluster::consensus::start) is called,
+/// because the transport needs it.
+#[derive(Clone)]
+pub struct PeerInbox {
+    events: Sender<DriveEvent>,
+    usage: Arc<InboxUsage>,
+}
+
+/// The number and size of the queued messages.
+#[derive(Default)]
+struct InboxUsage {
+    messages: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+impl InboxUsage {
+    /// Adds a message to the usage. Returns false, and adds nothing, if a limit would be exceeded.
+    fn reserve(&self, bytes: usize) -> bool {
+        let messages = self.messages.fetch_add(1, Ordering::Relaxed);
+        let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        // A message that exceeds the byte limit by itself is accepted if no other data is queued.
+        let has_room =
+            messages < MAX_MESSAGES && (before == 0 || before + bytes <= MAX_MESSAGE_BYTES);
+        if !has_room {
+            self.release(bytes);
+        }
+        has_room
+    }
+
+    fn release(&self, bytes: usize) {
+        self.messages.fetch_sub(1, Ordering::Relaxed);
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+/// A message from a peer. It counts against the inbox's limits until it is dropped or taken.
+pub(in crate::cluster) struct Received {
+    message: Message,
+    bytes: usize,
+    usage: Arc<InboxUsage>,
+}
+
+impl Received {
+    pub(in crate::cluster) fn take(mut self) -> Message {
+        std::mem::take(&mut self.message)
+    }
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        self.usage.release(self.bytes);
+    }
+}
+
+impl PeerInbox {
+    pub(in crate::cluster::consensus) fn new(events: Sender<DriveEvent>) -> PeerInbox {
+        PeerInbox {
+            events,
+            usage: Arc::default(),
+        }
+    }
+
+    /// Queues a message from a peer.
+    pub fn step(&self, message: Message) -> Result<(), Full> {
+        let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
+        if !self.usage.reserve(bytes) {
+            return Err(Full);
+        }
+        let received = Received {
+            message,
+            bytes,
+            usage: self.usage.clone(),
+        };
+        self.send(DriveEvent::Received(received))
+    }
+
+    /// Reports that the last message to this peer could not be sent.
+    pub fn unreachable(&self, id: u64) {
+        // Losing this report is harmless: raft notices the missing message at the next heartbeat.
+        let _ = self.send(DriveEvent::Unreachable(id));
+    }
+
+    /// Reports whether a snapshot has reached a peer. After a `MsgSnapshot`, raft sends
+    /// that peer no entries until this is called.
+    pub fn snapshot_sent(&self, id: u64, ok: bool) {
+        // Bypassing the capacity is safe, because there is only one report per snapshot. Sending
+        // fails only when the loop has ended.
+        let _ = self.events.force_send(DriveEvent::SnapshotSent { id, ok });
+    }
+
+    /// Reports that, according to a peer, this member has been removed.
+    pub fn removed(&self) {
+        // Losing this event is harmless: the peer reports the removal again after our next message.
+        let _ = self.send(DriveEvent::Removed);
+    }
+
+    fn send(&self, event: DriveEvent) -> Result<(), Full> {
+        self.events.try_send(event).map_err(|_| Full)
+    }
+}

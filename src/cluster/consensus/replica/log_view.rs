@@ -1,0 +1,223 @@
+//! Raft's view of the log: the stored entries, followed by recent ones in memory.
+//!
+//! An entry stays in memory until it is durable and committed. The total size of those entries is
+//! bounded by the limit on proposals in flight and by raft's limit on messages in flight.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+
+use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
+use raft::{GetEntriesContext, RaftState, Storage};
+
+use crate::cluster::consensus::snapshot::SnapshotSource;
+
+/// Reads persisted entries.
+pub trait StoredLog {
+    /// Reads the entries `[low, high)`. Stops early at `max_bytes`, but returns at least one entry.
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, raft::Error>;
+
+    fn term(&self, index: u64) -> Result<u64, raft::Error>;
+}
+
+/// The log's state at startup.
+#[derive(Debug, Default, Clone, PartialEq)]
+pub struct Recovered {
+    pub hard_state: HardState,
+    /// The index and term of the entry just before the log's first entry.
+    pub truncated: (u64, u64),
+    pub last_index: u64,
+}
+
+/// Invariants: `recent` is contiguous and ends at `last_index`. The entries between
+/// `truncated` and `recent` are in `log`.
+pub(in crate::cluster::consensus) struct LogView<L> {
+    log: L,
+    source: Box<dyn SnapshotSource>,
+    start: RaftState,
+    /// The applied index, and the members at that index.
+    applied: (u64, ConfState),
+    truncated: (u64, u64),
+    last_index: u64,
+    recent: VecDeque<Entry>,
+    /// Raft's recent requests for snapshots. Each is the receiver's id and, if a snapshot was
+    /// offered, that snapshot's index.
+    asked: RefCell<Vec<(u64, Option<u64>)>>,
+}
+
+impl<L: StoredLog> LogView<L> {
+    pub(in crate::cluster::consensus) fn new(
+        log: L,
+        recovered: Recovered,
+        applied: (u64, ConfState),
+        source: Box<dyn SnapshotSource>,
+    ) -> LogView<L> {
+        LogView {
+            log,
+            source,
+            start: RaftState::new(recovered.hard_state, applied.1.clone()),
+            applied,
+            truncated: recovered.truncated,
+            last_index: recovered.last_index,
+            recent: VecDeque::new(),
+            asked: RefCell::default(),
+        }
+    }
+
+    pub(super) fn take_asked(&mut self) -> Vec<(u64, Option<u64>)> {
+        std::mem::take(self.asked.get_mut())
+    }
+
+    pub(in crate::cluster::consensus) fn applied_index(&self) -> u64 {
+        self.applied.0
+    }
+
+    pub(in crate::cluster::consensus) fn truncated_index(&self) -> u64 {
+        self.truncated.0
+    }
+
+    /// Raises the applied index. Ignores a lower one, which can arrive during a snapshot install.
+    pub(in crate::cluster::consensus) fn set_applied(&mut self, index: u64) {
+        self.applied.0 = self.applied.0.max(index);
+    }
+
+    /// Sets the member list after a membership change has been applied.
+    pub(in crate::cluster::consensus) fn set_conf(&mut self, conf: ConfState) {
+        self.applied.1 = conf;
+    }
+
+    /// Appends entries that are about to be written. A new leader's entries may replace the tail.
+    pub(in crate::cluster::consensus) fn append(&mut self, entries: &[Entry]) {
+        let Some(first) = entries.first() else { return };
+        assert!(
+            first.index > self.truncated.0 && first.index <= self.last_index + 1,
+            "entry {} does not follow {}",
+            first.index,
+            self.last_index
+        );
+        while self.recent.back().is_some_and(|e| e.index >= first.index) {
+            self.recent.pop_back();
+        }
+        self.recent.extend(entries.iter().cloned());
+        self.last_index = entries[entries.len() - 1].index;
+    }
+
+    /// Drops the entries up to `index` from memory; they must be durable. The last entry
+    /// stays, because raft often asks for its term.
+    pub(in crate::cluster::consensus) fn forget_to(&mut self, index: u64) {
+        let index = index.min(self.last_index.saturating_sub(1));
+        while self.recent.front().is_some_and(|e| e.index <= index) {
+            self.recent.pop_front();
+        }
+    }
+
+    /// Hides the entries up to the given index and term from raft.
+    pub(in crate::cluster::consensus) fn truncate(&mut self, truncated: (u64, u64)) {
+        if truncated.0 > self.truncated.0 {
+            self.truncated = truncated;
+            while self.recent.front().is_some_and(|e| e.index <= truncated.0) {
+                self.recent.pop_front();
+            }
+        }
+    }
+
+    /// Replaces all entries by a snapshot.
+    pub(in crate::cluster::consensus) fn restore(&mut self, snapshot: &SnapshotMetadata) {
+        self.truncated = (snapshot.index, snapshot.term);
+        self.last_index = snapshot.index;
+        self.recent.clear();
+        self.applied = (snapshot.index, snapshot.get_conf_state().clone());
+    }
+
+    fn recent_start(&self) -> u64 {
+        let first = self.recent.front();
+        first.map_or(self.last_index + 1, |entry| entry.index)
+    }
+}
+
+impl<L: StoredLog> Storage for LogView<L> {
+    fn initial_state(&self) -> raft::Result<RaftState> {
+        Ok(self.start.clone())
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        _context: GetEntriesContext,
+    ) -> raft::Result<Vec<Entry>> {
+        if low <= self.truncated.0 {
+            return Err(raft::StorageError::Compacted.into());
+        }
+        assert!(
+            high <= self.last_index + 1,
+            "entries up to {high} asked for"
+        );
+        let max_bytes = max_size.into().unwrap_or(u64::MAX);
+        let recent_start = self.recent_start();
+        let mut entries = Vec::new();
+        if low < recent_start {
+            let stored_high = high.min(recent_start);
+            entries = self.log.entries(low, stored_high, max_bytes)?;
+            if (entries.len() as u64) < stored_high - low {
+                return Ok(entries);
+            }
+        }
+        if high > recent_start {
+            let from = (low.max(recent_start) - recent_start) as usize;
+            let to = (high - recent_start) as usize;
+            let mut bytes: u64 = entries.iter().map(entry_bytes).sum();
+            let fitting = self.recent.range(from..to).take_while(|entry| {
+                bytes += entry_bytes(entry);
+                bytes <= max_bytes || entry.index == low
+            });
+            entries.extend(self.recent.range(from..from + fitting.count()).cloned());
+        }
+        Ok(entries)
+    }
+
+    fn term(&self, index: u64) -> raft::Result<u64> {
+        if index == self.truncated.0 {
+            return Ok(self.truncated.1);
+        }
+        if index < self.truncated.0 {
+            return Err(raft::StorageError::Compacted.into());
+        }
+        if index > self.last_index {
+            return Err(raft::StorageError::Unavailable.into());
+        }
+        match index.checked_sub(self.recent_start()) {
+            Some(offset) => Ok(self.recent[offset as usize].term),
+            None => self.log.term(index),
+        }
+    }
+
+    fn first_index(&self) -> raft::Result<u64> {
+        Ok(self.truncated.0 + 1)
+    }
+
+    fn last_index(&self) -> raft::Result<u64> {
+        Ok(self.last_index)
+    }
+
+    /// Offers a snapshot for a peer that needs trimmed entries.
+    fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        let (index, conf) = &self.applied;
+        let mut current = SnapshotMetadata {
+            index: *index,
+            term: self.term(*index)?,
+            ..SnapshotMetadata::default()
+        };
+        current.set_conf_state(conf.clone());
+        let offer = self.source.offer(to, &current, self.truncated.0);
+        let offered = offer.as_ref().map(|offer| offer.get_metadata().index);
+        self.asked.borrow_mut().push((to, offered));
+        offer.ok_or_else(|| raft::StorageError::SnapshotTemporarilyUnavailable.into())
+    }
+}
+
+/// An upper bound on the entry's encoded size. It is cheaper to compute than the exact size.
+fn entry_bytes(entry: &Entry) -> u64 {
+    const MAX_OTHER_FIELDS_BYTES: usize = 32;
+    (entry.data.len() + entry.context.len() + MAX_OTHER_FIELDS_BYTES) as u64
+}

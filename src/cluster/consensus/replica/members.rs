@@ -1,0 +1,233 @@
+//! Membership changes, leadership transfers, and stepping down.
+
+use raft::StateRole;
+use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Message, MessageType};
+
+use super::{Cancellable, Replica, StoredLog};
+use crate::state::machine::Conf;
+
+/// A committed membership change that raft has not applied yet.
+pub(super) struct PendingConf {
+    pub(super) index: u64,
+    /// The number of the log write that persists a commit index of at least `index`.
+    pub(super) write: u64,
+    /// The new member list. `None` until the machine has applied the change.
+    pub(super) decided: Option<Conf>,
+}
+
+/// A removed leader's heartbeats for the remaining voters. They carry the commit index.
+pub(super) struct Farewell {
+    heartbeats: Vec<Message>,
+    last_tick: u64,
+}
+
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
+    /// Records the member list that the machine has after applying the change at `index`.
+    pub fn conf_applied(&mut self, index: u64, conf: Conf) {
+        let pending = self.pending_confs.iter_mut();
+        for pending in pending.filter(|pending| pending.index == index) {
+            pending.decided = Some(conf.clone());
+        }
+        self.apply_confs();
+    }
+
+    /// Starts a leadership transfer, which ends within an election timeout. Returns false unless
+    /// this member leads and `to` is another voter.
+    pub fn transfer_leadership(&mut self, to: u64) -> bool {
+        let is_voter = self.node.raft.prs().conf().voters().contains(to);
+        if !self.is_leader() || !is_voter || to == self.id {
+            return false;
+        }
+        self.node.transfer_leader(to);
+        true
+    }
+
+    /// If this member leads, starts a transfer to the voter that is best fit to follow it.
+    pub fn step_aside(&mut self) {
+        if let Some(to) = self.best_successor() {
+            self.transfer_leadership(to);
+        }
+    }
+
+    /// Whether there is no other member.
+    pub fn is_alone(&self) -> bool {
+        self.is_sole_voter() && self.node.raft.prs().iter().count() == 1
+    }
+
+    /// Whether there is no other voter. There may be learners.
+    pub fn is_sole_voter(&self) -> bool {
+        let voters = self.node.raft.prs().conf().voters();
+        voters.contains(self.id) && voters.ids().len() == 1
+    }
+
+    /// Passes membership changes to raft. A change is passed once the machine has applied it and a
+    /// commit index that covers it is durable.
+    pub(super) fn apply_confs(&mut self) {
+        while let Some(pending) = self.pending_confs.front()
+            && pending.write <= self.writes.persisted
+            && let Some(conf) = &pending.decided
+        {
+            let (index, conf) = (pending.index, conf.clone());
+            self.pending_confs.pop_front();
+            self.set_members(&conf);
+            self.applied(index);
+        }
+    }
+
+    /// Updates raft's member list to match the machine's. The two differ by at most one change.
+    pub(super) fn set_members(&mut self, conf: &Conf) {
+        let raft = &self.node.raft;
+        let now = raft.prs().conf().to_conf_state();
+        let Some(change) = difference(&now, conf) else {
+            return;
+        };
+        let is_removed =
+            change.node_id == self.id && change.get_change_type() == ConfChangeType::RemoveNode;
+        if is_removed && self.is_leader() {
+            if let Some(successor) = self.best_successor() {
+                // The successor must first learn that the removal is committed. Otherwise, in a
+                // group of two, the successor would still need this member's vote.
+                self.node.raft.bcast_append();
+                self.node.raft.send_timeout_now(successor);
+            }
+            // Raft forgets what each voter has matched when it steps down.
+            self.farewell = Some(self.farewell_to(&conf.voters));
+            // Raft panics if its leader is not a member.
+            self.step_down();
+            self.send_farewell();
+        }
+        match self.node.apply_conf_change(&change) {
+            Ok(now) => {
+                assert!(
+                    difference(&now, conf).is_none(),
+                    "raft's members {now:?} are not the machine's {conf:?}"
+                );
+                self.node.mut_store().set_conf(now);
+            }
+            Err(error) => panic!("raft refuses {change:?}, which was applied: {error}"),
+        }
+    }
+
+    /// Until the voters learn that this leader's removal is committed, they may need its vote to
+    /// elect a leader. An append may be lost or rejected, and raft does not repeat it after
+    /// stepping down. So this member sends a heartbeat on every tick, for one election timeout.
+    fn farewell_to(&self, voters: &[u64]) -> Farewell {
+        let raft = &self.node.raft;
+        let heartbeat = |&to| {
+            let matched = raft.prs().get(to).map_or(0, |progress| progress.matched);
+            Message {
+                msg_type: MessageType::MsgHeartbeat,
+                from: self.id,
+                to,
+                term: raft.term,
+                commit: matched.min(raft.raft_log.committed),
+                ..Message::default()
+            }
+        };
+        Farewell {
+            heartbeats: voters.iter().map(heartbeat).collect(),
+            last_tick: self.tick + self.election_ticks,
+        }
+    }
+
+    pub(super) fn send_farewell(&mut self) {
+        if let Some(farewell) = &self.farewell
+            && self.tick <= farewell.last_tick
+        {
+            self.urgent.extend_from_slice(&farewell.heartbeats);
+        }
+    }
+
+    /// The responsive voter with the longest matching log.
+    pub(super) fn best_successor(&self) -> Option<u64> {
+        let progress = self.node.raft.prs();
+        let voters = progress.conf().voters();
+        let others = progress.iter().filter(|&(&id, _)| {
+            id != self.id && voters.contains(id) && self.has_heard(id, self.election_ticks)
+        });
+        let best = others.max_by_key(|&(&id, progress)| (progress.matched, id));
+        best.map(|(&id, _)| id)
+    }
+
+    /// Whether this member can safely start an election and become the leader now.
+    pub(super) fn may_campaign(&self) -> bool {
+        let is_log_durable =
+            self.is_persisted() && self.node.raft.raft_log.unstable_entries().is_empty();
+        !self.is_installing() && (is_log_durable || !self.is_sole_voter())
+    }
+
+    /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, depending on its rank by
+    /// id. By itself, raft would wait for up to two timeouts. The early retry helps after a split
+    /// vote. It also helps when only one member can win, and the voters ignored its first request
+    /// because they had recently heard from the old leader. Retrying early requires pre-vote:
+    /// otherwise each retry would raise the term and reset the other voters' election timers.
+    pub(super) fn hurry_candidate(&mut self) {
+        let raft = &mut self.node.raft;
+        let is_candidate = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
+        if !self.has_pre_vote || !is_candidate {
+            return;
+        }
+        let voters = raft.prs().conf().voters().ids();
+        let rank = voters.iter().filter(|voter| *voter < self.id).count() % 3;
+        let wait = raft.election_timeout() * (4 + 2 * rank) / 10;
+        let until = raft.randomized_election_timeout();
+        let waited = until.saturating_sub(wait.max(1));
+        raft.election_elapsed = raft.election_elapsed.max(waited);
+    }
+
+    /// A leader whose disk has stalled for an election timeout transfers its leadership, and steps
+    /// down if that fails. Otherwise it would lead forever, because sending heartbeats needs no
+    /// disk.
+    pub(super) fn step_down_if_stalled(&mut self) {
+        let Some(since) = self.waiting_since else {
+            return;
+        };
+        if !self.is_leader() || self.is_sole_voter() {
+            return;
+        }
+        let stalled = self.tick - since;
+        if stalled == self.election_ticks {
+            tracing::warn!("the log has not been written for an election timeout, handing over");
+            self.step_aside();
+        } else if stalled >= 2 * self.election_ticks {
+            tracing::warn!("the log is still not written, stepping down");
+            self.step_down();
+        }
+    }
+
+    /// Becomes a follower. The messages that this member queued as leader are sent at once. A
+    /// follower's messages would have to wait for pending log writes.
+    fn step_down(&mut self) {
+        self.urgent.append(&mut self.node.raft.msgs);
+        let term = self.node.raft.term;
+        self.node.raft.become_follower(term, 0);
+    }
+}
+
+pub fn conf_state(conf: &Conf) -> ConfState {
+    ConfState {
+        voters: conf.voters.clone(),
+        learners: conf.learners.clone(),
+        ..ConfState::default()
+    }
+}
+
+/// The first change needed to turn raft's member list into `conf`, or `None` if they are equal.
+fn difference(now: &ConfState, conf: &Conf) -> Option<ConfChange> {
+    let added =
+        |wanted: &[u64], present: &[u64]| wanted.iter().copied().find(|id| !present.contains(id));
+    let (change_type, node_id) = if let Some(id) = added(&conf.voters, &now.voters) {
+        (ConfChangeType::AddNode, id)
+    } else if let Some(id) = added(&conf.learners, &now.learners) {
+        (ConfChangeType::AddLearnerNode, id)
+    } else {
+        let mut present = now.voters.iter().chain(&now.learners);
+        let id = present.find(|id| !conf.voters.contains(id) && !conf.learners.contains(id));
+        (ConfChangeType::RemoveNode, *id?)
+    };
+    Some(ConfChange {
+        change_type,
+        node_id,
+        ..ConfChange::default()
+    })
+}

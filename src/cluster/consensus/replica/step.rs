@@ -1,0 +1,279 @@
+//! Raft's input: proposals, read index requests and messages from peers. If raft would drop an
+//! input only because of its timing, the input is held until raft can accept it.
+
+use raft::eraftpb::{Entry, Message, MessageType};
+use raft::{GetEntriesContext, SnapshotStatus};
+
+use super::{Cancellable, Replica, StoredLog, is_conf_change};
+use crate::formats::entries::{EntryDecoder, EntryError, proposal_id};
+
+/// Size limit for the commands forwarded to the leader in one message. Raft's append messages have
+/// the same limit.
+const MAX_FORWARD_BYTES: usize = 1 << 20;
+
+/// Limits on held messages: a few full batches per peer. Further messages are dropped.
+const MAX_HELD_MESSAGES: usize = 256;
+const MAX_HELD_BYTES: usize = 16 << 20;
+
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
+    /// Handles a message from a peer.
+    pub fn step(&mut self, message: Message) {
+        if message.to != self.id {
+            return;
+        }
+        self.heard.insert(message.from, self.tick);
+        if let Err(reason) = check_changes(&message) {
+            let from = format_args!("{:x}", message.from);
+            tracing::warn!(from, %reason, "dropped a proposal of another member");
+            return;
+        }
+        match message.get_msg_type() {
+            // Raft would panic on a request without a context.
+            MessageType::MsgReadIndex if message.entries.is_empty() => {}
+            MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTimeoutNow => {
+                self.step_or_hold(self.tick, message);
+            }
+            MessageType::MsgSnapshot if self.is_installing() => {}
+            MessageType::MsgAppendResponse if message.reject => self.step_rejection(message),
+            _ => self.step_raft(message),
+        }
+    }
+
+    /// Gives raft the queued messages, proposals and reads that it can take now.
+    pub fn feed_raft(&mut self) {
+        if !self.is_installing() {
+            self.release_held();
+            self.propose_queued();
+            self.propose_as_leader();
+            self.begin_round();
+        }
+    }
+
+    /// Tells raft that the last message to this peer could not be sent.
+    pub fn unreachable(&mut self, id: u64) {
+        self.node.report_unreachable(id);
+    }
+
+    /// Reports whether a snapshot has reached a peer.
+    pub fn snapshot_sent(&mut self, id: u64, ok: bool) {
+        let status = if ok {
+            SnapshotStatus::Finish
+        } else {
+            SnapshotStatus::Failure
+        };
+        self.node.report_snapshot(id, status);
+        self.note_transfers();
+        self.transfers.sent(id, ok, self.tick);
+    }
+
+    fn step_raft(&mut self, message: Message) {
+        // Raft refuses stale messages and those of unknown peers.
+        if let Err(error) = self.node.step(message) {
+            tracing::debug!(%error, "raft has not taken a message");
+        }
+    }
+
+    /// Keeps a stale rejection from lowering a follower's progress (raft-rs #557). Otherwise raft
+    /// would probe earlier entries, which may be trimmed.
+    fn step_rejection(&mut self, mut message: Message) {
+        let raft = &self.node.raft;
+        if let Some(progress) = raft.prs().get(message.from)
+            && message.term == raft.term
+            && message.request_snapshot == 0
+            && self.is_leader()
+        {
+            let matched = progress.matched;
+            if message.index <= matched {
+                return;
+            }
+            let mut hint = message.reject_hint;
+            if message.log_term > 0 {
+                let log = &raft.raft_log;
+                hint = log.find_conflict_by_term(hint, message.log_term).0;
+            }
+            if hint < matched {
+                message.reject_hint = matched;
+                message.log_term = 0;
+            }
+        }
+        self.step_raft(message);
+    }
+
+    pub(super) fn has_heard(&self, id: u64, within_ticks: u64) -> bool {
+        let heard_at = self.heard.get(&id);
+        heard_at.is_some_and(|tick| self.tick <= tick + within_ticks)
+    }
+
+    /// Gives raft a message, or holds it if raft would drop it now.
+    fn step_or_hold(&mut self, came_at: u64, mut message: Message) {
+        if !self.must_hold(&message) {
+            if self.is_leader() && message.msg_type == MessageType::MsgReadIndex {
+                self.forwarded_reads.make_unique(&mut message);
+            }
+            match self.is_leader() && has_conf_change(&message) {
+                true => self.append_conf_change(message.entries.into_vec()),
+                false => self.step_raft(message),
+            }
+            return;
+        }
+        let bytes: usize = message.entries.iter().map(|e| e.data.len()).sum();
+        if self.held.len() < MAX_HELD_MESSAGES && self.held_bytes + bytes <= MAX_HELD_BYTES {
+            self.held_bytes += bytes;
+            self.held.push_back((came_at, message));
+        }
+    }
+
+    fn must_hold(&self, message: &Message) -> bool {
+        let raft = &self.node.raft;
+        let is_leader = self.is_leader();
+        match message.get_msg_type() {
+            MessageType::MsgPropose if is_leader => {
+                raft.lead_transferee.is_some()
+                    || raft.has_pending_conf() && has_conf_change(message)
+            }
+            MessageType::MsgPropose => raft.leader_id == 0,
+            MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
+            MessageType::MsgTimeoutNow => {
+                // Delay the election: newly committed entries may contain a membership change.
+                let has_news = raft.raft_log.committed > self.last_sent_to_apply;
+                has_news
+                    || !self.may_campaign()
+                    || !self.pending_confs.is_empty()
+                    || self.has_uncommitted_conf_change()
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the log has a membership change that this member does not know to be committed. The
+    /// change may remove the leader, whose report of the commit may still be on its way. An election
+    /// would raise the term, so this member would ignore that report. In a group of two, it would
+    /// then wait forever for the removed member's vote.
+    fn has_uncommitted_conf_change(&self) -> bool {
+        let log = &self.node.raft.raft_log;
+        let entries = log.entries(log.committed + 1, None, GetEntriesContext::empty(false));
+        // If the entries cannot be read, assume the worst. Holding the message is always safe.
+        entries.map_or(true, |entries| entries.iter().any(is_conf_change))
+    }
+
+    fn release_held(&mut self) {
+        if self.held.is_empty() {
+            return;
+        }
+        self.held_bytes = 0;
+        for (came_at, message) in std::mem::take(&mut self.held) {
+            // Drop a message that was held for more than two election timeouts. By then its caller
+            // has given up, or its sender knows of a newer leader.
+            if self.tick <= came_at + 2 * self.election_ticks {
+                self.step_or_hold(came_at, message);
+            }
+        }
+    }
+
+    /// Gives raft all queued commands at once.
+    fn propose_queued(&mut self) {
+        if self.queued.is_empty() && self.queued_confs.is_empty() {
+            return;
+        }
+        let raft = &self.node.raft;
+        if raft.leader_id == 0 || raft.lead_transferee.is_some() {
+            return;
+        }
+        let entries = std::mem::take(&mut self.queued);
+        if self.is_leader() {
+            self.step_proposal(entries);
+        } else {
+            let mut rest = entries.into_iter().peekable();
+            while rest.peek().is_some() {
+                let mut bytes = 0;
+                let mut part = Vec::new();
+                while let Some(entry) = rest.next_if(|_| bytes < MAX_FORWARD_BYTES) {
+                    bytes += entry.data.len();
+                    part.push(entry);
+                }
+                self.step_proposal(part);
+            }
+        }
+        while !(self.is_leader() && self.node.raft.has_pending_conf())
+            && let Some(entry) = self.queued_confs.pop_front()
+        {
+            match self.is_leader() {
+                true => self.append_conf_change(vec![entry]),
+                false => self.step_proposal(vec![entry]),
+            }
+        }
+    }
+
+    /// Appends the commands that are bound to this leader's term, and fails those of other terms.
+    fn propose_as_leader(&mut self) {
+        let raft = &self.node.raft;
+        if self.queued_as_leader.is_empty() || raft.lead_transferee.is_some() {
+            return;
+        }
+        let led_term = self.is_leader().then_some(raft.term);
+        let mut entries = Vec::new();
+        for (term, entry) in std::mem::take(&mut self.queued_as_leader) {
+            if led_term == Some(term) {
+                entries.push(entry);
+            } else {
+                let waiter = proposal_id(&entry).and_then(|id| self.waiters.remove(&id));
+                self.deposed.extend(waiter.map(|(_, waiter)| waiter));
+            }
+        }
+        self.step_proposal(entries);
+    }
+
+    /// Appends one membership change on the leader, which must have no other one pending. This
+    /// bypasses raft's proposal path, which would drop the addition of a learner: the entry uses
+    /// etcd's number for that type of change, and raft cannot decode it.
+    fn append_conf_change(&mut self, mut entries: Vec<Entry>) {
+        let raft = &mut self.node.raft;
+        assert!(entries.len() == 1 && !raft.has_pending_conf());
+        if raft.append_entry(&mut entries) {
+            raft.pending_conf_index = raft.raft_log.last_index();
+            raft.bcast_append();
+        }
+    }
+
+    fn step_proposal(&mut self, entries: Vec<Entry>) {
+        if entries.is_empty() {
+            return;
+        }
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgPropose);
+        message.from = self.id;
+        message.set_entries(entries.into());
+        if let Err(error) = self.node.raft.step(message) {
+            // The callers of the dropped proposals will time out.
+            tracing::warn!(%error, "raft has dropped proposals");
+        }
+    }
+
+    fn begin_round(&mut self) {
+        let raft = &self.node.raft;
+        if !self.reads.is_due() || raft.leader_id == 0 {
+            return;
+        }
+        if self.is_leader() && !raft.commit_to_current_term() {
+            return;
+        }
+        let (leader, term) = (raft.leader_id, raft.term);
+        let context = self.reads.begin(leader, term, self.tick);
+        self.node.read_index(context);
+    }
+}
+
+/// Checks the membership changes that a peer proposes. An undecodable change in the log
+/// would stop every member.
+fn check_changes(message: &Message) -> Result<(), EntryError> {
+    match message.entries.as_slice() {
+        _ if !has_conf_change(message) => Ok(()),
+        [change] => EntryDecoder::default().command(change).map(drop),
+        _ => Err(EntryError::JointChange),
+    }
+}
+
+/// Whether the message proposes a membership change.
+fn has_conf_change(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgPropose && message.entries.iter().any(is_conf_change)
+}

@@ -1,0 +1,405 @@
+//! The thread that drives raft.
+//!
+//! It feeds the [`Replica`] with proposals, messages and ticks, and passes the output to
+//! the transport, the log writer and the apply thread:
+//!
+//! ```text
+//!  proposals ──> drive ──(entries)──> log writer ──(persisted)──> drive
+//!                  └──(committed entries, waiters)──> apply ──> replies
+//! ```
+//!
+//! In a cluster of several members, this thread uses the disk only to read old entries, so
+//! heartbeats never wait for a sync. A single member sends no heartbeats, so its drive thread
+//! writes the log itself. That saves two thread switches per group commit. The thread also applies
+//! a small group of entries itself if waking the apply thread would gain nothing.
+//!
+//! While a leader syncs its log, new proposals stay queued and wake no thread. They form the next
+//! group commit.
+//!
+//! The loop never waits for the log writer or the apply thread, because they may be waiting for it.
+//! While the apply queue is full, committed entries stay in the log, and everything else goes on.
+//! While the log's queue is full, the loop takes no output from raft. In both cases proposals
+//! accumulate up to the limit on commands in flight (`proposer::permits`).
+
+use std::sync::Arc;
+use std::thread::available_parallelism;
+use std::time::{Duration, Instant};
+
+use super::apply::ApplyBatch;
+use super::apply_queue::ApplyQueue;
+use super::log_writer::LogWriter;
+use crate::cluster::consensus::error::ProposeError;
+use crate::cluster::consensus::outbox::{Transport, peers_of};
+use crate::cluster::consensus::queues::channel::{Receiver, RecvTimeoutError, Sender};
+use crate::cluster::consensus::queues::inbox::{DriveEvent, Persisted};
+use crate::cluster::consensus::queues::readers::WaitingReaders;
+use crate::cluster::consensus::queues::waiter::{Milestone, Reader, Waiter};
+use crate::cluster::consensus::replica::{LogWrite, Progress, ReadyOutput, Replica};
+use crate::cluster::consensus::shared::SharedState;
+use crate::formats::wal::Wal;
+use crate::metrics;
+use crate::state::machine::{CommandError, Published, Reply};
+
+/// Limit on the events handled before raft's output is taken. The limit is higher than the inbox's
+/// capacity.
+const EVENTS_PER_ROUND: usize = 8192;
+
+/// Size limit on a group of entries that the drive thread applies itself. Larger groups go to the
+/// apply thread, so that the next sync need not wait for them.
+const INLINE_APPLY_BYTES: usize = 32 << 10;
+
+/// With at most this many processors, the clients' calls keep all processors busy during a sync.
+/// Applying on another thread then adds 10% to the CPU time of a put, and does not raise
+/// throughput.
+const FEW_PROCESSORS: usize = 2;
+
+/// How often the loop checks whether a full log queue or apply queue has room again.
+const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
+
+/// How long shutdown waits for the work in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A peer that is silent for this many heartbeats counts as unreachable.
+const CONTACT_TICKS: u64 = 5;
+
+/// The loop's end of its queues. Dropping it wakes the callers whose requests are still queued.
+pub(super) struct Inbox {
+    pub(super) events: Receiver<DriveEvent>,
+    pub(super) shared: Arc<SharedState>,
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        // Close before draining. A sender checks `is_closed` after sending, so either it sees the
+        // close or its event is dropped here. No sender waits forever.
+        self.shared.waiting.close();
+        while self.events.try_recv().is_ok() {}
+    }
+}
+
+pub(super) struct DriveParts {
+    pub(super) replica: Replica<Arc<Wal>, Waiter, Reader>,
+    pub(super) inbox: Inbox,
+    pub(super) log_writer: LogWriter,
+    /// Sends writes to the log writer's thread.
+    pub(super) log_queue: Sender<LogWrite>,
+    pub(super) apply: ApplyQueue,
+    pub(super) readers: Arc<WaitingReaders>,
+    pub(super) transport: Box<dyn Transport>,
+    pub(super) published: Arc<Published>,
+    pub(super) shared: Arc<SharedState>,
+    pub(super) tick_interval: Duration,
+}
+
+pub(in crate::cluster::consensus) struct Drive {
+    parts: DriveParts,
+    /// True if the loop runs on its own thread. False in a simulation, where it must not block.
+    may_block: bool,
+    has_few_processors: bool,
+    /// The write that waits for [`DriveEvent::SnapshotInstalled`].
+    snapshot_write: Option<LogWrite>,
+    last_tick: Instant,
+    next_tick: Instant,
+    stop_deadline: Option<Instant>,
+}
+
+impl Drive {
+    pub(super) fn new(parts: DriveParts) -> Drive {
+        let now = Instant::now();
+        Drive {
+            last_tick: now,
+            next_tick: now + parts.tick_interval,
+            parts,
+            may_block: false,
+            has_few_processors: available_parallelism().is_ok_and(|n| n.get() <= FEW_PROCESSORS),
+            snapshot_write: None,
+            stop_deadline: None,
+        }
+    }
+
+    /// Runs until it is stopped or another thread has failed.
+    pub(super) fn run(mut self) {
+        self.may_block = true;
+        self.begin();
+        while !self.parts.shared.lifecycle.has_failed() && !self.is_drained() {
+            let has_room = self.advance();
+            if !self.take_waiting() {
+                let deadline = match has_room {
+                    true => self.next_tick,
+                    false => Instant::now() + FULL_QUEUE_RETRY,
+                };
+                match self.parts.inbox.events.recv_until(deadline) {
+                    Ok(event) => self.handle(event),
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+            }
+            self.handle_queued();
+            self.tick_if_due();
+        }
+    }
+
+    pub(in crate::cluster::consensus) fn begin(&mut self) {
+        self.update_peers();
+        if let Err(error) = self.parts.replica.campaign_if_alone() {
+            self.parts
+                .shared
+                .lifecycle
+                .fail(format_args!("campaigning: {error}"));
+        }
+    }
+
+    /// Handles everything queued, without waiting. For simulations.
+    pub(in crate::cluster::consensus) fn round(&mut self) {
+        self.advance();
+        self.handle_queued();
+        self.advance();
+        if self.take_waiting() {
+            self.advance();
+        }
+    }
+
+    pub(in crate::cluster::consensus) fn progress(&self, member_id: u64) -> Option<Progress> {
+        self.parts.replica.progress(member_id)
+    }
+
+    pub(in crate::cluster::consensus) fn has_events(&self) -> bool {
+        !self.parts.inbox.events.is_empty()
+    }
+
+    fn handle_queued(&mut self) {
+        for _ in 0..EVENTS_PER_ROUND {
+            match self.parts.inbox.events.try_recv() {
+                Ok(event) => self.handle(event),
+                Err(_) => break,
+            }
+        }
+    }
+
+    fn handle(&mut self, event: DriveEvent) {
+        let replica = &mut self.parts.replica;
+        match event {
+            DriveEvent::Waiting => {
+                self.take_waiting();
+            }
+            DriveEvent::Persisted(persisted) => {
+                self.persisted(persisted);
+                // Take local proposals even if another sync is running. Otherwise forwarded
+                // proposals, which bypass the queue, could keep the log busy forever and starve the
+                // local proposals.
+                self.take_proposals();
+            }
+            DriveEvent::ConfApplied { index, conf } => replica.conf_applied(index, conf),
+            DriveEvent::MembersChanged => self.update_peers(),
+            DriveEvent::SnapshotInstalled => {
+                let write = self.snapshot_write.take();
+                self.queue_write(write.expect("each snapshot comes with a write"));
+            }
+            DriveEvent::Flushed { applied, pending } => {
+                if let Some((index, _)) = replica.trim(applied) {
+                    self.parts.log_writer.log.trim(index);
+                }
+                drop(pending);
+            }
+            DriveEvent::TransferLeadership(to) => {
+                // No reply is needed, because the caller watches for the new leader.
+                replica.transfer_leadership(to);
+            }
+            DriveEvent::StepAside => replica.step_aside(),
+            DriveEvent::AskProgress { member_id, reply } => {
+                // Fails if the caller has given up.
+                let _ = reply.send(replica.progress(member_id));
+            }
+            DriveEvent::Received(received) => replica.step(received.take()),
+            DriveEvent::Unreachable(id) => replica.unreachable(id),
+            DriveEvent::SnapshotSent { id, ok } => replica.snapshot_sent(id, ok),
+            DriveEvent::Removed => self.parts.shared.membership.set_removed(),
+            DriveEvent::Stop => self.stop_deadline = Some(Instant::now() + DRAIN_TIMEOUT),
+        }
+    }
+
+    fn update_peers(&mut self) {
+        let member_id = self.parts.shared.membership.member_id();
+        let peers = peers_of(&self.parts.published, member_id);
+        self.parts
+            .transport
+            .set_peers(&peers, &self.parts.published.removed());
+    }
+
+    /// Takes the queued readers and proposals, and returns whether there were any. During
+    /// a leader's sync the proposals stay queued, to form the next group.
+    fn take_waiting(&mut self) -> bool {
+        let replica = &mut self.parts.replica;
+        let readers = self.parts.shared.waiting.readers.take();
+        let has_readers = !readers.is_empty();
+        replica.read(readers);
+        if replica.is_leader() && !replica.is_persisted() {
+            self.parts.shared.waiting.proposals.mute();
+            return has_readers;
+        }
+        self.take_proposals() || has_readers
+    }
+
+    fn take_proposals(&mut self) -> bool {
+        let proposals = self.parts.shared.waiting.proposals.take();
+        let has_any = !proposals.is_empty();
+        for proposal in proposals {
+            self.parts.replica.propose(proposal);
+        }
+        has_any
+    }
+
+    /// Feeds raft and dispatches its output until there is no more. Returns false if a full
+    /// queue may be holding back some output.
+    fn advance(&mut self) -> bool {
+        while self.parts.log_queue.room() > 0 {
+            let replica = &mut self.parts.replica;
+            let is_apply_full = self.parts.apply.is_full();
+            replica.hold_committed(is_apply_full);
+            // Write on this thread only if the log writer is idle, to keep the writes in order.
+            let is_inline = self.may_block && replica.is_alone() && replica.is_persisted();
+            replica.feed_raft();
+            match replica.take_output() {
+                Some(output) => self.dispatch(output, is_inline),
+                None => return !is_apply_full,
+            }
+        }
+        false
+    }
+
+    /// Passes raft's output on. If `is_inline` is true, this thread may write the log and apply
+    /// entries itself instead of waking another thread.
+    fn dispatch(&mut self, output: ReadyOutput<Waiter, Reader>, is_inline: bool) {
+        let shared = &self.parts.shared;
+        if let Some(write) = &output.write {
+            // Note these entries before a peer can receive them and acknowledge them to a client.
+            shared.lease_entries.appended(&write.entries);
+        }
+        if let Some(role) = output.role {
+            if role.leader != shared.status().leader {
+                let leader = format_args!("{:x}", role.leader);
+                tracing::info!(leader, term = role.term, role = ?role.role, "the leader has changed");
+            }
+            let is_leader = role.role == raft::StateRole::Leader;
+            shared.raft.set_role(role.leader, role.term, is_leader);
+        }
+        if !output.messages.is_empty() {
+            self.parts.transport.send(output.messages);
+        }
+        if let Some(index) = output.committed {
+            shared.raft.set_committed_index(index);
+        }
+        for reader in output.failed_reads {
+            metrics::SERVER_READ_INDEXES_FAILED_TOTAL.inc();
+            reader.fail(ProposeError::LeaderChanged);
+        }
+        for waiter in output.deposed {
+            // Sending fails if the caller has given up.
+            let _ = waiter
+                .reply
+                .send(Err(ProposeError::Rejected(CommandError::LeaderChanged)));
+        }
+        match output.write {
+            None => self.apply(output.apply, is_inline),
+            Some(write) if write.snapshot.is_some() => {
+                self.snapshot_write = Some(write);
+                self.apply(output.apply, false);
+            }
+            Some(write) if is_inline => {
+                // Hand over the entries first, so that the apply thread works during the sync.
+                self.apply(output.apply, false);
+                self.parts.shared.waiting.proposals.mute();
+                if let Some(persisted) = self.parts.log_writer.write(write) {
+                    self.persisted(persisted);
+                }
+            }
+            Some(write) => {
+                self.queue_write(write);
+                self.apply(output.apply, false);
+            }
+        }
+    }
+
+    fn queue_write(&self, write: LogWrite) {
+        // `advance` has checked for room. The log writer ends only after a failure, which
+        // ends this loop too.
+        let _ = self.parts.log_queue.force_send(write);
+    }
+
+    fn persisted(&mut self, persisted: Persisted) {
+        if !persisted.messages.is_empty() {
+            self.parts.transport.send(persisted.messages);
+        }
+        self.parts.replica.persisted(persisted.number);
+    }
+
+    fn apply(&self, mut batch: ApplyBatch, is_inline: bool) {
+        let DriveParts { apply, shared, .. } = &self.parts;
+        for (index, readers) in batch.reads.drain(..) {
+            let applied = || shared.raft.applied_index();
+            self.parts.readers.add(index, readers, applied);
+        }
+        for (_, waiter) in &mut batch.entries {
+            if let Some(waiter) = waiter.take_if(|waiter| waiter.until == Milestone::Committed) {
+                // Sending fails if the caller has given up.
+                let _ = waiter.reply.send(Ok(Reply::Done(())));
+            }
+        }
+        let gains_nothing = || self.has_few_processors || shared.waiting.proposals.is_empty();
+        if is_inline && gains_nothing() && is_small_change(&batch) {
+            apply.apply_or_send(batch);
+        } else if !batch.is_empty() {
+            apply.send(batch);
+        }
+    }
+
+    fn tick_if_due(&mut self) {
+        let now = Instant::now();
+        if now < self.next_tick {
+            return;
+        }
+        let tick_interval = self.parts.tick_interval;
+        let is_late = now - self.last_tick > 2 * tick_interval;
+        self.last_tick = now;
+        // Missed ticks are skipped, because raft would take a burst of ticks for an election
+        // timeout.
+        self.next_tick = now + tick_interval;
+        self.tick(is_late);
+    }
+
+    pub(in crate::cluster::consensus) fn tick(&mut self, is_late: bool) {
+        self.parts.readers.drop_abandoned();
+        let DriveParts {
+            replica, shared, ..
+        } = &mut self.parts;
+        if replica.tick(shared.raft.applied_index()) {
+            metrics::SERVER_SLOW_READ_INDEXES_TOTAL.inc();
+        }
+        let followers = replica.followers();
+        if is_late && followers > 0 {
+            metrics::SERVER_HEARTBEAT_SEND_FAILURES_TOTAL.inc_by(followers as u64);
+            tracing::warn!("heartbeats leave late: the machine is overloaded");
+        }
+        if !replica.is_in_contact(CONTACT_TICKS) {
+            shared.raft.set_out_of_contact();
+        }
+    }
+
+    fn is_drained(&self) -> bool {
+        let Some(deadline) = self.stop_deadline else {
+            return false;
+        };
+        let replica = &self.parts.replica;
+        // Without a leader the callers cannot get a reply, so do not wait for them.
+        let is_answered = !replica.has_waiters() || replica.role().leader == 0;
+        let is_done = is_answered && replica.is_persisted() && !replica.has_output();
+        is_done || Instant::now() >= deadline
+    }
+}
+
+/// Whether the batch is one command or a small group, and changes only data.
+fn is_small_change(batch: &ApplyBatch) -> bool {
+    let mut waiters = batch.entries.iter().map(|(_, waiter)| waiter.as_ref());
+    (waiters.len() == 1 || (1..=INLINE_APPLY_BYTES).contains(&batch.bytes()))
+        && waiters.all(|waiter| waiter.is_some_and(|waiter| waiter.changes_data_only))
+}

@@ -1,0 +1,202 @@
+//! Starts and stops the threads of a member.
+//!
+//! | thread | file | job |
+//! |---|---|---|
+//! | `stele-drive` | `drive` | runs raft and its clock; on a single member, also writes the log |
+//! | `stele-log` | `log_writer` | persists all queued entries with one sync |
+//! | `stele-apply` | `apply_queue`, `apply` | applies all committed entries with one write |
+//! | `stele-trim` | `trim` | flushes the store, and deletes old segments of the log |
+//!
+//! The module `assembly` connects these threads.
+//!
+//! At each failpoint (feature `failpoints`), the action `return` aborts the process, `panic` fails
+//! the thread, and `sleep` and `pause` delay it.
+
+mod apply;
+pub(super) mod apply_queue;
+mod apply_times;
+pub(super) mod assembly;
+mod drive;
+mod log_writer;
+mod trim;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use super::error::ConsensusStartError;
+use super::proposer::Consensus;
+use super::queues::channel::Sender;
+use super::queues::inbox::{DriveEvent, Events};
+use super::settings::ConsensusSettings;
+use super::shared::SharedState;
+use crate::formats::entries::MAX_ENTRY_TXN_DEPTH;
+use crate::formats::wal::{Wal, WalSettings};
+use crate::state::machine::{Effects, Machine};
+use crate::state::storage::Engine;
+use assembly::{Assembled, Links, MemberParts, assemble, open_log};
+use trim::Trimmer;
+
+/// The stack size of each thread. Applying a transaction recurses once per level of nesting, and
+/// takes a few kilobytes per level. Only the used part of a stack occupies memory.
+const STACK_BYTES: usize = MAX_ENTRY_TXN_DEPTH * (16 << 10);
+
+/// The threads behind [`Consensus`]. Dropping this value stops them.
+pub struct Threads {
+    drive_inbox: Sender<DriveEvent>,
+    pub(super) drive: Option<Thread<()>>,
+    pub(super) apply: Option<Thread<u64>>,
+    trim: Option<Thread<()>>,
+    pub(super) log_writer: Option<Thread<()>>,
+    engine: Arc<Engine>,
+    pub(super) log: Arc<Wal>,
+    shared: Arc<SharedState>,
+}
+
+/// A thread's handle. Joining it yields `None` if the thread has panicked.
+pub(super) type Thread<T> = JoinHandle<Option<T>>;
+
+/// Opens the log and starts the threads. It returns before the existing log is applied;
+/// proposals and read barriers wait for that.
+///
+/// The applying thread calls `on_effects` after each commit, before it sends the replies. The
+/// callback must not block.
+pub fn start(
+    settings: ConsensusSettings,
+    machine: Machine,
+    engine: Arc<Engine>,
+    events: Events,
+    links: Links,
+    on_effects: Box<dyn FnMut(&Effects) + Send>,
+) -> Result<(Consensus, Threads), ConsensusStartError> {
+    let wal = WalSettings {
+        unsafe_no_fsync: settings.unsafe_no_fsync,
+        ..WalSettings::on_disk(&settings.raft_dir)
+    };
+    let log = open_log(&settings, &wal, &machine, &engine)?;
+    let config = settings.raft_config(machine.applied().0);
+    let parts = MemberParts {
+        machine,
+        log: log.clone(),
+        events,
+        links,
+        on_effects,
+        // The ids of proposals and read requests start at a random value. An id based on the clock
+        // or the member id could collide, because clocks can go back and member ids can be close
+        // together.
+        first_id: rand::random(),
+    };
+    let assembled = assemble(&settings, config, parts)?;
+    let consensus = assembled.consensus.clone();
+    let threads = Threads {
+        drive_inbox: assembled.drive_inbox.clone(),
+        drive: None,
+        apply: None,
+        trim: None,
+        log_writer: None,
+        engine,
+        log,
+        shared: assembled.shared.clone(),
+    };
+    Ok((consensus, threads.spawn(assembled)?))
+}
+
+impl Threads {
+    /// Starts the threads. If one cannot start, its ends of the queues are dropped, so the threads
+    /// that are already running can exit when `self` is dropped.
+    fn spawn(mut self, assembled: Assembled) -> Result<Threads, ConsensusStartError> {
+        let Assembled {
+            drive,
+            apply_loop,
+            log_writer,
+            drive_inbox,
+            writes,
+            flushes,
+            shared,
+            ..
+        } = assembled;
+        let trimmer = Trimmer {
+            engine: self.engine.clone(),
+            log: self.log.clone(),
+            requests: flushes,
+            drive: self.drive_inbox.clone(),
+        };
+        let state = shared.clone();
+        let trim = move || trimmer.run(&state);
+        let write_log = move || log_writer.run(&writes, &drive_inbox);
+        let runtime = tokio::runtime::Handle::try_current().ok();
+        self.apply = Some(spawn("stele-apply", &shared, || apply_loop.run(runtime))?);
+        self.trim = Some(spawn("stele-trim", &shared, trim)?);
+        self.log_writer = Some(spawn("stele-log", &shared, write_log)?);
+        self.drive = Some(spawn("stele-drive", &shared, || drive.run())?);
+        Ok(self)
+    }
+
+    /// Refuses new proposals, finishes those in flight, flushes the store and joins the
+    /// threads.
+    pub fn stop(self) {
+        drop(self);
+    }
+
+    fn join_all(&mut self) {
+        self.shared.lifecycle.begin_stop();
+        // Sending fails only if the drive loop has already ended.
+        let _ = self.drive_inbox.send(DriveEvent::Stop);
+        // Each thread exits once the thread that feeds its queue has exited.
+        join(self.drive.take());
+        let applied = join(self.apply.take());
+        join(self.trim.take());
+        join(self.log_writer.take());
+        if let Err(failure) = self.flush(applied) {
+            // The next startup applies the entries from the log again.
+            tracing::warn!(%failure, "the store was not flushed at the end");
+        }
+    }
+
+    /// Flushes the store, so that the next startup has no entries to apply again. Does so even
+    /// after a failure: if the log's disk is broken, the store has the only copy of recent writes.
+    fn flush(&self, applied: Option<u64>) -> Result<(), Box<dyn std::error::Error>> {
+        self.engine.flush()?;
+        let Some(applied) = applied.filter(|_| !self.shared.lifecycle.has_failed()) else {
+            return Ok(());
+        };
+        // Keep the log if there are peers, because they may need its last entries.
+        if self.shared.membership.is_alone() {
+            self.log.trim(applied);
+        }
+        Ok(self.log.purge()?)
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.join_all();
+    }
+}
+
+/// Starts a thread. If it panics, the member fails.
+fn spawn<T: Send + 'static>(
+    name: &'static str,
+    shared: &Arc<SharedState>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> std::io::Result<Thread<T>> {
+    let shared = shared.clone();
+    let guarded = move || match catch_unwind(AssertUnwindSafe(work)) {
+        Ok(result) => Some(result),
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+            let text = text.unwrap_or("no message");
+            let failure = format_args!("thread {name} has panicked: {text}");
+            shared.lifecycle.fail(failure);
+            None
+        }
+    };
+    let thread = std::thread::Builder::new().name(name.into());
+    thread.stack_size(STACK_BYTES).spawn(guarded)
+}
+
+fn join<T>(thread: Option<Thread<T>>) -> Option<T> {
+    // `spawn` catches panics inside the thread, so joining cannot fail.
+    thread?.join().ok().flatten()
+}

@@ -1,0 +1,17 @@
+//! How members agree.
+//!
+//! This layer puts commands into one order, makes them durable on a majority, and applies them to
+//! [`state`](crate::state) on every member. It also runs the tasks that propose commands without a
+//! client. It does not know who calls, or what a command means.
+//!
+//! ```text
+//!  api ──────┐
+//!  chores ───┼─ propose ─> consensus <─ raft's messages ─> peers <─ net ─> other members
+//!  space ────┘                │
+//!                             └──> the raft log (`formats::wal`), then the machine
+//! ```
+
+pub mod chores;
+pub mod consensus;
+pub mod peers;
+pub mod space;

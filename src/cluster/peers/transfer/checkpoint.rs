@@ -1,0 +1,126 @@
+//! A RocksDB checkpoint of the state, kept for sending as a snapshot.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raft::eraftpb::Snapshot;
+use thiserror::Error;
+use tokio::time::Instant;
+
+use super::{TransferKey, remove_dir};
+use crate::cluster::consensus::replica::conf_state;
+use crate::metrics;
+use crate::proto::peer::SnapshotFile;
+use crate::state::machine::{self, Description};
+use crate::state::storage::{Engine, StorageError};
+
+#[derive(Debug, Error)]
+pub(super) enum CheckpointError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("{path}: {source}")]
+    Io { path: PathBuf, source: io::Error },
+}
+
+/// Dropping the checkpoint removes its files.
+pub(super) struct StateCheckpoint {
+    pub(super) key: TransferKey,
+    pub(super) made_at: Instant,
+    pub(super) files: Vec<SnapshotFile>,
+    description: Description,
+    dir: PathBuf,
+    /// Each checkpoint holds a clone of this `Arc`, so its reference count shows how many
+    /// checkpoints are on disk.
+    _count: Arc<()>,
+}
+
+impl StateCheckpoint {
+    /// Creates a checkpoint. Blocks the calling thread while the store is flushed.
+    pub(super) fn make(
+        engine: &Engine,
+        parent: &Path,
+        key: TransferKey,
+        count: &Arc<()>,
+    ) -> Result<StateCheckpoint, CheckpointError> {
+        let began = Instant::now();
+        let dir = parent.join(key.number.to_string());
+        let io_error = |path: &Path| {
+            let path = path.to_path_buf();
+            move |source| CheckpointError::Io { path, source }
+        };
+        fs::create_dir_all(parent).map_err(io_error(parent))?;
+        remove_dir(&dir).map_err(io_error(&dir))?;
+        // Build the struct first, so that its `Drop` removes the directory if a later step fails.
+        let mut made = StateCheckpoint {
+            key,
+            made_at: Instant::now(),
+            files: Vec::new(),
+            description: Description {
+                applied: (0, 0),
+                conf: machine::Conf::default(),
+            },
+            dir: dir.clone(),
+            _count: count.clone(),
+        };
+        engine.checkpoint(&dir)?;
+        made.description = machine::describe(engine, &dir)?;
+        made.files = list(&dir).map_err(io_error(&dir))?;
+        metrics::DEBUGGING_SNAP_SAVE_TOTAL_DURATION_SECONDS.observe(began.elapsed().as_secs_f64());
+        Ok(made)
+    }
+
+    pub(super) fn index(&self) -> u64 {
+        self.description.applied.0
+    }
+
+    /// Whether the checkpoint's membership includes `id`.
+    pub(super) fn is_of_member(&self, id: u64) -> bool {
+        let conf = &self.description.conf;
+        conf.voters.contains(&id) || conf.learners.contains(&id)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+
+    /// Describes the checkpoint to raft.
+    pub(super) fn snapshot(&self) -> Snapshot {
+        let mut snapshot = Snapshot::default();
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = self.description.applied;
+        metadata.set_conf_state(conf_state(&self.description.conf));
+        snapshot.data = self.key.to_bytes().into();
+        snapshot
+    }
+
+    /// Reads exactly `len` bytes at `offset`. The files of a checkpoint never change.
+    pub(super) fn read(&self, file: usize, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        File::open(self.dir.join(&self.files[file].name))?.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
+    }
+}
+
+impl Drop for StateCheckpoint {
+    fn drop(&mut self) {
+        // The next startup removes any leftovers.
+        let _ = remove_dir(&self.dir);
+    }
+}
+
+fn list(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        // RocksDB names its files in ASCII.
+        let name = entry.file_name().into_string();
+        let name = name.map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
+        let bytes = entry.metadata()?.len();
+        files.push(SnapshotFile { name, bytes });
+    }
+    files.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(files)
+}

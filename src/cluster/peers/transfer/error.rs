@@ -1,0 +1,106 @@
+//! Errors in sending and receiving a snapshot, and how the receiver reports its errors to the
+//! sender.
+
+use std::io;
+
+use thiserror::Error;
+use tokio::task::JoinError;
+use tonic::Status;
+
+use super::STALL_LIMIT;
+use crate::formats::snapshot::{PeerSnapshotError, SaveError};
+use crate::state::storage::data_dir::FORMAT_VERSION;
+
+/// Why a snapshot was not delivered.
+#[derive(Debug, Error)]
+pub(super) enum SendError {
+    #[error("this member stops")]
+    Closing,
+    #[error("there is no way to other members yet")]
+    NotConnected,
+    #[error("the checkpoint that raft was told of is gone")]
+    Gone,
+    #[error("the leader or the members have changed since raft asked for a snapshot")]
+    Outdated,
+    #[error("reading the checkpoint: {0}")]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Database(#[from] PeerSnapshotError),
+    #[error(transparent)]
+    Save(#[from] SaveError),
+    /// The receiver refused the snapshot, or the connection broke.
+    #[error("{0}")]
+    Call(#[from] Status),
+    #[error("no answer within {} s", STALL_LIMIT.as_secs())]
+    Stalled,
+    #[error("the receiver has ended the call")]
+    Ended,
+    #[error(transparent)]
+    Panicked(#[from] JoinError),
+}
+
+#[derive(Debug, Error)]
+pub(super) enum ReceiveError {
+    #[error("{0}")]
+    Header(&'static str),
+    #[error("file {0} of the state has no plain name")]
+    Name(String),
+    #[error(
+        "the state is in data format {0}, but the receiver reads formats up to {FORMAT_VERSION}; \
+         upgrade the receiver to the release of the leader"
+    )]
+    Format(u32),
+    #[error("nothing arrived for {} s", STALL_LIMIT.as_secs())]
+    Stalled,
+    #[error("another state is being received")]
+    Busy,
+    #[error("a later leader is sending its state")]
+    TakenOver,
+    #[error("chunk at {offset} of file {file}: {problem}")]
+    Chunk {
+        file: u32,
+        offset: u64,
+        problem: &'static str,
+    },
+    #[error("the call ended before everything was there")]
+    Short,
+    #[error("no room on the disk for the state")]
+    NoSpace,
+    #[error("writing the state: {0}")]
+    Write(io::Error),
+    #[error(transparent)]
+    Database(#[from] PeerSnapshotError),
+    #[error("raft has no room for a message")]
+    InboxFull,
+    #[error("{0}")]
+    Call(Status),
+}
+
+impl From<io::Error> for ReceiveError {
+    fn from(error: io::Error) -> ReceiveError {
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ReceiveError::NoSpace,
+            _ => ReceiveError::Write(error),
+        }
+    }
+}
+
+impl ReceiveError {
+    /// The status that the sender gets.
+    pub(super) fn to_status(&self) -> Status {
+        let text = self.to_string();
+        match self {
+            ReceiveError::Header(_) | ReceiveError::Name(_) => Status::invalid_argument(text),
+            ReceiveError::Busy | ReceiveError::NoSpace => Status::resource_exhausted(text),
+            ReceiveError::TakenOver | ReceiveError::Short | ReceiveError::Stalled => {
+                Status::aborted(text)
+            }
+            ReceiveError::Chunk { .. } => Status::data_loss(text),
+            ReceiveError::Write(_) | ReceiveError::Format(_) | ReceiveError::Database(_) => {
+                Status::failed_precondition(text)
+            }
+            ReceiveError::InboxFull => Status::unavailable(text),
+            ReceiveError::Call(status) => status.clone(),
+        }
+    }
+}

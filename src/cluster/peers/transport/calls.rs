@@ -1,0 +1,238 @@
+//! The public handle for calls to other members.
+//!
+//! A call goes to the same peer URL as raft's messages, in the protocol that the peer speaks. It
+//! fails at once if the peer is disconnected. The peer's statuses are returned unchanged. Callers
+//! must set their own timeout: a call to a silent peer fails only when a ping times out, after five
+//! seconds or more.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tonic::{Code, Response, Status};
+use tower::util::BoxCloneSyncService;
+use tower::{ServiceExt as _, service_fn};
+
+use super::etcd::{self, EtcdLink};
+use super::remote::OwnLink;
+use super::service::{PeerCalls, PeerService, SnapshotReceiver};
+use super::{PeerGroup, PeerLink};
+use crate::net::GrpcChannel;
+use crate::proto::etcdserverpb::{
+    HashKvRequest, HashKvResponse, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, Member, MemberPromoteRequest,
+};
+use crate::proto::peer::peer_client::PeerClient;
+use crate::proto::peer::peer_server::PeerServer;
+use crate::proto::peer::{ProgressRequest, RenewLeasesRequest, VersionRequest, VersionResponse};
+use crate::state::machine::Published;
+
+/// Limit on the size of a peer's response. It is gRPC's maximum, because the response to a
+/// forwarded client request may list all keys of a lease.
+const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
+
+/// Carries stele's own calls, over HTTP/2 or HTTP/1.1.
+type CallLink = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;
+
+/// A connected peer, by the program that it runs.
+enum Callee {
+    Stele(CallLink),
+    Etcd(Arc<EtcdLink>),
+}
+
+/// A handle for calling the other members. Cheap to clone.
+#[derive(Clone)]
+pub struct Peers {
+    pub(super) group: Arc<PeerGroup>,
+}
+
+impl Peers {
+    /// Refuses old patch releases of etcd, unless `published` lists them as etcd members already.
+    pub(crate) fn keep_out_old_etcd(&self, published: Arc<Published>) {
+        self.group.local.releases.keep_out_old_etcd(published);
+    }
+
+    /// Renews a lease on the leader. Returns its TTL in seconds, or 0 if it does not exist.
+    pub async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
+        let request = LeaseKeepAliveRequest { id };
+        match self.callee(leader)? {
+            Callee::Stele(link) => Ok(answered(client(link).lease_keep_alive(request).await)?.ttl),
+            Callee::Etcd(link) => link.lease_keep_alive(request).await,
+        }
+    }
+
+    /// Like [`Peers::lease_keep_alive`] for several leases, in one round trip. etcd and earlier
+    /// releases of stele get a call for each lease, and these calls run concurrently.
+    pub async fn renew_leases(&self, leader: u64, ids: &[i64]) -> Result<Vec<i64>, Status> {
+        if let (Callee::Stele(link), 2..) = (self.callee(leader)?, ids.len()) {
+            let request = RenewLeasesRequest { ids: ids.to_vec() };
+            match answered(client(link).renew_leases(request).await) {
+                Ok(response) if response.ttls.len() == ids.len() => return Ok(response.ttls),
+                Ok(_) => return Err(Status::internal("the leader did not renew every lease")),
+                Err(status) if status.code() == Code::Unimplemented => {}
+                Err(status) => return Err(status),
+            }
+        }
+        try_join_all(ids.iter().map(|&id| self.lease_keep_alive(leader, id))).await
+    }
+
+    pub async fn lease_time_to_live(
+        &self,
+        leader: u64,
+        request: LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Status> {
+        match self.callee(leader)? {
+            Callee::Stele(link) => answered(client(link).lease_time_to_live(request).await),
+            Callee::Etcd(link) => link.lease_time_to_live(request).await,
+        }
+    }
+
+    /// Asks the leader to promote a learner. Returns the member list after the promotion. A leader
+    /// that runs etcd needs the caller's auth `token` while auth is on.
+    pub async fn member_promote(
+        &self,
+        leader: u64,
+        id: u64,
+        token: Option<&str>,
+    ) -> Result<Vec<Member>, Status> {
+        match self.callee(leader)? {
+            Callee::Stele(link) => {
+                let response = client(link)
+                    .member_promote(MemberPromoteRequest { id })
+                    .await;
+                Ok(answered(response)?.members)
+            }
+            Callee::Etcd(link) => link.member_promote(id, token).await,
+        }
+    }
+
+    pub async fn hash_kv(&self, member: u64, revision: i64) -> Result<HashKvResponse, Status> {
+        match self.callee(member)? {
+            Callee::Stele(link) => answered(client(link).hash_kv(HashKvRequest { revision }).await),
+            Callee::Etcd(link) => link.hash_kv(revision).await,
+        }
+    }
+
+    pub async fn version(&self, member: u64) -> Result<VersionResponse, Status> {
+        match self.callee(member)? {
+            Callee::Stele(link) => answered(client(link).version(VersionRequest {}).await),
+            Callee::Etcd(link) => link.version().await,
+        }
+    }
+
+    pub async fn applied_index(&self, member: u64) -> Result<u64, Status> {
+        let Callee::Stele(link) = self.callee(member)? else {
+            return Err(Status::unimplemented(
+                "etcd does not tell its peers its applied index",
+            ));
+        };
+        Ok(answered(client(link).progress(ProgressRequest {}).await)?.applied_index)
+    }
+
+    /// The connection to a peer, if the peer is connected and runs etcd. A peer that runs stele has
+    /// none, whichever protocol it gets.
+    pub fn etcd_link(&self, id: u64) -> Option<Arc<EtcdLink>> {
+        self.http1_link(id).filter(|link| !link.runs_stele())
+    }
+
+    /// A client for a peer that runs stele and is connected over HTTP/1.1. The responses of a call
+    /// arrive only after its last request.
+    pub(in crate::cluster::peers) fn tunnel_client(&self, id: u64) -> Option<PeerClient<CallLink>> {
+        let link = self.http1_link(id).filter(|link| link.runs_stele())?;
+        Some(client(tunnel(link)))
+    }
+
+    fn http1_link(&self, id: u64) -> Option<Arc<EtcdLink>> {
+        match self.group.remote(id)?.link()? {
+            OwnLink::Stele(_) => None,
+            OwnLink::Etcd(link) => Some(link),
+        }
+    }
+
+    /// How long the peer has been connected, or `None` if it is disconnected.
+    pub fn is_connected(&self, id: u64) -> Option<Duration> {
+        let since = self.group.remote(id)?.connected_since()?;
+        Some(since.elapsed())
+    }
+
+    /// The last measured round-trip time.
+    pub fn round_trip(&self, id: u64) -> Option<Duration> {
+        self.group.remote(id)?.round_trip()
+    }
+
+    /// Opens a separate connection for sending a snapshot.
+    pub async fn snapshot_client(&self, id: u64) -> Result<PeerClient<PeerLink>, Status> {
+        let remote = self.group.remote(id).ok_or_else(|| no_member(id))?;
+        remote.separate_client(&self.group.local).await
+    }
+
+    /// Resolves when a peer reports that this member has been removed. The server should then stop
+    /// (CLU-8).
+    pub async fn removed(&self) {
+        self.group.local.removed.cancelled().await;
+    }
+
+    /// Closes all connections and ends the calls that peers have made to this member. Open calls
+    /// would delay shutdown.
+    pub fn close(&self) {
+        self.group.local.closing.cancel();
+    }
+
+    /// The services of the peer port: the gRPC service, and etcd's protocol.
+    pub fn routes(
+        &self,
+        calls: Arc<dyn PeerCalls>,
+        snapshots: Arc<dyn SnapshotReceiver>,
+    ) -> (Routes, GrpcChannel) {
+        let service = PeerService::new(self.group.clone(), calls, snapshots);
+        let server = PeerServer::new(service.clone())
+            .max_decoding_message_size(super::lane::MAX_FRAME_BYTES);
+        let grpc = Routes::new(server).prepare();
+        (grpc.clone(), etcd::service(service, grpc))
+    }
+
+    /// # Errors
+    /// Returns `Unavailable` unless this member has opened a connection to the peer.
+    fn callee(&self, id: u64) -> Result<Callee, Status> {
+        let remote = self.group.remote(id).ok_or_else(|| no_member(id))?;
+        let disconnected = || Status::unavailable(format!("no connection to member {id:x}"));
+        Ok(match remote.link().ok_or_else(disconnected)? {
+            OwnLink::Stele(link) => {
+                let link = link.map_response(|response| response.map(Body::new));
+                Callee::Stele(CallLink::new(
+                    link.map_err(|error| Status::from_error(error.into())),
+                ))
+            }
+            OwnLink::Etcd(link) if link.runs_stele() => Callee::Stele(tunnel(link)),
+            OwnLink::Etcd(link) => Callee::Etcd(link),
+        })
+    }
+}
+
+fn tunnel(link: Arc<EtcdLink>) -> CallLink {
+    CallLink::new(service_fn(move |call| {
+        etcd::tunnel::call(link.clone(), call)
+    }))
+}
+
+fn client(link: CallLink) -> PeerClient<CallLink> {
+    PeerClient::new(link).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+/// Unwraps a response and maps transport failures to `Unavailable`. Unlike a status that the peer
+/// sent, a transport failure has a source error.
+fn answered<T>(response: Result<Response<T>, Status>) -> Result<T, Status> {
+    match response {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) if std::error::Error::source(&status).is_some() => Err(Status::unavailable(
+            format!("the connection broke: {}", status.message()),
+        )),
+        Err(status) => Err(status),
+    }
+}
+
+fn no_member(id: u64) -> Status {
+    Status::unavailable(format!("member {id:x} is not known"))
+}

@@ -1,0 +1,301 @@
+//! Connects to a peer and monitors the connection.
+//!
+//! The peer's URLs are dialed in turn, with exponential backoff. A connection is established once
+//! the peer has answered a ping, which shows that it accepts our handshake.
+//!
+//! A peer speaks either stele's protocol or etcd's. Dialing first tries the one that the peer spoke
+//! last. After startup it tries stele's first. If the peer accepts the connection but not that
+//! protocol, the other protocol is tried. So a member can switch between etcd and stele and keep
+//! its address.
+//!
+//! A peer that runs stele gets etcd's protocol only if gRPC fails right after the peer has answered
+//! over HTTP/1.1, as behind a proxy. gRPC is then tried again for as long as that connection lasts.
+//!
+//! Some log lines use etcd's exact words, because scripts wait for them (for example
+//! `is_membership_intact` in Bitnami's image).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use tokio::sync::watch;
+use tonic::{Code, Status};
+use tracing::{debug, error, info, warn};
+
+use super::disconnect::{DialFailure, Disconnect};
+use super::etcd::{self, EtcdSession};
+use super::remote::{OwnLink, PeerLink, Remote};
+use super::reverse::ReverseStreams;
+use super::{LocalMember, handshake};
+use crate::net::Url;
+use crate::net::dial::LinkDriver;
+use crate::proto::peer::PingRequest;
+use crate::proto::peer::peer_client::PeerClient;
+
+/// Bounds of the backoff. It starts low so that a restarted member is reached before an election,
+/// and stays low because a refused connection costs almost nothing.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const LAST_PAUSE: Duration = Duration::from_millis(500);
+
+/// Backoff after a peer has reported that this member was removed, or has turned out too old.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// The longest pause between attempts to return to gRPC. Each attempt may add a line to a proxy's
+/// log.
+const LAST_UPGRADE_PAUSE: Duration = Duration::from_secs(10);
+
+/// How often the round trip is measured.
+const PING_PERIOD: Duration = Duration::from_secs(3);
+
+/// As in etcd, a warning is logged if a peer's clock differs from ours by more than this. The
+/// difference does not affect leases, but it makes the members' logs hard to compare.
+const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
+
+/// A connection on which the peer has accepted our handshake.
+pub(super) struct Dialed {
+    pub(super) url: Url,
+    pub(super) connection: PeerConnection,
+}
+
+pub(super) enum PeerConnection {
+    Stele(PeerLink, LinkDriver),
+    Etcd(EtcdSession),
+}
+
+pub(super) struct Dialing {
+    local: Arc<LocalMember>,
+    remote: Arc<Remote>,
+    urls: watch::Receiver<Vec<Url>>,
+    calls: watch::Receiver<ReverseStreams>,
+    /// The delay before the next round of dialing.
+    delay: Duration,
+    /// The current backoff. The next `delay` is a random value between 50% and 100% of it.
+    pause: Duration,
+    /// The last logged error. Repeats are not logged.
+    last_error: String,
+    /// Whether the last connection used etcd's protocol.
+    was_http1: bool,
+}
+
+impl Dialing {
+    pub(super) fn new(local: Arc<LocalMember>, remote: Arc<Remote>) -> Dialing {
+        Dialing {
+            urls: remote.urls.subscribe(),
+            calls: remote.reverse_streams.subscribe(),
+            local,
+            remote,
+            delay: Duration::ZERO,
+            pause: FIRST_PAUSE,
+            last_error: String::new(),
+            was_http1: etcd::is_forced(),
+        }
+    }
+
+    /// Dials until a connection is established. Cancel safe.
+    pub(super) async fn connect(&mut self) -> Dialed {
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(self.delay) => {}
+                // `self.remote` owns the senders of both channels, so `changed` cannot fail.
+                _ = self.urls.changed() => {}
+                // The peer has called us, so it is up.
+                _ = self.calls.changed() => {}
+            }
+            let urls = self.urls.borrow_and_update().clone();
+            self.lengthen_pause();
+            for url in urls {
+                match self.dial(&url).await {
+                    Ok(connection) => return self.established(url, connection),
+                    Err(ended) => self.note(&url, ended),
+                }
+            }
+        }
+    }
+
+    /// Doubles the backoff. Jitter keeps members that restart together from dialing together.
+    fn lengthen_pause(&mut self) {
+        self.delay = self.pause.mul_f64(rand::random_range(0.5..1.0));
+        self.pause = (2 * self.pause).min(LAST_PAUSE);
+    }
+
+    async fn dial(&self, url: &Url) -> Result<PeerConnection, Disconnect> {
+        let mut grpc_failure = None;
+        if !self.was_http1 {
+            match self.dial_grpc(url).await {
+                Ok(connection) => return Ok(connection),
+                Err(DialFailure::Final(ended)) => return Err(ended),
+                Err(DialFailure::Protocol(ended)) => grpc_failure = Some(ended),
+            }
+        }
+        let probed = EtcdSession::probe(&self.local, self.remote.id, url).await;
+        let session = match (probed, grpc_failure) {
+            (Ok(session), _) if !session.link().runs_stele() => {
+                return Ok(PeerConnection::Etcd(session.open().await?));
+            }
+            (Ok(session), _) => Ok(session),
+            (Err(DialFailure::Final(ended)), _) => return Err(ended),
+            (Err(DialFailure::Protocol(ended)), Some(first)) => {
+                return Err(first.and_over_http1(ended));
+            }
+            (Err(DialFailure::Protocol(ended)), None) => Err(ended),
+        };
+        // An earlier attempt may have failed only because the peer was restarting.
+        match (self.dial_grpc(url).await, session) {
+            (Ok(connection), _) => Ok(connection),
+            (Err(DialFailure::Final(ended)), _) => Err(ended),
+            (Err(DialFailure::Protocol(first)), Err(ended)) => Err(first.and_over_http1(ended)),
+            (Err(DialFailure::Protocol(ended)), Ok(session)) => {
+                let session = session.open().await?;
+                if let Disconnect::Failed(reason) = ended {
+                    let member = format!("{:x}", self.remote.id);
+                    info!(member, %url, reason, "HTTP/2 does not reach a member that runs stele; using HTTP/1.1");
+                }
+                Ok(PeerConnection::Etcd(session))
+            }
+        }
+    }
+
+    /// Resolves when gRPC reaches a peer that runs stele and is connected over HTTP/1.1. Never
+    /// resolves for other connections.
+    pub(super) async fn upgrade(&self, url: &Url, link: &OwnLink) -> PeerConnection {
+        if !matches!(link, OwnLink::Etcd(link) if link.runs_stele()) {
+            return std::future::pending().await;
+        }
+        let mut pause = LAST_PAUSE;
+        loop {
+            tokio::time::sleep(pause).await;
+            // The reason was logged when this connection was opened.
+            if let Ok(connection) = self.dial_grpc(url).await {
+                return connection;
+            }
+            pause = (2 * pause).min(LAST_UPGRADE_PAUSE);
+        }
+    }
+
+    /// Records and logs a new connection.
+    pub(super) fn established(&mut self, url: Url, connection: PeerConnection) -> Dialed {
+        let member = format!("{:x}", self.remote.id);
+        self.was_http1 = matches!(connection, PeerConnection::Etcd(_));
+        let protocol = if self.was_http1 { "etcd" } else { "stele" };
+        info!(member, %url, protocol, "established TCP streaming connection with remote peer");
+        self.last_error.clear();
+        Dialed { url, connection }
+    }
+
+    async fn dial_grpc(&self, url: &Url) -> Result<PeerConnection, DialFailure> {
+        let headers = handshake::headers(&self.local.settings, self.remote.id);
+        let (link, mut connection) = self.local.dialer.dial(url, headers).await?;
+        let own = OwnLink::Stele(link.clone());
+        let pinged = tokio::select! {
+            ended = drive(&mut connection) => return Err(DialFailure::Protocol(ended)),
+            pinged = self.ping(&own) => pinged,
+        };
+        match pinged {
+            Ok(()) => Ok(PeerConnection::Stele(link, connection)),
+            // Only stele refuses handshakes, and it would refuse etcd's protocol too.
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                Err(DialFailure::Final(status.into()))
+            }
+            Err(status) => Err(DialFailure::Protocol(status.into())),
+        }
+    }
+
+    /// Records the end of a connection. Resets the backoff if the connection had been stable.
+    pub(super) fn ended(&mut self, url: &Url, ended: Disconnect, lasted: Duration) {
+        if lasted > LAST_PAUSE {
+            self.pause = FIRST_PAUSE;
+        }
+        self.lengthen_pause();
+        if let Disconnect::Failed(reason) = &ended {
+            let member = format!("{:x}", self.remote.id);
+            warn!(member, %url, error = reason, "lost the connection to a member");
+            self.last_error.clone_from(reason);
+        }
+        self.note(url, ended);
+    }
+
+    /// Logs why a peer cannot be reached, once for each reason.
+    fn note(&mut self, url: &Url, ended: Disconnect) {
+        let member = format!("{:x}", self.remote.id);
+        match ended {
+            Disconnect::Moved => {}
+            Disconnect::TooOld => self.delay = REFUSED_PAUSE,
+            Disconnect::Failed(reason) if self.last_error == reason => {}
+            Disconnect::Failed(reason) => {
+                warn!(member, %url, error = reason, "cannot talk to a member");
+                self.last_error = reason;
+            }
+            Disconnect::Removed => {
+                let removed = &self.local.removed;
+                if !removed.is_cancelled() {
+                    error!(member, %url, "the member has been permanently removed from the cluster");
+                    removed.cancel();
+                }
+                self.local.inbox.removed();
+                self.delay = REFUSED_PAUSE;
+            }
+        }
+    }
+
+    /// Pings until the connection fails or `url` is removed from the peer's URLs.
+    pub(super) async fn watch(&self, url: &Url, link: &OwnLink) -> Disconnect {
+        let mut urls = self.urls.clone();
+        tokio::select! {
+            // `self.remote` owns the channel's sender, so `wait_for` cannot fail.
+            _ = urls.wait_for(|urls| !urls.contains(url)) => Disconnect::Moved,
+            status = self.keep_pinging(link) => status.into(),
+        }
+    }
+
+    async fn keep_pinging(&self, link: &OwnLink) -> Status {
+        loop {
+            tokio::time::sleep(PING_PERIOD).await;
+            match self.ping(link).await {
+                // A slow ping is not a failure. HTTP/2 keep-alives, or the heartbeats of
+                // etcd's streams, detect a dead peer.
+                Err(status) if status.code() != Code::DeadlineExceeded => return status,
+                _ => {}
+            }
+        }
+    }
+
+    /// Checks that the peer accepts us, and measures the round trip and the clock difference.
+    async fn ping(&self, link: &OwnLink) -> Result<(), Status> {
+        let limit = 2 * self.local.settings.election_timeout;
+        let asking = async {
+            match link {
+                OwnLink::Stele(link) => {
+                    let answer = PeerClient::new(link.clone()).ping(PingRequest {}).await?;
+                    Ok(answer.get_ref().unix_nanos)
+                }
+                OwnLink::Etcd(link) => link.probe().await,
+            }
+        };
+        let began = Instant::now();
+        let answer = tokio::time::timeout(limit, asking).await;
+        let unix_nanos = answer.map_err(|_| Status::deadline_exceeded("no answer to a ping"))??;
+        let spent = began.elapsed();
+        self.remote.set_round_trip(spent);
+        let theirs = Duration::from_nanos(unix_nanos.try_into().unwrap_or(0));
+        let ours = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        let difference = ours.abs_diff(theirs);
+        if difference > MAX_CLOCK_DIFFERENCE + spent {
+            let member = format!("{:x}", self.remote.id);
+            warn!(member, ?difference, "the clocks of two members differ");
+        }
+        debug!(member = self.remote.id, ?spent, "pinged a member");
+        Ok(())
+    }
+}
+
+/// Drives a connection and reports why it ended.
+pub(super) async fn drive(connection: &mut LinkDriver) -> Disconnect {
+    Disconnect::Failed(match connection.await {
+        Ok(()) => "the other side has closed the connection".to_owned(),
+        Err(error) => match std::error::Error::source(&error) {
+            Some(source) => format!("{error}: {source}"),
+            None => error.to_string(),
+        },
+    })
+}

@@ -1,0 +1,157 @@
+//! Requests to one peer over HTTP/1.1.
+//!
+//! An HTTP/1.1 connection carries one request at a time. Short requests share a pool of
+//! connections. A stream or a snapshot gets a connection of its own.
+
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Request, Response};
+use http_body_util::Full;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::{BodyReader, header};
+use crate::cluster::peers::transport::{LocalMember, handshake};
+use crate::net::Url;
+use crate::net::dial::{DialError, Dialer, Http1Link};
+use crate::state::machine::version::Version;
+
+/// Limit on forwarded calls in flight, each of which needs a connection. At a round trip of one
+/// millisecond, it allows tens of thousands of lease renewals a second.
+const MAX_CALLS: usize = 32;
+
+/// An idle connection is not used after this long, because etcd closes it after five seconds.
+const IDLE_LIMIT: Duration = Duration::from_secs(4);
+
+/// Limit on the size of a response, as in etcd. The largest responses list the keys of a lease.
+const MAX_RESPONSE_BYTES: usize = 100 << 20;
+
+/// Sends requests to a peer. Each carries the headers that identify both sides.
+pub struct EtcdLink {
+    url: Url,
+    dialer: Dialer,
+    headers: HeaderMap,
+    /// The headers of stele's own calls.
+    pub(super) handshake: HeaderMap,
+    /// Whether the peer runs stele. The first probe sets this.
+    pub(super) runs_stele: OnceLock<bool>,
+    /// The newest connection is last.
+    idle: Mutex<Vec<(Instant, Http1Link)>>,
+    pub(super) call_turns: Semaphore,
+}
+
+impl EtcdLink {
+    pub(super) fn new(local: &LocalMember, to: u64, url: Url) -> EtcdLink {
+        let settings = &local.settings;
+        let headers = handshake::header_map([
+            (header::CLUSTER_ID, format!("{:x}", settings.cluster_id)),
+            (header::FROM, format!("{:x}", settings.member_id)),
+            (header::TO, format!("{to:x}")),
+            (header::PEER_URLS, settings.peer_urls.join(",")),
+            (header::VERSION, Version::OWN.text()),
+            (header::MIN_CLUSTER_VERSION, "3.0.0".to_owned()),
+            (header::STELE, handshake::VERSION.to_string()),
+        ]);
+        EtcdLink {
+            handshake: handshake::headers(settings, to),
+            ..EtcdLink::with_headers(local.dialer.clone(), url, headers)
+        }
+    }
+
+    pub(in crate::cluster::peers::transport) fn runs_stele(&self) -> bool {
+        self.runs_stele.get() == Some(&true)
+    }
+
+    pub(super) fn with_headers(dialer: Dialer, url: Url, headers: HeaderMap) -> EtcdLink {
+        EtcdLink {
+            url,
+            dialer,
+            headers,
+            handshake: HeaderMap::new(),
+            runs_stele: OnceLock::new(),
+            idle: Mutex::default(),
+            call_turns: Semaphore::new(MAX_CALLS),
+        }
+    }
+
+    /// Opens a connection for the next request. A failure is a `DialError` rather than a request's
+    /// `Status`, so it tells why the peer cannot be reached.
+    pub(super) async fn connect(&self) -> Result<(), DialError> {
+        let connection = self.dialer.dial_http1(&self.url).await?;
+        self.idle.lock().push((Instant::now(), connection));
+        Ok(())
+    }
+
+    pub(super) fn request(&self, method: Method, path: &str, body: Body) -> Request<Body> {
+        let mut request = Request::new(body);
+        *request.method_mut() = method;
+        *request.uri_mut() = path.parse().expect("our paths are valid");
+        *request.headers_mut() = self.headers.clone();
+        request
+    }
+
+    /// Sends a request and reads its whole response. The caller must set a timeout.
+    pub(super) async fn call(&self, request: Request<Body>) -> Result<Response<Bytes>, Status> {
+        let mut connection = self.connection().await?;
+        let (head, body) = connection.send(request).await.map_err(broken)?.into_parts();
+        let body = BodyReader::new(body).until_end(MAX_RESPONSE_BYTES).await?;
+        self.idle.lock().push((Instant::now(), connection));
+        Ok(Response::from_parts(head, body))
+    }
+
+    /// Sends a request whose body or response is long, and returns the head of the response. The
+    /// connection is not used again.
+    pub(super) async fn open(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<BodyReader>, Status> {
+        let response = self
+            .connection()
+            .await?
+            .send(request)
+            .await
+            .map_err(broken)?;
+        Ok(response.map(BodyReader::new))
+    }
+
+    async fn connection(&self) -> Result<Http1Link, Status> {
+        let reused = {
+            let mut idle = self.idle.lock();
+            idle.retain(|(since, connection)| {
+                since.elapsed() < IDLE_LIMIT && !connection.is_closed()
+            });
+            idle.pop()
+        };
+        match reused {
+            Some((_, connection)) => Ok(connection),
+            None => self
+                .dialer
+                .dial_http1(&self.url)
+                .await
+                .map_err(|error| Status::unavailable(error.to_string())),
+        }
+    }
+}
+
+pub(super) fn full(body: impl Into<Bytes>) -> Body {
+    Body::new(Full::new(body.into()))
+}
+
+/// The text of a refusal, for the log. etcd does not end the body of some refusals, so only the
+/// first chunk is read.
+pub(super) async fn refusal_text(response: Response<BodyReader>) -> String {
+    let (status, mut body) = (response.status(), response.into_body());
+    let text = body.chunk().await.ok().flatten().unwrap_or_default();
+    format!("{status}: {}", String::from_utf8_lossy(&text).trim_end())
+}
+
+fn broken(error: impl std::error::Error) -> Status {
+    Status::unavailable(match error.source() {
+        Some(source) => format!("the connection broke: {error}: {source}"),
+        None => format!("the connection broke: {error}"),
+    })
+}

@@ -1,0 +1,198 @@
+//! One connection to a peer in etcd's protocol: reads the peer's two streams, and sends it our
+//! messages. There is one stream for each *lane* (queue of outgoing messages), fast and bulk.
+//!
+//! The session ends when a stream breaks or stays silent, and the peer is then dialed again.
+//!
+//! etcd opens and serves streams only for the members in its member list. While that list lacks
+//! this member, both sides send their messages as POSTs.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use prost::Message as _;
+use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+use tracing::debug;
+
+use super::codec::{self, StreamDecoder};
+use super::link::{full, refusal_text};
+use super::releases::TooOld;
+use super::{BodyReader, EtcdLink, SILENCE_LIMIT};
+use crate::cluster::peers::transport::delivery::Delivery;
+use crate::cluster::peers::transport::disconnect::{DialFailure, Disconnect};
+use crate::cluster::peers::transport::lane::{LaneKind, LaneReceiver};
+use crate::cluster::peers::transport::remote::Remote;
+use crate::cluster::peers::transport::{LocalMember, PeerGroup};
+use crate::net::Url;
+use crate::proto::peer::RaftMessage;
+
+/// The pause before asking again for a stream that etcd has refused. etcd uses the same pause.
+const STREAM_RETRY: Duration = Duration::from_millis(100);
+
+pub(in crate::cluster::peers::transport) struct EtcdSession {
+    local: Arc<LocalMember>,
+    to: u64,
+    link: Arc<EtcdLink>,
+    /// The stream of the fast lane, if the peer has accepted it.
+    first: Option<BodyReader>,
+}
+
+impl EtcdSession {
+    /// Connects, and finds out whether the peer runs stele or etcd.
+    pub(in crate::cluster::peers::transport) async fn probe(
+        local: &Arc<LocalMember>,
+        to: u64,
+        url: &Url,
+    ) -> Result<EtcdSession, DialFailure> {
+        let link = Arc::new(EtcdLink::new(local, to, url.clone()));
+        link.connect().await?;
+        let probed = timeout(2 * local.settings.election_timeout, link.probe()).await;
+        let silent = |_| DialFailure::Final(Disconnect::Failed("no answer to a probe".to_owned()));
+        probed
+            .map_err(silent)?
+            .map_err(|status| DialFailure::Protocol(status.into()))?;
+        Ok(EtcdSession {
+            local: local.clone(),
+            to,
+            link,
+            first: None,
+        })
+    }
+
+    /// Checks that the peer and this member accept each other. Nothing may be sent before.
+    pub(in crate::cluster::peers::transport) async fn open(
+        mut self,
+    ) -> Result<EtcdSession, Disconnect> {
+        self.first = open_stream(&self.local, self.to, &self.link, LaneKind::Fast).await?;
+        Ok(self)
+    }
+
+    pub(in crate::cluster::peers::transport) fn link(&self) -> Arc<EtcdLink> {
+        self.link.clone()
+    }
+
+    /// Exchanges messages until the connection fails.
+    pub(in crate::cluster::peers::transport) async fn run(
+        mut self,
+        group: &Weak<PeerGroup>,
+        remote: &Remote,
+        fast: &mut LaneReceiver,
+        bulk: &mut LaneReceiver,
+    ) -> Disconnect {
+        let first = self.first.take();
+        let (local, to, link) = (&*self.local, self.to, &*self.link);
+        let read = async |kind, mut opened: Option<BodyReader>| loop {
+            match opened {
+                Some(body) => return deliver(StreamDecoder::new(kind, body), group, to).await,
+                None => {
+                    opened = match open_stream(local, to, link, kind).await {
+                        Ok(opened) => opened,
+                        Err(ended) => return ended,
+                    }
+                }
+            }
+            if opened.is_none() {
+                sleep(STREAM_RETRY).await;
+            }
+        };
+        tokio::select! {
+            ended = read(LaneKind::Fast, first) => ended,
+            ended = read(LaneKind::Bulk, None) => ended,
+            ended = send(link, LaneKind::Fast, fast, remote) => ended,
+            ended = send(link, LaneKind::Bulk, bulk, remote) => ended,
+        }
+    }
+}
+
+/// Asks member `to` for a stream. Returns `None` if it does not know this member yet.
+async fn open_stream(
+    local: &LocalMember,
+    to: u64,
+    link: &EtcdLink,
+    kind: LaneKind,
+) -> Result<Option<BodyReader>, Disconnect> {
+    let own_id = local.settings.member_id;
+    let path = format!("/raft/stream/{}/{own_id:x}", codec::stream_name(kind));
+    let opening = link.open(link.request(Method::GET, &path, Body::empty()));
+    let silent = |_| Disconnect::Failed("no answer to a request for a stream".to_owned());
+    let response = timeout(SILENCE_LIMIT, opening).await.map_err(silent)??;
+    let admit = || {
+        let admitted = local.releases.admit(to, response.headers());
+        admitted.map_err(|TooOld| Disconnect::TooOld)
+    };
+    match response.status() {
+        StatusCode::OK => admit().map(|()| Some(response.into_body())),
+        StatusCode::NOT_FOUND => admit().map(|()| None),
+        StatusCode::GONE => Err(Disconnect::Removed),
+        _ => Err(Disconnect::Failed(refusal_text(response).await)),
+    }
+}
+
+async fn deliver(mut stream: StreamDecoder, group: &Weak<PeerGroup>, from: u64) -> Disconnect {
+    let mut delivery = None;
+    loop {
+        let message = stream.next().await;
+        let Some(group) = group.upgrade() else {
+            return Disconnect::Failed("this member stops".to_owned());
+        };
+        let delivery = delivery.get_or_insert_with(|| Delivery::new(&group, from));
+        if let Err(status) = message.and_then(|message| delivery.take_message(&group, message)) {
+            group.count_failure(from);
+            return status.into();
+        }
+    }
+}
+
+/// Sends a lane's messages over the stream that the peer has opened, or else as POSTs.
+async fn send(
+    link: &EtcdLink,
+    kind: LaneKind,
+    queue: &mut LaneReceiver,
+    remote: &Remote,
+) -> Disconnect {
+    let mut streams = remote.reverse_streams.subscribe();
+    loop {
+        let stream = streams.borrow_and_update().of_lane(kind);
+        if let Some(stream) = stream {
+            stream.feed(queue, &remote.metrics.sent_bytes).await;
+            // The last messages on that stream may not have arrived.
+            remote.report_dropped();
+            continue;
+        }
+        let messages = tokio::select! {
+            // This cannot fail, because `remote` owns the sender.
+            _ = streams.changed() => continue,
+            messages = queue.next_messages() => messages,
+        };
+        let Some(messages) = messages else {
+            return Disconnect::Failed("the peer is closed".to_owned());
+        };
+        for message in messages {
+            if let Err(ended) = post(link, &message, remote).await {
+                return ended;
+            }
+        }
+    }
+}
+
+/// Sends one message. Each POST waits for the previous one, so the lane keeps its order.
+async fn post(link: &EtcdLink, message: &RaftMessage, remote: &Remote) -> Result<(), Disconnect> {
+    let encoded = message.encode_to_vec();
+    remote.metrics.sent_bytes.inc_by(encoded.len() as u64);
+    let posting = link.call(link.request(Method::POST, "/raft", full(encoded)));
+    // Limit the wait, because etcd does not answer a proposal while it has no leader.
+    let status = match timeout(SILENCE_LIMIT, posting).await {
+        Ok(response) => response?.status(),
+        Err(_) => StatusCode::REQUEST_TIMEOUT,
+    };
+    match status {
+        StatusCode::NO_CONTENT => {}
+        StatusCode::FORBIDDEN => return Err(Disconnect::Removed),
+        _ => {
+            debug!(member = remote.id, %status, "a member has not taken a message");
+            remote.report_dropped();
+        }
+    }
+    Ok(())
+}

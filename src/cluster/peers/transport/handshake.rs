@@ -1,0 +1,197 @@
+//! The metadata that identifies both sides of each call between members.
+//!
+//! | key | value |
+//! |---|---|
+//! | `stele-cluster-id` | the caller's cluster id, hexadecimal |
+//! | `stele-from`, `stele-to` | member ids, hexadecimal |
+//! | `stele-peer-version` | version of the peer protocol, decimal |
+//! | `stele-peer-urls` | the caller's peer URLs, separated by commas |
+//! | `stele-lane` | on a call for raft's messages: `fast` or `bulk` |
+//! | `stele-refusal` | in a response: `removed` or `other-cluster` |
+//!
+//! etcd's protocol has the same information in other headers ([`super::etcd`]).
+//!
+//! A wrong URL or a replaced data directory can send a call to the wrong cluster or member.
+//! Accepting its messages would mix two raft groups (see `checkClusterCompatibility` in etcd's
+//! server/etcdserver/api/rafthttp).
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use thiserror::Error;
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use super::TransportSettings;
+use super::lane::LaneKind;
+use crate::net::Url;
+
+/// Raise this when a release becomes incompatible with members of earlier releases.
+pub(super) const VERSION: u32 = 1;
+
+const CLUSTER_ID: &str = "stele-cluster-id";
+const FROM: &str = "stele-from";
+const TO: &str = "stele-to";
+const PEER_VERSION: &str = "stele-peer-version";
+const PEER_URLS: &str = "stele-peer-urls";
+const LANE: &str = "stele-lane";
+const BULK: &str = "bulk";
+const REFUSAL: &str = "stele-refusal";
+const REMOVED: &str = "removed";
+const OTHER_CLUSTER: &str = "other-cluster";
+
+/// Limit on the number of URLs that are accepted from an unknown peer.
+const MAX_URLS: usize = 8;
+
+/// The member that has made a call.
+pub(super) struct CallingPeer {
+    pub(super) id: u64,
+    pub(super) urls: Vec<String>,
+}
+
+/// Why a call is refused.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub(super) enum HandshakeRefusal {
+    #[error("the call has no readable {0}: only members may call")]
+    NoHandshake(&'static str),
+    #[error("the caller speaks version {0} of the peer protocol, this member {VERSION}")]
+    Version(u32),
+    #[error("the caller is of cluster {theirs:x}, this member of cluster {ours:x}")]
+    Cluster { theirs: u64, ours: u64 },
+    #[error("the call is for member {theirs:x}, this is member {ours:x}")]
+    Receiver { theirs: u64, ours: u64 },
+    #[error("member {0:x} has been removed from the cluster")]
+    Removed(u64),
+}
+
+impl From<HandshakeRefusal> for Status {
+    fn from(refusal: HandshakeRefusal) -> Status {
+        let mut status = Status::failed_precondition(refusal.to_string());
+        let kind = match refusal {
+            HandshakeRefusal::Removed(_) => REMOVED,
+            HandshakeRefusal::Cluster { .. } => OTHER_CLUSTER,
+            _ => return status,
+        };
+        let metadata = status.metadata_mut();
+        metadata.insert(REFUSAL, MetadataValue::from_static(kind));
+        status
+    }
+}
+
+/// Whether a call was refused because its caller has been removed.
+pub(super) fn is_removal(status: &Status) -> bool {
+    is_refusal(status, REMOVED)
+}
+
+/// Whether a call was refused because its caller belongs to another cluster.
+pub(super) fn is_of_other_cluster(status: &Status) -> bool {
+    is_refusal(status, OTHER_CLUSTER)
+}
+
+fn is_refusal(status: &Status, kind: &str) -> bool {
+    let refusal = status.metadata().get(REFUSAL);
+    refusal.is_some_and(|value| value.as_bytes() == kind.as_bytes())
+}
+
+/// The headers for every call to the member with id `to`.
+pub(super) fn headers(settings: &TransportSettings, to: u64) -> HeaderMap {
+    header_map([
+        (CLUSTER_ID, format!("{:x}", settings.cluster_id)),
+        (FROM, format!("{:x}", settings.member_id)),
+        (TO, format!("{to:x}")),
+        (PEER_VERSION, VERSION.to_string()),
+        (PEER_URLS, settings.peer_urls.join(",")),
+    ])
+}
+
+/// Builds the headers, and omits any whose value is invalid in HTTP. Only our peer URLs can be
+/// invalid, and a peer that knows us does not need them.
+pub(super) fn header_map(values: impl IntoIterator<Item = (&'static str, String)>) -> HeaderMap {
+    let header = |(name, value)| {
+        Some((
+            HeaderName::from_static(name),
+            HeaderValue::try_from(value).ok()?,
+        ))
+    };
+    values.into_iter().filter_map(header).collect()
+}
+
+/// Says which lane a call is for.
+pub(super) fn set_lane(metadata: &mut MetadataMap, kind: LaneKind) {
+    let name = match kind {
+        LaneKind::Fast => "fast",
+        LaneKind::Bulk => BULK,
+    };
+    metadata.insert(LANE, MetadataValue::from_static(name));
+}
+
+pub(super) fn lane_of(metadata: &MetadataMap) -> LaneKind {
+    match metadata.get(LANE) {
+        Some(name) if name.as_bytes() == BULK.as_bytes() => LaneKind::Bulk,
+        _ => LaneKind::Fast,
+    }
+}
+
+/// Validates the metadata of an incoming call and returns the caller.
+pub(super) fn check(
+    settings: &TransportSettings,
+    metadata: &MetadataMap,
+) -> Result<CallingPeer, HandshakeRefusal> {
+    let version = text(metadata, PEER_VERSION)?.parse().ok();
+    let version = version.ok_or(HandshakeRefusal::NoHandshake(PEER_VERSION))?;
+    if version != VERSION {
+        return Err(HandshakeRefusal::Version(version));
+    }
+    let handshake = Handshake {
+        cluster_id: number(metadata, CLUSTER_ID)?,
+        to: Some(number(metadata, TO)?),
+        from: number(metadata, FROM)?,
+        urls: text(metadata, PEER_URLS).unwrap_or_default(),
+    };
+    handshake.check(settings)
+}
+
+/// What a caller says about both sides of its call, in either protocol.
+pub(super) struct Handshake<'a> {
+    pub(super) cluster_id: u64,
+    /// etcd names the receiver only when it opens a stream.
+    pub(super) to: Option<u64>,
+    pub(super) from: u64,
+    /// The caller's peer URLs, separated by commas.
+    pub(super) urls: &'a str,
+}
+
+impl Handshake<'_> {
+    pub(super) fn check(
+        &self,
+        settings: &TransportSettings,
+    ) -> Result<CallingPeer, HandshakeRefusal> {
+        let (theirs, ours) = (self.cluster_id, settings.cluster_id);
+        if theirs != ours {
+            return Err(HandshakeRefusal::Cluster { theirs, ours });
+        }
+        let ours = settings.member_id;
+        if let Some(theirs) = self.to.filter(|to| *to != ours) {
+            return Err(HandshakeRefusal::Receiver { theirs, ours });
+        }
+        if self.from == 0 || self.from == ours {
+            return Err(HandshakeRefusal::NoHandshake("member id"));
+        }
+        let urls = self
+            .urls
+            .split(',')
+            .filter(|url| url.parse::<Url>().is_ok());
+        Ok(CallingPeer {
+            id: self.from,
+            urls: urls.take(MAX_URLS).map(str::to_owned).collect(),
+        })
+    }
+}
+
+fn text<'a>(metadata: &'a MetadataMap, key: &'static str) -> Result<&'a str, HandshakeRefusal> {
+    let value = metadata.get(key).and_then(|value| value.to_str().ok());
+    value.ok_or(HandshakeRefusal::NoHandshake(key))
+}
+
+fn number(metadata: &MetadataMap, key: &'static str) -> Result<u64, HandshakeRefusal> {
+    let number = u64::from_str_radix(text(metadata, key)?, 16);
+    number.map_err(|_| HandshakeRefusal::NoHandshake(key))
+}

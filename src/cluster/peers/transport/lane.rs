@@ -1,0 +1,208 @@
+//! Queues of outgoing messages for one peer, bounded in count and bytes.
+//!
+//! Each peer has two *lanes*. The fast lane carries time-critical messages: heartbeats, votes,
+//! responses and reads. The bulk lane carries appends and proposals, which may be megabytes. Each
+//! lane keeps its order, so `MsgTimeoutNow` uses the bulk lane to arrive after the appends that the
+//! transferee needs. A full lane drops new messages and tells the sender; raft tolerates the loss.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::BytesMut;
+use prost::Message as _;
+use raft::eraftpb::{Message, MessageType};
+use thiserror::Error;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::wire::to_wire;
+use crate::cluster::consensus::MAX_WAITING_BYTES;
+use crate::proto::peer::{RaftFrame, RaftMessage};
+
+/// Limit on queued messages per lane. Raft has only tens of appends in flight to one member, and
+/// the other messages are small.
+const MAX_MESSAGES: usize = 4096;
+
+/// Messages are added to a frame until it reaches this size.
+const FRAME_BYTES: usize = 1 << 20;
+
+/// A message larger than this is split into pieces, one per frame.
+const WHOLE_BYTES: usize = 2 << 20;
+
+/// The largest frame that a receiver accepts. It allows for an almost full frame, one more unsplit
+/// message, and encoding overhead.
+pub(super) const MAX_FRAME_BYTES: usize = FRAME_BYTES + WHOLE_BYTES + (1 << 20);
+
+/// Limit on a reassembled message. An entry must fit in one message, so this is also the largest
+/// usable `--max-request-bytes`. etcd has the same limit.
+pub(super) const MAX_MESSAGE_BYTES: usize = 512 << 20;
+
+/// Approximate size of an entry without its data.
+const ENTRY_OVERHEAD: usize = 64;
+
+pub(super) struct LaneSender {
+    messages: mpsc::Sender<Message>,
+    bytes: Arc<AtomicUsize>,
+}
+
+pub(super) struct LaneReceiver {
+    messages: mpsc::Receiver<Message>,
+    bytes: Arc<AtomicUsize>,
+}
+
+pub(super) fn lane() -> (LaneSender, LaneReceiver) {
+    let (sender, receiver) = mpsc::channel(MAX_MESSAGES);
+    let bytes = Arc::new(AtomicUsize::new(0));
+    let sender = LaneSender {
+        messages: sender,
+        bytes: bytes.clone(),
+    };
+    let receiver = LaneReceiver {
+        messages: receiver,
+        bytes,
+    };
+    (sender, receiver)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LaneKind {
+    Fast,
+    Bulk,
+}
+
+impl LaneKind {
+    pub(super) fn of(message: &Message) -> LaneKind {
+        match message.msg_type {
+            MessageType::MsgAppend | MessageType::MsgPropose | MessageType::MsgTimeoutNow => {
+                LaneKind::Bulk
+            }
+            _ => LaneKind::Fast,
+        }
+    }
+}
+
+fn weight(message: &Message) -> usize {
+    let entries = message.entries.iter();
+    let entries = entries.map(|entry| entry.data.len() + entry.context.len() + ENTRY_OVERHEAD);
+    entries.sum::<usize>() + message.context.len() + ENTRY_OVERHEAD
+}
+
+impl LaneSender {
+    /// Queues a message. Returns false if the lane is full.
+    pub(super) fn push(&self, message: Message) -> bool {
+        let weight = weight(&message);
+        let before = self.bytes.fetch_add(weight, Ordering::Relaxed);
+        // An empty lane accepts even a message that exceeds the limit.
+        let has_room = before == 0 || before + weight <= MAX_WAITING_BYTES;
+        if has_room && self.messages.try_send(message).is_ok() {
+            return true;
+        }
+        self.bytes.fetch_sub(weight, Ordering::Relaxed);
+        false
+    }
+}
+
+impl LaneReceiver {
+    /// Waits for messages and takes about one frame's worth. Only the last message can be larger
+    /// than a frame. Returns `None` once the lane is closed. Cancel safe.
+    pub(super) async fn next_messages(&mut self) -> Option<Vec<RaftMessage>> {
+        let mut next = Some(self.messages.recv().await?);
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        while let Some(message) = next {
+            let weight = weight(&message);
+            self.bytes.fetch_sub(weight, Ordering::Relaxed);
+            messages.push(to_wire(message));
+            bytes += weight;
+            if bytes >= FRAME_BYTES {
+                break;
+            }
+            next = self.messages.try_recv().ok();
+        }
+        Some(messages)
+    }
+
+    /// Waits for messages and packs them into one frame. If a message is too large, it is split
+    /// into further frames that follow the first. Returns `None` once the lane is closed.
+    pub(super) async fn next(&mut self) -> Option<Vec<RaftFrame>> {
+        let mut messages = self.next_messages().await?;
+        let large = messages.pop_if(|last| last.encoded_len() > WHOLE_BYTES);
+        let mut frames = vec![RaftFrame {
+            messages,
+            ..RaftFrame::default()
+        }];
+        frames.extend(large.iter().flat_map(pieces));
+        Some(frames)
+    }
+
+    /// Drops all queued messages.
+    pub(super) fn clear(&mut self) {
+        while let Ok(message) = self.messages.try_recv() {
+            self.bytes.fetch_sub(weight(&message), Ordering::Relaxed);
+        }
+    }
+}
+
+fn pieces(message: &RaftMessage) -> Vec<RaftFrame> {
+    let mut rest = bytes::Bytes::from(message.encode_to_vec());
+    let mut frames = Vec::new();
+    while !rest.is_empty() {
+        let piece = rest.split_to(rest.len().min(FRAME_BYTES));
+        frames.push(RaftFrame {
+            messages: Vec::new(),
+            piece,
+            piece_rest: rest.len() as u64,
+        });
+    }
+    frames
+}
+
+/// Why a message could not be reassembled.
+#[derive(Debug, Error)]
+pub(super) enum BadPieces {
+    #[error("a message of {0} bytes, more than any member sends")]
+    TooLarge(u64),
+    #[error("pieces of different messages")]
+    Mixed,
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+}
+
+impl From<BadPieces> for Status {
+    fn from(bad: BadPieces) -> Status {
+        Status::invalid_argument(bad.to_string())
+    }
+}
+
+/// Reassembles split messages on the receiving side.
+#[derive(Default)]
+pub(super) struct Reassembler {
+    start: BytesMut,
+    /// How many bytes of the message have not come yet.
+    rest: u64,
+}
+
+impl Reassembler {
+    /// Consumes a frame and returns the messages that are complete.
+    pub(super) fn take(&mut self, frame: RaftFrame) -> Result<Vec<RaftMessage>, BadPieces> {
+        let mut messages = frame.messages;
+        let is_within = !self.start.is_empty();
+        if frame.piece.is_empty() {
+            return (!is_within).then_some(messages).ok_or(BadPieces::Mixed);
+        }
+        let length = frame.piece.len() as u64;
+        let total = length.saturating_add(frame.piece_rest);
+        if is_within && total != self.rest {
+            return Err(BadPieces::Mixed);
+        }
+        if !is_within && total > MAX_MESSAGE_BYTES as u64 {
+            return Err(BadPieces::TooLarge(total));
+        }
+        // Do not preallocate: the announced size is untrusted.
+        self.start.extend_from_slice(&frame.piece);
+        self.rest = frame.piece_rest;
+        if self.rest == 0 {
+            messages.push(RaftMessage::decode(self.start.split().freeze())?);
+        }
+        Ok(messages)
+    }
+}

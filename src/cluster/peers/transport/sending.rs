@@ -1,0 +1,155 @@
+//! The task that connects to one peer and sends the messages in its two *lanes* (queues): the fast
+//! lane for heartbeats and votes, and the bulk lane for appends and proposals.
+//!
+//! Messages normally go over our own connection (`dialing`), with one gRPC call per lane. Dialing
+//! fails if we have no working URL for the peer, or if it refuses our source address. Messages then
+//! go back over the calls that the peer has opened (`reverse`). In etcd's protocol,
+//! `etcd/session` handles the connection.
+//!
+//! If neither side has a connection to the other, messages are dropped: they would go stale, and
+//! raft resends the important ones. Messages in flight on a broken connection are never resent, so
+//! none arrives twice.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status};
+
+use super::delivery::take_all;
+use super::dialing::{Dialed, Dialing, PeerConnection, drive};
+use super::lane::{LaneKind, LaneReceiver, MAX_FRAME_BYTES, lane};
+use super::remote::{OwnLink, PeerLink, Remote};
+use super::{PeerGroup, handshake};
+use crate::net::Url;
+use crate::proto::peer::RaftFrame;
+use crate::proto::peer::peer_client::PeerClient;
+
+/// Starts the task, which runs until the peer is closed. The task holds only a weak reference to
+/// `group`.
+pub(super) fn start(group: &Arc<PeerGroup>, id: u64, urls: Vec<Url>) -> Arc<Remote> {
+    let local = &group.local;
+    let (fast, fast_queue) = lane();
+    let (bulk, bulk_queue) = lane();
+    let remote = Arc::new(Remote::new(local, id, urls, [fast, bulk]));
+    let dialing = Dialing::new(local.clone(), remote.clone());
+    let (group, peer) = (Arc::downgrade(group), remote.clone());
+    local.runtime.spawn(async move {
+        let mut lanes = [fast_queue, bulk_queue];
+        let sending = keep_sending(&group, &peer, dialing, &mut lanes);
+        peer.closing.run_until_cancelled(sending).await;
+        peer.set_lost(&mut lanes);
+    });
+    remote
+}
+
+async fn keep_sending(
+    group: &Weak<PeerGroup>,
+    remote: &Remote,
+    mut dialing: Dialing,
+    lanes: &mut [LaneReceiver; 2],
+) -> Infallible {
+    let mut upgraded = None;
+    loop {
+        let Dialed { url, connection } = match upgraded.take() {
+            Some((url, connection)) => dialing.established(url, connection),
+            None => tokio::select! {
+                dialed = dialing.connect() => dialed,
+                never = send_back(remote, lanes) => match never {},
+            },
+        };
+        let began = Instant::now();
+        let own = match &connection {
+            PeerConnection::Stele(link, _) => OwnLink::Stele(link.clone()),
+            PeerConnection::Etcd(session) => OwnLink::Etcd(session.link()),
+        };
+        remote.set_live(Some(own.clone()));
+        let [fast, bulk] = lanes;
+        let sending = async {
+            match connection {
+                PeerConnection::Stele(link, mut connection) => tokio::select! {
+                    ended = drive(&mut connection) => ended,
+                    status = send_lane(&link, LaneKind::Fast, fast, group, remote) => status.into(),
+                    status = send_lane(&link, LaneKind::Bulk, bulk, group, remote) => status.into(),
+                },
+                PeerConnection::Etcd(session) => session.run(group, remote, fast, bulk).await,
+            }
+        };
+        let ended = tokio::select! {
+            ended = sending => ended,
+            ended = dialing.watch(&url, &own) => ended,
+            // The peer stays reachable, and its queued messages take the new connection.
+            connection = dialing.upgrade(&url, &own) => {
+                upgraded = Some((url.clone(), connection));
+                continue;
+            }
+        };
+        remote.set_lost(lanes);
+        dialing.ended(&url, ended, began.elapsed());
+    }
+}
+
+/// Sends messages over the calls that the peer has opened, whenever there are such calls.
+async fn send_back(remote: &Remote, lanes: &mut [LaneReceiver; 2]) -> Infallible {
+    let mut ways = remote.reverse_streams.subscribe();
+    loop {
+        // Require both lanes. With heartbeats alone, a follower would look healthy but get no
+        // entries.
+        let Some((fast_way, bulk_way)) = ways.borrow_and_update().open() else {
+            // This cannot fail, because `remote` owns the sender.
+            let _ = ways.changed().await;
+            continue;
+        };
+        remote.set_live(None);
+        let sent_bytes = &remote.metrics.sent_bytes;
+        let [fast, bulk] = lanes;
+        tokio::select! {
+            () = fast_way.feed(fast, sent_bytes) => {}
+            () = bulk_way.feed(bulk, sent_bytes) => {}
+        }
+        remote.set_lost(lanes);
+    }
+}
+
+/// Opens a lane's call, sends its messages, and returns why the call ended. A peer that cannot dial
+/// us sends its messages back over this call, and they are delivered here too.
+async fn send_lane(
+    link: &PeerLink,
+    kind: LaneKind,
+    queue: &mut LaneReceiver,
+    group: &Weak<PeerGroup>,
+    remote: &Remote,
+) -> Status {
+    // Buffer one frame while another is being sent.
+    let (frames, stream) = mpsc::channel::<RaftFrame>(1);
+    let feed = async {
+        while let Some(next) = queue.next().await {
+            for frame in next {
+                let bytes = frame.encoded_len() as u64;
+                if frames.send(frame).await.is_err() {
+                    // The call has ended. Wait here, so that the call's own error is returned.
+                    return std::future::pending().await;
+                }
+                remote.metrics.sent_bytes.inc_by(bytes);
+            }
+        }
+        Status::cancelled("the peer is closed")
+    };
+    let call = async {
+        let client = PeerClient::new(link.clone());
+        let mut client = client.max_decoding_message_size(MAX_FRAME_BYTES);
+        let mut request = Request::new(ReceiverStream::new(stream));
+        handshake::set_lane(request.metadata_mut(), kind);
+        match client.raft(request).await {
+            Ok(answers) => take_all(group, remote.id, answers.into_inner()).await,
+            Err(status) => status,
+        }
+    };
+    tokio::select! {
+        status = call => status,
+        status = feed => status,
+    }
+}

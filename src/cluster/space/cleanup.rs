@@ -1,0 +1,102 @@
+//! The two ways to make room: compacting history, and rewriting the store's files. Without a
+//! rewrite, RocksDB frees space only as new writes arrive, and only on a disk with room to spare.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+
+use super::limit::{AnyError, StoreLimit};
+use super::rules::Discard;
+use crate::cluster::consensus::ProposeError;
+use crate::metrics;
+use crate::proto::etcdserverpb::CompactionRequest;
+use crate::state::machine::CommandError;
+use crate::state::machine::command::Origin;
+use crate::state::mvcc::Store;
+use crate::state::storage::RewriteScope;
+
+/// The polling interval while a cleanup waits for a compaction or for running reads to finish.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Returns the compacted revision, or `None` after a failure.
+pub(super) async fn discard(limit: Arc<StoreLimit>, discard: Discard) -> Option<i64> {
+    if let Err(error) = try_discard(&limit, discard).await {
+        warn!(%error, "failed to compact the history, will retry");
+        tokio::time::sleep(RETRY_PAUSE).await;
+        return None;
+    }
+    Some(limit.store.compacted_revision())
+}
+
+async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), AnyError> {
+    let store = &limit.store;
+    let advice = "--stele-compact-when-full=never keeps the history";
+    metrics::STELE_SPACE_COMPACTIONS_TOTAL.inc();
+    // Log before compacting, because an error or a shutdown may interrupt the work.
+    if let Discard::UpTo(revision) = discard {
+        warn!(advice, "keys were deleted to make room: compacting history");
+        return compact(limit, revision).await;
+    }
+    warn!(advice, "the store is nearly full: halving its history");
+    // We cannot tell in advance how many bytes a compaction will free. So compact half of the
+    // remaining revisions, and measure again.
+    let history_bytes = async || limit.measure_exactly().await.map(|(_, history)| history);
+    let (goal_bytes, last) = (history_bytes().await? / 2, store.revision());
+    while store.compacted_revision() < last && history_bytes().await? > goal_bytes {
+        let first = store.compacted_revision().max(0);
+        compact(limit, last - (last - first) / 2).await?;
+    }
+    Ok(())
+}
+
+async fn compact(limit: &StoreLimit, revision: i64) -> Result<(), AnyError> {
+    let request = CompactionRequest {
+        revision,
+        physical: false,
+    };
+    match limit.consensus.propose(Origin::Member, request).await {
+        // A client or another member may already have compacted this revision.
+        Ok(_) | Err(ProposeError::Rejected(CommandError::Compacted)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    while limit.store.compaction_finished_revision() < revision {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns the compacted revision up to which space was freed, or `None` after a failure.
+pub(super) async fn rewrite(limit: Arc<StoreLimit>) -> Option<i64> {
+    let (store, free_bytes) = (&limit.store, || limit.free_bytes.load(Relaxed));
+    let revision = store.compaction_finished_revision();
+    let Err(error) = try_rewrite(store).await else {
+        let store_bytes = store.total_bytes();
+        info!(revision, store_bytes, "cleaned up after a compaction");
+        return Some(revision);
+    };
+    warn!(%error, "failed to make room in the store");
+    // Another attempt makes sense only with more room, or with less to rewrite.
+    let enough_bytes = free_bytes().saturating_add(free_bytes() / 4);
+    while free_bytes() <= enough_bytes && store.compaction_finished_revision() == revision {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    None
+}
+
+async fn try_rewrite(store: &Store) -> Result<(), AnyError> {
+    // Wait for reads that began before the compacted rows were deleted. Their snapshots keep those
+    // rows on disk, so the rewrite would free nothing.
+    let has_earlier_readers = store.engine().generation().earlier_readers();
+    while has_earlier_readers() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let (rewriting, (done, finished)) = (store.clone(), oneshot::channel());
+    // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
+    let thread = std::thread::Builder::new().name("stele-cleanup".into());
+    thread.spawn(move || done.send(rewriting.rewrite_files(RewriteScope::Garbage)))?;
+    Ok(finished.await??)
+}

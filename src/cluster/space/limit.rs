@@ -1,0 +1,288 @@
+//! Admits writes, and proposes the changes of this member's NOSPACE alarm (MNT-12 to MNT-16).
+//! `rules.rs` decides when the alarm is cleared.
+//!
+//! A member clears only an alarm that it has raised itself. The replicated state does not record
+//! who raised an alarm, so the member keeps an empty marker file that survives restarts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tracing::{info, warn};
+
+use super::rules::Fill;
+use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::proto::etcdserverpb::alarm_request::AlarmAction::{self, Activate, Deactivate, Get};
+use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use crate::state::machine::Published;
+use crate::state::machine::command::Origin;
+use crate::state::mvcc::Store;
+
+/// For this long after a member has compacted on its own to free space, a client's request to
+/// compact an already compacted revision succeeds. Without this, the compaction step of an
+/// operator's usual recovery from NOSPACE would fail.
+const RECOVERY_TIME: Duration = Duration::from_secs(10 * 60);
+
+/// An error that is only logged.
+pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A write does not fit into the store.
+#[derive(Debug)]
+pub struct NoSpace;
+
+/// Enforces the store's size limit. Until a [`SpaceKeeper`](super::SpaceKeeper) has measured the
+/// disk, the limit is just the quota.
+pub struct StoreLimit {
+    /// `None`: no quota.
+    pub quota_bytes: Option<u64>,
+    pub(super) store: Store,
+    pub(super) consensus: Consensus,
+    pub(super) published: Arc<Published>,
+    pub(super) fill: Mutex<Fill>,
+    /// The size of the files at which the disk or its reserve refuses writes.
+    pub(super) file_ceiling_bytes: AtomicU64,
+    /// The exact size at its last measurement, minus the bytes that had been written by then. A
+    /// batch is larger than the keys and values in it, so this gives a cheap upper bound.
+    exact_offset_bytes: AtomicI64,
+    /// The disk's free space after the pending writes.
+    pub(super) free_bytes: AtomicU64,
+    /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
+    refused_bytes: AtomicU64,
+    /// For rule 5: the bytes deleted during this alarm, the size of the live keys before those
+    /// deletions, and the revision up to which the history must be compacted.
+    pub(super) deleted_bytes: AtomicU64,
+    pub(super) peak_live_bytes: AtomicU64,
+    pub(super) given_up_revision: AtomicI64,
+    pub(super) may_discard: AtomicBool,
+    /// Wakes the `SpaceKeeper`.
+    pub(super) changed: Notify,
+    /// When we last saw a sign that this member or a peer might compact history to free space.
+    pub(super) compacting_at: Mutex<Option<Instant>>,
+    alarm: AlarmMember,
+    /// This mutex is held during a proposal to raise or clear the alarm.
+    claim: tokio::sync::Mutex<AlarmClaim>,
+}
+
+/// Records whether this member's NOSPACE alarm was raised by the member itself, not by a client.
+struct AlarmClaim {
+    is_own: bool,
+    file: PathBuf,
+}
+
+impl StoreLimit {
+    pub fn new(
+        quota_bytes: Option<u64>,
+        member_id: u64,
+        alarm_file: PathBuf,
+        store: Store,
+        consensus: Consensus,
+        published: Arc<Published>,
+    ) -> Arc<StoreLimit> {
+        Arc::new(StoreLimit {
+            quota_bytes,
+            store,
+            consensus,
+            published,
+            fill: Mutex::default(),
+            file_ceiling_bytes: u64::MAX.into(),
+            exact_offset_bytes: (i64::MAX / 2).into(),
+            free_bytes: u64::MAX.into(),
+            refused_bytes: 0.into(),
+            deleted_bytes: 0.into(),
+            peak_live_bytes: 0.into(),
+            given_up_revision: 0.into(),
+            may_discard: false.into(),
+            changed: Notify::new(),
+            compacting_at: Mutex::default(),
+            alarm: AlarmMember {
+                member_id,
+                alarm: AlarmType::Nospace.into(),
+            },
+            claim: tokio::sync::Mutex::new(AlarmClaim {
+                is_own: alarm_file.exists(),
+                file: alarm_file,
+            }),
+        })
+    }
+
+    /// Admits a write if the store has room for `cost_bytes`. Otherwise raises the alarm and waits
+    /// until it is applied, so that the refused client can already see the alarm.
+    pub async fn admit(self: &Arc<Self>, cost_bytes: u64) -> Result<(), NoSpace> {
+        if self.has_room(cost_bytes).await {
+            return Ok(());
+        }
+        if !self.has_alarm() {
+            let limit = self.clone();
+            // Spawn a task, so that the alarm is raised even if the client disconnects. Awaiting
+            // the task can fail only at shutdown.
+            let _ = tokio::spawn(async move { limit.raise(cost_bytes).await }).await;
+        }
+        Err(NoSpace)
+    }
+
+    /// Whether the store has room for `cost_bytes`. Raises no alarm.
+    pub async fn has_room(&self, cost_bytes: u64) -> bool {
+        let quota_bytes = self.quota_bytes.unwrap_or(u64::MAX);
+        let file_bytes = self.store.total_bytes().saturating_add(cost_bytes);
+        let is_exactly_below = || {
+            let written_bytes = self.store.engine().written_bytes();
+            let bound = written_bytes.saturating_add_signed(self.exact_offset_bytes.load(Relaxed));
+            bound.saturating_add(cost_bytes) < quota_bytes
+        };
+        // The keeper logs a failure to measure. Meanwhile the files count.
+        let measure = async || self.measure_exactly().await.is_ok() && is_exactly_below();
+        cost_bytes == 0
+            || file_bytes < self.file_ceiling_bytes.load(Relaxed)
+                && (file_bytes < quota_bytes || is_exactly_below() || Box::pin(measure()).await)
+    }
+
+    /// How full the store was at the last measurement, which is at most a second old.
+    pub fn fill(&self) -> Fill {
+        *self.fill.lock()
+    }
+
+    /// The disk's free space after the pending writes. Above `i64::MAX` if it is unknown.
+    pub fn disk_free_bytes(&self) -> u64 {
+        self.free_bytes.load(Relaxed)
+    }
+
+    /// Whether any member may have recently compacted on its own to free space.
+    pub fn may_have_compacted(&self) -> bool {
+        let seen_at = *self.compacting_at.lock();
+        seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECOVERY_TIME)
+    }
+
+    /// Records that a client has activated `alarms`, so that they are never cleared automatically.
+    pub async fn leave_to_operator(&self, alarms: &[AlarmMember]) {
+        if alarms.contains(&self.alarm) {
+            self.claim.lock().await.set(false);
+        }
+    }
+
+    /// Returns the exact size of all versions, and the part of it that is history.
+    pub(super) async fn measure_exactly(&self) -> Result<(u64, u64), AnyError> {
+        let (store, written_bytes) = (self.store.clone(), self.store.engine().written_bytes());
+        let usage = tokio::task::spawn_blocking(move || store.usage(b"")).await??;
+        let bytes = usage.bytes + usage.history_bytes;
+        let offset_bytes = bytes - written_bytes as i64;
+        self.exact_offset_bytes.store(offset_bytes, Relaxed);
+        Ok((bytes as u64, usage.history_bytes as u64))
+    }
+
+    pub(super) fn is_sole_voter(&self) -> bool {
+        let members = self.published.members();
+        let voters = members.iter().filter(|member| !member.is_learner);
+        voters.map(|voter| voter.id).eq([self.alarm.member_id])
+    }
+
+    pub(super) fn is_nospace(&self) -> bool {
+        self.has_alarm() || self.has_peer_alarm()
+    }
+
+    pub(super) fn has_peer_alarm(&self) -> bool {
+        let is_peers = |each: &AlarmMember| each.alarm == self.alarm.alarm && *each != self.alarm;
+        self.published.alarms().iter().any(is_peers)
+    }
+
+    fn has_alarm(&self) -> bool {
+        self.published.alarms().contains(&self.alarm)
+    }
+
+    /// If this member has raised its alarm and the alarm is active, returns the cost of the refused
+    /// write. If a client has disarmed the alarm, this call also resets the `AlarmClaim`.
+    pub(super) async fn own_alarm(&self) -> Option<u64> {
+        let mut claim = self.claim.lock().await;
+        // If this member has restarted or its proposal has timed out, the alarm may be in the raft
+        // log but not applied yet.
+        if claim.is_own && !self.has_alarm() && self.catch_up().await {
+            claim.set(self.has_alarm());
+        }
+        (claim.is_own && self.has_alarm()).then(|| self.refused_bytes.load(Relaxed))
+    }
+
+    pub(super) async fn raise(&self, refused_bytes: u64) {
+        // Limit the wait for the lock. Without a leader, each holder keeps it until its proposal
+        // times out, and callers would pile up.
+        let locking = tokio::time::timeout(Duration::from_secs(5), self.claim.lock());
+        let Ok(mut claim) = locking.await else { return };
+        if self.has_alarm() {
+            return;
+        }
+        claim.set(true);
+        self.refused_bytes.store(refused_bytes, Relaxed);
+        let store_bytes = self.store.total_bytes();
+        let cause = match store_bytes + refused_bytes < self.file_ceiling_bytes.load(Relaxed) {
+            true => "has reached its quota",
+            false => "has no more room on its disk",
+        };
+        match self.propose(Activate, self.alarm).await {
+            Ok(()) => warn!(
+                store_bytes,
+                advice = "delete keys, compact history or add space, and the alarm clears \
+                          itself; `stele top` shows the largest prefixes",
+                "the store {cause}: alarm NOSPACE raised"
+            ),
+            Err(error) => warn!(%error, "failed to raise the alarm NOSPACE"),
+        }
+    }
+
+    pub(super) async fn clear(&self) {
+        let mut claim = self.claim.lock().await;
+        if !claim.is_own {
+            return;
+        }
+        if let Err(error) = self.propose(Deactivate, self.alarm).await {
+            return warn!(%error, "failed to clear the alarm NOSPACE, will retry");
+        }
+        claim.set(false);
+        info!("the store has room again: alarm NOSPACE cleared");
+    }
+
+    /// This takes a command of its own, because etcd keeps the alarm when it applies a removal.
+    pub(super) async fn clear_alarms_of_removed(&self) {
+        let mut alarms = self.published.alarms().to_vec();
+        alarms.retain(|it| it.alarm == self.alarm.alarm && self.published.is_removed(it.member_id));
+        for alarm in alarms {
+            if let Err(error) = self.propose(Deactivate, alarm).await {
+                warn!(%error, "failed to clear the alarm of a removed member, will retry");
+            }
+        }
+    }
+
+    /// Waits until this member has applied all earlier entries. Returns false after a timeout.
+    pub(super) async fn catch_up(&self) -> bool {
+        self.propose(Get, self.alarm).await.is_ok()
+    }
+
+    async fn propose(&self, action: AlarmAction, alarm: AlarmMember) -> Result<(), ProposeError> {
+        let request = AlarmRequest {
+            action: action.into(),
+            member_id: alarm.member_id,
+            alarm: alarm.alarm,
+        };
+        self.consensus.propose(Origin::Member, request).await?;
+        Ok(())
+    }
+}
+
+impl AlarmClaim {
+    /// Creates or removes the marker file, without syncing. If a power failure loses the file, an
+    /// operator must disarm the alarm.
+    fn set(&mut self, is_own: bool) {
+        self.is_own = is_own;
+        let recorded = match is_own {
+            true => fs::write(&self.file, []),
+            false => fs::remove_file(&self.file),
+        };
+        if let Err(error) = recorded
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            let file = self.file.display();
+            warn!(%file, %error, "cannot record the alarm; check `etcdctl alarm list` after a restart");
+        }
+    }
+}

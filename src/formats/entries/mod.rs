@@ -1,0 +1,78 @@
+//! Converts between commands and the entries of the raft log.
+//!
+//! Entries are in etcd's format, so members that run etcd and members that run stele can share one
+//! log. A normal entry holds an `InternalRaftRequest`, and a membership change holds a `ConfChange`
+//! with JSON in it.
+//!
+//! etcd stops on an unknown request, but skips unknown fields. Data that only stele needs therefore
+//! goes into one extra field, the *extension*, beside a request that etcd knows:
+//!
+//! | command | etcd applies | the extension adds |
+//! |---|---|---|
+//! | publish | `cluster_member_attr_set` | the member's version of stele |
+//! | login | `authenticate` | the auth revision at which the password was checked |
+//! | lease grant | `lease_grant` | that the proposer has applied its minimum TTL |
+//! | lease expiry | `lease_revoke`, as root | the term in which the lease expired |
+//! | grant a permission | `auth_role_grant_permission` | the members that run stele |
+//! | set or remove a quota | `auth_status`, which changes nothing | the command, and the members that run stele |
+//!
+//! The decoder also finds out whether etcd has proposed an entry. stele writes the header first,
+//! and etcd writes the fields in the order of their numbers. Requests with a higher number than the
+//! header's differ only if stele adds the extension.
+//!
+//! Earlier releases of stele cannot read etcd's format. While one of them is a member, entries are
+//! in the *first format*: a `stele.Command`, with the proposal's id in the entry's `context`.
+//! Entries in etcd's format have an empty `context`, which tells the two formats apart.
+
+mod beside_etcd;
+mod decode;
+mod encode;
+mod error;
+mod fields;
+mod leases;
+mod messages;
+mod repair;
+mod stele_only;
+#[cfg(test)]
+mod tests;
+mod txn;
+
+pub(crate) use beside_etcd::check_shape;
+pub use beside_etcd::{check_beside_etcd, check_beside_etcd_3_5};
+pub use decode::{EntryDecoder, is_about_members, proposal_id};
+pub use encode::{adding_founder, encode, in_first_format};
+pub use error::EntryError;
+pub use leases::{LeaseEntry, lease_entry};
+pub(crate) use stele_only::{EtcdHazard, etcd_hazard};
+
+use crate::state::machine::command::Body;
+
+/// The deepest nesting of transactions in an entry. Go's protobuf library decodes at most 10,000
+/// levels of messages, and each nested transaction takes two levels. With default options etcd
+/// accepts a depth of 128.
+pub const MAX_ENTRY_TXN_DEPTH: usize = 5000;
+
+/// Whether the permissions for a command are checked when it is applied. For all other commands,
+/// etcd checks permissions before proposing, and the entry may not even name a user. The
+/// match has no wildcard, so that a new command cannot go unchecked by default.
+fn is_checked_at_apply(body: &Body) -> bool {
+    match body {
+        Body::Put(_)
+        | Body::DeleteRange(_)
+        | Body::Txn(_)
+        | Body::LeaseRevoke(_)
+        | Body::AuthChange(_)
+        | Body::QuotaSet(_)
+        | Body::QuotaRemove(_) => true,
+        // `rpc` checks the caller before it proposes these.
+        Body::Compaction(_)
+        | Body::LeaseGrant(_)
+        | Body::Alarm(_)
+        | Body::MemberChange(_)
+        | Body::Downgrade(_)
+        | Body::ClusterVersion(_)
+        | Body::Login(_) => false,
+        // Only members propose these.
+        Body::Publish(_) | Body::LeaseExpiry(_) | Body::LeaseCheckpoint(_) => false,
+    }
+}

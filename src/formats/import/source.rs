@@ -1,0 +1,282 @@
+//! Reads etcd's database and log, and checks that they belong together.
+
+use std::path::Path;
+
+use prost::Message;
+use tracing::warn;
+
+use super::{ImportError, snap_files, unfit};
+use crate::formats::entries::is_about_members;
+use crate::formats::snapshot::{ClusterRows, FileError, SnapshotFile};
+use crate::formats::wal::{self, Entry, HardState};
+use crate::state::machine::ImportedCluster;
+use crate::state::machine::members::Identity;
+use crate::state::storage::data_dir::Replacement;
+
+/// The data of a stopped etcd member.
+pub(super) struct EtcdData {
+    pub(super) identity: Identity,
+    /// `None` if the database is lost, and the log has every entry instead.
+    pub(super) database: Option<SnapshotFile>,
+    /// The membership as of the database's applied index, or as of an earlier index.
+    pub(super) cluster: ImportedCluster,
+    /// The entries that bring `cluster` up to the database's applied index.
+    pub(super) member_changes: Vec<Entry>,
+    pub(super) tail: Tail,
+    /// Holds etcd's lock on the log.
+    _log: wal::WalReader,
+}
+
+/// The entries of etcd's log that have not been applied to its database.
+#[derive(Debug)]
+pub(super) struct Tail {
+    /// The index and term of the last entry that was applied to the database.
+    pub(super) base: (u64, u64),
+    pub(super) entries: Vec<Entry>,
+    pub(super) hard_state: HardState,
+}
+
+impl EtcdData {
+    /// Reads etcd's files. Returns `None` if the database is empty, as after a failed first start.
+    /// `is_forced_new` is the value of `--force-new-cluster`.
+    pub(super) fn read(
+        files: &Replacement<'_>,
+        is_forced_new: bool,
+    ) -> Result<Option<EtcdData>, ImportError> {
+        let (snap_dir, wal_dir) = (files.old_snap_dir(), files.old_wal_dir());
+        let path = snap_dir.join("db");
+        let found = files.old_database().metadata();
+        let found = found.map_err(|error| unfit(&path, error))?;
+        let has_content = found.is_file() && found.len() > 0;
+        let opened = has_content.then(|| SnapshotFile::of_locked(files.old_database()));
+        let Some(metadata) = wal::metadata(wal_dir)?.filter(|log| !log.is_stele) else {
+            let opened = opened.ok_or_else(|| unfit(&path, NO_DATABASE))?;
+            if matches!(opened, Err(FileError::Foreign))
+                || is_unused(&read_database(&path, opened)?)
+            {
+                return Ok(None);
+            }
+            let problem = "etcd's log is not here; start with the --wal-dir that etcd had, or \
+                give up the last writes with `stele snapshot restore --skip-hash-check`";
+            return Err(unfit(wal_dir, problem));
+        };
+        let log = wal::WalReader::open(wal_dir)?;
+        let (mut database, mut rows) = match opened {
+            Some(opened) => read_database(&path, opened).map(|(file, rows)| (Some(file), rows))?,
+            None => (None, ClusterRows::default()),
+        };
+        let mut contents = log.read(rows.cluster.applied.0)?;
+        // When etcd receives a snapshot, it first records it in the log and then renames the
+        // received database into place. If etcd stopped in between, read the received file.
+        if let Some(&(index, _)) = contents.snapshots.last() {
+            let received = snap_dir.join(format!("{index:016x}.snap.db"));
+            if index > rows.cluster.applied.0 && received.exists() {
+                let read = read_database(&received, SnapshotFile::open(&received, false))?;
+                (database, rows) = (Some(read.0), read.1);
+                contents = log.read(rows.cluster.applied.0)?;
+            }
+        }
+        if database.is_none() && !has_every_write(&contents) {
+            return Err(unfit(&path, NO_DATABASE));
+        }
+        let applied = applied_in(&rows, &contents, is_forced_new);
+        let tail = Tail::after(applied, contents).map_err(|problem| unfit(wal_dir, problem))?;
+        let (cluster, member_changes) = match has_reliable_members(&rows, tail.base) {
+            true => (rows.cluster, Vec::new()),
+            false => rebuild_members(rows.cluster, &snap_dir, &log, tail.base)?,
+        };
+        Ok(Some(EtcdData {
+            identity: Identity {
+                cluster_id: metadata.cluster_id,
+                member_id: metadata.member_id,
+            },
+            database,
+            cluster,
+            member_changes,
+            tail,
+            _log: log,
+        }))
+    }
+}
+
+const NO_DATABASE: &str = "etcd's database member/snap/db is missing or empty, and its log does \
+    not have every write; restore a snapshot, or remove this member from the cluster, delete its \
+    data and add it again";
+
+/// Whether the log alone gives the state. A log with a snapshot may not, even if it begins with
+/// entry 1: the keys of a restored cluster are only in the database.
+fn has_every_write(log: &wal::LogContents) -> bool {
+    log.entries.first().is_some_and(|first| first.index == 1)
+        && log.snapshots.iter().all(|(index, _)| *index == 0)
+}
+
+/// The database's applied index, and its term or 0.
+pub(super) fn applied_in(
+    rows: &ClusterRows,
+    log: &wal::LogContents,
+    is_forced_new: bool,
+) -> (u64, u64) {
+    let (index, term) = rows.cluster.applied;
+    // etcd 3.4 never writes the term, so the row is left from a restored snapshot.
+    let is_3_4 = rows
+        .cluster
+        .version
+        .is_some_and(|at| at.release() == (3, 4));
+    match if is_3_4 { 0 } else { term } {
+        // `etcdctl backup` of 3.4 drops entries and renumbers the rest, so its log ends early.
+        0 if is_forced_new && index > 0 && log.entries.is_empty() => (index, log.hard_state.term),
+        term => (index, term),
+    }
+}
+
+/// Whether etcd 3.6 or later has run on the database. Earlier releases may leave removed members in
+/// it, or show promoted members as learners.
+///
+/// The storage version alone does not tell, because their restore keeps that row and the members of
+/// the snapshot. A restored member is in term 1 until it has run.
+pub(super) fn has_reliable_members(rows: &ClusterRows, (_, term): (u64, u64)) -> bool {
+    let is_recent = rows
+        .cluster
+        .version
+        .is_some_and(|at| at.release() >= (3, 6));
+    rows.storage_version.is_some() && is_recent && term > 1
+}
+
+/// Returns the members of the newest `*.snap` file, and the entries that bring them up to `base`.
+/// If the log lacks some of these entries, returns the members that are `stored` in the database.
+fn rebuild_members(
+    stored: ImportedCluster,
+    snap_dir: &Path,
+    log: &wal::WalReader,
+    base: (u64, u64),
+) -> Result<(ImportedCluster, Vec<Entry>), ImportError> {
+    let earlier = snap_files::newest(snap_dir, base.0)?;
+    let range = earlier.applied.0 + 1..=base.0;
+    let mut entries = log.read_with(*range.start(), is_about_members)?.entries;
+    // The snapshot file has the keys up to here, and reading it gives the same warning.
+    if entries.iter().any(sets_v2_key) {
+        warn!("the keys of etcd's v2 API are not imported");
+    }
+    entries.retain(|entry| range.contains(&entry.index));
+    let last = entries
+        .last()
+        .map_or(earlier.applied, |last| (last.index, last.term));
+    if entries.len() != range.count() || last != base {
+        warn!(
+            "etcd's log is incomplete, so the members come from its database; check `etcdctl member list`"
+        );
+        return Ok((stored, Vec::new()));
+    }
+    let cluster = ImportedCluster {
+        version: stored.version.or(earlier.version),
+        downgrade: stored.downgrade,
+        ..earlier
+    };
+    entries.retain(is_about_members);
+    Ok((cluster, entries))
+}
+
+/// The part of `etcdserverpb.Request`, the request of the v2 API, that tells what it does.
+#[derive(Message)]
+struct V2Call {
+    #[prost(bytes = "vec", tag = "2")]
+    method: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    path: Vec<u8>,
+}
+
+/// Whether a client of the v2 API has written a key with this entry. Such keys are below `/1`.
+fn sets_v2_key(entry: &Entry) -> bool {
+    is_about_members(entry)
+        && V2Call::decode(entry.data.clone()).is_ok_and(|call| {
+            matches!(&call.method[..], b"PUT" | b"POST") && call.path.starts_with(b"/1/")
+        })
+}
+
+fn is_unused((database, rows): &(SnapshotFile, ClusterRows)) -> bool {
+    database.changes() == 0 && rows.cluster.applied.0 == 0 && rows.cluster.members.is_empty()
+}
+
+fn read_database(
+    path: &Path,
+    opened: Result<SnapshotFile, FileError>,
+) -> Result<(SnapshotFile, ClusterRows), ImportError> {
+    let failed = |source| ImportError::Database {
+        path: path.to_path_buf(),
+        source,
+    };
+    let database = opened.map_err(failed)?;
+    let rows = ClusterRows::read(&database).map_err(failed)?;
+    rows.check_schema()
+        .map_err(|problem| unfit(path, problem))?;
+    Ok((database, rows))
+}
+
+impl Tail {
+    /// Collects the entries after the database's applied index. `stored_term` is the database's
+    /// applied term, which is 0 before etcd 3.5.
+    pub(super) fn after(
+        (index, stored_term): (u64, u64),
+        log: wal::LogContents,
+    ) -> Result<Tail, String> {
+        let wal::LogContents {
+            mut entries,
+            mut hard_state,
+            snapshots,
+        } = log;
+        let logged = entries.iter().map(|entry| (entry.index, entry.term));
+        let logged = logged.chain(snapshots).chain([(0, 0)]);
+        let logged_term = logged
+            .filter(|each| each.0 == index)
+            .map(|each| each.1)
+            .max();
+        entries.retain(|entry| entry.index > index);
+        let term = match logged_term {
+            Some(term) if index <= hard_state.commit || term >= stored_term => term,
+            None if stored_term > 0 && !entries.is_empty() => stored_term,
+            // An etcd follower may apply entries before it has persisted them. Its log then ends
+            // before the applied index, or ends with stale entries from a deposed leader.
+            _ if stored_term > 0 => {
+                warn!(
+                    index,
+                    "etcd's database is ahead of its log, which begins anew"
+                );
+                entries.clear();
+                stored_term
+            }
+            _ => {
+                return Err(format!(
+                    "the log lacks entry {index}, the last one in the database; \
+                 start etcd once more and let it catch up"
+                ));
+            }
+        };
+        // A snapshot from the leader supersedes entries of earlier terms, but they remain in etcd's
+        // log files. Drop them.
+        if entries.first().is_some_and(|first| first.term < term) {
+            entries.clear();
+        }
+        let last = entries
+            .last()
+            .map_or((index, term), |last| (last.index, last.term));
+        let has_gap = entries.first().is_some_and(|next| next.index != index + 1);
+        if has_gap || hard_state.commit > last.0 {
+            return Err(format!(
+                "entries are missing between the database (index {index}) and the commit index {}; \
+                 restore a snapshot, or remove this member and add it again",
+                hard_state.commit
+            ));
+        }
+        hard_state.commit = hard_state.commit.max(index);
+        // If the saved term is behind the last entry's term, raise it. This member cannot have
+        // voted in that newer term, because etcd persists a vote before sending it.
+        if hard_state.term < last.1 {
+            (hard_state.term, hard_state.vote) = (last.1, 0);
+        }
+        Ok(Tail {
+            base: (index, term),
+            entries,
+            hard_state,
+        })
+    }
+}

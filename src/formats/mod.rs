@@ -1,0 +1,18 @@
+//! etcd's bytes and files.
+//!
+//! stele uses etcd's formats for everything that members share and tools read. This layer converts
+//! between those formats and the types of [`state`](crate::state). It uses no network, and does not
+//! decide when a conversion happens.
+//!
+//! ```text
+//!  command <── entries ──> raft entry <── wal ──> the log's files ──┐   import
+//!                                                                   ├─> export: whole data
+//!  state <─── snapshot ──> etcd's rows <─ bolt ─> the database file ┘   directories
+//! ```
+
+pub mod bolt;
+pub mod entries;
+pub(crate) mod export;
+pub mod import;
+pub mod snapshot;
+pub mod wal;

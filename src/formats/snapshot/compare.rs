@@ -1,0 +1,245 @@
+//! Compares the snapshot files of a cluster's members.
+//!
+//! All replicated data is compared, in a form that does not depend on the program that wrote it.
+//! Four things are left out, because they can differ between healthy members:
+//!
+//! - The remaining time of a lease. etcd stores it only from cluster version 3.6 on.
+//! - The buckets `meta` and `cluster`. They describe the file.
+//! - The order of a role's permissions that begin at the same key.
+//! - Password hashes with different salts. Each member of etcd 3.4 made its own hash. A member that
+//!   has missed a change of a password still differs in its auth revision.
+//!
+//! Files that were saved while clients wrote differ in their newest changes. The keys are therefore
+//! hashed at a revision that all files have. Other data has no revisions, so the caller must find
+//! out whether a difference in it is lasting or temporary.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+
+use super::hash::hash_of_keys;
+use super::restore::{accounts, alarms, all_of, quotas};
+use super::schema::{self, Lease};
+use super::{ClusterRows, FileError, HashError, SnapshotFile};
+use crate::proto::authpb::{Role, User};
+use crate::proto::etcdserverpb::Member;
+use crate::state::auth::table::has_no_password;
+
+/// A bcrypt hash has this length, and begins with this many bytes of version, cost and salt.
+const BCRYPT_LEN: usize = 60;
+const BCRYPT_SALT_END: usize = 29;
+
+/// The value of an item that a member cannot tell.
+const NOT_COMPARED: &str = "not compared";
+
+/// Where a member's list of members is read.
+#[derive(Debug, Clone)]
+pub enum MemberSource {
+    File,
+    /// Before 3.6, etcd's database may have stale rows of members. This is the list that the member
+    /// serves, which lacks the removed members.
+    Served(Vec<Member>),
+    /// A learner that runs such an etcd serves no list.
+    Unknown,
+}
+
+impl MemberSource {
+    fn knows(&self, item: &str) -> bool {
+        match self {
+            MemberSource::File => true,
+            _ if item.starts_with("removed member ") => false,
+            MemberSource::Served(_) => true,
+            MemberSource::Unknown => !item.starts_with("member "),
+        }
+    }
+}
+
+/// One item in which the files differ.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DifferingItem {
+    /// The item's name, such as `user alice`.
+    pub item: String,
+    /// Its value in each file, or `None` if the file lacks it.
+    pub values: Vec<Option<String>>,
+}
+
+/// The result of comparing files.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// The revision up to which the keys were compared. `None` if the files are compacted to
+    /// different revisions, because their hashes are then not comparable.
+    pub revision: Option<i64>,
+    /// Set if the hashes of the keys differ. Such a difference is never temporary.
+    pub keys: Option<DifferingItem>,
+    pub others: Vec<DifferingItem>,
+}
+
+pub fn compare(files: &[SnapshotFile]) -> Result<Comparison, HashError> {
+    Ok(compare_members(files, &vec![MemberSource::File; files.len()])?.0)
+}
+
+/// Like [`compare()`], with one source for each file. Also returns the users whose passwords could
+/// not be compared.
+pub fn compare_members(
+    files: &[SnapshotFile],
+    sources: &[MemberSource],
+) -> Result<(Comparison, Vec<String>), HashError> {
+    let salted = differently_salted(files)?;
+    let items = files.iter().zip(sources);
+    let items = items.map(|(file, source)| items_of(file, source, &salted));
+    let items: Vec<_> = items.collect::<Result<_, _>>()?;
+    let names: BTreeSet<&String> = items.iter().flat_map(BTreeMap::keys).collect();
+    let others = names.into_iter().filter_map(|name| {
+        let values = items.iter().zip(sources);
+        let values = values.map(|(items, source)| match source.knows(name) {
+            true => items.get(name).cloned(),
+            false => Some(NOT_COMPARED.to_owned()),
+        });
+        difference(name, values.collect())
+    });
+    let mut comparison = Comparison {
+        others: others.collect(),
+        ..Comparison::default()
+    };
+    let compacted: BTreeSet<i64> = files.iter().map(SnapshotFile::compacted_revision).collect();
+    if compacted.len() == 1
+        && let Some(revision) = files.iter().map(SnapshotFile::revision).min()
+    {
+        let hash =
+            |file| hash_of_keys(file, revision).map(|found| Some(format!("hash {}", found.hash)));
+        let hashes = files.iter().map(hash).collect::<Result<_, _>>()?;
+        comparison.revision = Some(revision);
+        comparison.keys = difference(&format!("keys up to revision {revision}"), hashes);
+    }
+    Ok((comparison, salted.into_iter().collect()))
+}
+
+/// The users whose password hashes differ between the files, and only where their salts differ.
+fn differently_salted(files: &[SnapshotFile]) -> Result<BTreeSet<String>, FileError> {
+    let mut hashes = BTreeMap::<String, BTreeSet<Vec<u8>>>::new();
+    for file in files {
+        for user in accounts(file)?.users {
+            let of_user = hashes.entry(user.name.escape_ascii().to_string());
+            of_user.or_default().insert(user.password.to_vec());
+        }
+    }
+    hashes.retain(|_, hashes| {
+        let of_bcrypt = hashes.iter().filter(|hash| hash.len() == BCRYPT_LEN);
+        let salts: BTreeSet<_> = of_bcrypt.map(|hash| &hash[..BCRYPT_SALT_END]).collect();
+        hashes.len() > 1 && salts.len() == hashes.len()
+    });
+    Ok(hashes.into_keys().collect())
+}
+
+fn difference(item: &str, values: Vec<Option<String>>) -> Option<DifferingItem> {
+    let known = values.iter().map(Option::as_deref);
+    let known: BTreeSet<_> = known.filter(|value| *value != Some(NOT_COMPARED)).collect();
+    let differs = known.len() > 1;
+    differs.then(|| DifferingItem {
+        item: item.to_owned(),
+        values,
+    })
+}
+
+/// Everything except the keys, as a map from each item's name to its value.
+fn items_of(
+    file: &SnapshotFile,
+    source: &MemberSource,
+    salted: &BTreeSet<String>,
+) -> Result<BTreeMap<String, String>, FileError> {
+    let mut items = BTreeMap::new();
+    let mut add = |name: String, value: String| items.insert(name, value);
+    add("revision".into(), file.revision().to_string());
+    add(
+        "compacted revision".into(),
+        file.compacted_revision().to_string(),
+    );
+    if let Some(revision) = file.bumped_revision() {
+        let name = "row of --bump-revision, which counts in HashKV; remove \
+            a member that lacks it, and add it again";
+        add(name.into(), format!("revision {revision}"));
+    }
+    for lease in all_of::<Lease>(file, schema::LEASE)? {
+        add(
+            format!("lease {:016x}", lease.id),
+            format!("TTL {}", lease.ttl_seconds),
+        );
+    }
+    for alarm in alarms(file)? {
+        add(
+            format!("alarm {} of member {:x}", alarm.alarm, alarm.member_id),
+            alarm.alarm().as_str_name().into(),
+        );
+    }
+    for quota in quotas(file)? {
+        let limits = format!("{} keys, {} bytes", quota.max_keys, quota.max_bytes);
+        add(format!("quota {}", quota.prefix.escape_ascii()), limits);
+    }
+    let accounts = accounts(file)?;
+    add("auth enabled".into(), accounts.is_enabled.to_string());
+    add("auth revision".into(), accounts.revision.to_string());
+    for user in &accounts.users {
+        let name = user.name.escape_ascii().to_string();
+        add(
+            format!("user {name}"),
+            describe_user(user, salted.contains(&name)),
+        );
+    }
+    for role in &accounts.roles {
+        add(
+            format!("role {}", role.name.escape_ascii()),
+            describe_role(role),
+        );
+    }
+    let cluster = ClusterRows::read(file)?.cluster;
+    let members = match source {
+        MemberSource::Served(members) => members.clone(),
+        _ => cluster.members,
+    };
+    for mut member in members {
+        member.peer_ur_ls.sort();
+        member.client_ur_ls.sort();
+        let role = if member.is_learner {
+            "learner"
+        } else {
+            "voter"
+        };
+        let (name, peer, client) = (member.name, member.peer_ur_ls, member.client_ur_ls);
+        add(
+            format!("member {:x}", member.id),
+            format!("{role} {name:?}, peer URLs {peer:?}, client URLs {client:?}"),
+        );
+    }
+    for id in cluster.removed {
+        add(format!("removed member {id:x}"), "removed".into());
+    }
+    Ok(items)
+}
+
+/// Shows a digest in place of the password's hash, which should not end up in a terminal's log.
+fn describe_user(user: &User, has_own_salt: bool) -> String {
+    let quoted = |role: &Bytes| format!("\"{}\"", role.escape_ascii());
+    let roles = Vec::from_iter(user.roles.iter().map(quoted)).join(", ");
+    if has_no_password(user) {
+        return format!("roles [{roles}], no password");
+    }
+    if has_own_salt {
+        return format!("roles [{roles}], a password");
+    }
+    let digest = format!("{:x}", Sha256::digest(&user.password));
+    format!("roles [{roles}], password digest {}", &digest[..16])
+}
+
+fn describe_role(role: &Role) -> String {
+    let mut permissions: Vec<String> = role
+        .key_permission
+        .iter()
+        .map(|each| {
+            let (key, end) = (each.key.escape_ascii(), each.range_end.escape_ascii());
+            format!("type {} from \"{key}\" to \"{end}\"", each.perm_type)
+        })
+        .collect();
+    permissions.sort();
+    format!("permissions [{}]", permissions.join(", "))
+}

@@ -1,0 +1,37 @@
+//! Converts between the store and etcd's database file.
+//!
+//! A snapshot file is an etcd database, so etcd and stele can restore each other's snapshots. This
+//! module converts between etcd's buckets ([`schema`]) and stele's rows. [`bolt`](crate::formats::bolt)
+//! handles the layout of the file's pages.
+//!
+//! - [`mod@save`] writes one revision while writes continue, and [`mod@stream`] sends it
+//!   to a client.
+//! - A [`SnapshotFile`] is a file that has been read and checked.
+//! - [`mod@restore`] makes a state from it.
+//! - [`mod@peer`] converts the raft snapshots that members running etcd send and receive.
+//! - [`mod@compare`] finds the differences between the files of two members.
+
+mod cluster;
+mod compare;
+mod file;
+mod hash;
+mod index;
+mod peer;
+mod restore;
+mod save;
+mod schema;
+pub(crate) mod snap_file;
+mod stream;
+#[cfg(test)]
+mod tests;
+pub mod v2_store;
+
+pub use cluster::{ClusterRows, parse_version};
+pub use compare::{Comparison, DifferingItem, MemberSource, compare, compare_members};
+pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
+pub use hash::{HashError, hash_kv};
+pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};
+pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
+pub use save::SaveError;
+pub use schema::STORAGE_VERSION;
+pub use stream::{Piece, stream, stream_with_version};

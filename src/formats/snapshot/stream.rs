@@ -1,0 +1,107 @@
+//! Cuts a snapshot into the pieces that a client receives, and appends its checksum.
+//!
+//! The file has the schema of the cluster version, so the etcd that a cluster came from can restore
+//! it.
+
+use super::save::{SaveError, save, small_buckets, storage_version};
+use crate::state::machine::Contents;
+use crate::state::machine::version::Version;
+use crate::state::mvcc::Changes;
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use std::io::{self, Write};
+
+/// The size of a piece, as in etcd (MNT-24).
+const PIECE_BYTES: usize = 32 << 10;
+
+/// Pieces are sent in bursts of this size, so that the connection's task wakes once per burst.
+const BURST_BYTES: usize = 8 * PIECE_BYTES;
+
+/// The next bytes of a snapshot.
+#[derive(Debug, Clone)]
+pub struct Piece {
+    pub bytes: Bytes,
+    /// The number of database bytes that follow this piece, excluding the checksum.
+    pub remaining_bytes: u64,
+}
+
+/// Encodes a store as an etcd database followed by its SHA-256, and calls `send` with each piece.
+/// `go_on` is called regularly and may sleep. Stops if either callback returns false.
+pub fn stream(
+    changes: &Changes,
+    go_on: impl FnMut() -> bool,
+    mut send: impl FnMut(Piece) -> bool,
+) -> Result<(), SaveError> {
+    stream_with_version(changes, go_on, |piece, _| send(piece))
+}
+
+/// Like [`stream()`], but `send` also gets the file's storage version, which is empty before 3.6.
+pub fn stream_with_version(
+    changes: &Changes,
+    go_on: impl FnMut() -> bool,
+    mut send: impl FnMut(Piece, &str) -> bool,
+) -> Result<(), SaveError> {
+    let contents = Contents::read(changes)?;
+    let version = contents.version.unwrap_or(Version::OWN);
+    let buckets = small_buckets(changes, &contents, Some(version));
+    drop(contents);
+    let stored_as = storage_version(version).unwrap_or_default();
+    let open = |remaining_bytes| PieceWriter {
+        remaining_bytes,
+        buffer: Vec::with_capacity(BURST_BYTES),
+        hasher: Sha256::new(),
+        send: move |piece| match send(piece, &stored_as) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::BrokenPipe.into()),
+        },
+    };
+    match save(changes, &buckets, open, go_on).and_then(|pieces| Ok(pieces.finish()?)) {
+        Err(SaveError::Write(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+            Err(SaveError::GivenUp)
+        }
+        result => result,
+    }
+}
+
+struct PieceWriter<S> {
+    remaining_bytes: u64,
+    buffer: Vec<u8>,
+    hasher: Sha256,
+    send: S,
+}
+
+impl<S: FnMut(Piece) -> io::Result<()>> PieceWriter<S> {
+    fn finish(mut self) -> io::Result<()> {
+        self.flush()?;
+        (self.send)(Piece {
+            bytes: Bytes::copy_from_slice(&self.hasher.finalize()),
+            remaining_bytes: 0,
+        })
+    }
+}
+
+impl<S: FnMut(Piece) -> io::Result<()>> Write for PieceWriter<S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.buffer.len() == BURST_BYTES {
+            self.flush()?;
+            self.buffer.reserve(BURST_BYTES);
+        }
+        let len = bytes.len().min(BURST_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..len]);
+        Ok(len)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let mut burst = Bytes::from(std::mem::take(&mut self.buffer));
+        self.hasher.update(&burst);
+        while !burst.is_empty() {
+            let bytes = burst.split_to(burst.len().min(PIECE_BYTES));
+            self.remaining_bytes -= bytes.len() as u64;
+            (self.send)(Piece {
+                bytes,
+                remaining_bytes: self.remaining_bytes,
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,633 @@
+//! The table of all metrics.
+//!
+//! Names, types, labels and buckets are etcd's, so that its dashboards and alerts work unchanged.
+//! That is why some `*_total` metrics are gauges. Metrics that only stele has begin with `stele_`.
+//! stele has no metrics for the v2 store, the gRPC proxy, Go's runtime or bbolt.
+//!
+//! Each metric has a static named after it, minus `etcd_`: `SERVER_HAS_LEADER.set(1)` sets
+//! `etcd_server_has_leader`. The statics are global, so members in one test process share them.
+
+mod process;
+mod spec;
+
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use prometheus::{
+    Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
+    TextEncoder,
+};
+
+use spec::{Spec, metric, register};
+
+/// The content type of [`render`]'s text.
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
+
+/// See [`set_extensive`].
+static IS_EXTENSIVE: AtomicBool = AtomicBool::new(false);
+
+/// Defines a static for each metric. Also defines `register_all`, so that a scrape shows unused
+/// metrics as zero.
+macro_rules! metrics {
+    ($($name:ident: $kind:ty = $spec:expr;)*) => {
+        $(
+            #[doc = concat!("`", stringify!($kind), "`. The help text in the table describes it.")]
+            pub static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
+        )*
+
+        fn register_all() {
+            $(LazyLock::force(&$name);)*
+        }
+
+        /// For each metric: the name of its static, its type and its definition.
+        const TABLE: &[(&str, &str, Spec)] =
+            &[$((stringify!($name), stringify!($kind), $spec)),*];
+    };
+}
+
+metrics! {
+    // Consensus
+    SERVER_HAS_LEADER: IntGauge =
+        metric("etcd_server_has_leader", "1 while this member knows a leader, else 0.");
+    SERVER_IS_LEADER: IntGauge =
+        metric("etcd_server_is_leader", "1 while this member is the leader, else 0.");
+    SERVER_IS_LEARNER: IntGauge =
+        metric("etcd_server_is_learner", "1 while this member is a learner, else 0.");
+    SERVER_LEADER_CHANGES_SEEN_TOTAL: IntCounter = metric(
+        "etcd_server_leader_changes_seen_total",
+        "Leader changes this member has seen since its start.",
+    );
+    SERVER_PROPOSALS_PENDING: IntGauge =
+        metric("etcd_server_proposals_pending", "Proposals that wait to be committed.");
+    SERVER_PROPOSALS_FAILED_TOTAL: IntCounter =
+        metric("etcd_server_proposals_failed_total", "Proposals that failed.");
+    SERVER_PROPOSALS_COMMITTED_TOTAL: IntGauge =
+        metric("etcd_server_proposals_committed_total", "Index of the last committed entry.");
+    SERVER_PROPOSALS_APPLIED_TOTAL: IntGauge =
+        metric("etcd_server_proposals_applied_total", "Index of the last applied entry.");
+    SERVER_LEARNER_PROMOTE_SUCCESSES: IntCounter = metric(
+        "etcd_server_learner_promote_successes",
+        "Learners that this member has promoted while it led.",
+    );
+    SERVER_LEARNER_PROMOTE_FAILURES: IntCounterVec = metric(
+        "etcd_server_learner_promote_failures",
+        "Promotions that this member has refused while it led, by reason.",
+    ).by(&["Reason"]);
+    SERVER_HEARTBEAT_SEND_FAILURES_TOTAL: IntCounter =
+        metric("etcd_server_heartbeat_send_failures_total", "Heartbeats the leader sent too late.");
+    SERVER_SLOW_READ_INDEXES_TOTAL: IntCounter =
+        metric("etcd_server_slow_read_indexes_total", "Read barriers that waited too long.");
+    SERVER_READ_INDEXES_FAILED_TOTAL: IntCounter =
+        metric("etcd_server_read_indexes_failed_total", "Read barriers that failed.");
+    SERVER_SNAPSHOT_APPLY_IN_PROGRESS_TOTAL: IntGauge = metric(
+        "etcd_server_snapshot_apply_in_progress_total",
+        "1 while a received snapshot is being applied.",
+    );
+
+    // Applying commands
+    SERVER_SLOW_APPLY_TOTAL: IntCounter = metric(
+        "etcd_server_slow_apply_total",
+        "Applied commands and syncs of the log that took longer than warning-apply-duration.",
+    );
+    SERVER_APPLY_DURATION_SECONDS: HistogramVec = metric(
+        "etcd_server_apply_duration_seconds",
+        "Time it took to apply a command.",
+    )
+    .by(&["version", "op", "success"])
+    .exponential(0.0001, 2.0, 20);
+    SERVER_RANGE_DURATION_SECONDS: HistogramVec = metric(
+        "etcd_server_range_duration_seconds",
+        "Time it took to execute a read.",
+    )
+    .by(&["success"])
+    .exponential(0.0001, 2.0, 20);
+    SERVER_REQUEST_DURATION_SECONDS: HistogramVec = metric(
+        "etcd_server_request_duration_seconds",
+        "Time a request took from its arrival in the server to its answer.",
+    )
+    .by(&["type", "success"])
+    .exponential(0.001, 2.0, 14);
+    DEBUGGING_SERVER_ALARMS: IntGaugeVec = metric(
+        "etcd_debugging_server_alarms",
+        "1 for each alarm that is on.",
+    ).by(&["server_id", "alarm_type"]);
+
+    DEBUGGING_AUTH_REVISION: IntGauge = metric(
+        "etcd_debugging_auth_revision",
+        "Revision of users, roles and permissions.",
+    );
+
+    // The log and the store on disk
+    DISK_WAL_FSYNC_DURATION_SECONDS: Histogram = metric(
+        "etcd_disk_wal_fsync_duration_seconds",
+        "Time of one synced append to the log.",
+    ).exponential(0.001, 2.0, 14);
+    DISK_WAL_WRITE_DURATION_SECONDS: Histogram = metric(
+        "etcd_disk_wal_write_duration_seconds",
+        "Time of one write to the log.",
+    ).exponential(0.001, 2.0, 14);
+    DISK_WAL_WRITE_BYTES_TOTAL: IntGauge =
+        metric("etcd_disk_wal_write_bytes_total", "Bytes written to the log.");
+    DISK_BACKEND_COMMIT_DURATION_SECONDS: Histogram = metric(
+        "etcd_disk_backend_commit_duration_seconds",
+        "Time of one write of a batch of applied commands to the store.",
+    ).exponential(0.001, 2.0, 14);
+    DISK_BACKEND_DEFRAG_DURATION_SECONDS: Histogram = metric(
+        "etcd_disk_backend_defrag_duration_seconds",
+        "Time of one defragmentation.",
+    ).exponential(0.1, 2.0, 13);
+    DISK_BACKEND_SNAPSHOT_DURATION_SECONDS: Histogram = metric(
+        "etcd_disk_backend_snapshot_duration_seconds",
+        "Time it took to stream a snapshot of the store.",
+    ).exponential(0.01, 2.0, 17);
+    DISK_DEFRAG_INFLIGHT: IntGauge =
+        metric("etcd_disk_defrag_inflight", "1 while a defragmentation runs.");
+    MVCC_DB_TOTAL_SIZE_IN_BYTES: IntGauge =
+        metric("etcd_mvcc_db_total_size_in_bytes", "Bytes the store takes on disk.");
+    MVCC_DB_TOTAL_SIZE_IN_USE_IN_BYTES: IntGauge = metric(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Bytes of the store that hold live data.",
+    );
+    SERVER_QUOTA_BACKEND_BYTES: IntGauge = metric(
+        "etcd_server_quota_backend_bytes",
+        "Quota in force for the size of the store, in bytes.",
+    );
+
+    // Keys and revisions
+    MVCC_RANGE_TOTAL: IntCounter = metric("etcd_mvcc_range_total", "Ranges executed.");
+    MVCC_PUT_TOTAL: IntCounter = metric("etcd_mvcc_put_total", "Puts executed.");
+    MVCC_DELETE_TOTAL: IntCounter = metric("etcd_mvcc_delete_total", "Deletes executed.");
+    MVCC_TXN_TOTAL: IntCounter =
+        metric("etcd_mvcc_txn_total", "Transactions of several operations executed.");
+    MVCC_DB_OPEN_READ_TRANSACTIONS: IntGauge = metric(
+        "etcd_mvcc_db_open_read_transactions",
+        "Consistent views of the store that are open.",
+    );
+    MVCC_HASH_DURATION_SECONDS: Histogram = metric(
+        "etcd_mvcc_hash_duration_seconds",
+        "Time of one hash over the whole store.",
+    ).exponential(0.01, 2.0, 15);
+    MVCC_HASH_REV_DURATION_SECONDS: Histogram = metric(
+        "etcd_mvcc_hash_rev_duration_seconds",
+        "Time of one hash over the keys up to a revision.",
+    ).exponential(0.01, 2.0, 15);
+    DEBUGGING_MVCC_KEYS_TOTAL: IntGauge = metric("etcd_debugging_mvcc_keys_total", "Live keys.");
+    DEBUGGING_MVCC_TOTAL_PUT_SIZE_IN_BYTES: IntGauge = metric(
+        "etcd_debugging_mvcc_total_put_size_in_bytes",
+        "Bytes of the keys and values of all puts so far.",
+    );
+    DEBUGGING_MVCC_CURRENT_REVISION: IntGauge =
+        metric("etcd_debugging_mvcc_current_revision", "Current revision of the store.");
+    DEBUGGING_MVCC_COMPACT_REVISION: IntGauge =
+        metric("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.");
+
+    // Compaction
+    DEBUGGING_MVCC_DB_COMPACTION_KEYS_TOTAL: IntCounter =
+        metric("etcd_debugging_mvcc_db_compaction_keys_total", "Revisions removed by compactions.");
+    DEBUGGING_MVCC_DB_COMPACTION_LAST: IntGauge = metric(
+        "etcd_debugging_mvcc_db_compaction_last",
+        "Unix time of the last finished compaction, 0 when there was none since the start.",
+    );
+    DEBUGGING_MVCC_DB_COMPACTION_PAUSE_DURATION_MILLISECONDS: Histogram = metric(
+        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
+        "Time of one step of a compaction.",
+    ).exponential(1.0, 2.0, 13);
+    DEBUGGING_MVCC_DB_COMPACTION_TOTAL_DURATION_MILLISECONDS: Histogram = metric(
+        "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+        "Time of a whole compaction.",
+    ).exponential(100.0, 2.0, 14);
+    DEBUGGING_MVCC_INDEX_COMPACTION_PAUSE_DURATION_MILLISECONDS: Histogram = metric(
+        "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
+        "Time a compaction kept the apply thread from other work.",
+    ).exponential(0.5, 2.0, 14);
+
+    // Watch
+    DEBUGGING_MVCC_WATCH_STREAM_TOTAL: IntGauge =
+        metric("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.");
+    DEBUGGING_MVCC_WATCHER_TOTAL: IntGauge =
+        metric("etcd_debugging_mvcc_watcher_total", "Watchers.");
+    DEBUGGING_MVCC_SLOW_WATCHER_TOTAL: IntGauge =
+        metric("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are behind.");
+    DEBUGGING_MVCC_EVENTS_TOTAL: IntCounter =
+        metric("etcd_debugging_mvcc_events_total", "Events handed to watch streams.");
+    DEBUGGING_MVCC_PENDING_EVENTS_TOTAL: IntGauge =
+        metric("etcd_debugging_mvcc_pending_events_total", "Events that wait for slow streams.");
+    DEBUGGING_SERVER_WATCH_SEND_LOOP_WATCH_STREAM_DURATION_SECONDS: Histogram = metric(
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
+        "Time it took to send one response with events.",
+    ).exponential(0.001, 2.0, 14);
+    DEBUGGING_SERVER_WATCH_SEND_LOOP_WATCH_STREAM_DURATION_PER_EVENT_SECONDS: Histogram = metric(
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
+        "The same, divided by the number of its events.",
+    ).exponential(0.001, 2.0, 14);
+    DEBUGGING_SERVER_WATCH_SEND_LOOP_CONTROL_STREAM_DURATION_SECONDS: Histogram = metric(
+        "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
+        "Time it took to send one answer to a create or cancel.",
+    ).exponential(0.001, 2.0, 14);
+    DEBUGGING_SERVER_WATCH_SEND_LOOP_PROGRESS_DURATION_SECONDS: Histogram = metric(
+        "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
+        "Time it took to send one progress notification.",
+    ).exponential(0.001, 2.0, 14);
+
+    // Lease
+    DEBUGGING_LEASE_GRANTED_TOTAL: IntCounter =
+        metric("etcd_debugging_lease_granted_total", "Leases granted.");
+    DEBUGGING_LEASE_REVOKED_TOTAL: IntCounter =
+        metric("etcd_debugging_lease_revoked_total", "Leases revoked.");
+    DEBUGGING_LEASE_RENEWED_TOTAL: IntCounter =
+        metric("etcd_debugging_lease_renewed_total", "Renewals seen by the leader.");
+    DEBUGGING_LEASE_TTL_TOTAL: Histogram = metric(
+        "etcd_debugging_lease_ttl_total",
+        "Times to live of granted leases, in seconds.",
+    ).exponential(1.0, 2.0, 24);
+    DEBUGGING_SERVER_LEASE_EXPIRED_TOTAL: IntCounter =
+        metric("etcd_debugging_server_lease_expired_total", "Leases that ran out.");
+
+    // gRPC
+    GRPC_SERVER_STARTED_TOTAL: IntCounterVec = metric(
+        "grpc_server_started_total",
+        "Calls started.",
+    ).by(&["grpc_type", "grpc_service", "grpc_method"]);
+    GRPC_SERVER_HANDLED_TOTAL: IntCounterVec = metric(
+        "grpc_server_handled_total",
+        "Calls finished, whatever their outcome.",
+    ).by(&["grpc_type", "grpc_service", "grpc_method", "grpc_code"]);
+    GRPC_SERVER_HANDLING_SECONDS: HistogramVec = metric(
+        "grpc_server_handling_seconds",
+        "Time from the start of a call to its end; only with --metrics=extensive.",
+    )
+    .by(&["grpc_type", "grpc_service", "grpc_method"])
+    .bounds(&[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0]);
+    GRPC_SERVER_MSG_RECEIVED_TOTAL: IntCounterVec = metric(
+        "grpc_server_msg_received_total",
+        "Messages received from clients.",
+    ).by(&["grpc_type", "grpc_service", "grpc_method"]);
+    GRPC_SERVER_MSG_SENT_TOTAL: IntCounterVec = metric(
+        "grpc_server_msg_sent_total",
+        "Messages sent to clients.",
+    ).by(&["grpc_type", "grpc_service", "grpc_method"]);
+    NETWORK_CLIENT_GRPC_RECEIVED_BYTES_TOTAL: IntCounter = metric(
+        "etcd_network_client_grpc_received_bytes_total",
+        "Bytes of requests received from clients.",
+    );
+    NETWORK_CLIENT_GRPC_SENT_BYTES_TOTAL: IntCounter =
+        metric("etcd_network_client_grpc_sent_bytes_total", "Bytes of responses sent to clients.");
+    NETWORK_SERVER_STREAM_FAILURES_TOTAL: IntCounterVec = metric(
+        "etcd_network_server_stream_failures_total",
+        "Failed sends and receives on clients' streams.",
+    ).by(&["Type", "API"]);
+    SERVER_CLIENT_REQUESTS_TOTAL: IntCounterVec = metric(
+        "etcd_server_client_requests_total",
+        "Requests by kind and by the API version the client says it speaks.",
+    ).by(&["type", "client_api_version"]);
+
+    // Snapshots between members
+    NETWORK_SNAPSHOT_SEND_SUCCESS: IntCounterVec = metric(
+        "etcd_network_snapshot_send_success",
+        "Times the state was sent to a member.",
+    ).by(&["To"]);
+    NETWORK_SNAPSHOT_SEND_INFLIGHTS_TOTAL: IntGaugeVec = metric(
+        "etcd_network_snapshot_send_inflights_total",
+        "Members that are being sent the state.",
+    ).by(&["To"]);
+    NETWORK_SNAPSHOT_SEND_FAILURES: IntCounterVec = metric(
+        "etcd_network_snapshot_send_failures",
+        "Times sending the state to a member failed.",
+    ).by(&["To"]);
+    NETWORK_SNAPSHOT_SEND_TOTAL_DURATION_SECONDS: HistogramVec = metric(
+        "etcd_network_snapshot_send_total_duration_seconds",
+        "Time it took to send the state to a member.",
+    ).by(&["To"]).exponential(0.1, 2.0, 10);
+    NETWORK_SNAPSHOT_RECEIVE_SUCCESS: IntCounterVec = metric(
+        "etcd_network_snapshot_receive_success",
+        "Times the state of a member was received.",
+    ).by(&["From"]);
+    NETWORK_SNAPSHOT_RECEIVE_INFLIGHTS_TOTAL: IntGaugeVec = metric(
+        "etcd_network_snapshot_receive_inflights_total",
+        "Members whose state is being received.",
+    ).by(&["From"]);
+    NETWORK_SNAPSHOT_RECEIVE_FAILURES: IntCounterVec = metric(
+        "etcd_network_snapshot_receive_failures",
+        "Times receiving the state of a member failed.",
+    ).by(&["From"]);
+    NETWORK_SNAPSHOT_RECEIVE_TOTAL_DURATION_SECONDS: HistogramVec = metric(
+        "etcd_network_snapshot_receive_total_duration_seconds",
+        "Time it took to receive the state of a member.",
+    ).by(&["From"]).exponential(0.1, 2.0, 10);
+    DEBUGGING_SNAP_SAVE_TOTAL_DURATION_SECONDS: Histogram = metric(
+        "etcd_debugging_snap_save_total_duration_seconds",
+        "Time it took to make a checkpoint of the state.",
+    ).exponential(0.001, 2.0, 14);
+    DEBUGGING_SNAP_SAVE_MARSHALLING_DURATION_SECONDS: Histogram = metric(
+        "etcd_debugging_snap_save_marshalling_duration_seconds",
+        "Always without samples: a checkpoint is not encoded.",
+    ).exponential(0.001, 2.0, 14);
+    SNAP_FSYNC_DURATION_SECONDS: Histogram = metric(
+        "etcd_snap_fsync_duration_seconds",
+        "Time of the sync of one file of a received state.",
+    ).exponential(0.001, 2.0, 14);
+    SNAP_DB_SAVE_TOTAL_DURATION_SECONDS: Histogram = metric(
+        "etcd_snap_db_save_total_duration_seconds",
+        "Time from the first to the last byte of a received state.",
+    ).exponential(0.1, 2.0, 10);
+    SNAP_DB_FSYNC_DURATION_SECONDS: Histogram = metric(
+        "etcd_snap_db_fsync_duration_seconds",
+        "Time of the last sync of a received state.",
+    ).exponential(0.001, 2.0, 14);
+
+    // Peers
+    NETWORK_ACTIVE_PEERS: IntGaugeVec =
+        metric("etcd_network_active_peers", "Live connections to peers.").by(&["Local", "Remote"]);
+    NETWORK_KNOWN_PEERS: IntGaugeVec = metric(
+        "etcd_network_known_peers",
+        "1 for each peer this member knows.",
+    ).by(&["Local", "Remote"]);
+    NETWORK_DISCONNECTED_PEERS_TOTAL: IntCounterVec = metric(
+        "etcd_network_disconnected_peers_total",
+        "Connections to peers that were lost.",
+    ).by(&["Local", "Remote"]);
+    NETWORK_PEER_SENT_BYTES_TOTAL: IntCounterVec =
+        metric("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.").by(&["To"]);
+    NETWORK_PEER_RECEIVED_BYTES_TOTAL: IntCounterVec = metric(
+        "etcd_network_peer_received_bytes_total",
+        "Bytes received from a peer.",
+    ).by(&["From"]);
+    NETWORK_PEER_SENT_FAILURES_TOTAL: IntCounterVec =
+        metric("etcd_network_peer_sent_failures_total", "Failed sends to a peer.").by(&["To"]);
+    NETWORK_PEER_RECEIVED_FAILURES_TOTAL: IntCounterVec = metric(
+        "etcd_network_peer_received_failures_total",
+        "Failed receives from a peer.",
+    ).by(&["From"]);
+    NETWORK_PEER_ROUND_TRIP_TIME_SECONDS: HistogramVec = metric(
+        "etcd_network_peer_round_trip_time_seconds",
+        "Round trip time to a peer.",
+    )
+    .by(&["To"])
+    .exponential(0.0001, 2.0, 16);
+
+    // Health, identity, process
+    SERVER_HEALTH_SUCCESS: IntCounter =
+        metric("etcd_server_health_success", "Answers of /health that said healthy.");
+    SERVER_HEALTH_FAILURES: IntCounter =
+        metric("etcd_server_health_failures", "Answers of /health that said unhealthy.");
+    SERVER_HEALTHCHECK: IntGaugeVec = metric(
+        "etcd_server_healthcheck",
+        "Last result of a check of /livez or /readyz, 1 is good.",
+    ).by(&["type", "name"]);
+    SERVER_HEALTHCHECKS_TOTAL: IntCounterVec = metric(
+        "etcd_server_healthchecks_total",
+        "Runs of a check of /livez or /readyz by result.",
+    ).by(&["type", "name", "status"]);
+    SERVER_VERSION: IntGaugeVec = metric(
+        "etcd_server_version",
+        "Always 1; the label is the version of the API that is served.",
+    ).by(&["server_version"]);
+    SERVER_ID: IntGaugeVec = metric(
+        "etcd_server_id",
+        "Always 1; the label is this member's id in hexadecimal.",
+    ).by(&["server_id"]);
+    CLUSTER_VERSION: IntGaugeVec = metric(
+        "etcd_cluster_version",
+        "1 for the version the cluster works at, 0 for those before it.",
+    ).by(&["cluster_version"]);
+    SERVER_FEATURE_ENABLED: IntGaugeVec = metric(
+        "etcd_server_feature_enabled",
+        "1 for each feature gate that is on, 0 for the others.",
+    ).by(&["name", "stage"]);
+    OS_FD_USED: IntGauge = metric("os_fd_used", "File descriptors in use.");
+    OS_FD_LIMIT: IntGauge = metric("os_fd_limit", "Limit on file descriptors.");
+    PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL: IntCounterVec = metric(
+        "promhttp_metric_handler_requests_total",
+        "Scrapes answered, by HTTP status.",
+    ).by(&["code"]);
+    PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT: IntGauge = metric(
+        "promhttp_metric_handler_requests_in_flight",
+        "Scrapes that are being answered.",
+    );
+
+    // The storage engine, which etcd does not have
+    STELE_STORAGE_TABLE_BYTES: IntGauge = metric(
+        "stele_storage_table_bytes",
+        "Bytes of the engine's tables on disk, without large values.",
+    );
+    STELE_STORAGE_VALUE_BYTES: IntGauge = metric(
+        "stele_storage_value_bytes",
+        "Bytes of the files that hold large values.",
+    );
+    STELE_STORAGE_MEMTABLE_BYTES: IntGauge = metric(
+        "stele_storage_memtable_bytes",
+        "Memory of what is written and not yet flushed, with what is set aside for it.",
+    );
+    STELE_STORAGE_COMPACTION_BACKLOG_BYTES: IntGauge = metric(
+        "stele_storage_compaction_backlog_bytes",
+        "Bytes that the engine has to rewrite until its levels are in shape.",
+    );
+    STELE_STORAGE_RUNNING_COMPACTIONS: IntGauge =
+        metric("stele_storage_running_compactions", "Compactions of the engine that run.");
+    STELE_STORAGE_RUNNING_FLUSHES: IntGauge =
+        metric("stele_storage_running_flushes", "Flushes of the engine that run.");
+    STELE_STORAGE_WRITES_STOPPED: IntGauge = metric(
+        "stele_storage_writes_stopped",
+        "1 while writes wait until the engine's compactions have caught up.",
+    );
+    STELE_STORAGE_BACKGROUND_ERRORS: IntGauge = metric(
+        "stele_storage_background_errors",
+        "Flushes and compactions that have failed since the state was opened.",
+    );
+
+    // Sizes and quotas of prefixes
+    STELE_DATA_LIVE_BYTES: IntGauge =
+        metric("stele_data_live_bytes", "Bytes of all live keys and their values.");
+    STELE_DATA_HISTORY_BYTES: IntGauge =
+        metric("stele_data_history_bytes", "Bytes of old versions that are not compacted.");
+    STELE_QUOTA_REFUSALS_TOTAL: IntCounter =
+        metric("stele_quota_refusals_total", "Requests that exceeded the quota of a prefix.");
+    STELE_QUOTA_USED_KEYS: IntGaugeVec =
+        metric("stele_quota_used_keys", "Live keys under a quota.").by(&["prefix"]);
+    STELE_QUOTA_MAX_KEYS: IntGaugeVec =
+        metric("stele_quota_max_keys", "A quota's limit of keys.").by(&["prefix"]);
+    STELE_QUOTA_USED_BYTES: IntGaugeVec =
+        metric("stele_quota_used_bytes", "Live bytes under a quota.").by(&["prefix"]);
+    STELE_QUOTA_MAX_BYTES: IntGaugeVec =
+        metric("stele_quota_max_bytes", "A quota's limit of bytes.").by(&["prefix"]);
+
+    STELE_SPACE_USED_BYTES: Gauge = metric(
+        "stele_space_used_bytes",
+        "The size of the store that counts towards its limit.",
+    );
+    STELE_SPACE_LIMIT_BYTES: Gauge = metric(
+        "stele_space_limit_bytes",
+        "The quota, or less if --stele-disk-reserve-bytes leaves the store less room.",
+    );
+    STELE_SPACE_DISK_FREE_BYTES: Gauge = metric(
+        "stele_space_disk_free_bytes",
+        "Free space on the store's disk.",
+    );
+    STELE_SPACE_UNTIL_LIMIT_SECONDS: Gauge = metric(
+        "stele_space_until_limit_seconds",
+        "Time until the store reaches its limit, at the last hour's growth.",
+    );
+    STELE_SPACE_UNTIL_DISK_FULL_SECONDS: Gauge = metric(
+        "stele_space_until_disk_full_seconds",
+        "Time until the store's disk is full, at the last hour's growth.",
+    );
+    STELE_SPACE_COMPACTIONS_TOTAL: IntCounter = metric(
+        "stele_space_compactions_total",
+        "Times that this member has compacted history to make room.",
+    );
+
+    STELE_AUDIT_LINES_LOST_TOTAL: IntCounter = metric(
+        "stele_audit_lines_lost_total",
+        "Lines of the audit log that were lost because its disk was full or slow.",
+    );
+}
+
+/// The names of all metrics except `process_*`.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    TABLE.iter().map(|(.., spec)| spec.name)
+}
+
+/// Sets the metrics that identify this member: its API version and its id.
+pub fn set_identity(server_version: &str, member_id: u64) {
+    SERVER_VERSION.with_label_values(&[server_version]).set(1);
+    let id = format!("{member_id:x}");
+    SERVER_ID.with_label_values(&[id.as_str()]).set(1);
+    NETWORK_KNOWN_PEERS
+        .with_label_values(&[id.as_str(), &id])
+        .set(1);
+}
+
+/// Enables the metrics of `--metrics=extensive`. They cost a histogram observation for each call
+/// and a dozen series for each method.
+pub fn set_extensive(is_extensive: bool) {
+    IS_EXTENSIVE.store(is_extensive, Ordering::Relaxed);
+}
+
+/// Whether to record `grpc_server_handling_seconds`.
+pub fn is_extensive() -> bool {
+    IS_EXTENSIVE.load(Ordering::Relaxed)
+}
+
+/// All metrics in Prometheus's text format (see [`CONTENT_TYPE`]).
+pub fn render() -> String {
+    register_all();
+    // As in etcd, these series exist from the start.
+    for code in ["200", "500", "503"] {
+        PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL.with_label_values(&[code]);
+    }
+    if let Ok(entries) = std::fs::read_dir("/proc/self/fd") {
+        OS_FD_USED.set(entries.count() as i64);
+    }
+    let mut families = REGISTRY.gather();
+    families.extend(process::collect());
+    families.sort_by(|one, other| one.name().cmp(other.name()));
+    let mut text = String::with_capacity(64 << 10);
+    // Encoding fails only if a family has no name or no samples. The registry omits empty families.
+    if let Err(error) = TextEncoder::new().encode_utf8(&families, &mut text) {
+        tracing::error!(%error, "failed to encode the metrics");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// etcd's metrics. The columns are group, name, type, labels and buckets.
+    fn etcd_rows() -> impl Iterator<Item = [&'static str; 5]> {
+        let lines = include_str!("../../tests/data/metrics.tsv").lines();
+        let rows = lines.skip_while(|row| !row.starts_with("group\t")).skip(1);
+        rows.map(|row| *Vec::from_iter(row.split('\t')).first_chunk().unwrap())
+    }
+
+    #[test]
+    fn dashboards_find_every_metric_they_use() {
+        for [group, name, ..] in etcd_rows() {
+            // Prometheus adds `up` itself, and `process_*` is not in the table.
+            if group.starts_with(['1', '2']) && name != "up" && !name.starts_with("process_") {
+                assert!(names().any(|ours| ours == name), "{name} is missing");
+            }
+        }
+    }
+
+    #[test]
+    fn rows_agree_with_etcd() {
+        for (name, kind, spec) in TABLE.iter().filter(|row| !row.0.starts_with("STELE_")) {
+            let row = etcd_rows().find(|row| row[1] == spec.name);
+            let [_, _, etcd_kind, labels, buckets] = row.expect(name);
+            assert_eq!(*name, spec.name.trim_start_matches("etcd_").to_uppercase());
+            assert_eq!(spec.labels.join(","), labels, "{name}");
+            assert!(kind.to_lowercase().contains(etcd_kind), "{name}");
+            assert_eq!(kind.ends_with("Vec"), !labels.is_empty(), "{name}");
+            let numbers = buckets.split(['(', ',', ' ', ')']).flat_map(str::parse);
+            let expected = match Vec::<f64>::from_iter(numbers)[..] {
+                [start, factor, count] if buckets.starts_with("ExponentialBuckets") => {
+                    prometheus::exponential_buckets(start, factor, count as usize).unwrap()
+                }
+                ref bounds => bounds.to_vec(),
+            };
+            assert_eq!(spec.upper_bounds(), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_scrape_shows_untouched_metrics_as_zero() {
+        set_identity("3.7.3", 0x8e9e_05c5_2164_694d);
+        CLUSTER_VERSION.with_label_values(&["3.7"]).set(1);
+        let text = render();
+        for line in [
+            "# TYPE etcd_server_proposals_committed_total gauge",
+            "etcd_debugging_snap_save_marshalling_duration_seconds_count 0",
+            "etcd_disk_backend_defrag_duration_seconds_bucket{le=\"409.6\"} 0",
+            "etcd_server_version{server_version=\"3.7.3\"} 1",
+            "etcd_cluster_version{cluster_version=\"3.7\"} 1",
+            "etcd_server_id{server_id=\"8e9e05c52164694d\"} 1",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+        assert!(text.contains("\nprocess_resident_memory_bytes "));
+    }
+
+    /// The metric names in a PromQL expression.
+    fn metrics_in(expression: &str) -> Vec<String> {
+        // Remove strings, label selectors and the labels to group by.
+        let mut text = expression.to_owned();
+        for (open, close) in [("\"", '"'), ("{", '}'), (" by (", ')')] {
+            while let Some((before, rest)) = text.split_once(open) {
+                text = format!("{before} {}", rest.split_once(close).unwrap().1);
+            }
+        }
+        // Of the remaining words, functions end with `(` and variables begin with `$`.
+        let text = text.replace('(', "( ");
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"_$(".contains(c));
+        let is_metric = |word: &&str| word.contains('_') && !word.contains(['$', '(']);
+        words.filter(is_metric).map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn our_dashboard_and_alerts_show_metrics_that_exist() {
+        let dashboard = include_str!("../../docker/monitoring/dashboard.json");
+        let alerts = include_str!("../../docker/monitoring/alerts.yaml");
+        let dashboard = dashboard.lines().filter_map(|line| {
+            let text = line.trim().strip_prefix("\"expr\": ")?;
+            serde_json::from_str(text.trim_end_matches(',')).ok()
+        });
+        let alerts = alerts
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("expr: "));
+        let expressions: Vec<String> = dashboard.chain(alerts.map(str::to_owned)).collect();
+        assert!(expressions.len() > 30, "{expressions:#?}");
+        let of_process = render();
+        for expression in expressions {
+            for name in metrics_in(&expression) {
+                let parts = ["_bucket", "_sum", "_count"];
+                let family = parts.iter().find_map(|part| name.strip_suffix(part));
+                let is_known = names().any(|known| known == name || Some(known) == family)
+                    || of_process.contains(&format!("# TYPE {name} "));
+                assert!(is_known, "{name} in {expression}");
+            }
+        }
+    }
+}

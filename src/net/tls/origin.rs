@@ -1,0 +1,138 @@
+//! Checks that a certificate matches the remote address, which makes a stolen one harder to use.
+//!
+//! As in etcd (client/pkg/transport/listener_tls.go, `checkCertSAN`), one of these must hold:
+//! - The certificate has no alternative names.
+//! - It lists the remote address.
+//! - It lists a reverse DNS name of the remote address. A wildcard matches any number of labels.
+//! - One of its host names resolves to the remote address.
+//!
+//! Look-ups (`/etc/hosts`, DNS) are bounded by the time limit of a handshake.
+
+use std::net::IpAddr;
+
+use axum::BoxError;
+
+use super::TlsError;
+use super::rejection::{self, Rejection};
+use crate::net::dns::Resolver;
+
+/// An error message lists at most this many names.
+const MAX_NAMES: usize = 20;
+
+pub(super) async fn check(der: &[u8], remote: IpAddr) -> Result<(), TlsError> {
+    let certificate = rejection::parse(der)?;
+    let (addresses, hosts) = rejection::alternative_names(&certificate);
+    let remote = remote.to_canonical();
+    let is_listed = addresses.iter().any(|own| own.to_canonical() == remote);
+    if is_listed || (addresses.is_empty() && hosts.is_empty()) {
+        return Ok(());
+    }
+    // Both messages are the ones that etcd logs.
+    let message = if hosts.is_empty() {
+        let names = addresses.iter().take(MAX_NAMES).map(ToString::to_string);
+        let names = Vec::from_iter(names).join(", ");
+        format!("x509: certificate is valid for {names}, not {remote}")
+    } else if let Err(failure) = is_one_of(remote, &hosts).await {
+        let quoted = |name: &String| format!("{:?}", rejection::cut(name));
+        let names = Vec::from_iter(hosts.iter().take(MAX_NAMES).map(quoted)).join(" ");
+        let failure = failure.map(|text| format!(" ({text})")).unwrap_or_default();
+        format!("tls: \"{remote}\" does not match any of DNSNames [{names}]{failure}")
+    } else {
+        return Ok(());
+    };
+    Err(TlsError::Refused(Rejection(message)))
+}
+
+/// Succeeds if `remote` belongs to one of `hosts`. The error holds the last look-up failure.
+async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String>> {
+    let is_listed = |name: &String| hosts.iter().any(|host| is_name(host, name));
+    let mut failure = None;
+    let mut has_name = false;
+    let reverse = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&remote));
+    match reverse.await {
+        Ok(Ok(name)) if is_listed(&name) => return Ok(()),
+        Ok(Ok(_)) => has_name = true,
+        Ok(Err(error)) => failure = Some(format!("lookup {remote}: {error}")),
+        Err(error) => failure = Some(error.to_string()),
+    }
+    for host in hosts.iter().filter(|host| !host.starts_with("*.")) {
+        match tokio::net::lookup_host((host.as_str(), 0)).await {
+            Ok(mut found) => {
+                if found.any(|found| found.ip().to_canonical() == remote) {
+                    return Ok(());
+                }
+            }
+            Err(error) => failure = Some(format!("lookup {}: {error}", rejection::cut(host))),
+        }
+    }
+    // Look up all names of the address. The system resolver returns only one, but a pod behind two
+    // Kubernetes Services has two.
+    if has_name {
+        match all_names(remote).await {
+            Ok(names) if names.iter().any(is_listed) => return Ok(()),
+            Ok(_) => {}
+            Err(error) => failure = Some(error.to_string()),
+        }
+    }
+    Err(failure)
+}
+
+async fn all_names(address: IpAddr) -> Result<Vec<String>, BoxError> {
+    let resolver = tokio::task::spawn_blocking(Resolver::of_system).await??;
+    Ok(resolver.names(address).await?)
+}
+
+/// Whether `name`, the result of a reverse look-up, matches `host`, which may be a wildcard.
+fn is_name(host: &str, name: &str) -> bool {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    match host.strip_prefix('*') {
+        Some(suffix) if suffix.starts_with('.') => name.ends_with(suffix),
+        _ => name == host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::KeyPair;
+
+    use super::*;
+
+    #[test]
+    fn a_wildcard_matches_any_number_of_labels() {
+        assert!(is_name("a.example", "a.example."));
+        assert!(is_name("*.example", "a.example"));
+        assert!(is_name("*.example", "b.a.example."));
+        assert!(!is_name("*.example", "example"));
+        assert!(!is_name("*.example", "a.example.org"));
+        assert!(!is_name("a.example", "b.a.example"));
+    }
+
+    async fn refusal(names: &[&str], remote: &str) -> Option<String> {
+        let params = crate::net::tls::tests::params("member", names);
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let checked = check(certificate.der(), remote.parse().unwrap()).await;
+        checked.err().map(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn addresses_are_compared() {
+        assert_eq!(refusal(&[], "192.0.2.1").await, None, "no names");
+        assert_eq!(refusal(&["192.0.2.1"], "192.0.2.1").await, None);
+        assert_eq!(refusal(&["192.0.2.1"], "::ffff:192.0.2.1").await, None);
+        assert_eq!(refusal(&["2001:db8::1"], "2001:db8::1").await, None);
+        let other = refusal(&["192.0.2.1", "192.0.2.2"], "192.0.2.3").await;
+        let text = "x509: certificate is valid for 192.0.2.1, 192.0.2.2, not 192.0.2.3";
+        assert_eq!(other.unwrap(), text);
+    }
+
+    #[tokio::test]
+    async fn names_are_looked_up_both_ways() {
+        assert_eq!(refusal(&["localhost"], "127.0.0.1").await, None);
+        let both = ["192.0.2.1", "localhost"];
+        assert_eq!(refusal(&both, "127.0.0.1").await, None);
+        let other = refusal(&["localhost"], "192.0.2.1").await.unwrap();
+        let start = r#"tls: "192.0.2.1" does not match any of DNSNames ["localhost"]"#;
+        assert!(other.starts_with(start), "{other}");
+        assert!(refusal(&["*.invalid"], "127.0.0.1").await.is_some());
+    }
+}

@@ -1,0 +1,426 @@
+//! The composition root: opens all components, wires them together, and starts and stops them.
+//!
+//! Only this module knows all components. Each component gets the handles and settings that it
+//! needs, never the whole node. This module also connects commits to watchers and leases, so that
+//! the lower layers need not know about them.
+//!
+//! At startup, a node locks the data directory, checks the certificates and serves the metrics
+//! ports. Next it opens the state, binds the peer port and starts consensus. It serves clients once
+//! it has published its name and URLs through the raft log, which needs a majority.
+//!
+//! At shutdown, a node hands over leadership, stops accepting clients, ends watch streams and lets
+//! running calls finish. Those calls still need the peers, so the peer port closes after them.
+//! Finally the node applies the remaining committed entries and flushes the state.
+
+mod admission;
+mod chores;
+mod clients;
+mod directory;
+mod discovery;
+mod divergence;
+mod founding;
+mod listeners;
+mod live_copy;
+mod participant;
+pub(crate) mod priority;
+mod probe;
+mod root_user;
+mod settings;
+mod side_runtime;
+mod size_metrics;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::sync::watch as value;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+/// The version of etcd that this server reports.
+pub use crate::api::rpc::SERVER_VERSION;
+use crate::api::rpc::{self, STORAGE_VERSION};
+use crate::api::web;
+use crate::cluster::consensus::{self, Consensus, ProposeError};
+use crate::cluster::peers::Peers;
+use crate::cluster::peers::transfer::OutgoingSnapshots;
+use crate::config::{AutoTls, Config, ConfigError};
+use crate::formats::import::ImportError;
+use crate::logging::AuditLog;
+use crate::net::listener::{BindError, PortServices};
+use crate::net::tls::{SelfMadeError, TlsError};
+use crate::state::auth::JwtError;
+use crate::state::machine::Published;
+use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
+use crate::state::storage::{Engine, OpenError, StorageError};
+use crate::state::watch::Hub;
+pub use admission::{AdmissionError, comparable_hash};
+use chores::Chores;
+use clients::Clients;
+pub use discovery::DiscoveryError;
+use listeners::{Listeners, Ports, bind};
+use participant::Participant;
+use side_runtime::SideRuntime;
+
+/// Why a node did not start.
+#[derive(Debug, Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    SelfMade(#[from] SelfMadeError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error("cannot import etcd's data: {0}")]
+    Import(#[from] ImportError),
+    #[error("this member does not enter the cluster, and has changed nothing: {0}")]
+    Admission(#[from] AdmissionError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Consensus(#[from] consensus::ConsensusStartError),
+    #[error(transparent)]
+    Discovery(#[from] DiscoveryError),
+    /// The signing keys configured in `--auth-token` cannot be used.
+    #[error(transparent)]
+    Token(#[from] JwtError),
+    #[error(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from \
+         the given URLs"
+    )]
+    NoCluster,
+    #[error(
+        "this member has stopped because {reason}; remove it from the cluster, delete its data and \
+         add it again, or delete {} to start it anyway",
+        file.display()
+    )]
+    Diverged { file: PathBuf, reason: String },
+    #[error("cannot start threads: {0}")]
+    Threads(#[source] io::Error),
+    #[error("cannot prepare for the transfer of states: {0}")]
+    Transfer(#[source] io::Error),
+    #[error("cannot open the audit log {}: {source}", path.display())]
+    AuditLog { path: PathBuf, source: io::Error },
+    #[error("cannot make this member known: {0}")]
+    Publish(#[source] ProposeError),
+    #[error("opening the store was interrupted: {0}")]
+    Interrupted(#[from] tokio::task::JoinError),
+}
+
+/// Why a node must stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// A write, a sync, a background task or a startup check has failed.
+    Failed,
+    /// This member was removed from the cluster (CLU-8).
+    Removed,
+}
+
+/// A running server.
+pub struct Node {
+    consensus: Consensus,
+    threads: consensus::Threads,
+    peers: Peers,
+    outgoing: OutgoingSnapshots,
+    published: Arc<Published>,
+    member_id: u64,
+    hub: Arc<Hub>,
+    client_addrs: Vec<SocketAddr>,
+    /// Becomes true once clients are served.
+    is_ready: value::Receiver<bool>,
+    /// Cancelled if this member must not serve: its data differs from its peers' data, or the root
+    /// user cannot be created.
+    unfit: CancellationToken,
+    chores: Chores,
+    /// The listeners of the client and metrics ports.
+    listeners: Listeners,
+    peer_listeners: Listeners,
+    engine: Arc<Engine>,
+    peer_runtime: SideRuntime,
+    long_reads: SideRuntime,
+    /// Holds the lock on the directory; released last.
+    data_dir: DataDir,
+}
+
+impl Node {
+    /// Opens the data directory and starts the node. Returns once the node serves clients, which
+    /// requires a majority of the members to be running.
+    ///
+    /// # Errors
+    /// Fails if [`Node::open`] or [`Node::ready`] fails.
+    pub async fn start(config: Config) -> Result<Node, StartError> {
+        let node = Node::open(config).await?;
+        node.ready().await?;
+        Ok(node)
+    }
+
+    /// Opens the data directory and starts consensus. The node does not serve clients yet when this
+    /// returns; wait for that with [`Node::ready`].
+    ///
+    /// # Errors
+    /// When a port, a certificate or the data directory cannot be used, or
+    /// when the options do not fit the data or the cluster.
+    pub async fn open(config: Config) -> Result<Node, StartError> {
+        // Detect bad certificates, bad keys and busy ports before any data is converted. Lock the
+        // directory before binding, because Unix sockets may be in it.
+        let data_dir = lock_directory(&config).await?;
+        let audit_log = open_audit_log(&config)?;
+        let ports = Ports::bind(&config)?;
+        if data_dir.content() == DirContent::Etcd {
+            drop(bind(&config, &config.listen.peer)?);
+        }
+        let client_addrs = ports.client_addrs();
+        let (mut listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
+        let probes = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
+        listeners.serve_probes(ports.metrics, probes.clone(), &config);
+
+        let opened = founding::open(&config, data_dir).await?;
+        // Bind the peer port only after `founding::open`, in which the members of a new cluster
+        // query each other. If our port were bound but not served yet, their queries would hang
+        // instead of failing.
+        let peer_runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
+        let peer_ports = {
+            let _there = peer_runtime.handle().enter();
+            bind(&config, &config.listen.peer)?
+        };
+        let member = Participant::start(&config, opened, peer_runtime.handle()).await?;
+        probes.serve(Arc::new(member.probe()));
+
+        let long_reads =
+            SideRuntime::for_long_reads(config.memory.total_bytes).map_err(StartError::Threads)?;
+        let handles = member.handles(
+            &config,
+            long_reads.handle(),
+            audit_log,
+            listeners.shutdown.clone(),
+        );
+        let (grpc, peer_service) = rpc::services_within(handles, config.memory.total_bytes);
+        let (routes, for_etcd) = member
+            .peers
+            .routes(peer_service.clone(), member.incoming.clone());
+        let for_peers = PortServices::new(
+            routes.into_axum_router(),
+            web::peer_router(probes.clone(), for_etcd),
+        );
+        peer_listeners.serve_peers(peer_ports, for_peers, &config, peer_runtime.handle());
+
+        let unfit = CancellationToken::new();
+        let (ready, is_ready) = value::channel(false);
+        let chores = Chores::start(&config, &member, peer_service, unfit.clone(), &is_ready);
+        let clients = Clients {
+            check_first: config
+                .cluster
+                .checks_corruption_first
+                .then(|| member.subject()),
+            unfit: unfit.clone(),
+            tokens: member.tokens.clone(),
+            services: clients::services(&config, grpc, probes, ports.client_http.is_empty()),
+            client: ports.client,
+            client_http: ports.client_http,
+            shutdown: listeners.shutdown.clone(),
+        };
+        let (consensus, published) = (member.consensus.clone(), member.published.clone());
+        let member_id = member.identity.member_id;
+        let serving = clients.serve(config, consensus, published, member_id, ready);
+        listeners.serving.spawn(serving);
+        Ok(Node {
+            consensus: member.consensus,
+            threads: member.threads,
+            peers: member.peers,
+            outgoing: member.outgoing,
+            published: member.published,
+            member_id,
+            hub: member.hub,
+            client_addrs,
+            is_ready,
+            unfit,
+            chores,
+            listeners,
+            peer_listeners,
+            engine: member.engine,
+            peer_runtime,
+            long_reads,
+            data_dir: member.data_dir,
+        })
+    }
+
+    /// Resolves when clients are served.
+    ///
+    /// # Errors
+    /// Fails if this member fails or is removed before it serves clients.
+    pub async fn ready(&self) -> Result<(), StartError> {
+        let mut is_ready = self.is_ready.clone();
+        tokio::select! {
+            ready = is_ready.wait_for(|is_ready| *is_ready) => {
+                ready.map(drop).map_err(|_| StartError::Publish(ProposeError::Stopped))
+            }
+            _ = self.wait() => Err(StartError::Publish(ProposeError::Stopped)),
+        }
+    }
+
+    /// The addresses that serve clients. If port 0 was configured, they have the actual port.
+    pub fn client_addrs(&self) -> &[SocketAddr] {
+        &self.client_addrs
+    }
+
+    /// Resolves when this node has failed or was removed. The caller should then stop it.
+    pub async fn wait(&self) -> Ending {
+        let removed = async {
+            tokio::select! {
+                () = self.consensus.removed() => {}
+                () = self.peers.removed() => {}
+            }
+        };
+        let failed = async {
+            tokio::select! {
+                () = self.consensus.failed() => {}
+                () = self.unfit.cancelled() => {}
+                () = self.chores.broken.cancelled() => {}
+                () = self.hub.broken() => error!("the thread for watchers that are behind has ended"),
+            }
+        };
+        let stay = || tokio::time::sleep(REMOVED_STAY);
+        ending(failed, removed, stay).await
+    }
+
+    /// Hands over leadership, finishes the accepted requests and closes the store.
+    pub async fn stop(self) {
+        self.hand_over().await;
+        let Node {
+            threads,
+            peers,
+            outgoing,
+            hub,
+            chores,
+            listeners,
+            peer_listeners,
+            engine,
+            peer_runtime,
+            long_reads,
+            data_dir,
+            ..
+        } = self;
+        listeners.shutdown.cancel();
+        hub.close();
+        // Drain client requests before closing the peer connections, which the requests need.
+        listeners.drain().await;
+        chores.stop().await;
+        // End snapshot transfers, because they keep the store open.
+        outgoing.close();
+        peers.close();
+        peer_listeners.shutdown.cancel();
+        peer_listeners.drain().await;
+        drop((peer_runtime, long_reads));
+        let closing = move || {
+            threads.stop();
+            // Stopping the threads has flushed the state, so the engine can close.
+            engine.close();
+        };
+        if let Err(error) = tokio::task::spawn_blocking(closing).await {
+            error!(%error, "the log did not close cleanly");
+        }
+        drop(data_dir);
+    }
+
+    /// Transfers leadership, so that the peers need not wait for an election timeout. As in etcd,
+    /// the new leader is the voter that has been connected for longest.
+    async fn hand_over(&self) {
+        if !self.consensus.status().is_leader || self.consensus.has_failed() {
+            return;
+        }
+        let members = self.published.members();
+        let others = members
+            .iter()
+            .filter(|each| each.id != self.member_id && !each.is_learner);
+        let connected =
+            others.filter_map(|each| Some((self.peers.is_connected(each.id)?, each.id)));
+        let Some((_, to)) = connected.max() else {
+            return;
+        };
+        let transfer = self.consensus.transfer_leadership(to);
+        let to = format!("{to:x}");
+        match tokio::time::timeout(HAND_OVER_LIMIT, transfer).await {
+            Ok(Ok(())) => info!(to, "leadership is handed over"),
+            Ok(Err(error)) => warn!(to, %error, "leadership was not handed over"),
+            Err(_) => warn!(to, "leadership was not handed over in time"),
+        }
+    }
+}
+
+/// Waits until the node fails or is removed. A removed node keeps running until `stay()` resolves.
+async fn ending<S: Future<Output = ()>>(
+    failed: impl Future<Output = ()>,
+    removed: impl Future<Output = ()>,
+    stay: impl FnOnce() -> S,
+) -> Ending {
+    let mut failed = std::pin::pin!(failed);
+    tokio::select! {
+        () = &mut failed => return Ending::Failed,
+        () = removed => {}
+    }
+    tokio::select! {
+        () = failed => Ending::Failed,
+        () = stay() => Ending::Removed,
+    }
+}
+
+/// How long a member keeps running after it learns of its removal, as in etcd's `stopWithDelay`.
+/// The peers may need its last messages to learn that the removal is committed. Until they learn
+/// that, they count it as a voter. If it stopped at once, the other member of a two-member cluster
+/// could never reach a quorum again.
+const REMOVED_STAY: Duration = Duration::from_secs(1);
+
+/// The timeout for handing over leadership at shutdown. A healthy cluster needs milliseconds.
+/// Waiting longer gains little, because the peers can elect a leader by themselves.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
+
+/// Opens the audit log, if enabled. An error fails the start, so that no call goes unaudited.
+fn open_audit_log(config: &Config) -> Result<Option<Arc<AuditLog>>, StartError> {
+    let Some(settings) = config.audit.clone() else {
+        return Ok(None);
+    };
+    let path = settings.path.clone();
+    match AuditLog::open(settings) {
+        Ok(log) => Ok(Some(Arc::new(log))),
+        Err(source) => Err(StartError::AuditLog { path, source }),
+    }
+}
+
+/// Locks the data directory, and creates the certificates of `--auto-tls` in it.
+async fn lock_directory(config: &Config) -> Result<LockedDir, StartError> {
+    let config = config.clone();
+    let opening = move || -> Result<LockedDir, StartError> {
+        let data_dir = LockedDir::new(&config.data_dir)?;
+        let AutoTls { client, peer } = &config.self_made;
+        for self_made in [client, peer].into_iter().flatten() {
+            self_made.make_if_missing()?;
+        }
+        check_key_files(&config)?;
+        Ok(data_dir)
+    };
+    tokio::task::spawn_blocking(opening).await?
+}
+
+/// Reads all certificates and the keys of `--auth-token` once.
+///
+/// # Errors
+/// Fails if a server with these options could not use one of the files.
+pub fn check_key_files(config: &Config) -> Result<(), StartError> {
+    for settings in [&config.tls, &config.peer_tls.listen].into_iter().flatten() {
+        settings.check()?;
+    }
+    if let Some(dial) = &config.peer_tls.dial {
+        dial.check()?;
+    }
+    settings::tokens(config)?;
+    Ok(())
+}

@@ -1,0 +1,451 @@
+//! The replicated half of leases: which leases exist, and which keys are attached to them.
+//!
+//! Owns the `lease/` and `attach/` rows of the meta column and their copy in memory. It is
+//! deterministic: the same commands produce the same rows on every member. A row and its copy
+//! change together, in the batch of the command being applied. The lessor decides when a lease
+//! expires, and the machine deletes the keys of a revoked lease.
+//!
+//! | row | value (each number is 8 bytes, big-endian) |
+//! |---|---|
+//! | `lease/` id | granted TTL in seconds; with a checkpoint, remaining seconds, term, sequence |
+//! | `attach/` id key | empty |
+//!
+//! Attachments have their own rows, so startup can load them without reading the keys. etcd scans
+//! every key to rebuild its attachments (LEA-10).
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use thiserror::Error;
+
+use crate::state::storage::{Bounds, Column, Engine, Lookup, MetaRows, StorageError, keys};
+
+/// The longest TTL that can be granted, about 285 years (LEA-2).
+pub const MAX_TTL_SECONDS: i64 = 9_000_000_000;
+
+const LEASE_PREFIX: &[u8] = b"lease/";
+const ATTACH_PREFIX: &[u8] = b"attach/";
+const ID_LEN: usize = 8;
+
+/// With at least this many keys, a lease's attachments are removed by one range deletion.
+const MANY_KEYS: usize = if cfg!(test) { 3 } else { 1000 };
+
+/// Why a lease was not granted. Every member reaches the same result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum GrantError {
+    #[error("lease already exists")]
+    Exists,
+    #[error("too large lease TTL")]
+    TtlTooLarge,
+}
+
+/// A lease's remaining time, as measured by the leader of `term`. The checkpoint with the highest
+/// term and sequence number wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// 0 means the full TTL.
+    pub remaining_seconds: i64,
+    pub term: u64,
+    pub sequence: u64,
+}
+
+/// A change of the set of leases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseChange {
+    Granted(GrantedLease),
+    Revoked {
+        id: i64,
+    },
+    /// The lease's remaining time was recorded. 0 means the full TTL.
+    Checkpointed {
+        id: i64,
+        remaining_seconds: i64,
+        sequence: u64,
+    },
+}
+
+/// A newly granted lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GrantedLease {
+    pub id: i64,
+    pub ttl_seconds: i64,
+    /// Term of the entry that granted the lease.
+    pub term: u64,
+}
+
+/// A lease's stored times, from which the lessor computes its deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LeaseTime {
+    pub id: i64,
+    /// The granted TTL.
+    pub ttl_seconds: i64,
+    /// The remaining time in the last checkpoint. 0 means the full TTL.
+    pub remaining_seconds: i64,
+}
+
+/// All leases and their keys. Owned by the machine.
+///
+/// Invariants: a key is attached to at most one lease (LEA-8), and that lease exists.
+#[derive(Debug, Default)]
+pub struct LeaseTable {
+    leases: HashMap<i64, StoredLease>,
+}
+
+#[derive(Debug, Default)]
+struct StoredLease {
+    ttl_seconds: i64,
+    checkpoint: Option<Checkpoint>,
+    keys: BTreeSet<Bytes>,
+}
+
+impl LeaseTable {
+    /// Loads the table from the committed state.
+    ///
+    /// # Errors
+    /// Reports a malformed row as corruption.
+    pub(crate) fn open(state: &impl Lookup) -> Result<LeaseTable, StorageError> {
+        let mut table = LeaseTable::open_without_keys(state)?;
+        for (row, _) in state.scan_prefix(Column::Meta, ATTACH_PREFIX)? {
+            let (id, key) = split_row(&row, ATTACH_PREFIX)?;
+            let lease = table
+                .leases
+                .get_mut(&id)
+                .ok_or_else(|| corrupt(&row, "the lease does not exist"))?;
+            lease.keys.insert(Bytes::copy_from_slice(key));
+        }
+        Ok(table)
+    }
+
+    /// Like [`LeaseTable::open`], but does not read the attached keys. Use the result only to list
+    /// the [leases](LeaseTable::leases).
+    pub(crate) fn open_without_keys(state: &impl Lookup) -> Result<LeaseTable, StorageError> {
+        let mut table = LeaseTable::default();
+        for (row, value) in state.scan_prefix(Column::Meta, LEASE_PREFIX)? {
+            let (id, rest) = split_row(&row, LEASE_PREFIX)?;
+            if !rest.is_empty() {
+                return Err(corrupt(&row, "bytes after the lease id"));
+            }
+            let lease = StoredLease::decode(&value);
+            let lease =
+                lease.ok_or_else(|| corrupt(&row, "neither a TTL nor one with a checkpoint"))?;
+            table.leases.insert(id, lease);
+        }
+        Ok(table)
+    }
+
+    /// Adds a lease. The TTL must already be raised to the minimum (LEA-3). That cannot be done
+    /// here, because the minimum depends on settings that may differ between members.
+    pub fn grant(
+        &mut self,
+        rows: &mut impl MetaRows,
+        id: i64,
+        ttl_seconds: i64,
+    ) -> Result<(), GrantError> {
+        if ttl_seconds > MAX_TTL_SECONDS {
+            return Err(GrantError::TtlTooLarge);
+        }
+        if self.contains(id) {
+            return Err(GrantError::Exists);
+        }
+        let lease = StoredLease {
+            ttl_seconds,
+            ..StoredLease::default()
+        };
+        rows.put_meta(&lease_row(id), &lease.encode());
+        self.leases.insert(id, lease);
+        Ok(())
+    }
+
+    /// Stores a checkpoint. Returns false if the lease does not exist or has a newer checkpoint.
+    pub fn checkpoint(&mut self, rows: &mut impl MetaRows, id: i64, made: Checkpoint) -> bool {
+        let Some(lease) = self.leases.get_mut(&id) else {
+            return false;
+        };
+        let age = |checkpoint: Checkpoint| (checkpoint.term, checkpoint.sequence);
+        if lease.checkpoint.is_some_and(|last| age(last) > age(made)) {
+            return false;
+        }
+        lease.checkpoint = Some(made);
+        rows.put_meta(&lease_row(id), &lease.encode());
+        true
+    }
+
+    /// Removes a lease and returns its keys, which the caller must delete. Returns `None` if the
+    /// lease does not exist.
+    pub fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {
+        let lease = self.leases.remove(&id)?;
+        rows.delete_meta(&lease_row(id));
+        if lease.keys.len() < MANY_KEYS {
+            for key in &lease.keys {
+                rows.delete_meta(&attach_row(id, key));
+            }
+        } else {
+            let attached = attach_row(id, b"");
+            let end = keys::prefix_end(&attached).expect("it begins with letters");
+            rows.delete_meta_range(&attached, &end);
+        }
+        Some(lease.keys)
+    }
+
+    /// Whether the lease exists. False for 0, which means "no lease".
+    pub fn contains(&self, id: i64) -> bool {
+        self.leases.contains_key(&id)
+    }
+
+    /// The keys attached to a lease, or `None` if it does not exist.
+    pub fn keys(&self, id: i64) -> Option<&BTreeSet<Bytes>> {
+        self.leases.get(&id).map(|lease| &lease.keys)
+    }
+
+    /// Moves a key from `old_lease` to `new_lease` after a put. 0 means no lease.
+    ///
+    /// # Panics
+    /// When `new_lease` does not exist: the command should have been refused.
+    pub fn attach(&mut self, rows: &mut impl MetaRows, key: Bytes, new_lease: i64, old_lease: i64) {
+        if new_lease == old_lease {
+            return;
+        }
+        self.detach(rows, &key, old_lease);
+        if new_lease != 0 {
+            let lease = self.leases.get_mut(&new_lease);
+            let lease = lease.expect("a put is refused when its lease does not exist");
+            rows.put_meta(&attach_row(new_lease, &key), b"");
+            // Copy the key: it may be a slice that would keep a whole log entry in memory.
+            lease.keys.insert(Bytes::copy_from_slice(&key));
+        }
+    }
+
+    /// Detaches a key from its lease, if it is attached. During a revocation this does nothing,
+    /// because the lease is removed before its keys are deleted.
+    pub fn detach(&mut self, rows: &mut impl MetaRows, key: &[u8], old_lease: i64) {
+        if let Some(lease) = self.leases.get_mut(&old_lease)
+            && lease.keys.remove(key)
+        {
+            rows.delete_meta(&attach_row(old_lease, key));
+        }
+    }
+
+    /// All leases, in arbitrary order.
+    pub fn leases(&self) -> impl Iterator<Item = LeaseTime> + '_ {
+        self.leases.iter().map(|(&id, lease)| LeaseTime {
+            id,
+            ttl_seconds: lease.ttl_seconds,
+            remaining_seconds: lease.checkpoint.map_or(0, |last| last.remaining_seconds),
+        })
+    }
+}
+
+impl StoredLease {
+    fn encode(&self) -> Vec<u8> {
+        let mut value = self.ttl_seconds.to_be_bytes().to_vec();
+        if let Some(checkpoint) = self.checkpoint {
+            value.extend(checkpoint.remaining_seconds.to_be_bytes());
+            value.extend(checkpoint.term.to_be_bytes());
+            value.extend(checkpoint.sequence.to_be_bytes());
+        }
+        value
+    }
+
+    fn decode(value: &[u8]) -> Option<StoredLease> {
+        let (ttl, rest) = value.split_first_chunk()?;
+        let checkpoint = match rest.as_chunks() {
+            ([], []) => None,
+            (&[remaining, term, sequence], []) => Some(Checkpoint {
+                remaining_seconds: i64::from_be_bytes(remaining),
+                term: u64::from_be_bytes(term),
+                sequence: u64::from_be_bytes(sequence),
+            }),
+            _ => return None,
+        };
+        Some(StoredLease {
+            ttl_seconds: i64::from_be_bytes(*ttl),
+            checkpoint,
+            keys: BTreeSet::new(),
+        })
+    }
+}
+
+/// Whether the committed state has the lease. Any thread may call this.
+pub fn is_stored(engine: &Engine, id: i64) -> Result<bool, StorageError> {
+    Ok(engine.get(Column::Meta, &lease_row(id))?.is_some())
+}
+
+/// Reads a lease's keys from the committed state, sorted. Any thread may call this. The result is
+/// empty if the lease does not exist.
+pub fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageError> {
+    let prefix = attach_row(id, b"");
+    let rows = engine.scan_prefix(Column::Meta, &prefix)?;
+    let key = |(row, _)| Bytes::from(row).slice(prefix.len()..);
+    Ok(rows.into_iter().map(key).collect())
+}
+
+/// The first of the [`attached_keys`] at or after `from`.
+pub fn next_attached_key(
+    engine: &Engine,
+    id: i64,
+    from: &[u8],
+) -> Result<Option<Vec<u8>>, StorageError> {
+    let prefix = attach_row(id, b"");
+    let end = keys::prefix_end(&prefix).expect("it begins with letters");
+    let generation = engine.generation();
+    let mut rows = generation.rows(Column::Meta, Bounds::until(end));
+    rows.seek(&attach_row(id, from));
+    Ok(rows.row()?.map(|(row, _)| row[prefix.len()..].to_vec()))
+}
+
+/// Visits the committed keys attached to `lease`, or to any lease if it is `None`. `visit` gets the
+/// lease id and the key, and can return `Break` to stop.
+pub fn scan_attached(
+    engine: &Engine,
+    lease: Option<i64>,
+    mut visit: impl FnMut(i64, &[u8]) -> ControlFlow<()>,
+) -> Result<(), StorageError> {
+    let prefix = lease.map_or(ATTACH_PREFIX.to_vec(), |id| attach_row(id, b""));
+    let end = keys::prefix_end(&prefix).expect("it begins with letters");
+    let generation = engine.generation();
+    let mut rows = generation.rows(Column::Meta, Bounds::until(end));
+    rows.seek(&prefix);
+    while let Some((row, _)) = rows.row()? {
+        let (id, key) = split_row(row, ATTACH_PREFIX)?;
+        if visit(id, key).is_break() {
+            break;
+        }
+        rows.step();
+    }
+    Ok(())
+}
+
+fn lease_row(id: i64) -> Vec<u8> {
+    [LEASE_PREFIX, &id.to_be_bytes()].concat()
+}
+
+fn attach_row(id: i64, key: &[u8]) -> Vec<u8> {
+    [ATTACH_PREFIX, &id.to_be_bytes(), key].concat()
+}
+
+/// Splits a row into the lease's id and what follows it.
+fn split_row<'a>(row: &'a [u8], prefix: &[u8]) -> Result<(i64, &'a [u8]), StorageError> {
+    let rest = row.strip_prefix(prefix).unwrap_or_default();
+    let Some((id, rest)) = rest.split_first_chunk::<ID_LEN>() else {
+        return Err(corrupt(row, "too short for a lease id"));
+    };
+    Ok((i64::from_be_bytes(*id), rest))
+}
+
+fn corrupt(row: &[u8], problem: &str) -> StorageError {
+    StorageError::corrupt(Column::Meta, row, problem)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::storage::MemoryRows;
+
+    #[test]
+    fn grant_refuses_a_taken_id_and_an_endless_ttl() {
+        let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());
+        assert_eq!(table.grant(&mut rows, 7, 60), Ok(()));
+        assert_eq!(table.grant(&mut rows, 7, 60), Err(GrantError::Exists));
+        assert_eq!(table.grant(&mut rows, -7, MAX_TTL_SECONDS), Ok(()));
+        let too_long = table.grant(&mut rows, 8, MAX_TTL_SECONDS + 1);
+        assert_eq!(too_long, Err(GrantError::TtlTooLarge));
+        assert_eq!(rows.0.len(), 2);
+        assert!(table.contains(-7) && !table.contains(8) && !table.contains(0));
+    }
+
+    #[test]
+    fn an_older_checkpoint_is_ignored() {
+        let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());
+        table.grant(&mut rows, 1, 600).unwrap();
+        let mut checkpoint = |remaining_seconds, term, sequence| {
+            let made = Checkpoint {
+                remaining_seconds,
+                term,
+                sequence,
+            };
+            let counts = table.checkpoint(&mut rows, 1, made);
+            let remaining = table.leases().next().unwrap().remaining_seconds;
+            (counts, remaining)
+        };
+        assert_eq!(checkpoint(300, 2, 7), (true, 300));
+        // A renewal clears the checkpoint. An older checkpoint that arrives later is ignored.
+        assert_eq!(checkpoint(0, 2, 9), (true, 0));
+        assert_eq!(checkpoint(250, 2, 8), (false, 0));
+        // A later term wins regardless of the sequence number.
+        assert_eq!(checkpoint(200, 3, 1), (true, 200));
+        assert_eq!(checkpoint(0, 2, 10), (false, 200));
+    }
+
+    #[test]
+    fn a_key_is_attached_to_its_last_lease_only() {
+        let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());
+        table.grant(&mut rows, 1, 60).unwrap();
+        table.grant(&mut rows, 2, 60).unwrap();
+        table.attach(&mut rows, Bytes::from("a"), 1, 0);
+        table.attach(&mut rows, Bytes::from("a"), 2, 1);
+        table.attach(&mut rows, Bytes::from("b"), 1, 0);
+        table.attach(&mut rows, Bytes::from("b"), 0, 1);
+        assert_eq!(table.revoke(&mut rows, 1), Some(BTreeSet::new()));
+        let keys = table.revoke(&mut rows, 2).unwrap();
+        assert_eq!(keys.into_iter().collect::<Vec<_>>(), [Bytes::from("a")]);
+        // The machine deletes the key after the lease was removed.
+        table.detach(&mut rows, b"a", 2);
+        assert_eq!(table.revoke(&mut rows, 2), None);
+        assert!(rows.0.is_empty(), "rows left: {:?}", rows.0);
+    }
+
+    #[test]
+    fn reopens_with_leases_and_attachments() {
+        let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());
+        table.grant(&mut rows, 1, 60).unwrap();
+        table.grant(&mut rows, -5, 90).unwrap();
+        let made = Checkpoint {
+            remaining_seconds: 40,
+            term: 2,
+            sequence: 1,
+        };
+        assert!(table.checkpoint(&mut rows, -5, made));
+        for name in ["b", "a", "\u{0}/\u{ff}"] {
+            table.attach(&mut rows, Bytes::from(name), -5, 0);
+        }
+        let engine = rows.to_engine();
+
+        let mut reopened = LeaseTable::open(&*engine).unwrap();
+        let mut leases: Vec<_> = reopened.leases().collect();
+        leases.sort_unstable();
+        let times = leases
+            .iter()
+            .map(|l| (l.id, l.ttl_seconds, l.remaining_seconds));
+        assert_eq!(times.collect::<Vec<_>>(), [(-5, 90, 40), (1, 60, 0)]);
+        let listed = LeaseTable::open_without_keys(&*engine).unwrap();
+        assert_eq!(listed.leases().count(), 2);
+        assert_eq!(listed.keys(-5), Some(&BTreeSet::new()));
+        let expected = [
+            Bytes::from("\u{0}/\u{ff}"),
+            Bytes::from("a"),
+            Bytes::from("b"),
+        ];
+        assert_eq!(attached_keys(&engine, -5).unwrap(), expected);
+        let next = |id, from| next_attached_key(&engine, id, from).unwrap();
+        assert_eq!(next(-5, b"a"), Some(b"a".to_vec()));
+        assert_eq!((next(-5, b"c"), next(1, b"a")), (None, None));
+        assert_eq!(attached_keys(&engine, 1).unwrap(), Vec::<Bytes>::new());
+        reopened.revoke(&mut rows, 1).unwrap();
+        let keys = reopened.revoke(&mut rows, -5).unwrap();
+        assert_eq!(keys.into_iter().collect::<Vec<_>>(), expected);
+        assert!(rows.0.is_empty());
+    }
+
+    #[test]
+    fn malformed_rows_are_refused() {
+        for (row, value) in [
+            (b"lease/short".to_vec(), 1_i64.to_be_bytes().to_vec()),
+            (lease_row(1), b"60".to_vec()),
+            (attach_row(1, b"orphan"), Vec::new()),
+        ] {
+            let engine = MemoryRows([(row.clone(), value)].into()).to_engine();
+            assert!(LeaseTable::open(&*engine).is_err(), "{row:?}");
+        }
+    }
+}

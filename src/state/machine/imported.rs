@@ -1,0 +1,53 @@
+//! The members and versions of a cluster, as imported from etcd's database.
+
+use prost::Message as _;
+
+use super::members::{self, Identity};
+use super::version::{self, Version};
+use crate::proto::etcdserverpb::Member;
+use crate::state::storage::{Batch, Column, Engine, StorageError};
+
+/// The state of an etcd cluster after it has applied a given raft entry.
+#[derive(Debug, Clone, Default)]
+pub struct ImportedCluster {
+    /// Index and term of the last entry that etcd applied.
+    pub applied: (u64, u64),
+    pub members: Vec<Member>,
+    pub removed: Vec<u64>,
+    /// The cluster version, if etcd has decided it.
+    pub version: Option<Version>,
+    /// The target version, while a downgrade is enabled.
+    pub downgrade: Option<Version>,
+}
+
+impl ImportedCluster {
+    /// Writes the cluster into a state that has no members yet. Pass no `identity` when building a
+    /// raft snapshot, because the member that installs the snapshot adds its own identity.
+    pub fn write(&self, engine: &Engine, identity: Option<Identity>) -> Result<(), StorageError> {
+        let mut batch = Batch::new();
+        if let Some(identity) = identity {
+            identity.put(&mut batch);
+        }
+        crate::state::mvcc::put_applied(&mut batch, self.applied.0, self.applied.1);
+        let mut put = |key: &[u8], value: &[u8]| batch.put(Column::Meta, key, value);
+        for member in self
+            .members
+            .iter()
+            .filter(|each| !self.removed.contains(&each.id))
+        {
+            put(&members::row_key(member.id), &member.encode_to_vec());
+        }
+        for id in &self.removed {
+            put(&members::removed_key(*id), b"");
+        }
+        let cluster = Version {
+            commands: version::ETCD_FORMAT,
+            ..self.version.unwrap_or_default()
+        };
+        put(version::CLUSTER, &cluster.encode_to_vec());
+        if let Some(target) = self.downgrade {
+            put(version::DOWNGRADE, &target.encode_to_vec());
+        }
+        engine.write(batch)
+    }
+}

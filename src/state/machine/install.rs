@@ -1,0 +1,135 @@
+//! Installs a snapshot, which is a copy of another member's state.
+//!
+//! A member receives a snapshot when it joins or falls too far behind. All rows are replaced except
+//! the one with this member's identity. Before switching over, the member loads the snapshot as it
+//! would at startup, so an unreadable snapshot never replaces a working state.
+
+use std::path::Path;
+
+use super::alarms::Alarms;
+use super::members::{Conf, Identity, Members};
+use super::version::Versions;
+use super::{AuthTable, LeaseTable, Machine, Reloaded};
+use crate::state::mvcc;
+use crate::state::storage::{Batch, Column, Engine, StorageError};
+
+/// A snapshot's raft metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Description {
+    /// Index and term of the last entry that the snapshot includes.
+    pub applied: (u64, u64),
+    /// The voters and learners in the snapshot.
+    pub conf: Conf,
+}
+
+/// Reads the metadata of a copy made by [`Engine::checkpoint`], without modifying it.
+pub fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError> {
+    let checkpoint = engine.open_checkpoint(dir)?;
+    Ok(Description {
+        applied: mvcc::applied_in(&checkpoint)?,
+        conf: Members::open(&checkpoint)?.conf(),
+    })
+}
+
+impl Machine {
+    /// Durably replaces the state with the snapshot in `dir`. `applied` is the index and term of
+    /// the snapshot's last entry. The machine must have no uncommitted changes. The effects that
+    /// its next commit returns include the replacement.
+    ///
+    /// # Errors
+    /// Nothing changes if the snapshot is unreadable, does not match `applied`, or is not newer
+    /// than the current state. After any other failure the machine must not be used again. When the
+    /// member restarts, it finds either the old state or the new one.
+    pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
+        assert!(
+            self.effects.events.is_empty(),
+            "an install must follow a commit"
+        );
+        let engine = self.engine.clone();
+        let next = engine.open_next(dir)?;
+        let state = next.generation().as_ref();
+        let found = mvcc::applied_in(state)?;
+        if found != applied || found.0 <= self.applied.0 {
+            let problem = format!(
+                "the last entry of the received state is {found:?}: {applied:?} was announced, \
+                 and {:?} is applied here",
+                self.applied
+            );
+            return Err(StorageError::corrupt(Column::Meta, b"applied", problem));
+        }
+        // Check the cluster version first. If it is unsupported, loading the other tables could
+        // fail with a misleading error.
+        let versions = Versions::open(state)?;
+        let leases = LeaseTable::open(state)?;
+        let auth = AuthTable::open(state)?;
+        let alarms = Alarms::open(state)?;
+        let members = Members::open(state)?;
+        let mut own = Batch::new();
+        if let Some(identity) = Identity::load(&engine)? {
+            identity.put(&mut own);
+        }
+        engine.write_next(&next, own)?;
+        self.writer.switch(next)?;
+
+        self.leases = leases;
+        self.replace_auth(auth);
+        self.alarms = alarms;
+        self.members = members;
+        let before = std::mem::replace(&mut self.versions, versions);
+        self.versions.show(before.cluster);
+        self.published.set_alarms(self.alarms.list());
+        self.publish_members();
+        self.applied = self.writer.applied();
+        self.effects.members_changed = true;
+        self.effects.reloaded = Some(Reloaded {
+            revision: self.writer.revision(),
+            leases: self.leases.leases().collect(),
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::storage::Settings;
+    use std::sync::Arc;
+
+    fn open(dir: &Path) -> Machine {
+        let engine = Engine::open(dir, &Settings::default()).unwrap();
+        Machine::open(Arc::new(engine)).unwrap().0
+    }
+
+    fn open_at(dir: &Path, index: u64) -> Machine {
+        let mut machine = open(dir);
+        machine.skip(index, 1);
+        machine.commit().unwrap();
+        machine
+    }
+
+    #[test]
+    fn a_state_that_cannot_be_read_replaces_nothing() {
+        for row in [
+            "compact/scheduled",
+            "lease/",
+            "auth/state",
+            "alarm/",
+            "member/",
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let [theirs, copy, ours] = ["theirs", "copy", "ours"].map(|dir| root.path().join(dir));
+            let sender = open_at(&theirs, 9);
+            let mut damage = Batch::new();
+            damage.put(Column::Meta, row.as_bytes(), b"\xff");
+            sender.engine.write(damage).unwrap();
+            sender.engine.checkpoint(&copy).unwrap();
+
+            let mut receiver = open_at(&ours, 3);
+            let error = receiver.install(&copy, (9, 1)).unwrap_err();
+            assert!(error.to_string().contains(row), "{error}");
+            receiver.engine.flush().unwrap();
+            drop(receiver);
+            assert_eq!(open(&ours).applied(), (3, 1));
+        }
+    }
+}

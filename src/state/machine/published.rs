@@ -1,0 +1,163 @@
+//! The parts of the machine's state that other threads can read: alarms, members, versions and
+//! permissions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arc_swap::{ArcSwap, Guard};
+
+use super::command::Body;
+use super::version::{Version, Versions, known_since};
+use crate::proto::etcdserverpb::{AlarmMember, Member};
+use crate::state::auth::Permissions;
+
+/// The apply thread replaces each field atomically. Readers need no lock.
+#[derive(Debug, Default)]
+pub struct Published {
+    alarms: ArcSwap<Vec<AlarmMember>>,
+    members: ArcSwap<Vec<Member>>,
+    /// The sorted ids of removed members.
+    removed: ArcSwap<Vec<u64>>,
+    permissions: ArcSwap<Permissions>,
+    versions: ArcSwap<Versions>,
+    is_stele_only: AtomicBool,
+    etcd_auths: ArcSwap<EtcdAuths>,
+}
+
+/// What the entries of one etcd member have shown; see `etcd_auth.rs`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EtcdAuth {
+    /// By how much the auth revision in its latest entry exceeded this member's.
+    pub revisions_ahead: u64,
+    /// Whether it has issued a simple token. Otherwise it may use JWTs. It then copies the revision
+    /// from the token, which can be higher if it was issued before the cluster was restored.
+    pub has_simple_tokens: bool,
+}
+
+/// The key is the lowest 16 bits of the member's id. etcd begins each proposal's id with them.
+type EtcdAuths = BTreeMap<u16, EtcdAuth>;
+
+impl Published {
+    /// The active alarms, sorted by member and type.
+    pub fn alarms(&self) -> Arc<Vec<AlarmMember>> {
+        self.alarms.load_full()
+    }
+
+    /// The members, ordered by id (CLU-2).
+    pub fn members(&self) -> Arc<Vec<Member>> {
+        self.members.load_full()
+    }
+
+    /// The ids of the removed members, sorted.
+    pub fn removed(&self) -> Arc<Vec<u64>> {
+        self.removed.load_full()
+    }
+
+    pub fn is_removed(&self, id: u64) -> bool {
+        self.removed.load().binary_search(&id).is_ok()
+    }
+
+    /// The permissions as of the last commit. To hold them for a long time, clone the `Arc` and
+    /// drop the guard.
+    pub fn permissions(&self) -> Guard<Arc<Permissions>> {
+        self.permissions.load()
+    }
+
+    /// The cluster version to report. `None` until a member has published its version. The version
+    /// is undecided while one of the cluster's initial members has not started, because that member
+    /// might run etcd. During that time, this member reports its own version.
+    pub fn cluster_version(&self) -> Option<Version> {
+        self.versions.load().cluster.map(Version::or_own)
+    }
+
+    /// The cluster version, once the members have agreed on one.
+    pub fn decided_version(&self) -> Option<Version> {
+        self.versions.load().decided()
+    }
+
+    /// Whether entries are written in etcd's format. False only while a member runs an earlier
+    /// release of stele.
+    pub fn uses_etcd_format(&self) -> bool {
+        self.versions.load().uses_etcd_format()
+    }
+
+    /// Whether every member is known to run stele. A member that has not started yet may run etcd.
+    pub fn is_stele_only(&self) -> bool {
+        self.is_stele_only.load(Ordering::Acquire)
+    }
+
+    /// Whether a member is known to run etcd: it has published client URLs, but no version.
+    pub fn has_etcd(&self) -> bool {
+        let runs_etcd = |member: &Member| {
+            !member.client_ur_ls.is_empty() && self.version_of(member.id).is_none()
+        };
+        !self.is_stele_only() && self.uses_etcd_format() && self.members().iter().any(runs_etcd)
+    }
+
+    /// What the entries of a member that runs etcd have shown of its auth state.
+    pub fn etcd_auth(&self, member_id: u64) -> EtcdAuth {
+        let known = self.etcd_auths.load();
+        known.get(&(member_id as u16)).copied().unwrap_or_default()
+    }
+
+    /// The ids of all members, if every one of them is known to run stele.
+    pub fn stele_members(&self) -> Option<Vec<u64>> {
+        let known = |member: &Member| self.version_of(member.id).map(|_| member.id);
+        self.members().iter().map(known).collect()
+    }
+
+    /// The version that a member has published.
+    pub fn version_of(&self, member_id: u64) -> Option<Version> {
+        self.versions.load().of_member(member_id)
+    }
+
+    /// The target version, while a downgrade is enabled.
+    pub fn downgrade(&self) -> Option<Version> {
+        self.versions.load().downgrade
+    }
+
+    /// Whether every member supports this command.
+    pub fn may_propose(&self, body: &Body) -> bool {
+        if self.uses_etcd_format() {
+            return !matches!(body, Body::QuotaSet(_)) || self.is_stele_only();
+        }
+        let knows = |version: Option<Version>| {
+            known_since(body) <= version.unwrap_or(Version::FIRST).commands
+        };
+        if knows(self.cluster_version()) {
+            return true;
+        }
+        let members = self.members();
+        !members.is_empty()
+            && members
+                .iter()
+                .all(|member| knows(self.version_of(member.id)))
+    }
+
+    pub(super) fn set_permissions(&self, permissions: Arc<Permissions>) {
+        self.permissions.store(permissions);
+    }
+
+    pub(super) fn set_etcd_auth(&self, member_id: u64, auth: EtcdAuth) {
+        let mut known = EtcdAuths::clone(&self.etcd_auths.load());
+        known.insert(member_id as u16, auth);
+        self.etcd_auths.store(Arc::new(known));
+    }
+
+    pub(super) fn clear_etcd_auths(&self) {
+        self.etcd_auths.store(Arc::default());
+    }
+
+    pub(super) fn set_alarms(&self, alarms: Vec<AlarmMember>) {
+        self.alarms.store(Arc::new(alarms));
+    }
+
+    pub(super) fn set_members(&self, members: Vec<Member>, removed: Vec<u64>, versions: Versions) {
+        self.versions.store(Arc::new(versions));
+        self.members.store(Arc::new(members));
+        self.removed.store(Arc::new(removed));
+        self.is_stele_only
+            .store(self.stele_members().is_some(), Ordering::Release);
+    }
+}

@@ -1,0 +1,281 @@
+//! Evaluates and executes transactions.
+//!
+//! Clients can observe the order of the steps, so it matches etcd's (server/etcdserver/txn/txn.go):
+//!
+//! 1. All compares, including nested ones, use the state before the transaction. They determine the
+//!    *path*: the branches that run (TXN-10).
+//! 2. Every operation on the path is checked against that same state. The first failure fails the
+//!    whole transaction (TXN-12).
+//! 3. The operations run in order, and each sees the effects of the earlier ones (TXN-11).
+//!
+//! `rpc::validate` has already rejected transactions with too many operations or duplicate keys.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+
+use super::kv::KvCommand;
+use super::{ApplyError, CommandError, Machine, header};
+use crate::metrics;
+use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::response_op::Response;
+use crate::proto::etcdserverpb::{
+    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
+};
+use crate::proto::mvccpb::KeyValue;
+use crate::state::mvcc::{QuotaError, ReadError, Reads, Store};
+
+impl Machine {
+    pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
+        let is_historical = |op: &Op| matches!(op, Op::RequestRange(range) if range.revision > 0);
+        if any_op(request, &is_historical) {
+            // Commit the earlier commands first, because a read at an old revision does not see
+            // staged changes.
+            self.commit_staged()?;
+        }
+        let mut response = self.change_keys(|command| {
+            let path = Path::choose(&command.staged, request)?;
+            path.check(command)?;
+            path.execute(command)
+        })?;
+        response.header = header(self.writer.revision());
+        metrics::MVCC_TXN_TOTAL.inc();
+        Ok(response)
+    }
+}
+
+/// Whether both branches contain only ranges (TXN-29). A nested transaction always counts as a
+/// write (TXN-30).
+pub fn is_read_only(request: &TxnRequest) -> bool {
+    let ops = || request.success.iter().chain(&request.failure);
+    ops().all(|op| matches!(op.request, Some(Op::RequestRange(_))))
+}
+
+/// True when a read-only transaction need not wait for a quorum: all its
+/// ranges are serializable, or there are none (TXN-29).
+pub fn is_serializable(request: &TxnRequest) -> bool {
+    let ops = || request.success.iter().chain(&request.failure);
+    ops().all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))
+}
+
+/// Whether the transaction contains a put at any depth.
+pub fn has_put(request: &TxnRequest) -> bool {
+    any_op(request, &|op| matches!(op, Op::RequestPut(_)))
+}
+
+/// Answers a read-only transaction from one consistent view.
+///
+/// # Errors
+/// `Rejected` when a range asks for a compacted or future revision.
+pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
+    let Path { succeeded, ops, .. } = Path::choose(view, request)?;
+    for range in ops.iter().filter_map(RequestOp::as_range) {
+        check_range(view, range)?;
+    }
+    let mut responses = Vec::with_capacity(ops.len());
+    for range in ops.iter().filter_map(RequestOp::as_range) {
+        let response = execute_range(view, range)?;
+        responses.push(ResponseOp {
+            response: Some(Response::ResponseRange(response)),
+        });
+    }
+    Ok(TxnResponse {
+        header: header(view.revision()),
+        succeeded,
+        responses,
+    })
+}
+
+/// Whether [`exceeded_quota`] could find a quota that the transaction exceeds. Reads no keys.
+pub fn may_exceed_quota(store: &Store, request: &TxnRequest) -> bool {
+    let mut branches = [&request.success, &request.failure].into_iter();
+    store.has_quotas() && branches.any(|ops| store.may_exceed_quota(&plain_puts(ops)))
+}
+
+/// Predicts whether a quota would refuse the transaction in the store's current state, and returns
+/// that error. Makes no prediction (`None`) if the compares could be slow to evaluate, or if the
+/// result depends on more than the sizes of the puts.
+pub fn exceeded_quota(
+    store: &Store,
+    request: &TxnRequest,
+) -> Result<Option<QuotaError>, ReadError> {
+    let is_quick = |compare: &Compare| {
+        compare.range_end.is_empty() && compare.target != CompareTarget::Value as i32
+    };
+    if !request.compare.iter().all(is_quick) {
+        return Ok(None);
+    }
+    let view = store.view()?;
+    match holds(&view, &request.compare)? {
+        true => view.exceeded_quota(&plain_puts(&request.success)),
+        false => view.exceeded_quota(&plain_puts(&request.failure)),
+    }
+}
+
+/// The puts of a branch. Empty if the branch contains a delete, a put with `ignore_value` or a
+/// nested transaction.
+fn plain_puts(ops: &[RequestOp]) -> Vec<&PutRequest> {
+    let writes = ops.iter().filter(|op| op.as_range().is_none());
+    let puts = writes.map(|op| match &op.request {
+        Some(Op::RequestPut(put)) if !put.ignore_value => Some(put),
+        _ => None,
+    });
+    puts.collect::<Option<_>>().unwrap_or_default()
+}
+
+fn any_op(request: &TxnRequest, test: &dyn Fn(&Op) -> bool) -> bool {
+    let mut ops = request.success.iter().chain(&request.failure);
+    ops.any(|op| match &op.request {
+        Some(Op::RequestTxn(nested)) => any_op(nested, test),
+        Some(op) => test(op),
+        None => false,
+    })
+}
+
+/// The branch that a transaction takes.
+struct Path<'a> {
+    succeeded: bool,
+    ops: &'a [RequestOp],
+    /// The path of each nested transaction in `ops`.
+    nested: Vec<Path<'a>>,
+}
+
+impl<'a> Path<'a> {
+    fn choose(reads: &impl Reads, request: &'a TxnRequest) -> Result<Path<'a>, ReadError> {
+        let succeeded = holds(reads, &request.compare)?;
+        let ops = match succeeded {
+            true => &request.success,
+            false => &request.failure,
+        };
+        let nested = ops.iter().filter_map(|op| match &op.request {
+            Some(Op::RequestTxn(nested)) => Some(Path::choose(reads, nested)),
+            _ => None,
+        });
+        Ok(Path {
+            succeeded,
+            ops,
+            nested: nested.collect::<Result<_, _>>()?,
+        })
+    }
+
+    fn check(&self, command: &KvCommand<'_>) -> Result<(), ApplyError> {
+        let mut nested = self.nested.iter();
+        self.ops.iter().try_for_each(|op| match &op.request {
+            Some(Op::RequestRange(range)) => check_range(&command.staged, range),
+            Some(Op::RequestPut(put)) => command.check_put(put),
+            Some(Op::RequestDeleteRange(_)) | None => Ok(()),
+            Some(Op::RequestTxn(_)) => nested.next().expect("it has a path").check(command),
+        })
+    }
+
+    fn execute(&self, command: &mut KvCommand<'_>) -> Result<TxnResponse, ApplyError> {
+        let mut nested = self.nested.iter();
+        let mut run = |op: &Op| match op {
+            Op::RequestRange(range) => {
+                execute_range(&command.staged, range).map(Response::ResponseRange)
+            }
+            Op::RequestPut(put) => command.put(put).map(Response::ResponsePut),
+            Op::RequestDeleteRange(range) => {
+                let deletion = command.delete_range(range, usize::MAX)?;
+                Ok(Response::ResponseDeleteRange(deletion.response))
+            }
+            Op::RequestTxn(_) => {
+                let path = nested.next().expect("it has a path");
+                path.execute(command).map(Response::ResponseTxn)
+            }
+        };
+        let mut responses = Vec::with_capacity(self.ops.len());
+        for op in self.ops {
+            let response = op.request.as_ref().map(&mut run).transpose()?;
+            responses.push(ResponseOp { response });
+        }
+        Ok(TxnResponse {
+            // A nested transaction has an empty header (GEN-5). The caller fills in the header of
+            // the outermost transaction.
+            header: Some(ResponseHeader::default()),
+            succeeded: self.succeeded,
+            responses,
+        })
+    }
+}
+
+/// Unlike a standalone range, a range in a transaction rejects a negative revision. The exception
+/// is -1 in a store that was never compacted, where the compacted revision is also -1 (TXN-14).
+fn check_range(reads: &impl Reads, range: &RangeRequest) -> Result<(), ApplyError> {
+    match range.revision {
+        0 => Ok(()),
+        revision if revision > reads.revision() => Err(CommandError::FutureRevision.into()),
+        revision if revision < reads.compacted_revision() => Err(CommandError::Compacted.into()),
+        _ => Ok(()),
+    }
+}
+
+fn execute_range(reads: &impl Reads, range: &RangeRequest) -> Result<RangeResponse, ApplyError> {
+    metrics::MVCC_RANGE_TOTAL.inc();
+    let result = reads.range(range)?;
+    Ok(RangeResponse {
+        header: header(reads.revision()),
+        kvs: result.kvs,
+        more: result.more,
+        count: result.count,
+    })
+}
+
+/// Whether all compares hold. True for an empty list (TXN-1).
+fn holds(reads: &impl Reads, compares: &[Compare]) -> Result<bool, ReadError> {
+    for compare in compares {
+        if !compare_holds(reads, compare)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The compare must hold for every key in the range. If the range is empty, numeric fields count as
+/// 0 and a value compare fails (TXN-3, TXN-4).
+fn compare_holds(reads: &impl Reads, compare: &Compare) -> Result<bool, ReadError> {
+    let mut is_empty = true;
+    let mut all_hold = true;
+    let needs_values = compare.target == CompareTarget::Value as i32;
+    reads.scan(&compare.key, &compare.range_end, needs_values, &mut |kv| {
+        is_empty = false;
+        all_hold = pair_holds(compare, kv);
+        if all_hold {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    })?;
+    if is_empty {
+        return Ok(!needs_values && pair_holds(compare, &KeyValue::default()));
+    }
+    Ok(all_hold)
+}
+
+/// GREATER means stored > given (TXN-2). An unknown target compares as equal, and a compare with an
+/// unknown operator (`result`) always holds (TXN-6).
+fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
+    use CompareTarget::{Create, Lease, Mod, Value, Version};
+    let ordering = match (compare.target.try_into(), &compare.target_union) {
+        (Ok(Version), Some(TargetUnion::Version(given))) => kv.version.cmp(given),
+        (Ok(Create), Some(TargetUnion::CreateRevision(given))) => kv.create_revision.cmp(given),
+        (Ok(Mod), Some(TargetUnion::ModRevision(given))) => kv.mod_revision.cmp(given),
+        (Ok(Value), Some(TargetUnion::Value(given))) => kv.value.cmp(given),
+        (Ok(Lease), Some(TargetUnion::Lease(given))) => kv.lease.cmp(given),
+        // An operand whose type does not match the target is treated as zero or empty.
+        (Ok(Version), _) => kv.version.cmp(&0),
+        (Ok(Create), _) => kv.create_revision.cmp(&0),
+        (Ok(Mod), _) => kv.mod_revision.cmp(&0),
+        (Ok(Value), _) => kv.value.len().cmp(&0),
+        (Ok(Lease), _) => kv.lease.cmp(&0),
+        (Err(_), _) => Ordering::Equal,
+    };
+    match CompareResult::try_from(compare.result) {
+        Ok(CompareResult::Equal) => ordering.is_eq(),
+        Ok(CompareResult::Greater) => ordering.is_gt(),
+        Ok(CompareResult::Less) => ordering.is_lt(),
+        Ok(CompareResult::NotEqual) => ordering.is_ne(),
+        Err(_) => true,
+    }
+}

@@ -1,0 +1,20 @@
+//! The data, and how commands change it.
+//!
+//! The same commands in the same order give the same state on every member. This layer knows
+//! nothing of raft, peers or connections. Beside the replicated data, it holds what each member
+//! derives for itself: watchers, lease deadlines and tokens.
+//!
+//! ```text
+//!  command ──> machine ──> mvcc    keys and their history ──> watch    events for watchers
+//!                 ├──────> lease   leases and their keys
+//!                 └──────> auth    users and roles
+//!                            │
+//!                         storage  RocksDB and the data directory, below all three
+//! ```
+
+pub mod auth;
+pub mod lease;
+pub mod machine;
+pub mod mvcc;
+pub mod storage;
+pub mod watch;

@@ -1,0 +1,103 @@
+//! The state that the writer shares with readers.
+//!
+//! A *generation* is one open RocksDB instance; installing a raft snapshot opens a new one. A
+//! *view* is a consistent read of the store. A *sweep* is the part of a very large deletion that is
+//! written to RocksDB before the deletion commits.
+
+use super::counted_ranges::CountedRanges;
+use super::counts::Counts;
+use super::history_sizes::HistorySizes;
+use super::key_cache::KeyCache;
+use super::past_counts::PastCounts;
+use super::quotas::Quotas;
+use super::revision::NEVER_COMPACTED;
+use crate::state::storage::{Engine, Generation};
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::RwLock;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+
+/// Each store has one `Shared`. [`Committed`] is replaced atomically by each commit, and when a
+/// raft snapshot is installed.
+pub(super) struct Shared {
+    /// Used only for size queries and writes. Reads use the generation in [`Committed`].
+    pub(super) engine: Arc<Engine>,
+    committed: ArcSwap<Committed>,
+    pub(super) past_counts: PastCounts,
+    pub(super) counted_ranges: CountedRanges,
+    /// Write-locked while a sweep is committed. Size queries wait on this lock until the indexes
+    /// are updated. Otherwise a query would have to read the whole deletion from the log.
+    pub(super) sweep_commit: RwLock<()>,
+    finished_revision: AtomicI64,
+    /// The highest revision that a view has seen in RocksDB before the writer published it.
+    viewed_revision: AtomicI64,
+    /// The number of watchers that want previous values. While it is 0, the writer does not
+    /// read large previous values for events.
+    previous_wanted: Arc<AtomicUsize>,
+}
+
+/// The state as of the last commit. Its fields are consistent with each other, even while a
+/// snapshot is being installed.
+#[derive(Clone)]
+pub(super) struct Committed {
+    /// The data in RocksDB may be newer than `revision`, because a commit writes its batch before
+    /// it publishes the new revision.
+    pub(super) generation: Arc<Generation>,
+    pub(super) revision: i64,
+    pub(super) compacted_revision: i64,
+    pub(super) counts: Counts,
+    pub(super) history: Arc<HistorySizes>,
+    pub(super) quotas: Quotas,
+    /// Each generation has its own cache.
+    pub(super) key_cache: Arc<KeyCache>,
+}
+
+impl Shared {
+    pub(super) fn new(engine: Arc<Engine>, committed: Committed) -> Shared {
+        Shared {
+            engine,
+            committed: ArcSwap::from_pointee(committed),
+            past_counts: PastCounts::default(),
+            counted_ranges: CountedRanges::default(),
+            sweep_commit: RwLock::default(),
+            finished_revision: AtomicI64::new(NEVER_COMPACTED),
+            viewed_revision: AtomicI64::new(0),
+            previous_wanted: Arc::default(),
+        }
+    }
+
+    pub(super) fn load(&self) -> Guard<Arc<Committed>> {
+        self.committed.load()
+    }
+
+    /// Makes `committed` visible to readers. Its changes must already be written to RocksDB.
+    pub(super) fn publish(&self, committed: Committed) {
+        self.committed.store(Arc::new(committed));
+    }
+
+    /// A revision that a view has already seen. No later read may report a lower one.
+    pub(super) fn viewed_revision(&self) -> i64 {
+        self.viewed_revision.load(Ordering::Acquire)
+    }
+
+    pub(super) fn raise_viewed_revision(&self, revision: i64) {
+        self.viewed_revision.fetch_max(revision, Ordering::AcqRel);
+    }
+
+    pub(super) fn previous_wanted(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.previous_wanted)
+    }
+
+    pub(super) fn is_previous_wanted(&self) -> bool {
+        self.previous_wanted.load(Ordering::Relaxed) > 0
+    }
+
+    /// The revision of the last compaction whose rows have been removed.
+    pub(super) fn finished_revision(&self) -> i64 {
+        self.finished_revision.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_finished_revision(&self, revision: i64) {
+        self.finished_revision.store(revision, Ordering::Release);
+    }
+}

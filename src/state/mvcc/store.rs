@@ -1,0 +1,314 @@
+//! The entry point for readers of the key space. A *view* is a consistent read that is backed by a
+//! RocksDB snapshot.
+
+use super::changes::Changes;
+use super::record::current_row;
+use super::revision::FIRST_MAIN;
+use super::select::{self, OnProgress};
+use super::shared::Shared;
+use super::size::Size;
+use super::usage::UsageReader;
+use super::values::Values;
+use super::{EventsPage, EventsRequest, HashKv, KeyRange, RangeResult, ReadError, View, Writer};
+use super::{events, hash};
+use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
+use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse};
+use crate::state::storage::{
+    Batch, Bounds, Column, Engine, EngineStats, RewriteError, RewriteScope, StorageError, keys,
+};
+use bytes::Bytes;
+use std::borrow::Cow;
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+/// About the disk space that a key's revisions, lease and framing take.
+const ROW_OVERHEAD_BYTES: u64 = 48;
+
+/// More than the disk space that a deletion's rows and index entries take for a key of usual
+/// length, besides the copy of its record.
+const DELETION_OVERHEAD_BYTES: u64 = 160;
+
+/// The result of [`Store::deletion_size`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DeletionSize {
+    pub keys: u64,
+    /// The total length of the keys and their values.
+    pub bytes: u64,
+    /// An estimate of the disk space that the deletion needs.
+    pub written_bytes: u64,
+}
+
+/// A handle for reading, cheap to clone and usable from any thread. Reads see only whole commits.
+/// Reads of keys never wait for a commit.
+#[derive(Clone)]
+pub struct Store {
+    shared: Arc<Shared>,
+}
+
+impl Store {
+    /// Opens the key space in an engine. If the engine is empty, creates a key space at revision 1
+    /// (REV-1).
+    pub fn open(engine: Arc<Engine>) -> Result<(Store, Writer), StorageError> {
+        create_if_empty(&engine)?;
+        let write = |batch| engine.write(batch);
+        let writer = Writer::open(engine.generation(), Arc::clone(&engine), Some(&write))?;
+        let shared = writer.shared();
+        Ok((Store { shared }, writer))
+    }
+
+    /// Opens the key space without writing to the engine.
+    pub fn open_read_only(engine: Arc<Engine>) -> Result<Store, StorageError> {
+        let shared = Writer::open(engine.generation(), engine, None)?.shared();
+        Ok(Store { shared })
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// The revision of the last commit, or 1 in a new store. It is never lower than a revision that
+    /// a view has already reported.
+    pub fn revision(&self) -> i64 {
+        let published = self.shared.load().revision;
+        published.max(self.shared.viewed_revision())
+    }
+
+    /// -1 when nothing was ever compacted.
+    pub fn compacted_revision(&self) -> i64 {
+        self.shared.load().compacted_revision
+    }
+
+    /// The revision of the last compaction whose rows have all been removed, or -1 if there is
+    /// none.
+    pub fn compaction_finished_revision(&self) -> i64 {
+        self.shared.finished_revision()
+    }
+
+    /// The number of live keys.
+    pub fn keys_total(&self) -> i64 {
+        self.shared.load().counts.total().keys
+    }
+
+    /// Whether queries for sizes would have to wait for the commit of a very large deletion.
+    pub fn is_committing_sweep(&self) -> bool {
+        self.shared.sweep_commit.is_locked_exclusive()
+    }
+
+    /// The total length of the live keys and their values.
+    pub fn key_value_bytes(&self) -> u64 {
+        self.shared.load().counts.total().bytes as u64
+    }
+
+    /// The exact size of a prefix.
+    pub fn usage(&self, prefix: &[u8]) -> Result<Usage, StorageError> {
+        Ok(self.measure(prefix)?.usage.unwrap_or_default())
+    }
+
+    /// Like [`Store::usage`], but also returns the store's revision and compacted revision at the
+    /// time of the measurement.
+    pub fn measure(&self, prefix: &[u8]) -> Result<UsageResponse, StorageError> {
+        UsageReader::run(&self.shared, |reader| reader.usage(prefix))
+    }
+
+    /// Like [`Store::measure`], but returns `None` instead of waiting or working for long.
+    pub fn measure_if_quick(&self, prefix: &[u8]) -> Result<Option<UsageResponse>, StorageError> {
+        UsageReader::run_if_quick(&self.shared, |reader| reader.usage(prefix))
+    }
+
+    /// One page of a prefix's children with their exact sizes. The `growth` fields are left unset.
+    pub fn children(&self, request: &ChildrenRequest) -> Result<ChildrenResponse, StorageError> {
+        UsageReader::run(&self.shared, |reader| reader.children(request))
+    }
+
+    /// The quotas and their usage, sorted by prefix.
+    pub fn quotas(&self) -> Vec<QuotaStatus> {
+        self.shared.load().quotas.list()
+    }
+
+    pub fn has_quotas(&self) -> bool {
+        !self.shared.load().quotas.is_empty()
+    }
+
+    /// Whether the puts would exceed a quota if all their keys were new. Reads no keys.
+    pub fn may_exceed_quota(&self, puts: &[&PutRequest]) -> bool {
+        let quotas = &self.shared.load().quotas;
+        if quotas.is_empty() {
+            return false;
+        }
+        let Ok(exceeded) = quotas.check_puts::<Infallible>(puts, |_| Ok(Size::ZERO));
+        exceeded.is_some()
+    }
+
+    /// The size of the state on disk and in memtables.
+    pub fn total_bytes(&self) -> u64 {
+        self.shared.engine.total_bytes()
+    }
+
+    /// An estimate of [`Store::total_bytes`] without garbage. Compacted rows count as
+    /// garbage even before their files are dropped.
+    pub fn live_bytes(&self) -> u64 {
+        let engine = &self.shared.engine;
+        engine.live_bytes(self.compacted_revision().max(0))
+    }
+
+    /// Rewrites the store's files without their dead rows, on the caller's thread.
+    pub fn rewrite_files(&self, scope: RewriteScope) -> Result<(), RewriteError> {
+        let keys = self.keys_total() as u64;
+        let current_bytes = self.key_value_bytes() + keys * ROW_OVERHEAD_BYTES;
+        self.shared.engine.rewrite(scope, current_bytes)
+    }
+
+    /// Measures what deleting these pairs of key and range end would remove, and would write.
+    pub fn deletion_size(&self, ranges: &[(Bytes, Bytes)]) -> Result<DeletionSize, StorageError> {
+        let (generation, mut size) = (self.shared.engine.generation(), DeletionSize::default());
+        for (key, range_end) in ranges {
+            let range = KeyRange::new(key, range_end);
+            if range.is_empty() {
+                continue;
+            }
+            let ranges = [(key.to_vec(), range_end.to_vec())];
+            let usage = UsageReader::run(&self.shared, |reader| reader.measure(&ranges))?[0];
+            let (keys, bytes) = (usage.keys as u64, usage.bytes as u64);
+            // The history gets a copy of the range's rows of `Current`. They are compressed, and
+            // lack the large values.
+            let end = range.upper_bound().unwrap_or(Cow::Borrowed(&[u8::MAX; 64]));
+            let copied_bytes = bytes.min(generation.range_bytes(Column::Current, key, &end));
+            size.keys += keys;
+            size.bytes += bytes;
+            size.written_bytes += copied_bytes + keys * DELETION_OVERHEAD_BYTES;
+        }
+        Ok(size)
+    }
+
+    /// An upper bound on [`DeletionSize::written_bytes`] for any range. Reads nothing.
+    pub fn max_deletion_bytes(&self) -> u64 {
+        self.total_bytes() + self.keys_total() as u64 * DELETION_OVERHEAD_BYTES
+    }
+
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.shared.engine
+    }
+
+    /// RocksDB's statistics.
+    pub fn engine_figures(&self) -> EngineStats {
+        self.shared.engine.stats()
+    }
+
+    /// Answers a range request. The caller must validate its sort order and target
+    /// (RNG-13).
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
+        self.range_while(request, &mut |_| ControlFlow::Continue(()))
+    }
+
+    /// Like [`Store::range`], but `on_progress` can stop the read of a list.
+    pub fn range_while(
+        &self,
+        request: &RangeRequest,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Result<RangeResult, ReadError> {
+        if request.revision <= 0
+            && request.range_end.is_empty()
+            && let Some(result) = self.get(request)?
+        {
+            return Ok(result);
+        }
+        self.view()?.range_while(request, on_progress)
+    }
+
+    /// The fast path for the latest version of one key: no snapshot and no iterator. Returns `None`
+    /// if a concurrent commit may have changed the key, or if a view has already reported a
+    /// revision that is not published yet.
+    fn get(&self, request: &RangeRequest) -> Result<Option<RangeResult>, ReadError> {
+        let committed = self.shared.load();
+        let (key, revision) = (&request.key[..], committed.revision);
+        if self.shared.viewed_revision() > revision {
+            return Ok(None);
+        }
+        let columns = committed.generation.columns();
+        let stored = if let Some((_, stored)) = committed.key_cache.get(key, revision) {
+            Some(stored)
+        } else if let Some(row) = columns.get(Column::Current, key)? {
+            let (at, stored) = current_row::parse_put(key, &row)?;
+            if at.main > revision {
+                return Ok(None);
+            }
+            committed.key_cache.offer(key, revision, at, stored);
+            Some(Bytes::copy_from_slice(stored))
+        } else if current_row::read_revision(columns)? == revision {
+            None
+        } else {
+            // The key may have been deleted after `revision`.
+            return Ok(None);
+        };
+        match select::select_one(stored, Values::of(columns), request, revision) {
+            // The large value may have been replaced and compacted during this read. The caller
+            // retries with a view, which reports any real corruption.
+            Err(ReadError::Storage(StorageError::Corrupt { .. })) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Pins the current state for several reads.
+    pub fn view(&self) -> Result<View, ReadError> {
+        View::new(&self.shared)
+    }
+
+    /// Reads a page of events from the log. A page contains only whole revisions, and at least one
+    /// if any is available.
+    pub fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
+        events::read(&self.shared, request)
+    }
+
+    /// The number of watchers that want previous values. The watch hub maintains this counter,
+    /// which affects performance but not correctness; see [`Event::lacks_prev`](super::Event).
+    pub fn previous_wanted(&self) -> Arc<AtomicUsize> {
+        self.shared.previous_wanted()
+    }
+
+    /// Pins the changes that etcd's database would hold at this moment.
+    pub fn changes(&self) -> Result<Changes, StorageError> {
+        Changes::new(&self.shared)
+    }
+
+    /// The hash etcd would give for the same history (MNT-19 to MNT-21). Revision 0 means the
+    /// current revision. Reads the whole store on the caller's thread.
+    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
+        self.changes()?.hash_kv(revision)
+    }
+
+    /// A hash over the current state. It is comparable between members, but not with etcd's
+    /// (MNT-18).
+    pub fn hash(&self) -> Result<u32, ReadError> {
+        hash::hash(&self.shared)
+    }
+}
+
+/// Initialises an empty engine. A new store is at revision 1 (REV-1).
+fn create_if_empty(engine: &Engine) -> Result<(), StorageError> {
+    let generation = engine.generation();
+    let revision = generation.get_pinned(Column::Current, keys::REVISION)?;
+    if revision.is_some() {
+        return Ok(());
+    }
+    for column in [
+        Column::Current,
+        Column::Log,
+        Column::Deleted,
+        Column::Values,
+    ] {
+        let mut rows = generation.rows(column, Bounds::default());
+        rows.seek(b"");
+        if let Some((key, _)) = rows.row()? {
+            return Err(StorageError::corrupt(
+                column,
+                key,
+                "there is a row, but no store revision",
+            ));
+        }
+    }
+    let mut batch = Batch::new();
+    batch.put(Column::Current, keys::REVISION, &FIRST_MAIN.to_be_bytes());
+    engine.write(batch)
+}

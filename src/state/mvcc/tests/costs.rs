@@ -1,0 +1,234 @@
+//! Checks that an operation's cost depends on the size of its result, not on the history's size.
+
+use super::{Fixture, bytes, get, list, temp_dir};
+use crate::proto::mvccpb::KeyValue;
+use crate::state::mvcc::{EventsRequest, ReadError, Reads as _, Store};
+use crate::state::storage::{Column, Lookup as _, Settings, rows_touched};
+use prost::Message as _;
+
+/// A store that never flushes, so that every run touches the same number of rows.
+fn fixture() -> Fixture {
+    let settings = Settings {
+        is_stepped: true,
+        ..Settings::default()
+    };
+    Fixture::open_with(temp_dir(), &settings)
+}
+
+/// Puts each key once per round. `keys` is the number of keys. Each put gets its own revision.
+fn fill(fixture: &mut Fixture, prefix: &str, keys: usize, rounds: usize) {
+    for put in 0..keys * rounds {
+        let key = format!("{prefix}/{:04}", put % keys);
+        let mut staged = fixture.writer.begin();
+        staged.put(key.into(), bytes("value"), 0).unwrap();
+        staged.finish();
+    }
+    fixture.commit();
+}
+
+fn versions_at(fixture: &Fixture, revision: i64) -> Vec<i64> {
+    let request = list("a/", "a0", revision, 0);
+    let kvs = fixture.store.range(&request).unwrap().kvs;
+    let version = |record| KeyValue::decode(record).unwrap().version;
+    kvs.into_iter().map(version).collect()
+}
+
+#[track_caller]
+fn assert_touches_at_most(max_rows: u64, work: impl FnOnce()) {
+    let rows = rows_touched(work);
+    assert!((1..=max_rows).contains(&rows), "{rows} rows were touched");
+}
+
+#[test]
+fn a_key_that_was_overwritten_or_read_lately_needs_no_look_up() {
+    let mut fixture = fixture();
+    let get = get("key");
+    let store = fixture.store.clone();
+    let read = || assert_eq!(store.range(&get).unwrap().count, 1);
+    fixture.put("key", "0");
+    fixture.put("key", "1");
+    assert_eq!(rows_touched(read), 0);
+    // A large deletion (a sweep) empties the cache.
+    fill(&mut fixture, "a", 10, 1);
+    fixture.delete("a/", "a0");
+    assert_eq!([rows_touched(read), rows_touched(read)], [1, 0]);
+    let update = || {
+        assert_eq!(fixture.writer.begin().range(&get).unwrap().count, 1);
+        fixture.put("key", "2");
+    };
+    assert_eq!(rows_touched(update), 0);
+}
+
+#[test]
+fn a_start_after_a_clean_stop_replays_no_log() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 2, 500);
+    fixture.writer.prepare_close().unwrap();
+    assert_touches_at_most(30, || drop(Store::open(fixture.engine.clone()).unwrap()));
+}
+
+#[test]
+fn the_size_of_a_prefix_with_a_long_history() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 20, 300);
+    while fixture.writer.can_merge() {
+        fixture.writer.merge_step(100).unwrap();
+    }
+    for (compacted, versions) in [(21, 2990), (2021, 1990)] {
+        fixture.compact(compacted);
+        let usage = || fixture.store.usage(b"a/000").unwrap();
+        assert_touches_at_most(60, || assert_eq!(usage().history_versions, versions));
+    }
+}
+
+#[test]
+fn an_old_revision_of_a_hot_key() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 1, 2000);
+    for (revision, versions) in [(1, &[][..]), (2, &[1]), (1000, &[999])] {
+        assert_touches_at_most(30, || assert_eq!(versions_at(&fixture, revision), versions));
+    }
+}
+
+#[test]
+fn an_old_revision_of_a_key_that_became_hot_much_later() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 1, 1);
+    fill(&mut fixture, "b", 1, 3000);
+    fill(&mut fixture, "a", 1, 3000);
+    assert_touches_at_most(300, || assert_eq!(versions_at(&fixture, 2), [1]));
+}
+
+#[test]
+fn an_old_revision_of_many_hot_keys() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 100, 50);
+    assert_touches_at_most(1000, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
+}
+
+/// Visits all changes twice, as the export to a snapshot file does, and checks their revisions.
+fn visit_twice(fixture: &Fixture, expected: impl Iterator<Item = i64> + Clone) {
+    let changes = fixture.store.changes().unwrap();
+    for mut expected in [expected.clone(), expected] {
+        let visited = changes.visit(|change| {
+            assert_eq!(Some(change.main), expected.next());
+            Ok::<(), ReadError>(())
+        });
+        assert_eq!((visited, expected.next()), (Ok(()), None));
+    }
+}
+
+#[test]
+fn a_hash_and_a_snapshot_read_each_compacted_key_once() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "b", 250, 1);
+    fill(&mut fixture, "a", 250, 1);
+    let hash = fixture.store.hash_kv(0).unwrap().hash;
+    fixture.compact(501);
+    let store = &fixture.store;
+    assert_touches_at_most(520, || assert_eq!(store.hash_kv(0).unwrap().hash, hash));
+    assert_touches_at_most(520, || visit_twice(&fixture, 2..=501));
+}
+
+#[test]
+fn a_snapshot_finds_replaced_puts_in_one_pass_over_the_log() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 10, 101);
+    fixture.compact(11);
+    assert_touches_at_most(3050, || visit_twice(&fixture, 2..=1011));
+}
+
+#[test]
+fn measuring_a_snapshot_reads_no_large_value() {
+    let mut fixture = fixture();
+    for key in 0..100 {
+        fixture.put(&format!("a/{key}"), &"large".repeat(500));
+    }
+    fixture.compact(51);
+    let changes = fixture.store.changes().unwrap();
+    let mut lens = Vec::new();
+    let measure = |_, len| {
+        lens.push(len);
+        Ok::<(), ReadError>(())
+    };
+    assert_touches_at_most(210, || changes.visit_lens(|| Ok(()), measure).unwrap());
+    assert_eq!(lens.iter().filter(|&&len| len > 2500).count(), 100);
+}
+
+#[test]
+fn pages_at_an_old_revision_count_the_range_once() {
+    for is_deleted in [false, true] {
+        let mut fixture = fixture();
+        fill(&mut fixture, "a", 500, 1);
+        if is_deleted {
+            fixture.delete("a/", "a0");
+        } else {
+            fill(&mut fixture, "b", 1, 600);
+        }
+        assert_touches_at_most(5000, || {
+            for first in (0..500).step_by(10) {
+                let page = list(&format!("a/{first:04}"), "a0", 501, 10);
+                assert_eq!(fixture.store.range(&page).unwrap().count, 500 - first);
+            }
+        });
+    }
+}
+
+#[test]
+fn events_hold_no_previous_value_unless_it_is_wanted() {
+    let mut fixture = fixture();
+    fixture.put("a", &"x".repeat(900));
+    fixture.delete("a", "");
+    let request = EventsRequest {
+        with_prev: false,
+        ..EventsRequest::all(3, 1, 1000)
+    };
+    let page = fixture.store.events(&request).unwrap();
+    let event = &page.revisions[0].events[0];
+    assert_eq!(event.encoded, event.without_prev());
+    assert!(event.lacks_prev);
+}
+
+#[test]
+fn a_compaction_starts_where_the_last_one_ended() {
+    let mut fixture = fixture();
+    for key in 0..100 {
+        fixture.put(&format!("a/{key}"), &"large".repeat(500));
+    }
+    fixture.delete("a/", "a0");
+    // A value that is put and deleted within the compacted revision must be kept, because a watch
+    // from that revision needs it.
+    let mut staged = fixture.writer.begin();
+    staged.put(bytes("b"), vec![0; 2000].into(), 0).unwrap();
+    staged.delete_range(b"b", b"", |_| ()).unwrap();
+    staged.finish();
+    fixture.put("c", "");
+    let engine = fixture.engine.clone();
+    let values = || engine.scan_prefix(Column::Values, b"").unwrap().len();
+    fixture.compact(103);
+    assert_eq!(values(), 1);
+    assert_touches_at_most(10, || fixture.compact(104));
+    assert_eq!(values(), 0);
+}
+
+#[test]
+fn sizes_are_updated_and_queried_without_a_scan() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 1000, 1);
+    // The key cache had room for the first keys only. A put of a cached key reads nothing, and a
+    // put of another key needs one look-up. Tracking sizes must not add any reads.
+    assert_eq!(rows_touched(|| fill(&mut fixture, "a", 20, 3)), 0);
+    assert_touches_at_most(1, || {
+        fixture.put("a/0999", "value");
+    });
+    fixture.delete("a/05", "a0");
+    let store = fixture.store.clone();
+    assert_touches_at_most(30, || assert_eq!(store.usage(b"a/00").unwrap().keys, 100));
+    assert_touches_at_most(5, || assert_eq!(store.usage(b"").unwrap().keys, 500));
+
+    let engine = fixture.engine.clone();
+    let segment_rows = || engine.scan_prefix(Column::Meta, b"history/").unwrap().len();
+    assert_ne!(segment_rows(), 0);
+    fixture.compact(store.revision());
+    assert_eq!(segment_rows(), 0);
+}

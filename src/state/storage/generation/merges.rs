@@ -1,0 +1,109 @@
+//! Pauses RocksDB's own compactions of a column while they might fill the disk.
+//!
+//! They are called *merges* here, to tell them from compactions of the history. RocksDB starts a
+//! merge without a look at the disk. While a column's merges are paused, its files pile up on level
+//! 0 and reads get slower, but writes never stall. A rewrite still frees its garbage.
+
+use super::Generation;
+use crate::state::storage::disk::{SPARE_BYTES, working_room};
+use crate::state::storage::{Column, options};
+
+/// `Log` is missing, because its files only move to lower levels. RocksDB rewrites them only if
+/// [`options::rewrites_after_reads`] is on, so a tight disk turns that off.
+pub(super) const PAUSABLE: [Column; 4] = [
+    Column::Current,
+    Column::Deleted,
+    Column::Values,
+    Column::Meta,
+];
+
+/// RocksDB keeps a merge of table files below 25 times the size of a file, plus level 0.
+const MAX_MERGE_BYTES: u64 = 1 << 30;
+
+/// On a disk with less free space, a store opens with its merges paused.
+pub(super) const AMPLE_BYTES: u64 = 8 * MAX_MERGE_BYTES;
+
+#[derive(Default)]
+pub(super) struct Merges {
+    pub(super) paused: Vec<Column>,
+    /// The most that a merge which may be running can write.
+    largest_bytes: u64,
+}
+
+impl Generation {
+    /// Lets a column merge only if the disk has room for twice its largest possible merge. Returns
+    /// how much the running merges may still write.
+    pub(in crate::state::storage) fn fit_merges(
+        &self,
+        free_bytes: u64,
+    ) -> Result<u64, rocksdb::Error> {
+        let mut merges = self.merges.lock();
+        let is_merging = self.running_compactions() > 0;
+        if !is_merging {
+            merges.largest_bytes = 0;
+        }
+        let mut outcome = match free_bytes < SPARE_BYTES {
+            true => self.set_rewrites_after_reads(false),
+            false => Ok(()),
+        };
+        for column in PAUSABLE {
+            let bytes = self.largest_merge_bytes(column);
+            let fits = bytes < working_room(free_bytes) / 2;
+            if fits {
+                merges.largest_bytes = merges.largest_bytes.max(bytes);
+            }
+            if fits == merges.paused.contains(&column) {
+                merges.paused.retain(|paused| *paused != column);
+                merges.paused.extend((!fits).then_some(column));
+                // On a full disk RocksDB fails to save its options, but they take effect.
+                let option = (
+                    "disable_auto_compactions",
+                    if fits { "false" } else { "true" },
+                );
+                outcome = outcome.and(self.db.set_options_cf(self.handle(column), &[option]));
+            }
+        }
+        outcome.map(|()| if is_merging { merges.largest_bytes } else { 0 })
+    }
+
+    fn largest_merge_bytes(&self, column: Column) -> u64 {
+        let moved_blob_bytes = match column {
+            Column::Values => self.blobs().bytes as f64 * options::BLOB_GC_AGE_CUTOFF,
+            _ => 0.0,
+        };
+        self.table_bytes(column).min(MAX_MERGE_BYTES) + moved_blob_bytes as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::WaitForCompactOptions;
+
+    use super::*;
+    use crate::state::storage::Batch;
+    use crate::state::storage::tests::open;
+
+    #[test]
+    fn a_column_is_merged_only_while_the_disk_has_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let generation = engine.generation();
+        let files = || {
+            let db = &generation.db;
+            db.wait_for_compact(&WaitForCompactOptions::default())
+                .unwrap();
+            db.live_files().unwrap().len()
+        };
+        generation.fit_merges(0).unwrap();
+        for _ in 0..6 {
+            let mut batch = Batch::new();
+            batch.put(Column::Current, b"key", &[7; 100_000]);
+            engine.write(batch).unwrap();
+            engine.flush().unwrap();
+        }
+        generation.fit_merges(2 << 20).unwrap();
+        assert_eq!(files(), 6);
+        generation.fit_merges(3 << 20).unwrap();
+        assert_eq!(files(), 1);
+    }
+}

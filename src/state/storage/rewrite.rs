@@ -1,0 +1,399 @@
+//! Rewrites the files of the state without their dead rows, in slices that fit the disk.
+//!
+//! RocksDB deletes the old files of a compaction only when all new ones are written. If the disk
+//! fills meanwhile, the next write of the raft log stops the member. So a column is rewritten in
+//! slices of its key range, and the blob files a few at a time. The disk is measured before each
+//! slice, because a running read can keep old files there. A slice that does not fit is skipped and
+//! reported.
+
+use std::{fs, io};
+
+use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
+use thiserror::Error;
+
+use super::disk::{SPARE_BYTES, working_room};
+use super::{Column, Generation, StorageError, keys, options};
+
+/// A slice normally takes this fraction of the room, which leaves the rest to concurrent writes.
+const SLICES_PER_ROOM: u64 = 4;
+
+/// More than a tombstone usually takes in a file, where keys share their prefixes.
+const TOMBSTONE_BYTES: u64 = 64;
+
+/// The columns that free the most space for the least work come first.
+const ORDER: [Column; 5] = [
+    Column::Log,
+    Column::Values,
+    Column::Current,
+    Column::Deleted,
+    Column::Meta,
+];
+
+/// Why some files were not rewritten. The state is intact.
+#[derive(Debug, Error)]
+pub enum RewriteError {
+    #[error(
+        "rewriting the store's files needs {needed_bytes} bytes of working space, but the disk \
+         can spare only {room_bytes}; make room on the disk, or delete keys and compact"
+    )]
+    NoRoom { needed_bytes: u64, room_bytes: u64 },
+    #[error("RocksDB has failed to rewrite files; see the file LOG in the store's directory")]
+    Failed,
+    #[error("cannot measure the disk: {0}")]
+    Measure(#[from] io::Error),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl From<rocksdb::Error> for RewriteError {
+    fn from(error: rocksdb::Error) -> RewriteError {
+        RewriteError::Storage(error.into())
+    }
+}
+
+/// Which files a rewrite covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RewriteScope {
+    /// Skips the history that is not compacted, and blob files with little garbage.
+    Garbage,
+    All,
+}
+
+pub(super) struct Rewrite<'a> {
+    pub(super) generation: &'a Generation,
+    pub(super) scope: RewriteScope,
+    /// An upper bound on the size of the live rows of `Current`. It lets the rewrite go ahead on a
+    /// full disk after most keys were deleted.
+    pub(super) current_bytes: u64,
+    pub(super) free_bytes: &'a dyn Fn() -> io::Result<u64>,
+}
+
+/// A table file.
+#[derive(Debug)]
+struct Table {
+    level: i32,
+    first: Vec<u8>,
+    last: Vec<u8>,
+    /// The file's size, or 0 if all its rows are known to be dead.
+    kept_bytes: u64,
+    tombstone_bytes: u64,
+}
+
+impl Rewrite<'_> {
+    /// Rewrites every slice that fits, and then reports a slice that did not.
+    pub(super) fn run(&self) -> Result<(), RewriteError> {
+        // The new files keep any dead rows that a running read can still see. Let RocksDB rewrite
+        // those files when the read ends. The option stays on until the next compaction of the
+        // history. It needs spare room, because RocksDB then rewrites every file of the last level
+        // without a look at the disk.
+        let has_room = (self.free_bytes)()? >= SPARE_BYTES;
+        self.generation.set_rewrites_after_reads(has_room)?;
+        let mut outcome = Ok(());
+        for column in ORDER {
+            let rewritten = match column {
+                Column::Values => self.values(),
+                _ => self.tables(column),
+            };
+            match rewritten {
+                Err(RewriteError::NoRoom { .. }) => outcome = rewritten,
+                _ => rewritten?,
+            }
+        }
+        outcome
+    }
+
+    fn tables(&self, column: Column) -> Result<(), RewriteError> {
+        let tables = self.list(column)?;
+        let end = match (column, self.scope) {
+            (Column::Log, RewriteScope::Garbage) => self.generation.last_dead_log_key(),
+            _ => tables.into_iter().map(|table| table.last).max(),
+        };
+        let (mut from, mut outcome) = (Vec::new(), Ok(()));
+        while let Some(end) = end.as_ref().filter(|end| **end >= from) {
+            let (tables, room_bytes) = (self.list(column)?, self.room()?);
+            let live_bytes = match column {
+                Column::Current => self.current_bytes,
+                _ => u64::MAX,
+            };
+            let size = |to: &[u8]| output_bytes(&tables, &from, to, live_bytes);
+            let ends = tables.iter().map(|table| &table.last);
+            let mut ends: Vec<_> = ends.filter(|last| (&from..end).contains(last)).collect();
+            ends.sort_unstable();
+            ends.push(end);
+            let fitting = ends.partition_point(|to| size(to) <= room_bytes / SLICES_PER_ROOM);
+            let to = ends[fitting.saturating_sub(1)];
+            match check_room(size(to), room_bytes) {
+                Ok(()) => self.compact(column, Some((&from, to)))?,
+                no_room => outcome = no_room,
+            }
+            from = keys::successor(to);
+        }
+        outcome
+    }
+
+    /// First drops the references to dead values, which deletes the blob files without a live one.
+    /// Then moves the live values of the other files to new ones, oldest file first.
+    fn values(&self) -> Result<(), RewriteError> {
+        let rewrite = || {
+            self.generation.set_blob_gc_age_cutoff(0.0)?;
+            self.tables(Column::Values)?;
+            self.blob_files()
+        };
+        let outcome = rewrite();
+        self.generation
+            .set_blob_gc_age_cutoff(options::BLOB_GC_AGE_CUTOFF)?;
+        outcome
+    }
+
+    fn blob_files(&self) -> Result<(), RewriteError> {
+        let blobs = self.generation.blobs();
+        let tolerated_bytes = match self.scope {
+            RewriteScope::Garbage => blobs.bytes / 20,
+            RewriteScope::All => 0,
+        };
+        let mut left = blobs.files;
+        while let blobs = self.generation.blobs()
+            && left > 0
+            && blobs.garbage_bytes > tolerated_bytes
+        {
+            let room_bytes = self.room()?;
+            let live_bytes = blobs.bytes.saturating_sub(blobs.garbage_bytes);
+            let (mut files, mut bytes) = (0, 0);
+            for size in self.blob_file_sizes()?.into_iter().take(left as usize) {
+                let more = live_bytes.min(bytes + size);
+                if files > 0 && more > room_bytes / SLICES_PER_ROOM {
+                    break;
+                }
+                (files, bytes) = (files + 1, more);
+            }
+            let references = self.generation.table_bytes(Column::Values);
+            check_room(bytes + references, room_bytes)?;
+            // RocksDB rounds the number of files down.
+            let part = (files as f64 + 0.5) / blobs.files as f64;
+            self.generation.set_blob_gc_age_cutoff(part.min(1.0))?;
+            self.compact(Column::Values, None)?;
+            left = left.saturating_sub(files.max(1));
+        }
+        Ok(())
+    }
+
+    /// The sizes of the blob files, oldest first. RocksDB's C interface does not list them.
+    fn blob_file_sizes(&self) -> io::Result<Vec<u64>> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(self.generation.db.path())? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let number = name.to_str().and_then(|name| name.strip_suffix(".blob"));
+            let Some(Ok(number)) = number.map(str::parse::<u64>) else {
+                continue;
+            };
+            match entry.metadata() {
+                // RocksDB has deleted the file since the directory was listed.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                file => files.push((number, file?.len())),
+            }
+        }
+        files.sort_unstable();
+        Ok(files.into_iter().map(|(_, bytes)| bytes).collect())
+    }
+
+    /// Compacts the files that overlap a range, or all files.
+    fn compact(&self, column: Column, range: Option<(&[u8], &[u8])>) -> Result<(), RewriteError> {
+        let mut compaction = CompactOptions::default();
+        compaction.set_exclusive_manual_compaction(false);
+        compaction.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        let (generation, (from, to)) = (self.generation, range.unzip());
+        // RocksDB's C interface returns no status here, but the database counts its errors.
+        let errors = generation.background_errors();
+        let handle = generation.handle(column);
+        generation
+            .db
+            .compact_range_cf_opt(handle, from, to, &compaction);
+        match generation.background_errors() > errors {
+            true => Err(RewriteError::Failed),
+            false => Ok(()),
+        }
+    }
+
+    fn list(&self, column: Column) -> Result<Vec<Table>, RewriteError> {
+        let last_dead = self.generation.last_dead_log_key();
+        let last_dead = last_dead.filter(|_| column == Column::Log);
+        let table = |file: LiveFile| {
+            let (bytes, deletions) = (file.size as u64, file.num_deletions);
+            let is_dead = last_dead.is_some() && file.end_key <= last_dead;
+            let entry_bytes = bytes.div_ceil(file.num_entries.max(1));
+            Table {
+                level: file.level,
+                first: file.start_key.unwrap_or_default(),
+                last: file.end_key.unwrap_or_default(),
+                kept_bytes: if is_dead { 0 } else { bytes },
+                tombstone_bytes: deletions * entry_bytes.min(TOMBSTONE_BYTES),
+            }
+        };
+        let files = self.generation.db.live_files()?.into_iter();
+        let files = files.filter(|file| file.column_family_name == column.name());
+        let mut tables: Vec<_> = files.map(table).collect();
+        tables.sort_by_key(|table| table.level);
+        Ok(tables)
+    }
+
+    fn room(&self) -> io::Result<u64> {
+        (self.free_bytes)().map(working_room)
+    }
+}
+
+fn check_room(needed_bytes: u64, room_bytes: u64) -> Result<(), RewriteError> {
+    let error = RewriteError::NoRoom {
+        needed_bytes,
+        room_bytes,
+    };
+    (needed_bytes <= room_bytes).then_some(()).ok_or(error)
+}
+
+/// An upper bound on the new files that exist at one time while the keys `from..=to` are compacted.
+/// `tables` must be sorted by level.
+///
+/// RocksDB takes the range down level by level. Each step rewrites a level's files in the range,
+/// and all files of the next level that they overlap. Files on level 0 also overlap each other.
+fn output_bytes(tables: &[Table], from: &[u8], to: &[u8], live_bytes: u64) -> u64 {
+    type Span<'a> = (&'a [u8], &'a [u8]);
+    fn overlaps(table: &Table, (from, to): Span<'_>) -> bool {
+        *table.first <= *to && *from <= *table.last
+    }
+    fn widen<'a>(level: &'a [Table], span: Span<'a>) -> Span<'a> {
+        let inside = level.iter().filter(|table| overlaps(table, span));
+        inside.fold(span, |(from, to), table| {
+            (from.min(&table.first), to.max(&table.last))
+        })
+    }
+    let (mut reached, mut kept_bytes, mut tombstone_bytes) = ((from, to), 0, 0);
+    for level in tables.chunk_by(|a, b| a.level == b.level) {
+        let is_first = level[0].level == 0;
+        while is_first && widen(level, reached) != reached {
+            reached = widen(level, reached);
+        }
+        for table in level.iter().filter(|table| overlaps(table, reached)) {
+            kept_bytes += table.kept_bytes;
+            tombstone_bytes += table.tombstone_bytes;
+        }
+        if !is_first {
+            reached = widen(level, (from, to));
+        }
+    }
+    kept_bytes.min(live_bytes.saturating_add(tombstone_bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::state::storage::tests::{files_of, open, put, wait_for_compactions};
+    use crate::state::storage::{Batch, Engine, Lookup as _};
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_slice_needs_room_for_the_files_that_it_drags_along() {
+        let table = |level, first, last, kept_bytes| Table {
+            level,
+            first: vec![first],
+            last: vec![last],
+            kept_bytes,
+            tombstone_bytes: 1,
+        };
+        let tables = [
+            table(0, 0, 2, 1),
+            table(0, 2, 5, 2),
+            table(5, 0, 3, 10),
+            table(5, 4, 7, 20),
+            table(5, 8, 9, 40),
+            table(6, 0, 1, 100),
+            table(6, 2, 3, 200),
+            table(6, 4, 8, 400),
+            table(6, 9, 9, 800),
+        ];
+        let size = |from, to, live_bytes| output_bytes(&tables, &[from], &[to], live_bytes);
+        assert_eq!(size(0, 1, u64::MAX), 333);
+        assert_eq!(size(9, 9, u64::MAX), 1240);
+        assert_eq!(size(0, 1, 50), 56);
+    }
+
+    /// Writes twelve files with two values of half a MiB each, and deletes one value of each.
+    fn half_dead(engine: &Engine) {
+        engine.generation().fit_merges(0).unwrap();
+        let mut deletions = Batch::new();
+        for file in 0..12 {
+            let mut batch = Batch::new();
+            for key in [[file, 0], [file, 1]] {
+                let value = Vec::from_iter(rand::random_iter::<u8>().take(MIB as usize / 2));
+                batch.put(Column::Values, &key, &value);
+            }
+            deletions.delete(Column::Values, &[file, 0]);
+            engine.write(batch).unwrap();
+            engine.flush().unwrap();
+        }
+        engine.write(deletions).unwrap();
+        engine.flush().unwrap();
+    }
+
+    fn rewrite(
+        engine: &Engine,
+        free_bytes: &dyn Fn() -> io::Result<u64>,
+    ) -> Result<(), RewriteError> {
+        let rewrite = Rewrite {
+            generation: &engine.generation(),
+            scope: RewriteScope::All,
+            current_bytes: u64::MAX,
+            free_bytes,
+        };
+        rewrite.run()
+    }
+
+    #[test]
+    fn blob_files_are_rewritten_a_few_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        half_dead(&engine);
+        let garbage = Cell::new(Vec::new());
+        let free_bytes = || {
+            let mut seen = garbage.take();
+            seen.push(engine.generation().blobs().garbage_bytes * 2 / MIB);
+            garbage.set(seen);
+            Ok(20 * MIB)
+        };
+        rewrite(&engine, &free_bytes).unwrap();
+        // A slice may take 2.5 MiB, so each has two files.
+        assert_eq!(garbage.take(), [0, 0, 12, 10, 8, 6, 4, 2]);
+        assert_eq!(engine.generation().blobs().bytes / MIB, 6);
+        assert!((0..12).all(|file| engine.get(Column::Values, &[file, 1]).unwrap().is_some()));
+    }
+
+    #[test]
+    fn the_end_of_a_read_rewrites_no_history_on_a_full_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        // RocksDB moves four files to the last level.
+        for revision in 1..=4 {
+            put(&engine, Column::Log, &keys::log(revision, 0), b"row");
+            engine.flush().unwrap();
+        }
+        wait_for_compactions(&engine);
+        let files = files_of(&engine, Column::Log);
+        rewrite(&engine, &|| Ok(0)).unwrap_err();
+        put(&engine, Column::Meta, b"later", b"");
+        drop(engine.generation().snapshot());
+        wait_for_compactions(&engine);
+        assert_eq!(files_of(&engine, Column::Log), files);
+    }
+
+    #[test]
+    fn a_rewrite_that_does_not_fit_says_so() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        half_dead(&engine);
+        let error = rewrite(&engine, &|| Ok(MIB)).unwrap_err();
+        assert!(matches!(error, RewriteError::NoRoom { .. }), "{error}");
+        assert_eq!(engine.generation().blobs().bytes / MIB, 12);
+    }
+}
