@@ -2,7 +2,7 @@
 //! warning with the reason or a startup error.
 
 use super::flags::{FLAGS, Flag, Support};
-use super::source::FlagValues;
+use super::sources::precedence::FlagValues;
 use super::{ConfigError, flags, invalid, note_list};
 
 /// Options that etcd has deprecated. The warnings match etcd's, because scripts grep for them.

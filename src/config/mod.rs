@@ -8,29 +8,17 @@
 //! An option is never ignored silently: it works, causes a warning in [`Config::notices`], or
 //! fails the start. This module does not write to the disk.
 
-mod auth;
-mod bitnami;
-mod cluster;
 mod command;
-mod discovery;
 mod effect;
 mod features;
-mod file;
 mod flags;
 mod help;
 mod ids;
-mod initial;
-mod listening;
-mod logs;
-mod memory;
-mod source;
-mod space;
+mod options;
+mod sources;
 #[cfg(test)]
 pub(crate) mod tests;
-mod tls;
-mod traces;
 mod value;
-mod yaml;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -43,19 +31,19 @@ use crate::api::web::ConsoleMode;
 use crate::cluster::space::{CompactWhenFull, DiskReserve};
 use crate::logging;
 use crate::net::{AllowLists, Url, listener};
-pub use auth::{Auth, AuthToken, Password};
-pub use cluster::Cluster;
 pub use command::command;
-pub use discovery::{Discovery, DnsDiscovery, ServiceDiscovery};
 pub use effect::{WithoutEffect, without_effect};
 pub use features::Feature;
 use flags::Key;
 pub use help::{USAGE, help};
-pub use initial::{Bootstrap, FirstStart, Initial, Joining};
-pub use listening::Listen;
-pub use memory::MemoryShares;
-use source::{FlagValues, Variables, value_of};
-pub use tls::{AutoTls, PeerTls};
+pub use options::auth::{Auth, AuthToken, Password};
+pub use options::cluster::Cluster;
+pub use options::discovery::{Discovery, DnsDiscovery, ServiceDiscovery};
+pub use options::initial::{Bootstrap, FirstStart, Initial, Joining};
+pub use options::listening::Listen;
+pub use options::memory::MemoryShares;
+pub use options::tls::{AutoTls, PeerTls};
+use sources::precedence::{FlagValues, Variables, value_of};
 pub use value::parse_duration;
 
 /// As in etcd, a larger `--max-request-bytes` causes a warning.
@@ -189,7 +177,7 @@ pub fn read(
     let mut variables = Variables::from_iter(variables);
     let mut notices = Vec::new();
     let is_given = |name: &str| flags::find(name).is_some_and(|flag| values.is_given(flag));
-    let bitnami = bitnami::translate(&mut variables, is_given, &mut notices)?;
+    let bitnami = sources::bitnami::translate(&mut variables, is_given, &mut notices)?;
     let file_in_variable = value_of(&variables, CONFIG_FILE_VARIABLE).map(PathBuf::from);
     match path(&values, flags::CONFIG_FILE).or(file_in_variable) {
         Some(path) => {
@@ -229,13 +217,13 @@ impl Config {
         effect::check(&values, &mut notices)?;
         let values = &values;
 
-        let listen = listening::listen(values)?;
+        let listen = options::listening::listen(values)?;
         let name = values.get(flags::NAME);
         let data_dir = path(values, flags::DATA_DIR).unwrap_or_else(|| default_data_dir(&name));
-        let self_made = tls::self_made(values, &listen, &data_dir, &mut notices)?;
-        let tls = tls::settings(values, &listen, &self_made, &mut notices)?;
-        let peer_tls = tls::peer_settings(values, &listen, &self_made, &mut notices)?;
-        let (heartbeat, election_timeout) = cluster::raft_times(values)?;
+        let self_made = options::tls::self_made(values, &listen, &data_dir, &mut notices)?;
+        let tls = options::tls::settings(values, &listen, &self_made, &mut notices)?;
+        let peer_tls = options::tls::peer_settings(values, &listen, &self_made, &mut notices)?;
+        let (heartbeat, election_timeout) = options::cluster::raft_times(values)?;
         let features = features::parse(&gates, &mut notices)
             .or_else(|reason| invalid(format!("--feature-gates: {reason}")))?;
         let initial = Initial::from_values(values)?;
@@ -243,18 +231,18 @@ impl Config {
             data_dir,
             keeps_etcd_files: values.get(flags::STELE_KEEP_ETCD_FILES),
             wal_dir: path(values, flags::WAL_DIR),
-            peer_local_address: initial::local_address(&features, &initial, &mut notices),
+            peer_local_address: options::initial::local_address(&features, &initial, &mut notices),
             initial,
             initial_snapshot: None,
-            advertise_client_urls: listening::advertise_client_urls(values)?,
-            connections: listening::connections(values),
+            advertise_client_urls: options::listening::advertise_client_urls(values)?,
+            connections: options::listening::connections(values),
             tls,
             peer_tls,
             self_made,
-            access: listening::access(values)?,
-            auth: auth::auth(values, &mut notices)?,
+            access: options::listening::access(values)?,
+            auth: options::auth::auth(values, &mut notices)?,
             has_gateway: values.get(flags::ENABLE_GRPC_GATEWAY),
-            console: listening::console(values)?,
+            console: options::listening::console(values)?,
             heartbeat,
             election_timeout,
             unsafe_no_fsync: values.get(flags::UNSAFE_NO_FSYNC),
@@ -264,9 +252,9 @@ impl Config {
                 0 => Some(DEFAULT_QUOTA_BYTES),
                 bytes => u64::try_from(bytes).ok(),
             },
-            disk_reserve: space::disk_reserve(values),
-            compact_when_full: space::compact_when_full(values)?,
-            memory: memory::shares(values)?,
+            disk_reserve: options::space::disk_reserve(values),
+            compact_when_full: options::space::compact_when_full(values)?,
+            memory: options::memory::shares(values)?,
             large_value_bytes: size(values, flags::STELE_LARGE_VALUE_BYTES)?,
             auto_compaction: auto_compaction(values)?,
             watch_progress_interval: watch_progress_interval(values, &mut notices),
@@ -276,11 +264,11 @@ impl Config {
                 duration => duration,
             },
             has_extensive_metrics: values.get(flags::METRICS) == "extensive",
-            cluster: cluster::cluster(values, &features)?,
+            cluster: options::cluster::cluster(values, &features)?,
             features,
-            traces: traces::settings(values)?,
-            log: logs::logs(values, &mut notices)?,
-            audit: logs::audit(values, &mut notices)?,
+            traces: options::traces::settings(values)?,
+            log: options::logs::logs(values, &mut notices)?,
+            audit: options::logs::audit(values, &mut notices)?,
             listen,
             name,
             given,

@@ -226,7 +226,14 @@ const CRATES: &[(&str, &[&str])] = &[
         "raft",
         &["cluster/consensus", "cluster/peers", "formats/wal"],
     ),
-    ("protobuf", &["cluster/consensus", "cluster/peers"]),
+    (
+        "protobuf",
+        &[
+            "cluster/consensus",
+            "cluster/peers",
+            "formats/wal/raft_engine.rs",
+        ],
+    ),
     (
         "tonic",
         &[

@@ -14,7 +14,7 @@ mod statements;
 
 use std::collections::HashMap;
 use std::fmt::{Display, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use source::{Source, read_all_sources, read_sources};
 
@@ -73,7 +73,7 @@ const MAX_LINES_OF_BENCHES: usize = 400;
 
 const MAX_LINES_OF_MAIN: usize = 60;
 
-/// The most files and folders in one folder of `src`. A longer list no longer shows a structure.
+/// The most modules in one folder of `src`. A longer list no longer shows a structure.
 const MAX_ENTRIES: usize = 20;
 
 #[test]
@@ -81,7 +81,8 @@ fn folders_have_few_entries() {
     let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
     while let Some(folder) = folders.pop() {
         let entries = citations::entries(&folder);
-        let (count, name) = (entries.len(), folder.display());
+        let is_module = |path: &&PathBuf| path.extension().is_none_or(|it| it == "rs");
+        let (count, name) = (entries.iter().filter(is_module).count(), folder.display());
         assert!(
             count <= MAX_ENTRIES,
             "{name} has {count} entries: group them by subject"

@@ -1,61 +1,31 @@
-//! The gRPC API: one file per service, and the parts that they share.
+//! The gRPC API: the services, and the parts that they share.
 //!
 //! A method is an async function from a [`Call`] to a response. It knows the API's messages, but
-//! not HTTP, RocksDB or raft. [`services`] builds all services.
+//! not HTTP, RocksDB or raft. [`services()`] builds all services.
 //!
 //! ```text
-//! grpc         the protocol around each call: metadata, framing, deadlines, metrics
-//! api          the table of methods and their permissions
-//! authorizer   identifies callers and checks permissions
+//! grpc/        the protocol around each call: metadata, framing, deadlines, metrics
+//! api          connects each method to its permission and its function
+//! services/    the methods
+//! access/      identifies callers, checks permissions, writes the audit log
 //! validate     rules for requests that need no state
-//! reader       chooses the thread for a read
-//! list         sends long responses, within the budget of `memory`
+//! responses/   chooses the thread for a read, and sends long responses within a memory budget
 //! status       the table from errors to gRPC statuses
 //! ```
 
+mod access;
 mod api;
-mod audit;
-mod auth;
-mod authorizer;
-mod blocking;
-mod caller;
-mod cluster;
-mod console;
-mod contenders;
-mod deferred;
-mod election;
-mod fields;
 mod grpc;
-mod guarded_read;
-mod hashing;
 mod header;
-mod health;
-mod keep_alive;
-mod kv;
-mod lease;
-mod lease_time;
-mod list;
-mod lock;
-mod maintenance;
-mod memory;
-mod metered;
-mod peer_calls;
 mod quota;
-mod range_stream;
-mod reader;
-mod reflection;
-mod renewal;
-mod reservation;
+mod responses;
+mod services;
 mod slow_calls;
-mod snapshot;
-mod space;
 pub mod status;
 #[cfg(test)]
 mod tests;
 mod timing;
 pub mod validate;
-mod watch;
-mod watches;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,36 +46,36 @@ use crate::state::machine::Published;
 use crate::state::mvcc::Store;
 use crate::state::storage::Engine;
 use crate::state::watch::Hub;
+use access::audit::Auditor;
+pub use access::authorizer::{Authorizer, Principal};
+pub use access::caller::{Call, Caller};
+pub use access::guarded_read::{ReadRefusal, ReadRequest, guarded_read};
+use access::guarded_watch::Watches;
+pub use access::guarded_watch::end_denied;
 use api::Api;
-use audit::Auditor;
-use auth::AuthService;
-pub use authorizer::{Authorizer, Principal};
-pub use blocking::{max_readers, max_turns};
-pub use caller::{Call, Caller};
-use cluster::ClusterService;
-use console::ConsoleService;
-use contenders::Contenders;
 use grpc::Leadership;
 pub use grpc::{GrpcConnection, GrpcServices};
-pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
-use hashing::Hashing;
 use header::HeaderSource;
-use health::HealthService;
-pub use keep_alive::renew_in_order;
-use kv::KvService;
-use lease::LeaseService;
-use lease_time::LeaseTimes;
-use maintenance::MaintenanceService;
-use memory::MemoryBudget;
-pub use peer_calls::LocalPeerCalls;
-use reader::KvReader;
-use reflection::ReflectionService;
-pub use renewal::renew_as_leader;
-use snapshot::Snapshots;
-use space::SpaceService;
-use watch::WatchService;
-use watches::Watches;
-pub use watches::end_denied;
+pub use responses::blocking::{max_readers, max_turns};
+use responses::memory::MemoryBudget;
+use responses::reader::KvReader;
+use services::auth::AuthService;
+use services::cluster::ClusterService;
+use services::console::ConsoleService;
+use services::contenders::Contenders;
+use services::health::HealthService;
+use services::kv::KvService;
+use services::lease::LeaseService;
+pub use services::lease::keep_alive::renew_in_order;
+pub use services::lease::renewal::renew_as_leader;
+use services::lease::time::LeaseTimes;
+use services::maintenance::MaintenanceService;
+use services::maintenance::hashing::Hashing;
+use services::maintenance::snapshot::Snapshots;
+pub use services::peer_calls::LocalPeerCalls;
+use services::reflection::ReflectionService;
+use services::space::SpaceService;
+use services::watch::WatchService;
 
 /// The etcd version that we report. Clients enable features based on it (CLI-5, CLI-18).
 pub const SERVER_VERSION: &str = "3.7.4";
@@ -188,7 +158,9 @@ pub fn services_within(
         // Registers the histogram, so that it appears before the first call.
         method.seconds();
     }
-    tokio::spawn(watches::cancel_suspended(Arc::downgrade(&handles.hub)));
+    tokio::spawn(access::guarded_watch::cancel_suspended(Arc::downgrade(
+        &handles.hub,
+    )));
     let turns = max_turns(memory_bytes);
     let api = Arc::new(handles.api(turns));
     let for_peers = LocalPeerCalls {

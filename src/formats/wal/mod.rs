@@ -35,6 +35,7 @@ mod disk;
 mod error;
 mod index;
 mod log;
+pub(crate) mod raft_engine;
 mod reader;
 mod record;
 mod recovery;

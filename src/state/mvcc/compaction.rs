@@ -16,8 +16,8 @@
 //! `Current` has no history and is not touched. Each remaining log row contains the record that it
 //! replaced, so it does not depend on any removed row.
 
-use super::meta;
 use super::revision::{NEVER_COMPACTED, Revision};
+use super::rows::meta;
 use super::shared::Shared;
 use crate::metrics;
 use crate::state::storage::{Batch, Bounds, Column, Generation, StorageError, keys};

@@ -37,74 +37,48 @@
 //!
 //! # Files
 //!
-//! | job | in reading order |
+//! | module | job |
 //! |---|---|
-//! | get | `store`, `key_cache`, `select` |
-//! | list | `view`, `select`, `source`, then `current` or `history` with `shortcuts` |
-//! | count | `counts`; at old revisions `past_counts` and `counted_ranges` |
-//! | measure and limit prefixes | `size`, `usage`, `counts`, `history_sizes`, `quotas` |
-//! | write | `staged` (one command), `pending` (one batch), `writer` (the commit), `shared` |
-//! | large values and deletions | `values`, `unread`, `sweep` |
-//! | watch, compact | `events`, `compaction` |
-//! | the whole store | `changes`, `hash`, `load`, `check` |
-//! | byte formats | `record`, `log_row`, `meta`, `change` (etcd's format) |
+//! | `store` | the entry point for readers |
+//! | `shared` | what the writer publishes to readers |
+//! | `writing/` | stages commands and commits them |
+//! | `reading/` | ranges at any revision, and events |
+//! | `indexes/` | caches, counts and sizes |
+//! | `rows/` | the byte formats |
+//! | `compaction` | removes the rows that are no longer readable |
+//! | `whole_store/` | scans, hashes, loads and checks all rows |
 
 mod buffer;
-mod change;
-mod changes;
-mod check;
 mod compaction;
-mod counted_ranges;
-mod counts;
-mod current;
 mod error;
-mod events;
-mod hash;
-mod history;
-mod history_sizes;
-mod key_cache;
-mod key_state;
-mod load;
-mod log_row;
-mod meta;
-mod past_counts;
-mod pending;
-mod quotas;
+mod indexes;
 pub mod range;
-mod record;
+mod reading;
 mod revision;
-mod select;
+mod rows;
 mod shared;
-mod shortcuts;
-mod size;
-mod source;
-mod staged;
 mod store;
-mod sweep;
 #[cfg(test)]
 mod tests;
-mod unread;
-mod usage;
-mod values;
-mod view;
-mod writer;
+mod whole_store;
+mod writing;
 
-pub use change::{Change, ChangeKey, FoundChange};
-pub use changes::Changes;
-pub use check::Checked;
 pub use error::ReadError;
-pub use events::{Event, EventKind, EventsPage, EventsRequest, RevisionEvents};
-pub use hash::HashKv;
-pub use load::{Earlier, Loader};
-pub(crate) use meta::applied_in;
-pub use meta::put_applied;
-pub use quotas::QuotaError;
-pub(crate) use quotas::{put_quota, quotas_in};
 pub use range::{KeyRange, RangeEnd, prefix_range};
-pub use select::{RangeProgress, RangeResult};
-pub use staged::{Previous, Staged};
+pub use reading::events::{Event, EventKind, EventsPage, EventsRequest, RevisionEvents};
+pub use reading::select::{RangeProgress, RangeResult};
+pub use reading::unread::Unread;
+pub use reading::view::{Reads, View};
+pub use rows::etcd_row::{Change, ChangeKey, FoundChange};
+pub(crate) use rows::meta::applied_in;
+pub use rows::meta::put_applied;
 pub use store::{DeletionSize, Store};
-pub use sweep::ChangedKeys;
-pub use unread::Unread;
-pub use view::{Reads, View};
-pub use writer::Writer;
+pub use whole_store::check::Checked;
+pub use whole_store::hash::HashKv;
+pub use whole_store::load::{Earlier, Loader};
+pub use whole_store::scan::Changes;
+pub use writing::quotas::QuotaError;
+pub(crate) use writing::quotas::{put_quota, quotas_in};
+pub use writing::staged::{Previous, Staged};
+pub use writing::sweep::ChangedKeys;
+pub use writing::writer::Writer;

@@ -4,13 +4,13 @@
 //! *view* is a consistent read of the store. A *sweep* is the part of a very large deletion that is
 //! written to RocksDB before the deletion commits.
 
-use super::counted_ranges::CountedRanges;
-use super::counts::Counts;
-use super::history_sizes::HistorySizes;
-use super::key_cache::KeyCache;
-use super::past_counts::PastCounts;
-use super::quotas::Quotas;
+use super::indexes::counted_ranges::CountedRanges;
+use super::indexes::counts::Counts;
+use super::indexes::history_sizes::HistorySizes;
+use super::indexes::key_cache::KeyCache;
+use super::indexes::past_counts::PastCounts;
 use super::revision::NEVER_COMPACTED;
+use super::writing::quotas::Quotas;
 use crate::state::storage::{Engine, Generation};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::RwLock;

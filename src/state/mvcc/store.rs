@@ -1,16 +1,17 @@
 //! The entry point for readers of the key space. A *view* is a consistent read that is backed by a
 //! RocksDB snapshot.
 
-use super::changes::Changes;
-use super::record::current_row;
+use super::indexes::size::Size;
+use super::indexes::usage::UsageReader;
+use super::reading::events;
+use super::reading::select::{self, OnProgress};
+use super::reading::values::Values;
 use super::revision::FIRST_MAIN;
-use super::select::{self, OnProgress};
+use super::rows::record::current_row;
 use super::shared::Shared;
-use super::size::Size;
-use super::usage::UsageReader;
-use super::values::Values;
+use super::whole_store::hash;
+use super::whole_store::scan::Changes;
 use super::{EventsPage, EventsRequest, HashKv, KeyRange, RangeResult, ReadError, View, Writer};
-use super::{events, hash};
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse};
 use crate::state::storage::{

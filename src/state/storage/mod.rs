@@ -9,47 +9,42 @@
 //! restores those batches, because an entry is not trimmed until its changes have been flushed.
 
 mod batch;
-mod bulk;
-mod checkpoint;
 mod columns;
+mod copies;
 pub mod data_dir;
 mod disk;
 mod engine;
 mod error;
 mod generation;
 pub mod keys;
-mod live_copy;
-mod manifest;
+mod loading;
 mod options;
 mod read;
 mod rewrite;
-mod runs;
 mod sizes;
-mod sorter;
 mod state_dirs;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod work;
-mod write_behind;
 
 pub use batch::{Batch, MetaRows};
-pub(crate) use bulk::Bulk;
 pub use columns::Column;
+pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
 pub(crate) use disk::{MIN_FREE_BYTES, free_bytes, used_bytes};
 pub use engine::Engine;
 pub(crate) use engine::NextState;
 pub use error::{OpenError, StorageError};
 pub(crate) use generation::Generation;
-pub use live_copy::{HeldFiles, Hold, IncompleteState};
+pub(crate) use loading::bulk::Bulk;
+pub(crate) use loading::sorter::{RowHead, Sorted, Sorter};
+pub(crate) use loading::write_behind::WriteBehind;
 pub use options::Settings;
 pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value};
 pub use rewrite::{RewriteError, RewriteScope};
 pub use sizes::EngineStats;
-pub(crate) use sorter::{RowHead, Sorted, Sorter};
 pub(crate) use state_dirs::remove_dir;
-pub(crate) use write_behind::WriteBehind;
 #[cfg(test)]
 pub(crate) use {
     tests::{MemoryRows, copy_dir},

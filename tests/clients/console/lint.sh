@@ -18,6 +18,6 @@ if ! cmp --silent "$here/package-lock.json" "$tools/installed"; then
     (cd "$tools" && npm ci --silent --ignore-scripts --no-audit --no-fund && cp package-lock.json installed)
 fi
 PATH=$tools/node_modules/.bin:$PATH
-tsc --noEmit --strict --allowJs --checkJs --target es2023 "$page"/*.js "$page"/*.d.ts
+tsc --noEmit --strict --allowJs --checkJs --target es2023 "$page"/scripts/*.js "$page"/scripts/*.d.ts
 cd "$here"
 biome check --error-on-warnings "${@:2}" "$page" ./*.js

@@ -90,7 +90,8 @@ scenario("a tour of all views", { size: 3, isSecure: true }, async ({ tab, page,
 
 test("the page has less than 60 kB, with each file compressed separately", (context) => {
   const folder = join(repository, "src/api/web/console/page");
-  const bytes = readdirSync(folder).reduce((sum, name) => sum + gzipSync(readFileSync(join(folder, name))).length, 0);
+  const names = readdirSync(folder, { recursive: true }).filter((name) => name.includes("."));
+  const bytes = names.reduce((sum, name) => sum + gzipSync(readFileSync(join(folder, name))).length, 0);
   context.diagnostic(`${bytes} bytes`);
   assert(bytes < 60_000);
 });

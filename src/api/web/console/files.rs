@@ -9,17 +9,18 @@ use http::header;
 use crate::net::response::not_found;
 
 macro_rules! files {
-    ($($content_type:literal: $($name:literal)*;)*) => {
+    ($($content_type:literal in $folder:literal: $($name:literal)*;)*) => {
         const FILES: &[(&str, &str, &str)] =
-            &[$($(($name, $content_type, include_str!(concat!("page/", $name))),)*)*];
+            &[$($(($name, $content_type, include_str!(concat!($folder, $name))),)*)*];
     };
 }
 
+// All files are served side by side, whatever their folder.
 files! {
-    "text/html; charset=utf-8": "index.html";
-    "text/css; charset=utf-8": "style.css";
-    "image/svg+xml": "icon.svg";
-    "text/javascript; charset=utf-8":
+    "text/html; charset=utf-8" in "page/": "index.html";
+    "text/css; charset=utf-8" in "page/": "style.css";
+    "image/svg+xml" in "page/": "icon.svg";
+    "text/javascript; charset=utf-8" in "page/scripts/":
         "api.js" "bytes.js" "cluster.js" "diff.js" "dom.js" "editor.js" "format.js" "history.js"
         "key.js" "keys.js" "kubernetes.js" "leases.js" "live.js" "login.js" "main.js" "route.js"
         "search.js" "tree.js" "users.js" "value.js";

@@ -5,7 +5,6 @@
 //! install, or in a copy of a live directory. In that case the log is emptied, and continues from
 //! the store's applied index. This is safe because the store contains only committed entries.
 
-mod raft_engine;
 #[cfg(test)]
 mod tests;
 
@@ -14,10 +13,10 @@ use std::sync::Arc;
 use super::error::ConsensusStartError;
 use super::replica::{Recovered, StoredLog};
 use crate::formats::entries::adding_founder;
+use crate::formats::wal::raft_engine::OldFiles;
 use crate::formats::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::members::FIRST_APPLIED;
-use raft_engine::OldFiles;
 
 /// Opens, converts or creates a member's log. `applied` is the index and term of the last entry
 /// that the store has applied, and `members` is the store's member list, sorted by id. See

@@ -6,7 +6,7 @@ use crate::proto::client::mvccpb::Event;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::proto::space::Quota;
-use crate::state::mvcc::sweep::SWEEP_AFTER;
+use crate::state::mvcc::writing::sweep::SWEEP_AFTER;
 use crate::state::mvcc::{
     EventKind, EventsRequest, HashKv, KeyRange, QuotaError, ReadError, Reads, RevisionEvents, View,
 };

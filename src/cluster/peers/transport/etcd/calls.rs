@@ -17,7 +17,7 @@ use prost_types::Timestamp;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::bodies::{
+use super::call_encoding::{
     HashJson, LEARNER_NOT_READY, NOT_LEARNER, ProbeJson, RevisionJson, TimeToLiveAnswer,
     TimeToLiveQuestion, VersionJson, members_from_json, to_json,
 };

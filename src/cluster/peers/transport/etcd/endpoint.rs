@@ -17,7 +17,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-use super::bodies::{
+use super::call_encoding::{
     HashJson, LEARNER_NOT_READY, NOT_LEARNER, ProbeJson, RevisionJson, TimeToLiveAnswer,
     TimeToLiveQuestion, to_json,
 };

@@ -8,7 +8,7 @@ use http::{HeaderMap, Method, StatusCode};
 use tokio::task::JoinSet;
 use tonic::body::Body;
 
-use super::bodies::members_from_json;
+use super::call_encoding::members_from_json;
 use super::calls::accepted;
 use super::{EtcdLink, header};
 use crate::cluster::peers::transport::handshake;

@@ -26,12 +26,12 @@
 //! | `tunnel` | stele's own calls, to a peer that runs stele behind an HTTP/1.1 proxy |
 //! | `withholding` | the entries that etcd must not get |
 //! | `codec` | the encoding of messages in streams |
-//! | `body` | reading a body in parts |
-//! | `bodies` | the JSON and protobuf bodies of calls |
+//! | `body_reader` | reading a body in parts |
+//! | `call_encoding` | the JSON and protobuf bodies of calls |
 //! | `joining` | asking the peers before this member takes part in the cluster |
 
-mod bodies;
-mod body;
+mod body_reader;
+mod call_encoding;
 mod calls;
 mod codec;
 mod endpoint;
@@ -47,7 +47,7 @@ mod withholding;
 
 use std::time::Duration;
 
-pub use body::BodyReader;
+pub use body_reader::BodyReader;
 pub(super) use endpoint::service;
 pub use joining::{PeerInquiry, members_of};
 pub use link::EtcdLink;

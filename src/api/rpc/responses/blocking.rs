@@ -1,0 +1,90 @@
+//! Work that takes too long for the threads that serve calls.
+
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tonic::{Result, Status};
+
+use crate::api::rpc::status;
+
+/// A long task can need a few hundred megabytes, and the allocator holds on to each thread's freed
+/// memory for a few seconds.
+const BYTES_PER_TURN: usize = 1 << 30;
+
+/// How many long tasks of one kind may run at once: [`max_readers`], but only one per GiB of the
+/// member's memory limit. Every limit on work that needs much memory comes from here.
+pub fn max_turns(memory_bytes: Option<usize>) -> usize {
+    memory_bytes
+        .map_or(usize::MAX, |bytes| bytes / BYTES_PER_TURN)
+        .clamp(1, max_readers())
+}
+
+/// How many processors long tasks of one kind may use: half of them, but at least one.
+pub fn max_readers() -> usize {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    (processors / 2).max(1)
+}
+
+/// Runs `work` in the serving runtime's pool for blocking work.
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    spawn_on(&Handle::current(), work).await
+}
+
+/// Starts `work` at once, in the blocking pool of `runtime`.
+pub(crate) fn spawn_on<T, F>(
+    runtime: &Handle,
+    work: F,
+) -> impl Future<Output = Result<T>> + use<T, F>
+where
+    T: Send + 'static,
+    F: FnOnce() -> Result<T> + Send + 'static,
+{
+    let task = runtime.spawn_blocking(work);
+    // Fails if the work panicked or the runtime is stopping.
+    async { task.await.map_err(|_| status::STOPPED)? }
+}
+
+/// Runs `work` with a permit from the semaphore `turn`. The permit is held until the work ends,
+/// even if the caller gives up.
+pub(crate) async fn in_turn<T: Send + 'static>(
+    turn: &Arc<Semaphore>,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let turn = turn.clone().acquire_owned().await;
+    let turn = turn.map_err(|_| Status::from(status::STOPPED))?;
+    run_blocking(move || {
+        let _turn = turn;
+        work()
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::sync_channel;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn abandoned_work_keeps_its_turn() {
+        let turn = Arc::new(Semaphore::new(1));
+        let (end, has_ended) = sync_channel::<()>(1);
+        let long = in_turn(&turn, move || {
+            // Blocks until the sender is dropped.
+            let _ = has_ended.recv();
+            Ok(())
+        });
+        // The caller gives up once the work has started.
+        assert!(long.now_or_never().is_none());
+        let mut next = Box::pin(in_turn(&turn, || Ok(7)));
+        assert!(next.as_mut().now_or_never().is_none());
+        assert_eq!(turn.available_permits(), 0);
+        drop(end);
+        assert_eq!(next.await.unwrap(), 7);
+    }
+}

@@ -1,0 +1,117 @@
+//! Lists whose large values stay in the store until they are sent.
+//!
+//! A message's length can be computed without reading these values, so a long response needs little
+//! memory. Until the values are read, the response holds a *view* of the store: a RocksDB snapshot.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tonic::Result;
+
+use super::blocking::spawn_on;
+use super::fields::{field_bytes, put_field_head};
+use crate::api::rpc::grpc::Pipe;
+use crate::state::mvcc::Unread;
+
+/// Large values are read in blocks of this size, which take a few milliseconds each.
+const BLOCK_BYTES: usize = 1 << 20;
+
+/// An open view keeps the store from removing old data. The view is therefore released if the
+/// client takes longer than this to read one block or chunk.
+pub(crate) const MAX_VIEW_WAIT: Duration =
+    Duration::from_millis(if cfg!(test) { 10 } else { 5000 });
+
+/// The records of all lists of one message.
+pub(super) struct Deferred {
+    /// The lists that are not sent yet, in the message's order, each with its encoded size.
+    lists: VecDeque<(Unread, usize)>,
+    /// False if the records are too large to be in memory all at once.
+    pub(super) may_read_all: bool,
+    /// Whether the client has taken longer than [`MAX_VIEW_WAIT`] for a block.
+    is_slow: bool,
+    long_reads: Handle,
+}
+
+impl Deferred {
+    /// Blocks while it sums the record sizes.
+    pub(crate) fn new(lists: impl IntoIterator<Item = Unread>, long_reads: Handle) -> Deferred {
+        let with_size = |unread: Unread| {
+            let bytes = unread.lens().map(field_bytes).sum();
+            (unread, bytes)
+        };
+        Deferred {
+            lists: lists.into_iter().map(with_size).collect(),
+            may_read_all: true,
+            is_slow: false,
+            long_reads,
+        }
+    }
+
+    /// The encoded size of each list.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = usize> {
+        self.lists.iter().map(|(_, bytes)| *bytes)
+    }
+
+    /// Whether deferring is worthwhile: there are large values, and at least `min_bytes` in total.
+    pub(super) fn is_large(&self, min_bytes: usize) -> bool {
+        self.sizes().sum::<usize>() >= min_bytes
+            && self.lists.iter().any(|(unread, _)| unread.has_large())
+    }
+
+    /// Reads the next list into memory, on the caller's thread.
+    pub(super) fn read_next(&mut self) -> Result<Vec<Bytes>> {
+        Ok(self.next().read_all()?)
+    }
+
+    /// Like [`Deferred::read_next`], but in the pool for long reads.
+    pub(super) async fn read_next_in_pool(&mut self) -> Result<Vec<Bytes>> {
+        let unread = self.next();
+        spawn_on(&self.long_reads, || Ok(unread.read_all()?)).await
+    }
+
+    /// Sends the next list, reading one block ahead. Once the client is slow, this reads all blocks
+    /// without waiting, so that the view can be released. Their memory is already reserved.
+    pub(super) async fn send_next(&mut self, field: u32, pipe: &Pipe) -> Result<()> {
+        let list = self.next();
+        let read = |unread: Unread| {
+            (!unread.is_empty())
+                .then(|| spawn_on(&self.long_reads, move || read_block(unread, field)))
+        };
+        let mut next = read(list);
+        while let Some(reading) = next {
+            let (block, rest) = reading.await?;
+            next = read(rest);
+            if !self.may_read_all {
+                pipe.writable().await;
+            } else if !self.is_slow {
+                self.is_slow = timeout(MAX_VIEW_WAIT, pipe.writable()).await.is_err();
+            }
+            pipe.write(block);
+        }
+        Ok(())
+    }
+
+    fn next(&mut self) -> Unread {
+        let (unread, _) = self.lists.pop_front().expect("every list is deferred");
+        unread
+    }
+}
+
+fn read_block(mut unread: Unread, field: u32) -> Result<(Bytes, Unread)> {
+    let (mut count, mut bytes) = (0, 0);
+    for len in unread.lens() {
+        (count, bytes) = (count + 1, bytes + field_bytes(len));
+        if bytes >= BLOCK_BYTES {
+            break;
+        }
+    }
+    let mut block = Vec::with_capacity(bytes);
+    unread.visit(count, &mut |record| {
+        put_field_head(&mut block, field, record.len());
+        block.extend_from_slice(record);
+    })?;
+    Ok((block.into(), unread))
+}

@@ -1,0 +1,225 @@
+//! The memory budget for large responses (`--stele-max-inflight-bytes`).
+//!
+//! A large read waits for a turn (a concurrency permit), then reserves its estimated size. The
+//! response keeps the reservation until its last byte is sent or the client stops reading. A read
+//! never waits for memory while it holds a reservation, so there is no deadlock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{AcquireError, Semaphore};
+use tonic::Result;
+
+use super::list::ListResponse;
+use super::reservation::{LARGE_BYTES, Reservation, take_up_to};
+use crate::api::rpc::status;
+
+/// A quarter of the budget is kept for responses up to this size, so that they never wait
+/// behind lists of the whole store.
+const MEDIUM_BYTES: usize = 1 << 20;
+
+const BYTES_PER_PERMIT: usize = 1 << 10;
+
+pub(crate) struct MemoryBudget {
+    medium: Portion,
+    huge: Portion,
+    /// How long a read waits for a turn, and then for memory.
+    max_wait: Duration,
+}
+
+struct Portion {
+    turns: Semaphore,
+    free: Arc<Semaphore>,
+    permits: usize,
+}
+
+impl MemoryBudget {
+    pub(crate) fn new(bytes: usize, turns: usize, max_wait: Duration) -> MemoryBudget {
+        let portion = |bytes: usize| {
+            let permits = (bytes / BYTES_PER_PERMIT).clamp(1, u32::MAX as usize);
+            Portion {
+                turns: Semaphore::new(turns),
+                free: Arc::new(Semaphore::new(permits)),
+                permits,
+            }
+        };
+        MemoryBudget {
+            medium: portion(bytes / 4),
+            huge: portion(bytes - bytes / 4),
+            max_wait,
+        }
+    }
+
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        let (portion, permits) = self.portion(bytes);
+        let held = portion.free.clone().try_acquire_many_owned(permits as u32);
+        Some(Reservation(Some(held.ok()?)))
+    }
+
+    /// Reserves memory for a response without waiting. If too little is free, drops the response
+    /// and returns its size.
+    pub(crate) fn try_hold<M>(
+        &self,
+        mut response: ListResponse<M>,
+    ) -> Result<ListResponse<M>, usize> {
+        if !self.fit(&mut response) {
+            response.memory = self.try_reserve(response.bytes).ok_or(response.bytes)?;
+        }
+        Ok(response)
+    }
+
+    /// Runs `reading` once there is memory for about `expected_bytes`.
+    ///
+    /// # Errors
+    /// `TOO_MANY_REQUESTS` if the wait is too long.
+    pub(crate) async fn hold<M>(
+        &self,
+        expected_bytes: usize,
+        reading: impl Future<Output = Result<ListResponse<M>>>,
+    ) -> Result<ListResponse<M>> {
+        let (portion, _) = self.portion(expected_bytes);
+        let _turn = self.in_time(portion.turns.acquire()).await?;
+        let memory = self.reserve(expected_bytes).await?;
+        let mut response = reading.await?;
+        response.memory = memory;
+        if !self.fit(&mut response) {
+            response.memory = self.reserve(response.bytes).await?;
+        }
+        Ok(response)
+    }
+
+    /// Reads a response whose size cannot be estimated, then reserves its memory. If too little is
+    /// free, the response is dropped and read again later, so a waiting caller holds no memory.
+    pub(crate) async fn hold_or_repeat<M, Reading>(
+        &self,
+        read: impl Fn() -> Reading,
+    ) -> Result<ListResponse<M>>
+    where
+        Reading: Future<Output = Result<ListResponse<M>>>,
+    {
+        match self.try_hold(read().await?) {
+            Ok(response) => Ok(response),
+            Err(bytes) => Box::pin(self.hold(bytes, read())).await,
+        }
+    }
+
+    /// Reserves memory for a write's response. The write is already applied, so it can be neither
+    /// refused nor repeated. If too little is free, reserves all that is left.
+    pub(crate) fn hold_anyway<M>(&self, mut response: ListResponse<M>) -> ListResponse<M> {
+        if response.bytes >= LARGE_BYTES {
+            let (portion, permits) = self.portion(response.bytes);
+            response.memory = Reservation(Some(take_up_to(&portion.free, permits)));
+        }
+        response
+    }
+
+    /// Shrinks the reservation to the response's size. If the reservation is too small, releases it
+    /// and returns false. Waiting for more memory while holding some could deadlock.
+    fn fit<M>(&self, response: &mut ListResponse<M>) -> bool {
+        let held = response.memory.0.take();
+        if response.bytes < LARGE_BYTES {
+            return true;
+        }
+        let (_, permits) = self.portion(response.bytes);
+        response.memory.0 = held.and_then(|mut held| held.split(permits));
+        response.memory.0.is_some()
+    }
+
+    async fn reserve(&self, bytes: usize) -> Result<Reservation> {
+        let (portion, permits) = self.portion(bytes);
+        let waiting = portion.free.clone().acquire_many_owned(permits as u32);
+        Ok(Reservation(Some(self.in_time(waiting).await?)))
+    }
+
+    /// Returns the portion of the budget that serves a response of this size, and the number of
+    /// permits to take. A response larger than the portion takes all of its permits.
+    fn portion(&self, bytes: usize) -> (&Portion, usize) {
+        let portion = match bytes {
+            ..=MEDIUM_BYTES => &self.medium,
+            _ => &self.huge,
+        };
+        (
+            portion,
+            bytes.div_ceil(BYTES_PER_PERMIT).min(portion.permits),
+        )
+    }
+
+    async fn in_time<T>(
+        &self,
+        waiting: impl Future<Output = Result<T, AcquireError>>,
+    ) -> Result<T> {
+        match tokio::time::timeout(self.max_wait, waiting).await {
+            Ok(permit) => Ok(permit.expect("the semaphores are never closed")),
+            Err(_) => Err(status::TOO_MANY_REQUESTS.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// 12 MiB for huge responses and 4 MiB for medium ones. Reads do not wait.
+    fn budget() -> MemoryBudget {
+        MemoryBudget::new(16 * MIB, 1, Duration::ZERO)
+    }
+
+    fn response(mib: usize) -> ListResponse<()> {
+        let mut response = ListResponse::new(());
+        response.bytes = mib * MIB;
+        response
+    }
+
+    async fn read(budget: &MemoryBudget, expected_mib: usize, mib: usize) -> Option<Reservation> {
+        let reading = async {
+            tokio::task::yield_now().await;
+            Ok(response(mib))
+        };
+        let outcome = budget.hold(expected_mib * MIB, reading).await;
+        let check =
+            |error: tonic::Status| assert_eq!(error.message(), status::TOO_MANY_REQUESTS.text);
+        Some(outcome.map_err(check).ok()?.memory)
+    }
+
+    #[tokio::test]
+    async fn a_response_takes_its_real_size_whatever_was_expected() {
+        let budget = budget();
+        for expected in [0, 4, 8, 40] {
+            let _held = read(&budget, expected, 8).await.unwrap();
+            assert!(read(&budget, expected, 5).await.is_none());
+            assert!(read(&budget, 4, 4).await.is_some());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_response_larger_than_the_budget_excludes_only_huge_ones() {
+        let budget = budget();
+        let held = read(&budget, 40, 40).await.unwrap();
+        assert!(read(&budget, 2, 2).await.is_none());
+        assert!(read(&budget, 1, 1).await.is_some());
+        drop(held);
+        let _other = read(&budget, 2, 2).await.unwrap();
+        assert!(read(&budget, 40, 40).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn reads_that_outgrow_their_estimates_do_not_deadlock() {
+        for turns in [1, 3] {
+            let budget = MemoryBudget::new(16 * MIB, turns, Duration::from_secs(60));
+            let grow = async || assert!(read(&budget, 4, 8).await.is_some());
+            tokio::join!(grow(), grow(), grow(), grow());
+        }
+    }
+
+    #[test]
+    fn finished_reads_need_no_turn_and_writes_are_never_refused() {
+        let mut budget = budget();
+        budget.huge.turns = Semaphore::new(0);
+        let _read = budget.try_hold(response(8)).unwrap();
+        assert_eq!(budget.try_hold(response(8)).err(), Some(8 * MIB));
+        let _written = [8, 8].map(|mib| budget.hold_anyway(response(mib)));
+        assert_eq!(budget.huge.free.available_permits(), 0);
+    }
+}

@@ -1,0 +1,129 @@
+//! Read-only transactions that stop when they have read too much.
+//!
+//! A request does not reveal how large the values are, so bytes are counted as they are read.
+//! [`super::reader`] sets the limits and picks the thread on which a stopped transaction is
+//! retried.
+
+use std::cell::{Cell, RefCell};
+use std::ops::ControlFlow;
+
+use tonic::Result;
+
+use crate::proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
+use crate::proto::mvccpb::KeyValue;
+use crate::state::machine::txn;
+use crate::state::mvcc::{RangeResult, ReadError, Reads, Store, Unread, View};
+
+/// Finding a record takes about as long as copying this many bytes.
+const RECORD_COST_BYTES: usize = 256;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    /// The total size of the records returned so far. They may all be in memory at once.
+    pub(super) held_bytes: usize,
+    /// A measure of the time spent: `held_bytes`, plus the values read for compares, plus a
+    /// fixed cost per record.
+    pub(super) work_bytes: usize,
+}
+
+impl Usage {
+    fn plus(self, records: usize, bytes: usize) -> Usage {
+        Usage {
+            held_bytes: self.held_bytes + bytes,
+            work_bytes: self.work_bytes + bytes + records * RECORD_COST_BYTES,
+        }
+    }
+}
+
+/// A response whose ranges have no records yet, and the records of each range.
+pub(super) type UnreadTxn = (TxnResponse, Vec<Unread>);
+
+/// Answers `request`. If `is_too_much` stops the read, returns the usage at that point instead.
+pub(super) fn read_txn(
+    store: &Store,
+    request: &TxnRequest,
+    is_too_much: impl Fn(Usage) -> bool,
+) -> Result<Result<UnreadTxn, Usage>> {
+    let view = MeteredView {
+        view: store.view()?,
+        is_too_much,
+        usage: Cell::default(),
+        stopped_at: Cell::default(),
+        lists: RefCell::default(),
+    };
+    let outcome = txn::read_only(&view, request);
+    Ok(match view.stopped_at.get() {
+        // The outcome is wrong, because the view returned no keys once it reached its limit.
+        Some(usage) => Err(usage),
+        None => Ok((outcome?, view.lists.take())),
+    })
+}
+
+pub(crate) fn stop_if(condition: bool) -> ControlFlow<()> {
+    match condition {
+        true => ControlFlow::Break(()),
+        false => ControlFlow::Continue(()),
+    }
+}
+
+/// A view that counts what it reads. Once the limit is reached, all reads return no keys.
+struct MeteredView<F> {
+    view: View,
+    is_too_much: F,
+    usage: Cell<Usage>,
+    stopped_at: Cell<Option<Usage>>,
+    /// The records of each range, which `range` leaves out of its result.
+    lists: RefCell<Vec<Unread>>,
+}
+
+impl<F: Fn(Usage) -> bool> MeteredView<F> {
+    fn check(&self, usage: Usage) -> ControlFlow<()> {
+        if self.stopped_at.get().is_none() && (self.is_too_much)(usage) {
+            self.stopped_at.set(Some(usage));
+        }
+        stop_if(self.stopped_at.get().is_some())
+    }
+}
+
+impl<F: Fn(Usage) -> bool> Reads for MeteredView<F> {
+    fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
+        let before = self.usage.get();
+        if self.check(before).is_break() {
+            return Ok(RangeResult::default());
+        }
+        let (result, unread) = self.view.range_unread(request, &mut |so_far| {
+            self.check(before.plus(so_far.records, so_far.bytes))
+        })?;
+        let add = |usage: Usage, bytes| usage.plus(1, bytes);
+        self.usage.set(unread.lens().fold(before, add));
+        self.lists.borrow_mut().push(unread);
+        Ok(result)
+    }
+
+    fn scan(
+        &self,
+        key: &[u8],
+        range_end: &[u8],
+        needs_values: bool,
+        visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        if self.check(self.usage.get()).is_break() {
+            return Ok(());
+        }
+        self.view.scan(key, range_end, needs_values, &mut |kv| {
+            let mut usage = self.usage.get();
+            self.check(usage)?;
+            usage.work_bytes += RECORD_COST_BYTES + kv.value.len();
+            self.usage.set(usage);
+            visit(kv)
+        })
+    }
+
+    fn revision(&self) -> i64 {
+        self.view.revision()
+    }
+
+    fn compacted_revision(&self) -> i64 {
+        self.view.compacted_revision()
+    }
+}

@@ -1,0 +1,132 @@
+//! The versions of a key, the differences between two revisions, and undoing those differences.
+
+use bytes::Bytes;
+use prost::Message as _;
+use tonic::{Result, Status};
+
+use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS, READ_BYTES};
+use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::status;
+use crate::api::undo::{Repair, Undo, UndoTarget};
+use crate::proto::console::{
+    Difference, DifferencesRequest, DifferencesResponse, RestoreRequest, RestoreResponse,
+    VersionsRequest, VersionsResponse,
+};
+use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, TxnRequest};
+use crate::proto::mvccpb::KeyValue;
+use crate::state::mvcc::{KeyRange, Reads as _, View};
+
+/// The most keys that one call restores. It can exceed `PAGE_ITEMS`, because these keys
+/// are not displayed.
+const RESTORE_KEYS: usize = 1000;
+
+impl ConsoleService {
+    pub(crate) async fn versions(&self, call: Call<VersionsRequest>) -> Result<VersionsResponse> {
+        let VersionsRequest { key, revision } = call.message;
+        let range = (key.clone(), Bytes::new());
+        let read = move |view: &View| Ok(view.versions(&key, revision, PAGE_ITEMS)?);
+        self.read(&call.caller, range, read).await
+    }
+
+    pub(crate) async fn differences(
+        &self,
+        call: Call<DifferencesRequest>,
+    ) -> Result<DifferencesResponse> {
+        let (repairs, next) = self.repairs(&call.caller, call.message, PAGE_ITEMS).await?;
+        let difference = |repair: Repair| Difference {
+            is_created: repair.old.is_none(),
+            is_deleted: repair.mod_revision == 0,
+            key: repair.key,
+        };
+        let differences = repairs.into_iter().map(difference).collect();
+        Ok(DifferencesResponse { differences, next })
+    }
+
+    pub(crate) async fn restore(&self, call: Call<RestoreRequest>) -> Result<RestoreResponse> {
+        let (caller, request) = (call.caller, call.message.differences.unwrap_or_default());
+        let (repairs, next) = self.repairs(&caller, request, RESTORE_KEYS).await?;
+        let settings = &self.cluster.settings;
+        let target = LocalTarget {
+            service: self,
+            caller,
+        };
+        // Use only half of the request size limit, to leave room for the rest of the command.
+        let mut undo = Undo::new(target, settings.max_txn_ops, settings.max_request_bytes / 2);
+        for repair in repairs {
+            undo.push(repair).await?;
+        }
+        let totals = undo.finish().await?;
+        Ok(RestoreResponse {
+            put: totals.put,
+            deleted: totals.deleted,
+            lease_ended: totals.lease_ended,
+            changed_meanwhile: totals.changed_meanwhile,
+            next,
+        })
+    }
+
+    /// One page of differences, and the key at which the next page begins.
+    async fn repairs(
+        &self,
+        caller: &Caller,
+        request: DifferencesRequest,
+        limit: usize,
+    ) -> Result<(Vec<Repair>, Bytes)> {
+        let (from, to) = (request.from_revision, request.to_revision);
+        if !(1..=to).contains(&from) {
+            return Err(status::REVISIONS_OUT_OF_ORDER.into());
+        }
+        let range = (request.key.clone(), request.range_end.clone());
+        let read = move |view: &View| {
+            let range = KeyRange::new(&request.key, &request.range_end);
+            let candidates = view.change_candidates(&range, from, to, limit)?;
+            let (mut repairs, mut page_bytes, mut read_bytes) = (Vec::new(), 0, 0);
+            for key in candidates.keys.into_iter().map(Bytes::from) {
+                if page_bytes > PAGE_BYTES || read_bytes > READ_BYTES {
+                    return Ok((repairs, key));
+                }
+                let (old, new) = (get(view, &key, from)?, get(view, &key, to)?);
+                page_bytes += key.len();
+                read_bytes += old
+                    .iter()
+                    .chain(&new)
+                    .map(|kv| kv.value.len())
+                    .sum::<usize>();
+                repairs.extend(Repair::between(old.as_ref(), new.as_ref()));
+            }
+            Ok((repairs, candidates.next.unwrap_or_default().into()))
+        };
+        self.read(caller, range, read).await
+    }
+}
+
+fn get(view: &View, key: &Bytes, revision: i64) -> Result<Option<KeyValue>> {
+    let request = RangeRequest {
+        key: key.clone(),
+        revision,
+        ..RangeRequest::default()
+    };
+    let kv = view.range(&request)?.kvs.pop().map(KeyValue::decode);
+    Ok(kv.transpose().map_err(|_| status::RECORD_DAMAGED)?)
+}
+
+/// Writes through the KV service, so that permissions and quotas apply.
+struct LocalTarget<'a> {
+    service: &'a ConsoleService,
+    caller: Caller,
+}
+
+impl UndoTarget for LocalTarget<'_> {
+    type Error = Status;
+
+    async fn txn(&mut self, message: TxnRequest) -> Result<bool> {
+        let caller = self.caller.clone();
+        let response = self.service.kv.txn(Call { caller, message }).await?;
+        Ok(response.message.succeeded)
+    }
+
+    async fn has_lease(&mut self, id: i64) -> Result<bool> {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        Ok(self.service.lease.times.time_to_live(request).await?.ttl >= 0)
+    }
+}

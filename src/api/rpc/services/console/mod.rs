@@ -1,0 +1,108 @@
+//! The Console service: the calls that the web console needs besides the public API.
+//!
+//! Reads of keys pass the same barrier and permission check as a Range. They run in the blocking
+//! pool, with limited concurrency, and stop after a bounded amount of work. The browser makes
+//! further calls to get the rest.
+
+mod health;
+mod history;
+mod leases;
+mod search;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tonic::Result;
+
+use super::cluster::ClusterService;
+use super::kv::KvService;
+use super::lease::LeaseService;
+use crate::api::rpc::access::authorizer::{Principal, Right};
+use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::guarded_read::guarded_read;
+use crate::api::rpc::responses::blocking::in_turn;
+use crate::api::rpc::slow_calls::SlowCalls;
+use crate::api::rpc::validate;
+use crate::proto::console::{SessionRequest, SessionResponse, SlowCallsRequest, SlowCallsResponse};
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::state::mvcc::View;
+
+/// A page ends after this many items, which fill a few screens.
+const PAGE_ITEMS: usize = 100;
+
+/// A page also ends once its keys total this size, because a single key can be a megabyte long.
+const PAGE_BYTES: usize = 64 << 10;
+
+/// A page also ends once this many bytes have been read, which takes tens of milliseconds.
+const READ_BYTES: usize = 16 << 20;
+
+pub(crate) struct ConsoleService {
+    kv: Arc<KvService>,
+    lease: Arc<LeaseService>,
+    cluster: Arc<ClusterService>,
+    turns: Arc<Semaphore>,
+    pub(crate) slow_calls: SlowCalls,
+}
+
+impl ConsoleService {
+    pub(crate) fn new(
+        kv: Arc<KvService>,
+        lease: Arc<LeaseService>,
+        cluster: Arc<ClusterService>,
+        turns: usize,
+    ) -> ConsoleService {
+        ConsoleService {
+            slow_calls: SlowCalls::new(cluster.settings.slow_request),
+            turns: Arc::new(Semaphore::new(turns)),
+            kv,
+            lease,
+            cluster,
+        }
+    }
+
+    pub(crate) async fn session(&self, call: Call<SessionRequest>) -> Result<SessionResponse> {
+        let principal = self.require(Right::User, &call.caller).await?;
+        let store = &self.kv.reader.store;
+        Ok(SessionResponse {
+            user: principal.user().unwrap_or_default().to_string(),
+            is_unrestricted: principal.is_unrestricted(),
+            oldest_revision: store.compacted_revision().max(1),
+            revision: store.revision(),
+        })
+    }
+
+    pub(crate) async fn slow_calls(
+        &self,
+        call: Call<SlowCallsRequest>,
+    ) -> Result<SlowCallsResponse> {
+        self.require(Right::Root, &call.caller).await?;
+        let calls = self.slow_calls.newest_first();
+        Ok(SlowCallsResponse { calls })
+    }
+
+    async fn require(&self, right: Right, caller: &Caller) -> Result<Principal> {
+        let principal = self.kv.authorizer.recognise(caller).await?;
+        principal.require(right)?;
+        Ok(principal)
+    }
+
+    /// Checks that the caller has read access to the range, then calls the `read` closure.
+    async fn read<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        (key, range_end): (Bytes, Bytes),
+        read: impl FnOnce(&View) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let range = RangeRequest {
+            key,
+            range_end,
+            ..RangeRequest::default()
+        };
+        validate::range(&range)?;
+        let (kv, store) = (&self.kv, self.kv.reader.store.clone());
+        let read = |_| in_turn(&self.turns, move || read(&store.view()?));
+        let (outcome, _) = guarded_read(&kv.consensus, &kv.authorizer, caller, range, read).await?;
+        outcome
+    }
+}

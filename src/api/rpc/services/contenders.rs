@@ -1,0 +1,380 @@
+//! The queue of keys that implements the Lock and Election services.
+//!
+//! A contender is a caller that wants the lock or the leadership. It puts a key under the
+//! lock's or election's name and attaches the key to a lease. The oldest key under that name
+//! wins. etcd's clients (client/v3/concurrency) use the same keys, so they can share a queue
+//! with these services. The keys are read and written by ordinary calls with the caller's
+//! permissions (LCK-11).
+//!
+//! If a caller disconnects while it waits, its key is deleted. If a waiting caller's key is deleted
+//! or its lease expires, that caller never wins.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Result, Status};
+
+use super::kv::KvService;
+use super::lease::LeaseService;
+use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::guarded_watch::Watches;
+use crate::api::rpc::status::{self, Refusal};
+use crate::cluster::consensus::Consensus;
+use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::response_op::Response as OpResponse;
+use crate::proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
+    ResponseHeader, TxnRequest, TxnResponse,
+};
+use crate::proto::mvccpb::KeyValue;
+use crate::proto::mvccpb::event::EventType;
+use crate::state::machine::command::Origin;
+
+/// TTL of the lease that we grant when the caller passes none (LCK-4).
+const LEASE_SECONDS: i64 = 60;
+
+/// The number of attempts to delete a disconnected caller's key. Lease expiry is the fallback.
+const REMOVALS: usize = 10;
+const REMOVAL_RETRY: Duration = Duration::from_secs(1);
+
+/// Delay before retrying a read that failed because no leader was available.
+pub(super) const RETRY: Duration = Duration::from_millis(50);
+
+pub(crate) struct Contenders {
+    pub(crate) kv: Arc<KvService>,
+    pub(crate) lease: Arc<LeaseService>,
+    pub(crate) watches: Watches,
+    pub(crate) consensus: Consensus,
+    /// Cancelled at shutdown, so that waiting callers retry on another member.
+    pub(crate) shutdown: CancellationToken,
+}
+
+/// A caller in the queue. Dropping a waiting contender before [`Contenders::turn`] finishes deletes
+/// the contender's key.
+pub(crate) struct Contender {
+    pub(crate) key: Bytes,
+    /// The key's create revision, which is its position in the queue.
+    pub(super) created: i64,
+    pub(crate) lease: i64,
+    /// The key's value, if the key already existed.
+    pub(crate) previous: Option<Bytes>,
+    /// Header of the transaction that created or found the key.
+    pub(crate) header: Option<ResponseHeader>,
+    /// Deletes the key on drop. `None` if the caller did not have to wait, or has finished waiting.
+    removal: Option<(Consensus, TxnRequest)>,
+}
+
+impl Drop for Contender {
+    fn drop(&mut self) {
+        // There is no runtime during shutdown. The key is then deleted when its lease expires.
+        if let Some((consensus, txn)) = self.removal.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(remove(consensus, txn));
+        }
+    }
+}
+
+/// Proposes the deletion with the member's own identity, as the caller's token may have expired.
+async fn remove(consensus: Consensus, txn: TxnRequest) {
+    for _ in 0..REMOVALS {
+        match consensus.propose(Origin::Member, txn.clone()).await {
+            Ok(_) => return,
+            Err(error) => {
+                tracing::debug!(%error, "cannot delete a cancelled waiter's key; retrying");
+            }
+        }
+        tokio::time::sleep(REMOVAL_RETRY).await;
+    }
+}
+
+/// Builds the transaction that deletes a contender's key. If `was_there` is true, another call with
+/// the same lease created the key and may hold the lock by now. In that case the key is deleted
+/// only if an older key still exists, which proves that the other call does not hold the lock.
+fn removal(name: &Bytes, key: &Bytes, created: i64, was_there: bool) -> TxnRequest {
+    let delete = if_created_at(key, created, Op::RequestDeleteRange(delete(key)));
+    match was_there {
+        false => delete,
+        true => TxnRequest {
+            compare: vec![none_is_before(name, created)],
+            success: Vec::new(),
+            failure: vec![op(Op::RequestTxn(delete))],
+        },
+    }
+}
+
+impl Contenders {
+    /// Joins the queue under `name`, or finds the lease's existing key (LCK-1 to LCK-4). The same
+    /// transaction finds the head of the queue.
+    ///
+    /// If the future is dropped, the transaction still runs, and the key is deleted afterwards.
+    /// But a key at the head of the queue is kept, because the caller may have retried with the
+    /// same lease and won.
+    pub(super) async fn enter(
+        self: &Arc<Self>,
+        caller: &Caller,
+        name: &Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Contender> {
+        let joining = Arc::clone(self).join(caller.clone(), name.clone(), lease, value);
+        // The task fails if it panics or the runtime shuts down.
+        tokio::spawn(joining).await.map_err(|_| status::STOPPED)?
+    }
+
+    async fn join(
+        self: Arc<Self>,
+        caller: Caller,
+        name: Bytes,
+        mut lease: i64,
+        value: Bytes,
+    ) -> Result<Contender> {
+        if lease == 0 {
+            let (caller, ttl) = (caller.clone(), LEASE_SECONDS);
+            let message = LeaseGrantRequest { ttl, id: 0 };
+            lease = self.lease.lease_grant(Call { caller, message }).await?.id;
+        }
+        let key = Bytes::from([&name[..], b"/", hex(lease).as_bytes()].concat());
+        let head = op(Op::RequestRange(first(&name)));
+        let txn = TxnRequest {
+            compare: vec![is_created_at(&key, 0)],
+            success: vec![op(put(&key, value, lease)), head.clone()],
+            failure: vec![op(Op::RequestRange(one(&key))), head],
+        };
+        let reply = self.txn(&caller, txn).await?;
+        let revision = reply.header.as_ref().map_or(0, |header| header.revision);
+        let present = found(&reply, 0)?;
+        let created = present.as_ref().map_or(revision, |kv| kv.create_revision);
+        let is_first = found(&reply, 1)?.is_some_and(|first| first.create_revision == created);
+        let removal = (!is_first).then(|| {
+            let txn = removal(&name, &key, created, present.is_some());
+            (self.consensus.clone(), txn)
+        });
+        Ok(Contender {
+            key,
+            created,
+            lease,
+            previous: present.map(|kv| kv.value),
+            header: reply.header,
+            removal,
+        })
+    }
+
+    /// Waits until the contender's key is the oldest, and returns the header of the response that
+    /// confirmed it.
+    ///
+    /// # Errors
+    /// Returns `gone` if the key has been deleted.
+    pub(crate) async fn turn(
+        &self,
+        caller: &Caller,
+        name: &Bytes,
+        contender: &mut Contender,
+        gone: Refusal,
+    ) -> Result<Option<ResponseHeader>> {
+        if contender.removal.is_none() {
+            return Ok(contender.header);
+        }
+        let outcome = tokio::select! {
+            waited = self.wait(caller, name, contender) => waited?.ok_or(gone),
+            // Keep the key queued, so the caller can retry on another member with the same lease.
+            () = self.shutdown.cancelled() => Err(status::STOPPED),
+        };
+        contender.removal = None;
+        Ok(Some(outcome?))
+    }
+
+    /// Returns `None` if the contender's own key has been deleted.
+    async fn wait(
+        &self,
+        caller: &Caller,
+        name: &Bytes,
+        own: &Contender,
+    ) -> Result<Option<ResponseHeader>> {
+        loop {
+            // In one transaction, check that our key exists and find the key queued just before it.
+            let predecessor = Op::RequestRange(last_before(name, own.created));
+            let read = if_created_at(&own.key, own.created, predecessor);
+            let reply = self.read(caller, read).await?;
+            if !reply.succeeded {
+                return Ok(None);
+            }
+            let Some(before) = found(&reply, 0)? else {
+                return Ok(reply.header);
+            };
+            let from = reply.header.map_or(0, |header| header.revision) + 1;
+            // A compaction also ends the wait, and the loop reads the keys again.
+            let deletion = |key| async move {
+                let watch = self.watches.range(caller, (key, Bytes::new()), from).await;
+                watch.find(EventType::Delete).await
+            };
+            tokio::select! {
+                ended = deletion(before.key) => ended?,
+                ended = deletion(own.key.clone()) => ended?,
+            };
+        }
+    }
+
+    /// The oldest key under `name`, and the header of the response.
+    pub(crate) async fn first(
+        &self,
+        caller: &Caller,
+        name: &Bytes,
+    ) -> Result<(Option<KeyValue>, Option<ResponseHeader>)> {
+        let (caller, message) = (caller.clone(), first(name));
+        let reply = self.kv.range(Call { caller, message }).await?;
+        let mut reply = reply.whole().await?.message;
+        let kv = reply.kvs.pop().map(decode).transpose()?;
+        Ok((kv, reply.header))
+    }
+
+    pub(crate) async fn txn(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse> {
+        let caller = caller.clone();
+        let reply = self.kv.txn(Call { caller, message }).await?;
+        Ok(reply.message)
+    }
+
+    /// Retries while there is no leader, so a raft election does not cost the caller its position.
+    async fn read(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse> {
+        loop {
+            match self.txn(caller, message.clone()).await {
+                Err(error) if error.code() == Code::Unavailable && !self.consensus.has_failed() => {
+                    tokio::time::sleep(RETRY).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+/// Converts the error of a KV, lease or watch call that was made for a lock or an election. As in
+/// etcd, the text is kept and the code becomes `Unknown` (LCK-5). The shutdown error keeps its
+/// code, so that clients retry on another member.
+pub(crate) fn outer(error: Status) -> Status {
+    if error.message() == status::STOPPED.text {
+        return error;
+    }
+    Status::unknown(error.message())
+}
+
+/// The range of all keys under a name. `0` is the character after `/`.
+pub(crate) fn range(name: &Bytes) -> (Bytes, Bytes) {
+    let with = |last| Bytes::from([&name[..], &[last]].concat());
+    (with(b'/'), with(b'0'))
+}
+
+/// Formats like Go's `%x`: a negative id gets a minus sign.
+pub(super) fn hex(lease: i64) -> String {
+    let sign = if lease < 0 { "-" } else { "" };
+    format!("{sign}{:x}", lease.unsigned_abs())
+}
+
+/// Runs `then` only if the key still has the create revision `created`.
+pub(super) fn if_created_at(key: &Bytes, created: i64, then: Op) -> TxnRequest {
+    TxnRequest {
+        compare: vec![is_created_at(key, created)],
+        success: vec![op(then)],
+        failure: Vec::new(),
+    }
+}
+
+pub(crate) fn put(key: &Bytes, value: Bytes, lease: i64) -> Op {
+    Op::RequestPut(PutRequest {
+        key: key.clone(),
+        value,
+        lease,
+        ..PutRequest::default()
+    })
+}
+
+pub(crate) fn delete(key: &Bytes) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key: key.clone(),
+        ..DeleteRangeRequest::default()
+    }
+}
+
+fn one(key: &Bytes) -> RangeRequest {
+    RangeRequest {
+        key: key.clone(),
+        ..RangeRequest::default()
+    }
+}
+
+fn first(name: &Bytes) -> RangeRequest {
+    let (key, range_end) = range(name);
+    RangeRequest {
+        key,
+        range_end,
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..RangeRequest::default()
+    }
+}
+
+/// A request for the newest key that was created before revision `created`.
+fn last_before(name: &Bytes, created: i64) -> RangeRequest {
+    RangeRequest {
+        sort_order: SortOrder::Descend.into(),
+        max_create_revision: created - 1,
+        ..first(name)
+    }
+}
+
+fn is_created_at(key: &Bytes, revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Create.into(),
+        key: key.clone(),
+        target_union: Some(TargetUnion::CreateRevision(revision)),
+        ..Compare::default()
+    }
+}
+
+/// A compare that is true if no key under the name was created before revision `created`.
+fn none_is_before(name: &Bytes, created: i64) -> Compare {
+    let (key, range_end) = range(name);
+    Compare {
+        result: CompareResult::Greater.into(),
+        range_end,
+        ..is_created_at(&key, created - 1)
+    }
+}
+
+fn op(request: Op) -> RequestOp {
+    RequestOp {
+        request: Some(request),
+    }
+}
+
+/// The first key that the given operation returned, if that operation is a range.
+fn found(reply: &TxnResponse, operation: usize) -> Result<Option<KeyValue>> {
+    let response = reply.responses.get(operation);
+    let response = response.and_then(|op| op.response.as_ref());
+    let Some(OpResponse::ResponseRange(range)) = response else {
+        return Ok(None);
+    };
+    range.kvs.first().cloned().map(decode).transpose()
+}
+
+fn decode(record: Bytes) -> Result<KeyValue> {
+    KeyValue::decode(record).map_err(|_| status::RECORD_DAMAGED.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Covers LCK-1.
+    #[test]
+    fn the_lowest_lease_id_is_formatted_as_in_go() {
+        assert_eq!(hex(i64::MIN), "-8000000000000000");
+    }
+}

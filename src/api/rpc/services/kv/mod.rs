@@ -1,0 +1,256 @@
+//! The KV service. Writes go through the raft log. Reads go to the store, after the *read barrier*:
+//! the wait that makes a read linearizable.
+
+mod range_stream;
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message as _;
+use tonic::Result;
+
+use crate::api::rpc::access::authorizer::Authorizer;
+use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::guarded_read::guarded_read;
+use crate::api::rpc::grpc::Streaming;
+use crate::api::rpc::quota;
+use crate::api::rpc::responses::blocking::run_blocking;
+use crate::api::rpc::responses::list::ListResponse;
+use crate::api::rpc::responses::reader::KvReader;
+use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
+use crate::api::rpc::{status, validate};
+use crate::cluster::consensus::Consensus;
+use crate::cluster::space::{Deleter, Deleting, NoSpace, StoreLimit};
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+};
+use crate::state::auth::Check;
+use crate::state::machine::txn;
+
+const COMPACTION_POLL: Duration = Duration::from_millis(5);
+
+pub(crate) struct KvService {
+    pub(crate) consensus: Consensus,
+    pub(crate) reader: KvReader,
+    pub(crate) limit: Arc<StoreLimit>,
+    pub(crate) authorizer: Arc<Authorizer>,
+    /// The limit on a write (LIM-1), and the target size of RangeStream's chunks (RST-5).
+    pub(crate) max_request_bytes: usize,
+    /// The limit on a transaction's operations (TXN-20).
+    pub(crate) max_txn_ops: usize,
+}
+
+impl KvService {
+    pub(crate) async fn range(
+        &self,
+        call: Call<RangeRequest>,
+    ) -> Result<ListResponse<RangeResponse>> {
+        let Call { caller, message } = call;
+        if !message.serializable && self.consensus.status().is_learner {
+            return Err(status::NOT_SUPPORTED_FOR_LEARNER.into());
+        }
+        validate::range(&message)?;
+        let timer = Timer::request(RequestKind::Range);
+        let read = |request| self.reader.range(request);
+        let (outcome, _) =
+            guarded_read(&self.consensus, &self.authorizer, &caller, message, read).await?;
+        outcome.inspect(|_| timer.succeed())
+    }
+
+    pub(crate) async fn range_stream(&self, call: Call<RangeRequest>) -> Result<Streaming> {
+        let Call { caller, message } = call;
+        validate::range_stream(&message)?;
+        // Only pass the barrier and check the permission here. The stream does the reading, and
+        // checks the permission again for each chunk.
+        let (message, principal) =
+            guarded_read(&self.consensus, &self.authorizer, &caller, message, ready).await?;
+        range_stream::start(
+            self.reader.clone(),
+            message,
+            principal,
+            self.max_request_bytes,
+        )
+        .await
+    }
+
+    pub(crate) async fn put(&self, call: Call<PutRequest>) -> Result<ListResponse<PutResponse>> {
+        let Call { caller, message } = call;
+        let (cost, valid) = (quota::put_cost(&message), validate::put(&message));
+        if !self.limit.has_room(cost).await {
+            valid.map_err(|_| NoSpace)?;
+            Box::pin(self.admit(&caller, as_txn(message.clone()), cost)).await?;
+        }
+        valid?;
+        if self.reader.store.may_exceed_quota(&[&message]) {
+            Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
+        }
+        let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
+        let mut reply = proposal.await?;
+        self.reader.header.fill(&mut reply.header);
+        Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
+    }
+
+    pub(crate) async fn delete_range(
+        &self,
+        call: Call<DeleteRangeRequest>,
+    ) -> Result<ListResponse<DeleteRangeResponse>> {
+        let Call { caller, message } = call;
+        validate::delete_range(&message)?;
+        let kind = RequestKind::DeleteRange;
+        let _deleting = self
+            .watch_deletion(&caller, &[&message], Deleter::MayCompact)
+            .await?;
+        let deletion = self.authorizer.propose(&caller, kind, message).await?;
+        let mut reply = deletion.response;
+        self.reader.header.fill(&mut reply.header);
+        let response = match deletion.previous {
+            None => ListResponse::measure(reply).await?,
+            Some(unread) => {
+                let runtime = self.reader.long_reads.clone();
+                let measure = || {
+                    ListResponse::with_unread(reply, |reply| &mut reply.prev_kvs, unread, runtime)
+                };
+                run_blocking(measure).await?
+            }
+        };
+        Ok(self.reader.memory.hold_anyway(response))
+    }
+
+    pub(crate) async fn txn(&self, call: Call<TxnRequest>) -> Result<ListResponse<TxnResponse>> {
+        let Call { caller, message } = call;
+        if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
+            // Quota errors come before validation errors (GEN-24). An invalid transaction may have
+            // a million operations, so another thread computes its cost and frees its memory.
+            let cost = run_blocking(move || Ok(quota::txn_cost(&message))).await?;
+            return Err(match self.limit.has_room(cost).await {
+                true => refusal.into(),
+                false => NoSpace.into(),
+            });
+        }
+        if txn::is_read_only(&message) {
+            let timer = Timer::request(RequestKind::ReadonlyTxn);
+            let read = |request| self.reader.txn(request);
+            let (outcome, _) =
+                guarded_read(&self.consensus, &self.authorizer, &caller, message, read).await?;
+            return outcome.inspect(|_| timer.succeed());
+        }
+        let cost = quota::txn_cost(&message);
+        if !self.limit.has_room(cost).await {
+            Box::pin(self.admit(&caller, message.clone(), cost)).await?;
+        }
+        if txn::may_exceed_quota(&self.reader.store, &message) {
+            Box::pin(self.check_prefix_quotas(&caller, message.clone())).await?;
+        }
+        let deletes = quota::deletes(&message);
+        let _deleting = self
+            .watch_deletion(&caller, &deletes, Deleter::MayCompactInTxn)
+            .await?;
+        let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
+        let mut reply = proposal.await?;
+        self.reader.header.fill(&mut reply.header);
+        let response = ListResponse::measure(reply).await?;
+        Ok(self.reader.memory.hold_anyway(response))
+    }
+
+    /// Decides on a valid write for which the store had no room. It raises the alarm only if
+    /// nothing else would have refused it. Its error is the same either way (GEN-24).
+    async fn admit(&self, caller: &Caller, write: TxnRequest, cost: u64) -> Result<(), NoSpace> {
+        let principal = self.authorizer.recognise(caller).await;
+        let is_permitted = principal.is_ok_and(|it| it.check(|check| check.txn(&write)).is_ok());
+        let exceeded = txn::exceeded_quota(&self.reader.store, &write);
+        if !is_permitted
+            || write.encoded_len() > self.max_request_bytes
+            || matches!(exceeded, Ok(Some(_)))
+        {
+            return Err(NoSpace);
+        }
+        self.limit.admit(cost).await
+    }
+
+    /// If space is short, measures a request's deletions, and refuses them if they would fill the
+    /// disk. `if_root` applies if the caller is root, or if auth is off.
+    async fn watch_deletion(
+        &self,
+        caller: &Caller,
+        deletes: &[&DeleteRangeRequest],
+        if_root: Deleter,
+    ) -> Result<Option<Deleting>> {
+        let has_range = deletes.iter().any(|delete| !delete.range_end.is_empty());
+        if deletes.is_empty() || !self.limit.watches_deletions(has_range) {
+            return Ok(None);
+        }
+        let principal = self.authorizer.recognise(caller).await?;
+        let is_permitted =
+            |check: &Check<'_>| deletes.iter().try_for_each(|it| check.delete_range(it));
+        let deleter = match principal.is_unrestricted() {
+            true => if_root,
+            // The machine refuses the request. Its size is none of the caller's business.
+            false if principal.check(is_permitted).is_err() => return Ok(None),
+            false => Deleter::MayNotCompact,
+        };
+        let ranges = deletes
+            .iter()
+            .map(|it| (it.key.clone(), it.range_end.clone()));
+        let admitting = self.limit.admit_deletion(ranges.collect(), deleter);
+        Ok(Some(Box::pin(admitting).await?))
+    }
+
+    /// Refuses a write that is certain to exceed the quota of a prefix. The state machine would
+    /// refuse it too, but only after every member has synced it to disk, which delays other
+    /// clients.
+    async fn check_prefix_quotas(&self, caller: &Caller, write: TxnRequest) -> Result<()> {
+        let store = &self.reader.store;
+        if txn::exceeded_quota(store, &write)?.is_none() {
+            return Ok(());
+        }
+        // This member may not have applied a deletion that has made room. Check again
+        // after a read barrier.
+        let read = |write| ready(txn::exceeded_quota(store, &write));
+        let (exceeded, _) =
+            guarded_read(&self.consensus, &self.authorizer, caller, write, read).await?;
+        exceeded?.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    pub(crate) async fn compact(
+        &self,
+        call: Call<CompactionRequest>,
+    ) -> Result<CompactionResponse> {
+        let Call { caller, message } = call;
+        let kind = RequestKind::Compaction;
+        let mut reply = match self.authorizer.propose(&caller, kind, message).await {
+            // A member may already have compacted this revision automatically to free space. Report
+            // success, so that an operator's recovery script does not fail.
+            Err(error)
+                if error.message() == status::COMPACTED.text && self.limit.may_have_compacted() =>
+            {
+                CompactionResponse {
+                    header: self.reader.header.current(),
+                }
+            }
+            reply => reply?,
+        };
+        if message.physical {
+            // Wait until the superseded records are removed (CMP-6).
+            while self.reader.store.compaction_finished_revision() < message.revision {
+                if self.consensus.has_failed() {
+                    return Err(status::STOPPED.into());
+                }
+                tokio::time::sleep(COMPACTION_POLL).await;
+            }
+            CallStep::Removed.done();
+        }
+        self.reader.header.fill(&mut reply.header);
+        Ok(reply)
+    }
+}
+
+fn as_txn(put: PutRequest) -> TxnRequest {
+    let request = Some(Op::RequestPut(put));
+    TxnRequest {
+        success: vec![RequestOp { request }],
+        ..TxnRequest::default()
+    }
+}

@@ -1,0 +1,65 @@
+//! Computes hashes of the store, one at a time.
+//!
+//! A hash reads the whole store and uses tens of megabytes. Concurrent requests wait for their
+//! turn, so they cannot exhaust memory or the threads that long reads need.
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+use tonic::Result;
+
+use crate::api::rpc::header::HeaderSource;
+use crate::api::rpc::responses::blocking::in_turn;
+use crate::metrics;
+use crate::proto::etcdserverpb::HashKvResponse;
+use crate::state::mvcc::{Changes, ReadError, Store};
+
+/// Serves both clients and peers. All clones share one permit.
+#[derive(Clone)]
+pub(crate) struct Hashing {
+    pub(crate) store: Store,
+    pub(crate) header: HeaderSource,
+    pub(crate) turn: Arc<Semaphore>,
+}
+
+impl Hashing {
+    /// The Hash call (MNT-18).
+    pub(crate) async fn hash(&self) -> Result<u32> {
+        let store = self.store.clone();
+        let hash = move || {
+            let _timer = metrics::MVCC_HASH_DURATION_SECONDS.start_timer();
+            Ok(store.hash()?)
+        };
+        in_turn(&self.turn, hash).await
+    }
+
+    /// The HashKV call (MNT-19).
+    pub(crate) async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse> {
+        self.hash_changes(revision, |changes| changes).await
+    }
+
+    /// See [`PeerCalls::hash_of_keys`](crate::cluster::peers::PeerCalls::hash_of_keys).
+    pub(crate) async fn hash_of_keys(&self, revision: i64) -> Result<HashKvResponse> {
+        self.hash_changes(revision, Changes::without_bump_row).await
+    }
+
+    async fn hash_changes(
+        &self,
+        revision: i64,
+        select: fn(Changes) -> Changes,
+    ) -> Result<HashKvResponse> {
+        let store = self.store.clone();
+        let hash = move || {
+            let _timer = metrics::MVCC_HASH_REV_DURATION_SECONDS.start_timer();
+            let changes = store.changes().map_err(ReadError::from)?;
+            Ok(select(changes).hash_kv(revision)?)
+        };
+        let found = in_turn(&self.turn, hash).await?;
+        Ok(HashKvResponse {
+            header: self.header.at(found.revision),
+            hash: found.hash,
+            compact_revision: found.compact_revision,
+            hash_revision: found.hash_revision,
+        })
+    }
+}

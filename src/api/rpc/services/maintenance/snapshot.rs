@@ -1,0 +1,213 @@
+//! `Maintenance.Snapshot`: streams the store in etcd's database format (MNT-24).
+//!
+//! A few snapshots run at a time, and further callers wait. Each captures one revision while writes
+//! continue. A snapshot is aborted if the client leaves or is too slow (see [`next_timeout`]), or
+//! if the server stops.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_util::sync::CancellationToken;
+use tonic::{Result, Status};
+use tracing::{info, warn};
+
+use crate::api::rpc::status;
+use crate::formats::snapshot::{self, Piece, SaveError};
+use crate::metrics;
+use crate::proto::etcdserverpb::SnapshotResponse;
+use crate::state::mvcc::Store;
+
+/// How many 32 KiB pieces may be queued for the client, so that producing and sending overlap.
+const PIECES_AHEAD: usize = 16;
+
+/// How long a client may go without reading.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+/// Each 32 KiB piece that is sent adds this much to the client's remaining time. A client that
+/// reads less than 1 MiB/s therefore runs out of time (see [`next_timeout`]).
+const TIME_PER_PIECE: Duration = Duration::from_millis(31);
+
+/// The number of concurrent snapshots. Each takes a thread and tens of megabytes.
+const TURNS: usize = 3;
+
+#[derive(Clone)]
+pub(crate) struct Snapshots {
+    store: Store,
+    turn: Arc<Semaphore>,
+    shutdown: CancellationToken,
+}
+
+impl Snapshots {
+    pub(crate) fn new(store: Store, shutdown: CancellationToken) -> Snapshots {
+        Snapshots {
+            store,
+            turn: Arc::new(Semaphore::new(TURNS)),
+            shutdown,
+        }
+    }
+
+    /// Waits until fewer than `TURNS` snapshots run, then starts a snapshot of the current
+    /// revision.
+    pub(crate) async fn begin(&self) -> Result<mpsc::Receiver<Result<SnapshotResponse>>> {
+        let waiting = Arc::clone(&self.turn).acquire_owned();
+        let turn = self.shutdown.run_until_cancelled(waiting).await;
+        let turn = turn.and_then(Result::ok).ok_or(status::STOPPED)?;
+        let (responses, stream) = mpsc::channel(PIECES_AHEAD + 1);
+        // Reserve a queue slot for an error. Otherwise a failed stream could end with OK.
+        let failure = responses.clone().try_reserve_owned();
+        let failure = failure.expect("the queue is empty");
+        let (snapshots, runtime) = (self.clone(), Handle::current());
+        // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
+        let work = move || {
+            let _turn = turn;
+            if let Err(status) = snapshots.send(&responses, &runtime) {
+                failure.send(Err(status));
+            }
+        };
+        let thread = thread::Builder::new().name("stele-snapshot".into());
+        match thread.spawn(work) {
+            Ok(_) => Ok(stream),
+            Err(error) => {
+                warn!(%error, "cannot start a thread for a snapshot");
+                Err(status::TOO_MANY_REQUESTS.into())
+            }
+        }
+    }
+
+    /// Sends the snapshot's pieces to `queue`. Blocks while the queue is full.
+    fn send(&self, queue: &mpsc::Sender<Result<SnapshotResponse>>, runtime: &Handle) -> Result<()> {
+        let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
+        let (mut throttle, mut timeout) = (CpuThrottle::new(), STALL_LIMIT);
+        let is_cancelled = || queue.is_closed() || self.shutdown.is_cancelled();
+        let go_on = || {
+            throttle.rest(&self.store);
+            !is_cancelled()
+        };
+        let send_piece = |piece: Piece, version: &str| {
+            let response = SnapshotResponse {
+                header: None,
+                remaining_bytes: piece.remaining_bytes,
+                blob: piece.bytes,
+                version: version.to_owned(),
+            };
+            let (began, sending) = (Instant::now(), queue.send_timeout(Ok(response), timeout));
+            let sent = runtime.block_on(self.shutdown.run_until_cancelled(sending));
+            timeout = next_timeout(timeout, began.elapsed(), self.turn.available_permits() > 0);
+            matches!(sent, Some(Ok(())))
+        };
+        let changes = self.store.changes().map_err(SaveError::from);
+        let sent = changes.and_then(|changes| {
+            info!(revision = changes.revision(), "sending a snapshot");
+            snapshot::stream_with_version(&changes, go_on, send_piece)
+        });
+        let seconds = timer.stop_and_record();
+        match sent {
+            Ok(()) => {
+                info!(seconds, "the snapshot is sent");
+                Ok(())
+            }
+            Err(SaveError::GivenUp) => {
+                info!(seconds, "the snapshot was given up");
+                Err(match is_cancelled() {
+                    true => status::STOPPED.into(),
+                    false => status::SNAPSHOT_TOO_SLOW.into(),
+                })
+            }
+            Err(error) => {
+                warn!(%error, "the snapshot has failed");
+                Err(Status::internal(error.to_string()))
+            }
+        }
+    }
+}
+
+/// How long the client may take to read the next piece. While fewer than [`TURNS`] snapshots run,
+/// this is [`STALL_LIMIT`]. Otherwise other callers may be waiting, so the time shrinks if the
+/// client reads too slowly.
+fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Duration {
+    match has_free_turn {
+        true => STALL_LIMIT,
+        false => (left.saturating_sub(waited) + TIME_PER_PIECE).min(STALL_LIMIT),
+    }
+}
+
+/// Pauses the snapshot regularly to leave CPU time for clients. Pauses are based on the wall-clock
+/// time spent working, so they get longer on a busy machine.
+struct CpuThrottle {
+    working_since: Instant,
+    /// The total number of the store's reads and writes so far, and the time at which that total
+    /// last changed.
+    activity: (u64, Instant),
+}
+
+impl CpuThrottle {
+    /// How long the snapshot works between pauses. This is too short for clients to notice.
+    const WORK: Duration = Duration::from_millis(2);
+
+    /// If the store has had no read or write for this long, the snapshot runs at full speed.
+    const IDLE: Duration = Duration::from_millis(100);
+
+    fn new() -> CpuThrottle {
+        CpuThrottle {
+            working_since: Instant::now(),
+            activity: (0, Instant::now()),
+        }
+    }
+
+    fn rest(&mut self, store: &Store) {
+        let worked = self.working_since.elapsed();
+        if worked >= CpuThrottle::WORK {
+            let calls = store.revision() as u64 + metrics::MVCC_RANGE_TOTAL.get();
+            if calls != self.activity.0 {
+                self.activity = (calls, Instant::now());
+            }
+            if self.activity.1.elapsed() < CpuThrottle::IDLE {
+                thread::sleep(worked / 2);
+            }
+            self.working_since = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_stream::StreamExt as _;
+    use tokio_stream::wrappers::ReceiverStream;
+
+    use super::*;
+    use crate::api::rpc::tests::filled_store;
+
+    #[test]
+    fn a_slow_client_runs_out_of_time_only_while_all_turns_are_taken() {
+        let lasts = |waited: Duration, has_free_turn| {
+            let mut left = STALL_LIMIT;
+            (0..10_000).all(|_| {
+                left = next_timeout(left, waited, has_free_turn);
+                left >= waited
+            })
+        };
+        assert!(lasts(STALL_LIMIT / 2, true));
+        assert!(lasts(TIME_PER_PIECE, false));
+        assert!(!lasts(2 * TIME_PER_PIECE, false));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_snapshot_that_is_cut_short_with_a_full_queue_ends_with_an_error() {
+        let (_dir, store) = filled_store(10, 100_000);
+        let shutdown = CancellationToken::new();
+        let snapshots = Snapshots::new(store, shutdown.clone());
+        let responses = snapshots.begin().await.unwrap();
+        while !responses.is_closed() {
+            if responses.capacity() == 0 {
+                shutdown.cancel();
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let mut responses: Vec<_> = ReceiverStream::new(responses).collect().await;
+        let failure = responses.pop().unwrap().unwrap_err();
+        assert_eq!(failure.message(), status::STOPPED.text);
+    }
+}

@@ -1,0 +1,262 @@
+//! The Watch service: translates between the wire and the hub, the registry of all watchers.
+//!
+//! A stream runs three loops in its connection's task: one passes requests to the hub, one triggers
+//! periodic progress notifications, and one sends the hub's responses. Watchers stay active after
+//! the client closes its sending side (WAT-16). The module `watches` checks the permissions.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use tonic::{Result, Status};
+
+use crate::api::rpc::access::audit::Auditor;
+use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::guarded_watch::{Watches, end_status, reason};
+use crate::api::rpc::grpc::{IntoReply, Pipe, Streaming};
+use crate::api::rpc::header::HeaderSource;
+use crate::api::rpc::responses::fields::field_bytes;
+use crate::api::rpc::responses::list::{ListResponse, visit_records};
+use crate::metrics;
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
+use crate::state::watch::{self, Body, NO_WATCHER, Responses, StreamHandle};
+
+const PATH: &str = "/etcdserverpb.Watch/Watch";
+
+/// More frequent progress notifications would not be worth their cost.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
+
+/// One in this many responses of each kind is timed. Reading the clock for every response would add
+/// noticeably to the cost of an event.
+const MEASURED_EACH: u8 = 16;
+
+pub(crate) struct WatchService {
+    pub(crate) watches: Watches,
+    pub(crate) header: HeaderSource,
+    pub(crate) auditor: Option<Auditor>,
+    /// Larger responses are split, if the client allows it (WAT-31).
+    pub(crate) fragment_bytes: usize,
+    /// The interval between progress notifications. Zero selects the default.
+    pub(crate) progress_interval: Duration,
+}
+
+impl WatchService {
+    pub(crate) async fn watch(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
+        let (handle, responses) = self.watches.hub.open_stream();
+        let service = Arc::clone(self);
+        Ok(Streaming::new(|pipe| async move {
+            let receiving = async {
+                if let Err(error) = service.receive_all(&handle, &call.caller, &pipe).await {
+                    tracing::debug!(%error, "failed to receive a watch request");
+                    let failures = &metrics::NETWORK_SERVER_STREAM_FAILURES_TOTAL;
+                    failures.with_label_values(&["receive", "watch"]).inc();
+                    pipe.fail(error);
+                }
+                std::future::pending().await
+            };
+            tokio::select! {
+                // Poll the send loop last, so a request is answered in the same poll.
+                biased;
+                never = receiving => never,
+                never = service.tick(&handle) => never,
+                ended = service.send_all(responses, &pipe) => ended,
+            }
+        }))
+    }
+
+    async fn receive_all(&self, handle: &StreamHandle, caller: &Caller, pipe: &Pipe) -> Result<()> {
+        let auditor = self.auditor.as_ref();
+        while let Some(WatchRequest { request_union }) = pipe.receive().await? {
+            handle.room().await;
+            match request_union {
+                Some(RequestUnion::CreateRequest(request)) => {
+                    let entry = auditor.and_then(|auditor| auditor.begin(PATH, caller, &request));
+                    let outcome = self.watches.create(handle, caller, request).await;
+                    let outcome = outcome.inspect_err(|&refusal| handle.refuse(reason(refusal)));
+                    if let Some(entry) = entry {
+                        let outcome = outcome.map_err(Status::from);
+                        entry.finish(outcome.as_ref().map(IntoReply::message));
+                    }
+                }
+                Some(RequestUnion::CancelRequest(request)) => handle.cancel(request.watch_id),
+                Some(RequestUnion::ProgressRequest(_)) => handle.progress(),
+                // An empty request is ignored (WAT-12).
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn tick(&self, handle: &StreamHandle) -> ! {
+        let interval = match self.progress_interval {
+            Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
+            interval => interval.max(PROGRESS_INTERVAL_MIN),
+        };
+        // Add jitter, so that streams opened together do not all fire at once.
+        let interval = interval.mul_f64(1.0 + rand::random::<f64>() / 10.0);
+        loop {
+            tokio::time::sleep(interval).await;
+            handle.tick();
+        }
+    }
+
+    async fn send_all(&self, mut responses: Responses, pipe: &Pipe) -> Result<()> {
+        let mut counts = [0; 3];
+        loop {
+            let response = responses.recv().await.map_err(end_status)?;
+            let may_cut = matches!(response.body, Body::Events { fragment: true, .. });
+            let kind = match response.body {
+                // etcd's metrics count a compaction notice as an event response.
+                Body::Events { .. } | Body::Compacted { .. } => SendKind::Events,
+                Body::Progress => SendKind::Progress,
+                _ => SendKind::Control,
+            };
+            let count = &mut counts[kind as usize];
+            let began = (*count == 0).then(Instant::now);
+            *count = (*count + 1) % MEASURED_EACH;
+            let header = self.header.at(response.revision);
+            let whole = ListResponse::measure(to_wire(response, header)).await?;
+            if let Some(began) = began {
+                kind.observe(began.elapsed().as_secs_f64(), whole.message.events.len());
+            }
+            if may_cut {
+                let (message, limit) = (whole.message, self.fragment_bytes);
+                let cutting = visit_records(message.events.len(), move || cut(message, limit));
+                for fragment in cutting.await? {
+                    ListResponse::new(fragment).send(pipe).await?;
+                }
+            } else {
+                whole.send(pipe).await?;
+            }
+        }
+    }
+}
+
+/// The kinds of watch responses that etcd's send-loop metrics distinguish.
+#[derive(Clone, Copy)]
+enum SendKind {
+    Events,
+    Control,
+    Progress,
+}
+
+impl SendKind {
+    fn observe(self, seconds: f64, events: usize) {
+        match self {
+            SendKind::Events => {
+                metrics::DEBUGGING_SERVER_WATCH_SEND_LOOP_WATCH_STREAM_DURATION_SECONDS
+                    .observe(seconds);
+                metrics::DEBUGGING_SERVER_WATCH_SEND_LOOP_WATCH_STREAM_DURATION_PER_EVENT_SECONDS
+                    .observe(seconds / events.max(1) as f64);
+            }
+            SendKind::Control => {
+                metrics::DEBUGGING_SERVER_WATCH_SEND_LOOP_CONTROL_STREAM_DURATION_SECONDS
+                    .observe(seconds);
+            }
+            SendKind::Progress => {
+                metrics::DEBUGGING_SERVER_WATCH_SEND_LOOP_PROGRESS_DURATION_SECONDS
+                    .observe(seconds);
+            }
+        }
+    }
+}
+
+fn to_wire(response: watch::Response, header: Option<ResponseHeader>) -> WatchResponse {
+    let mut wire = WatchResponse {
+        header,
+        watch_id: response.watch_id,
+        ..WatchResponse::default()
+    };
+    match response.body {
+        Body::Created => wire.created = true,
+        Body::Refused(error) => {
+            wire.created = true;
+            wire.canceled = true;
+            wire.cancel_reason = error.to_string();
+        }
+        Body::Denied(reason) => {
+            wire.created = response.watch_id == NO_WATCHER;
+            wire.canceled = true;
+            wire.cancel_reason = reason.to_string();
+        }
+        Body::Events { events, .. } => wire.events = events,
+        Body::Canceled => wire.canceled = true,
+        Body::Compacted { compact_revision } => {
+            wire.canceled = true;
+            wire.compact_revision = compact_revision;
+        }
+        Body::Progress => {}
+    }
+    wire
+}
+
+/// Splits a response into non-empty fragments smaller than `limit_bytes` (WAT-31, WAT-32). A single
+/// event is never split, even if it is larger.
+fn cut(mut response: WatchResponse, limit_bytes: usize) -> Vec<WatchResponse> {
+    if response.events.len() < 2 || response.encoded_len() < limit_bytes {
+        return vec![response];
+    }
+    let events = std::mem::take(&mut response.events);
+    response.fragment = true;
+    let (mut parts, empty_bytes) = (Vec::new(), response.encoded_len());
+    let (mut part, mut part_bytes) = (response.clone(), empty_bytes);
+    for event in events {
+        let event_bytes = field_bytes(event.len());
+        if !part.events.is_empty() && part_bytes + event_bytes >= limit_bytes {
+            parts.push(std::mem::replace(&mut part, response.clone()));
+            part_bytes = empty_bytes;
+        }
+        part_bytes += event_bytes;
+        part.events.push(event);
+    }
+    part.fragment = false;
+    parts.push(part);
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    fn response(sizes: &[usize]) -> WatchResponse {
+        WatchResponse {
+            header: Some(ResponseHeader::default()),
+            watch_id: 7,
+            events: sizes.iter().map(|size| vec![1; *size].into()).collect(),
+            ..WatchResponse::default()
+        }
+    }
+
+    fn counts(parts: &[WatchResponse]) -> Vec<usize> {
+        parts.iter().map(|part| part.events.len()).collect()
+    }
+
+    #[test]
+    fn small_or_single_responses_stay_whole() {
+        let whole = response(&[100, 100]);
+        let limit = whole.encoded_len();
+        assert_eq!(counts(&cut(whole.clone(), limit + 1)), [2]);
+        assert_eq!(counts(&cut(whole, limit)), [1, 1]);
+        assert_eq!(cut(response(&[5000]), 100), [response(&[5000])]);
+        assert_eq!(cut(response(&[]), 1), [response(&[])]);
+    }
+
+    #[test]
+    fn parts_are_below_the_limit_and_complete() {
+        let sizes = [300, 300, 300, 2000, 10, 10, 400, 500, 1];
+        let limit = 900;
+        let parts = cut(response(&sizes), limit);
+        let mut events = Vec::new();
+        for (index, part) in parts.iter().enumerate() {
+            assert_eq!(part.fragment, index + 1 < parts.len());
+            assert_eq!((part.watch_id, part.header), (7, response(&[]).header));
+            assert!(part.encoded_len() < limit || part.events.len() == 1);
+            events.extend(part.events.iter().cloned());
+        }
+        assert_eq!(events, response(&sizes).events);
+        assert_eq!(counts(&parts), [2, 1, 1, 3, 2]);
+    }
+}

@@ -1,0 +1,165 @@
+//! Divides a member's memory between caches and responses.
+//!
+//! The total is `--stele-memory-bytes`, or else the limit of the process's cgroup. A cgroup limit
+//! can lower the default budgets but never raises them, because other processes may share the
+//! cgroup. A budget that is set explicitly, such as with `--stele-cache-bytes`, is never adjusted.
+
+use std::fs;
+use std::path::Path;
+
+use crate::config::flags::{self, Key};
+use crate::config::sources::precedence::FlagValues;
+use crate::config::{ConfigError, invalid, size};
+
+/// The lowest accepted `--stele-memory-bytes`. An idle member needs about half of this.
+const MIN_TOTAL_BYTES: usize = 64 << 20;
+
+/// Reserved for code, connections, queued writes, and freed memory that the allocator still holds.
+const OVERHEAD_BYTES: usize = 192 << 20;
+
+/// Version 1 of cgroups shows "no limit" as a number near 2^63.
+const UNLIMITED_BYTES: u64 = 1 << 60;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryShares {
+    /// `None`: neither `--stele-memory-bytes` nor a cgroup sets a limit.
+    pub total_bytes: Option<usize>,
+    /// The budget for RocksDB's block cache and write buffers. The caches of recent keys and events
+    /// take up to 60 % on top of this.
+    pub cache_bytes: usize,
+    /// The budget for large responses that clients have not finished reading.
+    pub max_inflight_bytes: usize,
+    /// The memory limit for one response. A response larger than `max_inflight_bytes` takes that
+    /// whole budget.
+    pub max_response_bytes: usize,
+}
+
+pub(crate) fn shares(values: &FlagValues) -> Result<MemoryShares, ConfigError> {
+    // A system without this file has no cgroups.
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    divide(values, cgroup_limit(&groups, Path::new("/sys/fs/cgroup")))
+}
+
+fn divide(values: &FlagValues, cgroup_bytes: Option<usize>) -> Result<MemoryShares, ConfigError> {
+    let given_bytes = match size(values, flags::STELE_MEMORY_BYTES)? {
+        0 => None,
+        bytes @ ..MIN_TOTAL_BYTES => {
+            return invalid(format!(
+                "--stele-memory-bytes is {bytes}, must be at least {MIN_TOTAL_BYTES}, \
+                 or 0 to follow the cgroup's limit"
+            ));
+        }
+        bytes => Some(bytes),
+    };
+    let part = |key: Key<u64>, divisor: usize| {
+        size(values, key).map(|bytes| match (given_bytes, cgroup_bytes) {
+            _ if values.is_given(key.flag) => bytes,
+            (Some(total), _) => total / divisor,
+            (None, Some(total)) => bytes.min(total / divisor),
+            (None, None) => bytes,
+        })
+    };
+    let total_bytes = given_bytes.or(cgroup_bytes);
+    let max_inflight_bytes = part(flags::STELE_MAX_INFLIGHT_BYTES, 4)?;
+    let cache_bytes = part(flags::STELE_CACHE_BYTES, 8)?;
+    let for_response = |total: usize| {
+        let unused = total
+            .saturating_sub(cache_bytes.saturating_mul(2))
+            .saturating_sub(OVERHEAD_BYTES);
+        unused.max(total / 5 * 2).max(max_inflight_bytes)
+    };
+    Ok(MemoryShares {
+        total_bytes,
+        cache_bytes,
+        max_inflight_bytes,
+        max_response_bytes: total_bytes.map_or(usize::MAX, for_response),
+    })
+}
+
+/// The lowest memory limit among the listed cgroups and their ancestors. Missing files are skipped:
+/// in a container, `root` is the container's own cgroup, so the listed paths may not exist under
+/// it. Only version 1 shows the limit of an ancestor above `root`, in `memory.stat`. `memory.high`
+/// counts as a limit, because the kernel throttles a process that exceeds it.
+fn cgroup_limit(groups: &str, root: &Path) -> Option<usize> {
+    let of_line = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let files = match controllers {
+            "" => [("memory.max", ""), ("memory.high", "")],
+            _ => [
+                ("memory.limit_in_bytes", ""),
+                ("memory.stat", "hierarchical_memory_limit "),
+            ],
+        };
+        let of_group = |group| {
+            let read = |(file, label)| {
+                let text =
+                    fs::read_to_string(root.join(controllers).join(group).join(file)).ok()?;
+                let number = text.lines().find_map(|line| line.strip_prefix(label))?;
+                number.parse::<u64>().ok()
+            };
+            files.into_iter().filter_map(read).min()
+        };
+        Path::new(group).ancestors().filter_map(of_group).min()
+    };
+    let limit = groups.lines().filter_map(of_line).min();
+    limit
+        .filter(|&bytes| bytes < UNLIMITED_BYTES)?
+        .try_into()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_own_option_wins_over_the_total_and_the_total_over_the_cgroup() {
+        let mib = |line: &str, cgroup_mib: Option<usize>| {
+            let values = FlagValues::from_args(line.split_whitespace().map(str::to_owned))?;
+            let shares = divide(&values, cgroup_mib.map(|mib| mib << 20))?;
+            Ok::<_, ConfigError>((shares.cache_bytes >> 20, shares.max_inflight_bytes >> 20))
+        };
+        assert_eq!(mib("", None), Ok((128, 1024)));
+        assert_eq!(mib("", Some(8192)), Ok((128, 1024)));
+        assert_eq!(mib("", Some(384)), Ok((48, 96)));
+        assert_eq!(
+            mib("--stele-cache-bytes=134217728", Some(384)),
+            Ok((128, 96))
+        );
+        assert_eq!(
+            mib("--stele-memory-bytes=8589934592", Some(384)),
+            Ok((1024, 2048))
+        );
+        assert!(mib("--stele-memory-bytes=384", None).is_err());
+    }
+
+    #[test]
+    fn the_lowest_limit_on_the_way_to_the_root_counts() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("pod/memory.max", "300\n"),
+            ("pod/a/memory.max", "max\n"),
+            ("pod/b/memory.max", "200\n"),
+            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("memory/old/memory.limit_in_bytes", "100\n"),
+            ("pod/c/memory.max", "200\n"),
+            ("pod/c/memory.high", "150\n"),
+            ("pod/b/memory.high", "max\n"),
+            (
+                "memory/task/memory.stat",
+                "rss 1\nhierarchical_memory_limit 50\n",
+            ),
+        ] {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
+        }
+        let limit = |groups| cgroup_limit(groups, root.path());
+        assert_eq!(limit("0::/pod/a"), Some(300));
+        assert_eq!(limit("0::/pod/b"), Some(200));
+        assert_eq!(limit("5:cpu:/\n4:memory:/old/hidden\n0::/"), Some(100));
+        assert_eq!(limit("0::/pod/c"), Some(150));
+        assert_eq!(limit("4:memory:/task"), Some(50));
+        assert_eq!(limit("4:memory:/\n0::/"), None);
+    }
+}

@@ -1,0 +1,161 @@
+//! Finds the options in a configuration file, which is YAML or JSON.
+//!
+//! As in etcd, keys are case-insensitive and an unknown key is no error. Unlike in etcd, every key
+//! that is not used causes a warning.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
+
+use super::yaml::{YamlDocument, YamlNode};
+use crate::config::ConfigError;
+use crate::config::flags::{self, FLAGS, Flag, Group, Support};
+use crate::config::value::{FlagKind, FlagValue};
+
+/// Returns the values by flag name.
+pub(crate) fn read(
+    path: &Path,
+    notices: &mut Vec<String>,
+) -> Result<HashMap<&'static str, FlagValue>, ConfigError> {
+    let in_file = |text: String| format!("configuration file {}: {text}", path.display());
+    let error = |text| ConfigError::Invalid(in_file(text));
+    let bytes = std::fs::read(path).map_err(|why| error(why.to_string()))?;
+    let document = YamlDocument::parse(&bytes).map_err(error)?;
+    let mut found = FileOptions::default();
+    found.add_section("", &document.root).map_err(error)?;
+    if document.has_more {
+        let warning = "everything after the first YAML document (---) is ignored";
+        found.warnings.push(warning.to_owned());
+    }
+    if let Some(name) = document.repeated_anchor {
+        found.warnings.push(format!(
+            "anchor {name:?} is defined twice, so its aliases may get a wrong value; rename one"
+        ));
+    }
+    notices.extend(found.warnings.into_iter().map(in_file));
+    Ok(found.values)
+}
+
+#[derive(Default)]
+struct FileOptions {
+    values: HashMap<&'static str, FlagValue>,
+    warnings: Vec<String>,
+}
+
+impl FileOptions {
+    /// `prefix` is empty at the top level, and otherwise the section's key followed by `/`.
+    fn add_section(&mut self, prefix: &str, section: &YamlNode) -> Result<(), String> {
+        let entries = match (section, prefix.strip_suffix('/')) {
+            (YamlNode::Mapping(entries), _) => entries,
+            (YamlNode::Null, _) => return Ok(()),
+            (_, None) => return Err("must be a mapping of options".to_owned()),
+            (_, Some(key)) => return Err(format!("{key}: must be a mapping of options")),
+        };
+        for (name, entry) in entries {
+            let written = format!("{prefix}{name}");
+            let key = written.to_ascii_lowercase();
+            let inner = format!("{key}/");
+            let flag = in_files().find(|flag| flag.file_key == key);
+            let is_section = in_files().any(|flag| flag.file_key.starts_with(&inner));
+            if name.contains('/') || (flag.is_none() && !is_section) {
+                let advice = advice(&key);
+                self.warn(&written, &format!("is ignored; {advice}"));
+                continue;
+            }
+            // Of several spellings, etcd uses the last in byte order, which prefers lower case.
+            let is_preferred = |other: &&String| other.eq_ignore_ascii_case(name) && *other > name;
+            if let Some(other) = entries.keys().filter(is_preferred).max() {
+                self.warn(&written, &format!("is ignored, since {other:?} is given"));
+                continue;
+            }
+            if entry.is_repeated {
+                let problem = "is set again by a later key or merge (<<); the last value is used";
+                self.warn(&written, problem);
+            }
+            let Some(flag) = flag else {
+                self.add_section(&inner, &entry.value)?;
+                continue;
+            };
+            let value = value_of(flag.kind, &entry.value);
+            let value = value.map_err(|reason| format!("{key}: {reason}"))?;
+            self.values.extend(value.map(|value| (flag.name, value)));
+        }
+        Ok(())
+    }
+
+    fn warn(&mut self, key: &str, problem: &str) {
+        self.warnings.push(format!("key {key:?} {problem}"));
+    }
+}
+
+/// In a file, durations are nanoseconds and lists may be arrays. Null counts as unset.
+fn value_of(kind: FlagKind, node: &YamlNode) -> Result<Option<FlagValue>, String> {
+    let must_be = |what: &str| format!("must be {what}");
+    let text = |what| node.as_text().ok_or_else(|| must_be(what));
+    Ok(Some(match (kind, node) {
+        (_, YamlNode::Null) => return Ok(None),
+        // An empty string for a list of URLs or a choice leaves the default in place.
+        (FlagKind::Urls | FlagKind::Choice(_), _) if node.as_text() == Some("") => return Ok(None),
+        // YAML reads an unquoted 1h as text but 1 as a number.
+        (FlagKind::Text, YamlNode::Number(number)) => FlagValue::Text(number.to_string()),
+        (FlagKind::Text, YamlNode::Bool(value)) => FlagValue::Text(value.to_string()),
+        (FlagKind::Text | FlagKind::Choice(_), _) => kind.parse(text("a string")?)?,
+        (FlagKind::Urls, _) => kind.parse(text("a string of URLs separated by commas")?)?,
+        (FlagKind::List, YamlNode::List(items)) => {
+            let texts = items.iter().map(|item| item.as_text().map(str::to_owned));
+            let texts: Option<Vec<String>> = texts.collect();
+            FlagValue::List(texts.ok_or_else(|| must_be("a list of strings"))?)
+        }
+        (FlagKind::List, _) => kind.parse(text("a list of strings, or a string with commas")?)?,
+        (FlagKind::Bool | FlagKind::Switch, _) => {
+            FlagValue::Bool(node.as_bool().ok_or_else(|| must_be("true or false"))?)
+        }
+        (FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int, _) => {
+            let number = node.as_integer().ok_or_else(|| must_be("an integer"))?;
+            kind.parse(&number.to_string())?
+        }
+        (FlagKind::Duration, _) => {
+            let nanos = node
+                .as_integer()
+                .and_then(|nanos| i64::try_from(nanos).ok());
+            let nanos = nanos.ok_or_else(|| must_be("an integer (nanoseconds)"))?;
+            FlagValue::Duration(Duration::from_nanos(nanos.max(0) as u64))
+        }
+    }))
+}
+
+fn in_files() -> impl Iterator<Item = &'static Flag> {
+    FLAGS.iter().filter(|flag| !flag.file_key.is_empty())
+}
+
+/// What to write instead of an unknown key.
+fn advice(key: &str) -> String {
+    if let Some(flag) = flags::find(key).filter(|flag| flag.file_key.is_empty()) {
+        return match flag.support {
+            Support::Dropped => "it is obsolete in etcd".to_owned(),
+            _ => format!("--{key} cannot be set in a file"),
+        };
+    }
+    // Each option is compared by its key and by its flag's name, because a flag such as
+    // --peer-cert-file has another name in a file. A section is compared by its key.
+    let spellings = in_files().filter(|flag| flag.group != Group::Old);
+    let spellings = spellings.flat_map(|Flag { name, file_key, .. }| {
+        let sections = file_key.match_indices('/').map(|(end, _)| &file_key[..end]);
+        let sections = sections.map(|section| (section, section));
+        sections.chain([(*file_key, *file_key), (*name, *file_key)])
+    });
+    // A longer form of the name comes first: ca-file means trusted-ca-file, and not cert-file.
+    let (section, name) = key.rsplit_once('/').unwrap_or(("", key));
+    let nearest = spellings.min_by_key(|(spelling, _)| {
+        let is_longer_form = spelling.starts_with(section) && spelling.ends_with(name);
+        (!is_longer_form, strsim::osa_distance(key, spelling))
+    });
+    let (_, nearest) = nearest.expect("there are options");
+    match nearest.rsplit_once('/') {
+        Some((section, name)) => format!("the nearest known key is {name}, below {section}"),
+        None => format!("the nearest known key is {nearest}"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,149 @@
+//! The *tail* of the history index: the versions that were most recently overwritten or deleted,
+//! kept in memory in revision order.
+//!
+//! The versions are stored in chunks that readers share. Each version is encoded as its revision
+//! (i64), its size in bytes (u32), the length of its key (u32), and the key.
+
+use crate::state::mvcc::indexes::size::SizeChange;
+use bytes::{Buf as _, BufMut as _, Bytes};
+
+/// The limits of a tail. A longer tail means fewer segments on disk, but every query scans the tail
+/// (about 0.1 ms), and writes wait while it is sorted (about 1.5 ms).
+const MAX_VERSIONS: usize = if cfg!(test) { 12 } else { 16 << 10 };
+const MAX_BYTES: usize = 4 << 20;
+
+/// Chunks are small, because publishing the tail copies its last chunk.
+const CHUNK_BYTES: usize = if cfg!(test) { 50 } else { 16 << 10 };
+
+#[derive(Clone, Copy)]
+pub(super) struct OldVersion<'a> {
+    /// The revision that overwrote or deleted this version. For a tombstone, its own revision.
+    pub(super) revision: i64,
+    pub(super) bytes: u32,
+    pub(super) key: &'a [u8],
+}
+
+#[derive(Default)]
+pub(super) struct HistoryTail {
+    full_chunks: Vec<Bytes>,
+    last_chunk: Vec<u8>,
+    versions: usize,
+    full_bytes: usize,
+}
+
+impl HistoryTail {
+    pub(super) fn from_chunks(chunks: &[Bytes]) -> HistoryTail {
+        let mut tail = HistoryTail::default();
+        versions(chunks).for_each(|version| tail.push(version));
+        tail
+    }
+
+    pub(super) fn add(&mut self, change: SizeChange<'_>) {
+        for size in change.old_versions() {
+            self.push(OldVersion {
+                revision: change.at.main,
+                bytes: u32::try_from(size.bytes).expect("a command is smaller than 4 GiB"),
+                key: change.key,
+            });
+        }
+    }
+
+    fn push(&mut self, version: OldVersion<'_>) {
+        let chunk = &mut self.last_chunk;
+        chunk.put_i64(version.revision);
+        chunk.put_u32(version.bytes);
+        chunk.put_u32(version.key.len() as u32);
+        chunk.put_slice(version.key);
+        self.versions += 1;
+        if chunk.len() >= CHUNK_BYTES {
+            self.full_bytes += chunk.len();
+            self.full_chunks.push(Bytes::copy_from_slice(chunk));
+            chunk.clear();
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.full_bytes + self.last_chunk.len()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.versions >= MAX_VERSIONS || self.bytes() >= MAX_BYTES
+    }
+
+    pub(super) fn chunks(&self) -> Vec<Bytes> {
+        let last = Bytes::copy_from_slice(&self.last_chunk);
+        self.full_chunks.iter().cloned().chain([last]).collect()
+    }
+}
+
+pub(super) fn versions(chunks: &[Bytes]) -> impl Iterator<Item = OldVersion<'_>> {
+    chunks.iter().flat_map(|chunk| {
+        let mut rest = &chunk[..];
+        std::iter::from_fn(move || {
+            let (revision, bytes) = (rest.try_get_i64().ok()?, rest.try_get_u32().ok()?);
+            let key_len = rest.try_get_u32().ok()? as usize;
+            Some(OldVersion {
+                revision,
+                bytes,
+                key: rest.split_off(..key_len)?,
+            })
+        })
+    })
+}
+
+/// The versions in key order.
+///
+/// This sort is the largest cost that the index adds to a put. Comparing whole keys would read
+/// their long common prefixes repeatedly. Instead, this function packs the next few bytes of each
+/// key into an integer, sorts the integers, and reads further bytes only to break ties.
+pub(super) fn sorted(chunks: &[Bytes]) -> Vec<OldVersion<'_>> {
+    let versions: Vec<_> = versions(chunks).collect();
+    let mut order: Vec<(u64, usize)> = (0..versions.len()).map(|index| (0, index)).collect();
+    let mut unsorted = vec![(order.as_mut_slice(), 0)];
+    while let Some((run, depth)) = unsorted.pop() {
+        for (digit, index) in run.iter_mut() {
+            *digit = first_digit(&versions[*index].key[depth..]);
+        }
+        run.sort_unstable_by_key(|(digit, _)| *digit);
+        for ties in run.chunk_by_mut(|a, b| a.0 == b.0) {
+            if ties.len() > 1 && versions[ties[0].1].key.len() > depth + DIGIT_BYTES {
+                unsorted.push((ties, depth + DIGIT_BYTES));
+            }
+        }
+    }
+    order.iter().map(|(_, index)| versions[*index]).collect()
+}
+
+const DIGIT_BYTES: usize = 7;
+
+/// Packs the key's first seven bytes, padded with zeros, into an integer. The eighth byte is the
+/// key's length, or 255 if the key is longer than seven bytes.
+fn first_digit(key: &[u8]) -> u64 {
+    if let Some(bytes) = key.first_chunk() {
+        return u64::from_be_bytes(*bytes) | 0xff;
+    }
+    let mut digit = [0; DIGIT_BYTES + 1];
+    digit[..key.len()].copy_from_slice(key);
+    u64::from_be_bytes(digit) | key.len() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn keys_are_sorted_as_byte_strings(
+            mut keys in vec(vec(prop_oneof![9 => Just(0), 1 => Just(0xff)], 1..24), 0..40),
+        ) {
+            let mut tail = HistoryTail::default();
+            for key in &keys {
+                tail.push(OldVersion { revision: 2, bytes: 0, key });
+            }
+            keys.sort();
+            prop_assert!(sorted(&tail.chunks()).iter().map(|version| version.key).eq(&keys));
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! A [`Source`] that reads keys at an old revision.
+//!
+//! A key that was live at revision R is either still in `Current` or in `Deleted`. Both columns are
+//! read in key order. If a key has changed after R, the read walks back through the key's
+//! predecessors in the log, to its last change at or before R. [`Shortcuts`] keep that walk short
+//! for keys with many versions.
+
+use super::shortcuts::Shortcuts;
+use super::source::{self, LiveKey, Source};
+use super::values::Values;
+use crate::state::mvcc::ReadError;
+use crate::state::mvcc::indexes::counts::{Counts, WholeBlocks};
+use crate::state::mvcc::range::KeyRange;
+use crate::state::mvcc::revision::Revision;
+use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
+use crate::state::mvcc::rows::record::{self, current_row};
+use crate::state::mvcc::shared::Shared;
+use crate::state::storage::{Column, Rows, Snapshot, StorageError, keys};
+
+/// If counting a range reads more keys than this, the count is cached for the list's next page. A
+/// count that uses the count index reads only two blocks of about 64 keys, so it stays below this
+/// threshold.
+const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
+
+/// Reads an old revision from a RocksDB snapshot. The revision must not be below the snapshot's
+/// compacted revision.
+pub(super) struct HistorySource<'a> {
+    walk: Walk<'a>,
+    live: Rows<'a>,
+    deleted: Rows<'a>,
+    /// The `end` argument of the last seek.
+    end: Option<Vec<u8>>,
+    counts: &'a Counts,
+    /// Keys looked at so far, live or not.
+    keys_read: usize,
+    /// The row last returned.
+    key: Vec<u8>,
+    stored: Vec<u8>,
+}
+
+impl<'a> HistorySource<'a> {
+    pub(crate) fn new(
+        snapshot: &'a Snapshot,
+        shared: &'a Shared,
+        revision: i64,
+        range: &KeyRange<'a>,
+        counts: &'a Counts,
+    ) -> HistorySource<'a> {
+        HistorySource {
+            walk: Walk {
+                snapshot,
+                shared,
+                target: revision,
+                shortcuts: Shortcuts::new(snapshot, revision, *range),
+            },
+            live: snapshot.rows(Column::Current, range.bounds()),
+            deleted: snapshot.rows(Column::Deleted, range.deleted_bounds()),
+            end: None,
+            counts,
+            keys_read: 0,
+            key: Vec::new(),
+            stored: Vec::new(),
+        }
+    }
+
+    /// Consumes the next live or deleted key, or returns `None` at the end. If the key was live at
+    /// the target revision, returns its sub-revision and fills `key` and `stored`.
+    fn advance(&mut self) -> Result<Option<Option<u32>>, ReadError> {
+        let is_before_end = |key: &[u8]| self.end.as_deref().is_none_or(|end| key < end);
+        let live = self.live.row()?.filter(|(key, _)| is_before_end(key));
+        let deleted = match self.deleted.row()? {
+            Some((key, at)) => {
+                Some((keys::parse_deleted_by_key(key)?, at)).filter(|(key, _)| is_before_end(key))
+            }
+            None => None,
+        };
+        let sub = match (live, deleted) {
+            (None, None) => return Ok(None),
+            (Some((live, _)), Some((deleted, _))) if live == deleted => {
+                // This row belongs to a large deletion that is not committed, so the key is still
+                // live.
+                self.deleted.step();
+                return self.advance();
+            }
+            (Some((key, value)), deleted) if deleted.is_none_or(|(deleted, _)| key < deleted) => {
+                key.clone_into(&mut self.key);
+                let (at, stored) = current_row::parse_put(key, value)?;
+                let sub = self.walk.back(key, at, Some(stored), &mut self.stored)?;
+                self.live.step();
+                sub
+            }
+            (_, Some((key, at))) => {
+                key.clone_into(&mut self.key);
+                let at = Revision::of_deletion(key, at)?;
+                let sub = self.walk.back(key, at, None, &mut self.stored)?;
+                self.deleted.step();
+                sub
+            }
+            (Some(_), None) => unreachable!("a live key without a deletion comes first"),
+        };
+        Ok(Some(sub))
+    }
+}
+
+impl<'a> Source<'a> for HistorySource<'a> {
+    fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError> {
+        self.live.seek(start);
+        self.deleted.seek(&keys::deleted_by_key(start));
+        self.end = end.map(<[u8]>::to_vec);
+        Ok(())
+    }
+
+    fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError> {
+        while let Some(found) = self.advance()? {
+            self.keys_read += 1;
+            if let Some(sub) = found {
+                return Ok(Some(LiveKey {
+                    key: &self.key,
+                    sub,
+                    stored: &self.stored,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn values(&self) -> Values<'a> {
+        Values::of(self.walk.snapshot.columns())
+    }
+
+    fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
+        let counted = &self.walk.shared.counted_ranges;
+        let larger = counted.containing(self.walk.target, range);
+        let read_before = self.keys_read;
+        let keys = match &larger {
+            Some(larger) => {
+                larger.keys - source::count_rows(self, &larger.start, Some(range.start))?
+            }
+            None => source::count(self, range)?,
+        };
+        if larger.is_some() || self.keys_read - read_before > EXPENSIVE_COUNT_KEYS {
+            counted.keep(self.walk.target, range, keys);
+        }
+        Ok(keys)
+    }
+
+    fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {
+        let compacted_revision = || self.walk.shared.load().compacted_revision;
+        let past = &self.walk.shared.past_counts;
+        let nearest = past.nearest(self.walk.target, self.counts, compacted_revision());
+        let Some(whole) = nearest.whole_blocks(range) else {
+            return Ok(None);
+        };
+        let distance = nearest.revision().abs_diff(self.walk.target);
+        if distance > whole.size.keys.unsigned_abs() {
+            // Adjusting the counts would read more log rows than the blocks have keys. It is
+            // cheaper to count the keys directly.
+            return Ok(None);
+        }
+        let counts = nearest.as_of(self.walk.target, self.walk.snapshot.columns())?;
+        // A compaction during the read may have dropped some of a revision's log rows. `as_of`
+        // detects only revisions that are missing entirely.
+        let is_reliable = compacted_revision() <= nearest.revision().min(self.walk.target);
+        let Some(counts) = counts.filter(|_| is_reliable) else {
+            return Ok(None);
+        };
+        let whole = counts.whole_blocks(range);
+        if distance > 0 {
+            past.keep(counts);
+        }
+        Ok(whole)
+    }
+}
+
+/// The walk from a key's last change back to its state at `target`.
+struct Walk<'a> {
+    snapshot: &'a Snapshot,
+    shared: &'a Shared,
+    target: i64,
+    shortcuts: Shortcuts<'a>,
+}
+
+impl Walk<'_> {
+    /// Walks back from the key's last change. `at` is that change's revision, and `last` is its
+    /// record or stub, or `None` for a deletion. If the key was live at the target, copies its
+    /// record or stub to `out` and returns its sub-revision.
+    fn back(
+        &mut self,
+        key: &[u8],
+        mut at: Revision,
+        last: Option<&[u8]>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<u32>, ReadError> {
+        if at.main <= self.target {
+            last.unwrap_or_default().clone_into(out);
+            return Ok(last.map(|_| at.sub));
+        }
+        let mut steps = 0;
+        loop {
+            at = self.shortcuts.skip(key, at, steps)?;
+            steps += 1;
+            let value = self
+                .snapshot
+                .get(Column::Log, &at.to_bytes())?
+                .ok_or_else(|| self.missing(at))?;
+            let earlier = match LogRow::parse(at, &value)?.predecessor {
+                Predecessor::None => return Ok(None),
+                Predecessor::Tombstone(revision) if revision.main <= self.target => {
+                    return Ok(None);
+                }
+                Predecessor::Tombstone(revision) | Predecessor::Put(revision) => revision,
+                Predecessor::Inline { sub, stored } => {
+                    let main = record::parse_in(Column::Log, &at.to_bytes(), stored)?.mod_revision;
+                    if main <= self.target {
+                        stored.clone_into(out);
+                        return Ok(Some(sub));
+                    }
+                    Revision::new(main, sub)
+                }
+            };
+            if earlier >= at {
+                let problem = format!("the predecessor {earlier} is not earlier");
+                return Err(StorageError::corrupt(Column::Log, &at.to_bytes(), problem).into());
+            }
+            at = earlier;
+        }
+    }
+
+    /// Returns the error for a missing log row: `Compacted` if the target revision has been
+    /// compacted, and corruption otherwise. The test is reliable because a compaction publishes its
+    /// revision before it drops files.
+    fn missing(&self, at: Revision) -> ReadError {
+        if self.shared.load().compacted_revision > self.target {
+            ReadError::Compacted
+        } else {
+            StorageError::corrupt(Column::Log, &at.to_bytes(), "the row is missing").into()
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Reads from one RocksDB snapshot. A view decides whether a request is served from the current
+//! revision or from the history.
+
+mod diff;
+mod versions;
+
+use super::current::CurrentSource;
+use super::history::HistorySource;
+use super::select::{self, OnProgress};
+use super::source::Source;
+use super::unread::Unread;
+use super::values::Values;
+use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
+use crate::proto::mvccpb::KeyValue;
+use crate::state::mvcc::indexes::size::Size;
+use crate::state::mvcc::range::KeyRange;
+use crate::state::mvcc::rows::record::{self, current_row};
+use crate::state::mvcc::shared::{Committed, Shared};
+use crate::state::mvcc::{QuotaError, RangeResult, ReadError};
+use crate::state::storage::{Column, Snapshot};
+use bytes::Bytes;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The reads of a transaction, whether it is read-only ([`View`]) or also writes
+/// ([`Staged`](crate::state::mvcc::Staged)).
+pub trait Reads {
+    /// Answers a range request. A revision of 0 or less means this state's own revision.
+    fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError>;
+
+    /// Visits the live key-value pairs of a range in key order until `visit` returns `Break`. Large
+    /// values may be left out unless `needs_values` is true.
+    fn scan(
+        &self,
+        key: &[u8],
+        range_end: &[u8],
+        needs_values: bool,
+        visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
+    ) -> Result<(), ReadError>;
+
+    /// The revision of this state.
+    fn revision(&self) -> i64;
+
+    fn compacted_revision(&self) -> i64;
+}
+
+/// The state at one moment. A view keeps RocksDB from removing replaced rows, so it should
+/// not outlive its request.
+///
+/// Reads at the view's own revision succeed even after a later compaction (CMP-10). A caller that
+/// must stop once that revision is compacted (RST-9) checks
+/// [`Store::compacted_revision`](crate::state::mvcc::Store::compacted_revision).
+pub struct View {
+    shared: Arc<Shared>,
+    snapshot: Arc<Snapshot>,
+    revision: i64,
+    compacted_revision: i64,
+    /// This is loaded before the snapshot is taken, so its counts may lag behind the snapshot.
+    committed: Arc<Committed>,
+}
+
+impl View {
+    pub(in crate::state::mvcc) fn new(shared: &Arc<Shared>) -> Result<View, ReadError> {
+        let committed = Arc::clone(&shared.load());
+        let snapshot = Arc::new(committed.generation.snapshot());
+        // Load the compacted revision after taking the snapshot. A compaction publishes its
+        // revision before it removes anything, so the snapshot has all rows from this revision on.
+        let compacted_revision = shared.load().compacted_revision;
+        let revision = current_row::read_revision(snapshot.columns())?;
+        if revision > committed.revision {
+            shared.raise_viewed_revision(revision);
+        }
+        Ok(View {
+            shared: Arc::clone(shared),
+            snapshot,
+            revision,
+            compacted_revision,
+            committed,
+        })
+    }
+
+    /// Like [`Reads::range`], but `on_progress` can stop the read.
+    pub fn range_while(
+        &self,
+        request: &RangeRequest,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Result<RangeResult, ReadError> {
+        let mut result = self.range_stored(request, on_progress)?;
+        result.kvs = Values::of(self.snapshot.columns()).resolve_all(result.kvs)?;
+        Ok(result)
+    }
+
+    /// Like [`View::range_while`], but returns the records separately, with their large
+    /// values unread.
+    pub fn range_unread(
+        &self,
+        request: &RangeRequest,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Result<(RangeResult, Unread), ReadError> {
+        let mut result = self.range_stored(request, on_progress)?;
+        let stored = std::mem::take(&mut result.kvs);
+        Ok((result, Unread::new(Arc::clone(&self.snapshot), stored)))
+    }
+
+    /// Returns the quota error that these puts would cause, if any. Their keys must be distinct. If
+    /// the view was taken during a commit, the quotas' usage is out of date, and the result is
+    /// `None`.
+    pub fn exceeded_quota(&self, puts: &[&PutRequest]) -> Result<Option<QuotaError>, ReadError> {
+        if self.committed.revision != self.revision {
+            return Ok(None);
+        }
+        let size_of = |key: &[u8]| match self.snapshot.get(Column::Current, key)? {
+            Some(row) => Size::of_current_row(key, &row),
+            None => Ok(Size::ZERO),
+        };
+        Ok(self.committed.quotas.check_puts(puts, size_of)?)
+    }
+
+    /// Answers a range request. A record with a large value may be returned as a stub, which lacks
+    /// the value.
+    fn range_stored(
+        &self,
+        request: &RangeRequest,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Result<RangeResult, ReadError> {
+        let range = KeyRange::new(&request.key, &request.range_end);
+        if request.revision > self.revision {
+            return Err(ReadError::FutureRevision);
+        }
+        if request.revision <= 0 || request.revision == self.revision {
+            let mut source = self.current(&range);
+            return select::select(&mut source, request, self.revision, on_progress);
+        }
+        if request.revision < self.compacted_revision {
+            return Err(ReadError::Compacted);
+        }
+        let mut source = HistorySource::new(
+            &self.snapshot,
+            &self.shared,
+            request.revision,
+            &range,
+            &self.committed.counts,
+        );
+        select::select(&mut source, request, self.revision, on_progress)
+    }
+
+    fn current(&self, range: &KeyRange<'_>) -> CurrentSource<'_> {
+        CurrentSource::new(
+            self.snapshot.columns(),
+            self.revision,
+            range,
+            &self.committed.counts,
+        )
+    }
+}
+
+impl Reads for View {
+    fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
+        self.range_while(request, &mut |_| ControlFlow::Continue(()))
+    }
+
+    fn scan(
+        &self,
+        key: &[u8],
+        range_end: &[u8],
+        needs_values: bool,
+        visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        let range = KeyRange::new(key, range_end);
+        scan(&mut self.current(&range), &range, needs_values, visit)
+    }
+
+    fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    fn compacted_revision(&self) -> i64 {
+        self.compacted_revision
+    }
+}
+
+/// Visits the pairs of a range in key order until `visit` returns `Break`.
+pub(crate) fn scan<'s>(
+    source: &mut impl Source<'s>,
+    range: &KeyRange<'_>,
+    needs_values: bool,
+    visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
+) -> Result<(), ReadError> {
+    if range.is_empty() {
+        return Ok(());
+    }
+    let values = source.values();
+    source.seek(range.start, None)?;
+    while let Some(row) = source.next()? {
+        let mut stored = Bytes::copy_from_slice(row.stored);
+        if needs_values {
+            stored = values.resolve(stored)?;
+        }
+        if visit(&record::decode(row.key, &stored)?).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! One key as the writer sees it: its last change, and its rows in RocksDB.
+
+use crate::state::mvcc::revision::Revision;
+use crate::state::mvcc::rows::log_row::Predecessor;
+use crate::state::mvcc::rows::record::{self, current_row};
+use crate::state::storage::{Batch, Column, Generation, StorageError, keys};
+use bytes::Bytes;
+
+#[derive(Clone, Debug)]
+pub(crate) struct KeyState {
+    latest: Latest,
+    /// The key's record or stub just before the revision of its latest change. If a transaction
+    /// changes the key twice, both events use this record as their `prev_kv` (WAT-19).
+    before: Option<Bytes>,
+    /// Whether the key has a committed row in `Current`.
+    was_live: bool,
+    /// The revision stored in the key's `Deleted` row, if RocksDB has such a row.
+    deleted_at: Option<Revision>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Latest {
+    Live {
+        at: Revision,
+        /// The record or its stub.
+        stored: Bytes,
+    },
+    Deleted {
+        at: Revision,
+    },
+    /// The key never existed, or its deletion is compacted.
+    Unknown,
+}
+
+impl KeyState {
+    /// Reads the committed state of a key.
+    pub(crate) fn load(generation: &Generation, key: &[u8]) -> Result<KeyState, StorageError> {
+        if let Some(value) = generation.get_pinned(Column::Current, key)? {
+            let (at, stored) = current_row::parse_put(key, &value)?;
+            return Ok(KeyState::stored_at(at, Bytes::copy_from_slice(stored)));
+        }
+        let deleted_at = deleted_at(generation, key)?;
+        Ok(KeyState {
+            latest: deleted_at.map_or(Latest::Unknown, |at| Latest::Deleted { at }),
+            before: None,
+            was_live: false,
+            deleted_at,
+        })
+    }
+
+    /// The state of a key from its row in `Current`.
+    pub(crate) fn live(key: &[u8], sub: u32, stored: Bytes) -> Result<KeyState, StorageError> {
+        let main = record::parse_in(Column::Current, key, &stored)?.mod_revision;
+        Ok(KeyState::stored_at(Revision::new(main, sub), stored))
+    }
+
+    /// A live key without staged changes.
+    pub(super) fn stored_at(at: Revision, stored: Bytes) -> KeyState {
+        KeyState {
+            latest: Latest::Live { at, stored },
+            before: None,
+            was_live: true,
+            deleted_at: None,
+        }
+    }
+
+    /// The record or stub, if the key is live.
+    pub(crate) fn stored(&self) -> Option<&Bytes> {
+        match &self.latest {
+            Latest::Live { stored, .. } => Some(stored),
+            _ => None,
+        }
+    }
+
+    /// The revision and the record or stub of the last put, if the key is live.
+    pub(super) fn last_put(&self) -> Option<(Revision, &[u8])> {
+        match &self.latest {
+            Latest::Live { at, stored } => Some((*at, stored)),
+            _ => None,
+        }
+    }
+
+    /// The row of `Values` with the key's large value, if it has one.
+    pub(super) fn large_value_at(&self) -> Option<Revision> {
+        let (at, stored) = self.last_put()?;
+        record::is_stub(stored).then_some(at)
+    }
+
+    /// Reads a key that an uncommitted [sweep](super::sweep) has deleted. The key's row in
+    /// `Current` still exists.
+    pub(super) fn swept(generation: &Generation, key: &[u8]) -> Result<KeyState, StorageError> {
+        let state = KeyState::load(generation, key)?;
+        let Some(before) = state.stored() else {
+            return Ok(state);
+        };
+        let deleted_at = deleted_at(generation, key)?;
+        let at = deleted_at.ok_or_else(|| {
+            StorageError::corrupt(Column::Deleted, key, "the row of a deletion is missing")
+        })?;
+        Ok(KeyState {
+            latest: Latest::Deleted { at },
+            before: Some(before.clone()),
+            was_live: false,
+            deleted_at,
+        })
+    }
+
+    /// The predecessor to store in the log row if the key is next changed in revision `main`.
+    pub(crate) fn predecessor(&self, main: i64) -> Predecessor<'_> {
+        match &self.latest {
+            Latest::Live { at, .. } if at.main == main => Predecessor::Put(*at),
+            Latest::Live { at, stored } => Predecessor::Inline {
+                sub: at.sub,
+                stored,
+            },
+            Latest::Deleted { at } => Predecessor::Tombstone(*at),
+            Latest::Unknown => Predecessor::None,
+        }
+    }
+
+    /// The key's record or stub as it was just before revision `main`. Changes made in `main`
+    /// itself are ignored.
+    pub(super) fn stored_before(&self, main: i64) -> Option<&Bytes> {
+        match &self.latest {
+            Latest::Live { at, .. } | Latest::Deleted { at } if at.main == main => {
+                self.before.as_ref()
+            }
+            _ => self.stored(),
+        }
+    }
+
+    /// The state after a change in revision `main`.
+    pub(crate) fn changed(&self, main: i64, latest: Latest) -> KeyState {
+        KeyState {
+            latest,
+            before: self.stored_before(main).cloned(),
+            ..*self
+        }
+    }
+
+    /// 1 if the batch creates the key, -1 if it deletes it, otherwise 0.
+    pub(crate) fn growth(&self) -> i64 {
+        i64::from(self.stored().is_some()) - i64::from(self.was_live)
+    }
+
+    /// Adds the rows of a changed key to a batch.
+    pub(crate) fn write(&self, key: &[u8], batch: &mut Batch) {
+        if let Some(at) = self.deleted_at {
+            batch.delete(Column::Deleted, &keys::deleted_by_revision(at.main, at.sub));
+        }
+        match &self.latest {
+            Latest::Live { at, stored } => {
+                batch.put_parts(Column::Current, key, &[&at.sub.to_be_bytes(), stored]);
+                if self.deleted_at.is_some() {
+                    batch.delete(Column::Deleted, &keys::deleted_by_key(key));
+                }
+            }
+            Latest::Deleted { at } => {
+                if self.was_live {
+                    batch.delete(Column::Current, key);
+                }
+                batch.put(Column::Deleted, &keys::deleted_by_key(key), &at.to_bytes());
+                batch.put(
+                    Column::Deleted,
+                    &keys::deleted_by_revision(at.main, at.sub),
+                    key,
+                );
+            }
+            Latest::Unknown => unreachable!("a staged key was changed"),
+        }
+    }
+}
+
+fn deleted_at(generation: &Generation, key: &[u8]) -> Result<Option<Revision>, StorageError> {
+    let value = generation.get_pinned(Column::Deleted, &keys::deleted_by_key(key))?;
+    value
+        .map(|row| Revision::of_deletion(key, &row))
+        .transpose()
+}

@@ -1,0 +1,274 @@
+//! Everything that was staged since the last commit. This includes *sweeps*: the parts of very
+//! large deletions whose rows are written to RocksDB ahead of the commit.
+//!
+//! Other changes reach RocksDB only at the commit. Until then, later commands look up changed keys
+//! here. If several commands in one batch change the same key, only its final state is written to
+//! `Current`.
+
+use super::key_state::KeyState;
+use super::sweep::{ChangedKeys, Sweep};
+use crate::state::mvcc::indexes::counts::CountIndex;
+use crate::state::mvcc::indexes::history_sizes::{HistoryIndex, WriteRows};
+use crate::state::mvcc::indexes::key_cache::KeyCache;
+use crate::state::mvcc::indexes::size::{Size, SizeChange};
+use crate::state::mvcc::reading::events::{Event, RevisionEvents};
+use crate::state::mvcc::reading::values::Values;
+use crate::state::mvcc::revision::Revision;
+use crate::state::storage::{Batch, Column, Generation, MetaRows, StorageError, keys};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub(crate) struct Pending {
+    /// The latest state of each changed key. Keys that a sweep deletes are not included.
+    keys: BTreeMap<Bytes, KeyState>,
+    /// For each change of the running command, in order: the key and its previous entry in `keys`.
+    undo: Vec<(Bytes, Option<KeyState>)>,
+    /// New rows of `Log`, in order.
+    log: Vec<StagedRow>,
+    /// New rows of `Values`, in order.
+    values: Vec<(Revision, Bytes)>,
+    /// For each replaced large value: the revision that replaced it, and the revision that put it.
+    superseded: Vec<(Revision, Revision)>,
+    sweeps: Vec<Sweep>,
+    /// The events of each finished command that changed a key.
+    revisions: Vec<RevisionEvents>,
+    /// Ranges of `Meta` that are deleted before the rows in `meta` are written.
+    deleted_meta: Vec<(Vec<u8>, Vec<u8>)>,
+    meta: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    bytes: usize,
+    /// Set if a command was rolled back, but the rows that its sweep had written could not be
+    /// erased. The commit must then fail.
+    pub(super) failed_roll_back: Option<StorageError>,
+}
+
+/// A new row of `Log`, with the size of its key-value pair before and after the change.
+pub(super) struct StagedRow {
+    pub(crate) at: Revision,
+    pub(crate) row: Bytes,
+    pub(crate) key: Bytes,
+    pub(crate) before: Size,
+    pub(crate) after: Size,
+}
+
+/// Marks the start of a command, so that the command can be rolled back.
+pub(super) struct Mark {
+    log: usize,
+    values: usize,
+    superseded: usize,
+    sweeps: usize,
+    bytes: usize,
+}
+
+impl Pending {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.revisions.is_empty() && self.meta.is_empty() && self.deleted_meta.is_empty()
+    }
+
+    /// The approximate size of the batch.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn new_revisions(&self) -> i64 {
+        self.revisions.len() as i64
+    }
+
+    pub(crate) fn keys(&self) -> &BTreeMap<Bytes, KeyState> {
+        &self.keys
+    }
+
+    pub(super) fn state_of(&self, key: &[u8]) -> Option<&KeyState> {
+        // A range deletion visits keys in ascending order, so `key` is usually above all staged
+        // keys. One comparison then saves the look-up.
+        let (highest, _) = self.keys.last_key_value()?;
+        (key <= &highest[..]).then(|| self.keys.get(key))?
+    }
+
+    pub(super) fn has_sweeps(&self) -> bool {
+        !self.sweeps.is_empty()
+    }
+
+    /// The sweep that deletes a committed key, if there is one.
+    pub(super) fn sweep_of(&self, key: &[u8]) -> Option<&Sweep> {
+        self.sweeps.iter().find(|sweep| sweep.contains(key))
+    }
+
+    /// Staged and committed large values.
+    pub(crate) fn values<'a>(&'a self, generation: &'a Generation) -> Values<'a> {
+        Values {
+            columns: generation.columns(),
+            staged: &self.values,
+        }
+    }
+
+    /// Adds a log row and the resulting state of its key.
+    pub(super) fn add_change(&mut self, staged: StagedRow, state: KeyState) {
+        let key = staged.key.clone();
+        // The batch has the record twice: in `Log` and in `Current`.
+        self.bytes += 2 * (staged.row.len() + key.len());
+        self.log.push(staged);
+        let replaced = self.keys.insert(key.clone(), state);
+        self.undo.push((key, replaced));
+    }
+
+    pub(super) fn add_large_value(&mut self, at: Revision, record: Bytes) {
+        self.bytes += record.len();
+        self.values.push((at, record));
+    }
+
+    pub(super) fn supersede_large_value(&mut self, by: Revision, put_at: Revision) {
+        self.superseded.push((by, put_at));
+    }
+
+    pub(crate) fn add_sweep(&mut self, sweep: Sweep) {
+        self.sweeps.push(sweep);
+    }
+
+    pub(super) fn mark(&self) -> Mark {
+        debug_assert!(self.undo.is_empty());
+        Mark {
+            log: self.log.len(),
+            values: self.values.len(),
+            superseded: self.superseded.len(),
+            sweeps: self.sweeps.len(),
+            bytes: self.bytes,
+        }
+    }
+
+    /// Ends a successful command: the changes since `mark` become one revision.
+    pub(super) fn end_revision(&mut self, mark: &Mark, revision: i64, events: Vec<Event>) {
+        let sweeps = &self.sweeps[mark.sweeps..];
+        let others = self.undo.drain(..).map(|(key, _)| key);
+        let in_log = (!sweeps.is_empty()).then(|| ChangedKeys::new(sweeps, others.collect()));
+        self.revisions.push(RevisionEvents {
+            revision,
+            events,
+            in_log,
+        });
+    }
+
+    /// Discards the changes since `mark`.
+    pub(super) fn roll_back(&mut self, mark: &Mark) {
+        while let Some((key, replaced)) = self.undo.pop() {
+            match replaced {
+                Some(state) => self.keys.insert(key, state),
+                None => self.keys.remove(&key),
+            };
+        }
+        self.log.truncate(mark.log);
+        self.values.truncate(mark.values);
+        self.superseded.truncate(mark.superseded);
+        self.sweeps.truncate(mark.sweeps);
+        self.bytes = mark.bytes;
+    }
+
+    /// Builds a batch of all staged rows. Within each column, rows are added in key order, because
+    /// the memtable inserts sorted keys fastest.
+    pub(super) fn to_batch(&self) -> Batch {
+        let copied_bytes = self.keys.iter().map(|(key, state)| {
+            key.len() + state.stored().map_or(0, Bytes::len) + 2 * keys::REVISION_LEN
+        });
+        // Reserve a little extra room for the revision and the applied index.
+        let operations = self.log.len() + self.keys.len() + 2;
+        let mut batch = Batch::with_capacity(operations, copied_bytes.sum::<usize>() + 32);
+        for StagedRow { at, row, .. } in &self.log {
+            batch.put_shared(Column::Log, &at.to_bytes(), row.clone());
+        }
+        for (at, record) in &self.values {
+            batch.put_shared(Column::Values, &at.to_bytes(), record.clone());
+        }
+        for (by, put_at) in &self.superseded {
+            let row_key = keys::superseded_value(by.main, by.sub);
+            batch.put(Column::Deleted, &row_key, &put_at.to_bytes());
+        }
+        if let Some(RevisionEvents { revision, .. }) = self.revisions.last() {
+            batch.put(Column::Current, keys::REVISION, &revision.to_be_bytes());
+        }
+        // Sweeps come first, because a later command may have put a swept key again.
+        for sweep in &self.sweeps {
+            sweep.write(&mut batch);
+        }
+        for (key, state) in &self.keys {
+            state.write(key, &mut batch);
+        }
+        for (from, to) in &self.deleted_meta {
+            batch.delete_range(Column::Meta, from, to);
+        }
+        for (key, value) in &self.meta {
+            match value {
+                Some(value) => batch.put(Column::Meta, key, value),
+                None => batch.delete(Column::Meta, key),
+            }
+        }
+        batch
+    }
+
+    /// Prepares the cache for the commit of `revision`.
+    pub(super) fn update_cache(&self, cache: &KeyCache, revision: i64) {
+        if self.has_sweeps() {
+            cache.invalidate(revision);
+        }
+        for (key, state) in &self.keys {
+            match state.last_put() {
+                Some(put) if state.growth() > 0 => cache.create(key, revision, put),
+                put => cache.update(key, revision, put),
+            }
+        }
+    }
+
+    /// Whether any key is created or deleted.
+    pub(super) fn changes_counts(&self) -> bool {
+        self.has_sweeps() || self.keys.values().any(|state| state.growth() != 0)
+    }
+
+    /// # Panics
+    /// If a count becomes negative. The next start then counts all keys again.
+    pub(super) fn update_indexes(
+        &self,
+        counts: &mut CountIndex,
+        history: &mut HistoryIndex,
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        let mut is_sound = true;
+        for staged in &self.log {
+            let change = SizeChange {
+                at: staged.at,
+                key: &staged.key,
+                before: staged.before,
+                after: staged.after,
+                row_bytes: staged.row.len(),
+            };
+            is_sound &= counts.add(change);
+            history.add(change, write)?;
+        }
+        for sweep in &self.sweeps {
+            is_sound &= counts.add_sweep(&sweep.growth, sweep.log_bytes);
+            history.add_segment(sweep.history.clone());
+        }
+        assert!(is_sound, "every deleted key was counted");
+        Ok(())
+    }
+
+    pub(super) fn into_events(self) -> Vec<RevisionEvents> {
+        self.revisions
+    }
+}
+
+impl MetaRows for Pending {
+    fn put_meta(&mut self, key: &[u8], value: &[u8]) {
+        self.bytes += key.len() + value.len();
+        self.meta.insert(key.to_vec(), Some(value.to_vec()));
+    }
+
+    fn delete_meta(&mut self, key: &[u8]) {
+        self.bytes += key.len();
+        self.meta.insert(key.to_vec(), None);
+    }
+
+    fn delete_meta_range(&mut self, from: &[u8], to: &[u8]) {
+        self.meta.retain(|key, _| &key[..] < from || to <= &key[..]);
+        self.bytes += from.len() + to.len();
+        self.deleted_meta.push((from.to_vec(), to.to_vec()));
+    }
+}

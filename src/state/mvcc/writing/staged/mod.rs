@@ -1,0 +1,353 @@
+//! One running command: its reads and its changes.
+//!
+//! Each change becomes a log row and an event, and is added to [`Pending`]. Deletions are in
+//! [`delete`], reads of ranges in [`source`]. A *stub* is a record whose large value is stored
+//! separately. A *sweep* is the part of a very large deletion that is written to RocksDB before the
+//! commit.
+
+mod delete;
+mod source;
+
+use super::key_state::{KeyState, Latest};
+use super::pending::{Mark, Pending, StagedRow};
+use super::quotas::{QuotaError, QuotaGrowth, Quotas};
+use super::sweep;
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::mvccpb::KeyValue;
+use crate::state::mvcc::indexes::size::Size;
+use crate::state::mvcc::range::KeyRange;
+use crate::state::mvcc::reading::events::{Event, EventKind};
+use crate::state::mvcc::reading::select;
+use crate::state::mvcc::reading::unread::Unread;
+use crate::state::mvcc::reading::values::Values;
+use crate::state::mvcc::reading::view::{self, Reads, View};
+use crate::state::mvcc::revision::Revision;
+use crate::state::mvcc::rows::log_row::{self, Kv};
+use crate::state::mvcc::rows::record;
+use crate::state::mvcc::shared::{Committed, Shared};
+use crate::state::mvcc::{RangeResult, ReadError};
+use crate::state::storage::{Column, StorageError};
+use bytes::Bytes;
+use source::StagedSource;
+use std::cell::Cell;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// A command between [`Writer::begin`](crate::state::mvcc::Writer::begin) and [`Staged::finish`]. It sees its
+/// own changes and those of earlier commands. All its changes make one revision (REV-2). Dropping
+/// it without `finish` undoes its changes.
+pub struct Staged<'a> {
+    shared: &'a Arc<Shared>,
+    committed: &'a Committed,
+    pending: &'a mut Pending,
+    quotas: &'a mut Quotas,
+    quota_growth: QuotaGrowth,
+    mark: Mark,
+    /// The revision of the next change.
+    next: Revision,
+    compacted_revision: i64,
+    /// The command's events. `None` once a sweep has begun: watchers then read the events from the
+    /// log.
+    events: Option<Vec<Event>>,
+    /// Remembers the key last read from RocksDB, because a transaction usually changes the key that
+    /// it has just compared. The key cache does not help if the key does not exist yet.
+    last_loaded: Cell<Option<(Vec<u8>, KeyState)>>,
+    is_finished: bool,
+}
+
+/// A key-value pair that a command has replaced or deleted.
+#[derive(Clone, Debug)]
+pub struct Previous {
+    pub key: Bytes,
+    pub lease: i64,
+    /// The record or its stub.
+    stored: Bytes,
+}
+
+impl<'a> Staged<'a> {
+    pub(in crate::state::mvcc) fn new(
+        shared: &'a Arc<Shared>,
+        committed: &'a Committed,
+        pending: &'a mut Pending,
+        quotas: &'a mut Quotas,
+        compacted_revision: i64,
+    ) -> Staged<'a> {
+        Staged {
+            mark: pending.mark(),
+            next: Revision::new(committed.revision + pending.new_revisions() + 1, 0),
+            shared,
+            committed,
+            pending,
+            quotas,
+            quota_growth: QuotaGrowth::new(),
+            compacted_revision,
+            events: Some(Vec::new()),
+            last_loaded: Cell::default(),
+            is_finished: false,
+        }
+    }
+
+    pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, StorageError> {
+        self.pair(key, true)
+    }
+
+    pub fn contains(&self, key: &[u8]) -> Result<bool, StorageError> {
+        Ok(self.state(key)?.stored().is_some())
+    }
+
+    /// The whole record of a replaced or deleted pair.
+    pub fn encoded(&self, previous: &Previous) -> Result<Bytes, StorageError> {
+        self.values().resolve(previous.stored.clone())
+    }
+
+    /// The whole records of deleted pairs.
+    pub fn all_encoded(&self, previous: Vec<Previous>) -> Result<Vec<Bytes>, StorageError> {
+        let stored = previous.into_iter().map(|previous| previous.stored);
+        self.values().resolve_all(stored.collect())
+    }
+
+    /// Like [`Staged::all_encoded`], but leaves the large values for another thread to read later.
+    pub fn unread(&self, previous: Vec<Previous>) -> Result<Unread, StorageError> {
+        let stored = previous.into_iter();
+        let stored = stored.map(|previous| self.values().resolve_staged(previous.stored));
+        let snapshot = self.committed.generation.snapshot().into();
+        Ok(Unread::new(snapshot, stored.collect::<Result<_, _>>()?))
+    }
+
+    /// Puts a key. Returns the previous key-value pair, if the key existed.
+    pub fn put(
+        &mut self,
+        key: Bytes,
+        value: Bytes,
+        lease: i64,
+    ) -> Result<Option<Previous>, StorageError> {
+        let state = self.state(&key)?;
+        let mut kv = KeyValue {
+            key,
+            create_revision: self.next.main,
+            mod_revision: self.next.main,
+            version: 1,
+            value,
+            lease,
+        };
+        let Some(stored) = state.stored() else {
+            self.change(&state, Size::ZERO, &kv)?;
+            return Ok(None);
+        };
+        let old = record::parse_in(Column::Current, &kv.key, stored)?;
+        (kv.create_revision, kv.version) = (old.create_revision, old.version + 1);
+        self.change(&state, Size::of(&old), &kv)?;
+        Ok(Some(Previous {
+            key: kv.key,
+            lease: old.lease,
+            stored: stored.clone(),
+        }))
+    }
+
+    /// Whether the command makes a new revision.
+    pub fn has_changed(&self) -> bool {
+        self.next.sub > 0
+    }
+
+    /// Fails if the command as a whole makes a prefix grow beyond its quota.
+    pub fn check_quotas(&self) -> Result<(), QuotaError> {
+        self.quotas.check(&self.quota_growth)
+    }
+
+    /// Keeps the command's changes for the next commit.
+    pub fn finish(mut self) {
+        self.is_finished = true;
+        self.quotas.grow(&self.quota_growth);
+        if self.has_changed() {
+            let events = self.events.take().unwrap_or_default();
+            self.pending
+                .end_revision(&self.mark, self.next.main, events);
+        }
+    }
+
+    /// The state of a key as this command sees it.
+    fn state(&self, key: &[u8]) -> Result<KeyState, StorageError> {
+        let committed = self.committed;
+        if let Some(state) = self.pending.state_of(key) {
+            return Ok(state.clone());
+        }
+        if self.pending.sweep_of(key).is_some() {
+            return KeyState::swept(&committed.generation, key);
+        }
+        if let Some((at, stored)) = committed.key_cache.get(key, committed.revision) {
+            return Ok(KeyState::stored_at(at, stored));
+        }
+        let (key, state) = match self.last_loaded.take() {
+            Some(last) if last.0 == key => last,
+            _ => (key.to_vec(), KeyState::load(&committed.generation, key)?),
+        };
+        self.last_loaded.set(Some((key, state.clone())));
+        Ok(state)
+    }
+
+    /// Reads a live pair. A large value is left out unless `needs_value` is true.
+    fn pair(&self, key: &[u8], needs_value: bool) -> Result<Option<KeyValue>, StorageError> {
+        let Some(mut stored) = self.state(key)?.stored().cloned() else {
+            return Ok(None);
+        };
+        if needs_value {
+            stored = self.values().resolve(stored)?;
+        }
+        record::decode(key, &stored).map(Some)
+    }
+
+    fn values(&self) -> Values<'_> {
+        self.pending.values(&self.committed.generation)
+    }
+
+    fn source(&self, range: &KeyRange<'_>) -> StagedSource<'_> {
+        StagedSource::new(self.committed, self.pending, range)
+    }
+
+    fn take_revision(&mut self) -> Revision {
+        let at = self.next;
+        self.next.sub = at.sub.checked_add(1).expect("fewer than 2^32 changes");
+        at
+    }
+
+    /// Stages a put or a tombstone. `state` and `before` are the key's previous state and size.
+    fn change(
+        &mut self,
+        state: &KeyState,
+        before: Size,
+        kv: &KeyValue,
+    ) -> Result<(), StorageError> {
+        let at = self.take_revision();
+        let is_tombstone = kv.version == 0;
+        let is_large = !is_tombstone && kv.value.len() >= self.shared.engine.large_value_bytes();
+        // WAT-19: a put that creates a key has no `prev_kv`, even if the same revision deleted the
+        // key first.
+        let prev = state.stored_before(at.main).map(Bytes::as_ref);
+        let prev = prev.filter(|_| kv.create_revision != at.main);
+        let lacks_prev = prev.is_some_and(record::is_stub) && !self.shared.is_previous_wanted();
+        let sent_prev = prev.filter(|_| !lacks_prev);
+
+        // Normally the event is a slice of the log row. If that slice would contain a stub, the
+        // event is encoded separately, with the whole values.
+        let (mut separate_event, mut stub) = (None, Vec::new());
+        if is_large || sent_prev.is_some_and(record::is_stub) {
+            let mut event = Vec::new();
+            let prev = sent_prev.map(|prev| self.values().whole(prev));
+            let place =
+                log_row::encode_event(&mut event, Kv::Message(kv), prev.transpose()?.as_deref());
+            let event = Bytes::from(event);
+            if is_large {
+                let record = event.slice(place.clone());
+                record::encode_stub(&record, at.sub, &mut stub);
+                self.pending.add_large_value(at, record);
+            }
+            separate_event = Some((event, place.end));
+        }
+
+        let in_row = match is_large {
+            true => Kv::Encoded(&stub, kv.version),
+            false => Kv::Message(kv),
+        };
+        let mut row = Vec::new();
+        let (start, place) = log_row::encode(&mut row, in_row, state.predecessor(at.main), prev);
+        let row = Bytes::from(row);
+        let stored = row.slice(place.clone());
+        // Take the key from the row. The request's key would keep the whole raft entry in memory.
+        let key = row.slice_ref(record::key_of(&stored).expect("keys are not empty"));
+        if let Some(events) = &mut self.events {
+            let end = if lacks_prev { place.end } else { row.len() };
+            let in_row = || (row.slice(start..end), place.end - start);
+            let (encoded, without_prev_len) = separate_event.unwrap_or_else(in_row);
+            events.push(Event {
+                key: key.clone(),
+                kind: EventKind::of(is_tombstone),
+                encoded,
+                without_prev_len,
+                lacks_prev,
+            });
+        }
+        if let Some(put_at) = state.large_value_at() {
+            self.pending.supersede_large_value(at, put_at);
+        }
+        let size = Size::one(kv.key.len() + kv.value.len());
+        let (latest, after) = match is_tombstone {
+            true => (Latest::Deleted { at }, Size::ZERO),
+            false => (Latest::Live { at, stored }, size),
+        };
+        self.quotas
+            .note(&mut self.quota_growth, &key, after - before);
+        let row = StagedRow {
+            at,
+            row,
+            key,
+            before,
+            after,
+        };
+        self.pending.add_change(row, state.changed(at.main, latest));
+        Ok(())
+    }
+}
+
+impl Drop for Staged<'_> {
+    fn drop(&mut self) {
+        if self.is_finished {
+            return;
+        }
+        self.pending.roll_back(&self.mark);
+        if self.events.is_none() {
+            let write = |batch| self.shared.engine.write(batch);
+            let erased = sweep::erase_after(&self.committed.generation, self.next.main - 1, write);
+            if let Err(error) = erased {
+                self.pending.failed_roll_back = Some(error);
+            }
+        }
+    }
+}
+
+impl Reads for Staged<'_> {
+    /// A request for a specific revision does not see this command's changes (TXN-15). Such a
+    /// request is answered from RocksDB, so the caller must first commit all earlier commands.
+    fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
+        let revision = self.revision();
+        if request.revision > 0 {
+            let is_committed = self.pending.new_revisions() == 0;
+            assert!(is_committed, "reads at a revision need a commit first");
+            let result = View::new(self.shared)?.range(request)?;
+            return Ok(RangeResult { revision, ..result });
+        }
+        let range = KeyRange::new(&request.key, &request.range_end);
+        if range.is_single() {
+            let stored = self.state(range.start)?.stored().cloned();
+            return select::select_one(stored, self.values(), request, revision);
+        }
+        let go_on = &mut |_| ControlFlow::Continue(());
+        let mut result = select::select(&mut self.source(&range), request, revision, go_on)?;
+        result.kvs = self.values().resolve_all(result.kvs)?;
+        Ok(result)
+    }
+
+    fn scan(
+        &self,
+        key: &[u8],
+        range_end: &[u8],
+        needs_values: bool,
+        visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        let range = KeyRange::new(key, range_end);
+        if !range.is_single() {
+            return view::scan(&mut self.source(&range), &range, needs_values, visit);
+        }
+        if let Some(kv) = self.pair(key, needs_values)? {
+            let _ = visit(&kv);
+        }
+        Ok(())
+    }
+
+    fn revision(&self) -> i64 {
+        self.next.main - i64::from(!self.has_changed())
+    }
+
+    fn compacted_revision(&self) -> i64 {
+        self.compacted_revision
+    }
+}

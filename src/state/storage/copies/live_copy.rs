@@ -1,0 +1,254 @@
+//! Supports backups that simply copy a running member's files, as kubeadm does with `cp -r`.
+//!
+//! `cp` fails if a file disappears after it was listed, so [`Engine::hold`] suspends deletions. The
+//! copy then has every file that existed when it began, but its manifest may refer to newer files.
+//! [`IncompleteState`] rolls such a state back to the last point for which all files are present.
+//! Replaying the raft log restores the rest.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::manifest::{self, Verdict};
+use crate::state::storage::data_dir::{create_dir_durably, refused};
+use crate::state::storage::state_dirs::{StateDirs, remove_dir};
+use crate::state::storage::{Engine, Generation, OpenError, Settings, StorageError};
+
+/// The files that a [`Hold`] keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HeldFiles {
+    RaftLog,
+    State,
+}
+
+/// Keeps obsolete files on disk. Dropping the `Hold` may block while those files are deleted.
+pub struct Hold {
+    engine: Arc<Engine>,
+    /// Set for [`HeldFiles::State`].
+    generation: Option<Arc<Generation>>,
+}
+
+impl Engine {
+    pub fn hold(self: &Arc<Self>, held: HeldFiles) -> Result<Hold, StorageError> {
+        let generation = (held == HeldFiles::State).then(|| self.generation());
+        match &generation {
+            Some(generation) => generation.db.disable_file_deletions()?,
+            None => _ = self.log_holds.fetch_add(1, Ordering::Relaxed),
+        }
+        let engine = self.clone();
+        Ok(Hold { engine, generation })
+    }
+
+    /// Whether trimmed raft log files must stay on disk. A backup in progress may have copied the
+    /// state before the last flush, and would then need the trimmed entries to catch up.
+    pub fn is_log_held(&self) -> bool {
+        self.log_holds.load(Ordering::Relaxed) > 0
+    }
+
+    /// Keeps the newest `count` trimmed files of the raft log on disk, even without a hold.
+    pub(crate) fn spare_log_segments(&self, count: usize) {
+        self.spared_log_segments.store(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn spared_log_segments(&self) -> usize {
+        self.spared_log_segments.load(Ordering::Relaxed)
+    }
+
+    /// The folder with the files of the current state.
+    pub(crate) fn files_dir(&self) -> PathBuf {
+        self.generation().db.path().to_owned()
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let Some(generation) = &self.generation else {
+            self.engine.log_holds.fetch_sub(1, Ordering::Relaxed);
+            return;
+        };
+        if let Err(error) = generation.db.enable_file_deletions() {
+            tracing::warn!(%error, "obsolete files stay until the next start");
+        }
+    }
+}
+
+/// An unopened state whose manifest refers to a missing or truncated file.
+pub struct IncompleteState {
+    dir: PathBuf,
+    lacking: String,
+    manifest_name: String,
+    /// The longest prefix of the manifest that needs no missing or truncated file.
+    usable: Option<Vec<u8>>,
+}
+
+impl IncompleteState {
+    /// Checks the state for missing files. Call this before [`Engine::open`], which may overlook a
+    /// missing file and which replaces the manifest.
+    pub fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {
+        let dir = StateDirs::find(state_dir)?.current();
+        Ok(IncompleteState::find_in(&dir).map_err(|error| StorageError::files(&dir, &error))?)
+    }
+
+    fn find_in(dir: &Path) -> io::Result<Option<IncompleteState>> {
+        let manifest_name = match fs::read_to_string(dir.join("CURRENT")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            name => name?.trim_end().to_owned(),
+        };
+        let manifest = fs::read(dir.join(&manifest_name))?;
+        match manifest::check(&manifest, &file_sizes(dir)?) {
+            // If the manifest has unknown fields, leave the check to RocksDB.
+            None | Some(Verdict::Complete) => Ok(None),
+            Some(Verdict::Lacks { file, usable_bytes }) => Ok(Some(IncompleteState {
+                dir: dir.to_path_buf(),
+                lacking: file,
+                manifest_name,
+                usable: usable_bytes.map(|len| manifest[..len].to_vec()),
+            })),
+        }
+    }
+
+    /// Rolls the state back to the last point for which all files are present. First, `is_enough`
+    /// inspects a read-only engine at that point. If it returns false, this call fails and changes
+    /// nothing.
+    pub fn roll_back(
+        &self,
+        is_enough: impl FnOnce(&Engine) -> Result<bool, StorageError>,
+    ) -> Result<(), OpenError> {
+        let lost = || self.refusal("restore a snapshot, or remove this member and add it again");
+        let usable = self.usable.as_ref().ok_or_else(lost)?;
+        let trial = self.dir.with_file_name("trial");
+        let failed = |error| StorageError::files(&self.dir, &error);
+        self.link_files(&trial, usable).map_err(failed)?;
+        let is_enough = is_enough(&Engine::open_read_only(&trial, &Settings::default())?);
+        remove_dir(&trial).map_err(failed)?;
+        if !is_enough? {
+            return Err(lost());
+        }
+        let manifest = File::options()
+            .write(true)
+            .open(self.dir.join(&self.manifest_name));
+        let manifest = manifest.map_err(failed)?;
+        manifest.set_len(usable.len() as u64).map_err(failed)?;
+        manifest.sync_all().map_err(failed)?;
+        tracing::warn!(
+            file = self.lacking,
+            "a file of the store is incomplete, as in a copy of a running member; \
+             the store continues from an earlier flush and the raft log"
+        );
+        Ok(())
+    }
+
+    pub fn refusal(&self, way_out: &str) -> OpenError {
+        let problem = format!("the file {} is missing or too short", self.lacking);
+        refused(&self.dir, format!("{problem}; {way_out}"))
+    }
+
+    /// Links the state's files into the folder `to`, and writes `manifest` there in place of the
+    /// original manifest.
+    fn link_files(&self, to: &Path, manifest: &[u8]) -> io::Result<()> {
+        remove_dir(to)?;
+        create_dir_durably(to)?;
+        let from = self.dir.canonicalize()?;
+        for name in file_sizes(&from)?.keys() {
+            match *name == self.manifest_name {
+                true => fs::write(to.join(name), manifest)?,
+                false => symlink(from.join(name), to.join(name))?,
+            }
+        }
+        Ok(())
+    }
+}
+
+fn file_sizes(dir: &Path) -> io::Result<HashMap<String, u64>> {
+    let size = |entry: io::Result<fs::DirEntry>| {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        Ok((name, fs::metadata(entry.path())?.len()))
+    };
+    fs::read_dir(dir)?.map(size).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::storage::tests::open;
+    use crate::state::storage::{Batch, Column, Lookup as _};
+
+    /// Long enough that manifest edits cross block boundaries.
+    const KEY: [u8; 5000] = [1; 5000];
+
+    fn flush(engine: &Engine, value: u8) {
+        let mut batch = Batch::new();
+        for column in Column::ALL {
+            batch.put(column, &KEY, &[value]);
+        }
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+    }
+
+    fn has(engine: &Engine, value: u8) -> bool {
+        let has = |column| engine.get(column, &KEY).unwrap() == Some(vec![value]);
+        Column::ALL.into_iter().all(has)
+    }
+
+    fn shorten_newest(dir: &Path, extension: &str) {
+        let names = file_sizes(dir).unwrap().into_keys();
+        let newest = names.filter(|name| name.ends_with(extension)).max();
+        let path = dir.join(newest.unwrap());
+        let content = fs::read(&path).unwrap();
+        fs::write(path, &content[..content.len() - 1]).unwrap();
+    }
+
+    #[test]
+    fn a_short_file_rolls_all_columns_back_by_one_flush() {
+        for extension in [".sst", ".blob"] {
+            let root = tempfile::tempdir().unwrap();
+            let dir = root.path().join("state");
+            let engine = open(&dir);
+            flush(&engine, 1);
+            flush(&engine, 2);
+            engine.compact_all();
+            flush(&engine, 3);
+            drop(engine);
+            assert!(IncompleteState::find(&dir).unwrap().is_none());
+
+            shorten_newest(&dir, extension);
+            let before = file_sizes(&dir).unwrap();
+            let state = IncompleteState::find(&dir).unwrap().unwrap();
+            let refusal = state.roll_back(|_| Ok(false)).unwrap_err().to_string();
+            assert!(refusal.contains(extension), "{refusal}");
+            assert_eq!(file_sizes(&dir).unwrap(), before);
+            state.roll_back(|earlier| Ok(has(earlier, 2))).unwrap();
+            assert!(has(&open(&dir), 2));
+        }
+    }
+
+    #[test]
+    fn the_loss_of_a_file_from_an_earlier_run_is_refused() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("state");
+        flush(&open(&dir), 1);
+        drop(open(&dir));
+        shorten_newest(&dir, ".sst");
+        assert_eq!(IncompleteState::find(&dir).unwrap().unwrap().usable, None);
+    }
+
+    #[test]
+    fn a_hold_keeps_compacted_files_until_it_is_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        flush(&engine, 1);
+        let hold = engine.hold(HeldFiles::State).unwrap();
+        let listed = file_sizes(dir.path()).unwrap();
+        let are_present = || listed.keys().all(|name| dir.path().join(name).exists());
+        flush(&engine, 2);
+        engine.compact_all();
+        assert!(are_present());
+        drop(hold);
+        assert!(!are_present());
+    }
+}

@@ -1,0 +1,8 @@
+//! Copies of a running member's state.
+//!
+//! The member makes a `checkpoint` itself. A `live_copy` is made by another program, so its
+//! `manifest` may name files that are missing.
+
+mod checkpoint;
+pub(super) mod live_copy;
+mod manifest;
