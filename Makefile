@@ -21,9 +21,14 @@ test_features := --features failpoints
 # Optimising stele and its tests costs more build time than it saves in a test run. Dependencies are
 # always optimised. Use OPT_LEVEL=2 for long runs.
 OPT_LEVEL ?= 0
+# Tests check the `debug_assert!`s of stele, which the server that users run leaves out.
+test_profile := --config profile.quick.package.stele.opt-level=$(OPT_LEVEL) \
+    --config profile.quick.package.stele.debug-assertions=true
+# Tests and lints recompile only what an edit has changed. CI has no earlier build of its clone.
+incremental := $(if $(filter true,$(CI)),,--config profile.quick.package.stele.incremental=true)
 # Many tests wait for timers and disks, so two run per core.
 cargo_test := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCESSORS_ONLN)))} \
-    $(cargo) test $(cargo_flags) $(test_features) --config profile.quick.package.stele.opt-level=$(OPT_LEVEL)
+    $(cargo) test $(cargo_flags) $(test_features) $(test_profile) $(incremental)
 # For `stele --version`.
 git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/null)}
 server := $(target)/release/stele
