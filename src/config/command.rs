@@ -1,10 +1,11 @@
 //! Describes the server's flags as a clap command, to generate shell completions and the man page.
-//! The parser is in `source`, because clap does not follow Go's flag syntax.
+//! The parser is in `sources`, because clap does not follow Go's flag syntax.
 
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, Command, ValueHint};
 
 use super::flags::{FLAGS, Flag, Group};
+use super::help::description;
 use super::value::FlagKind;
 
 /// `stele [flags]`, with the options that the help text shows.
@@ -23,7 +24,7 @@ pub fn command() -> Command {
 }
 
 fn argument(flag: &'static Flag) -> Arg {
-    let argument = Arg::new(flag.name).long(flag.name).help(flag.help);
+    let argument = Arg::new(flag.name).long(flag.name).help(description(flag));
     if flag.kind.is_switch() {
         return argument
             .action(ArgAction::Set)

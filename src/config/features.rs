@@ -8,9 +8,55 @@
 //! exists only in stele.
 
 use std::collections::HashMap;
+use std::fmt;
 
 use super::note_list;
 use super::value::{parse_bool, split_list};
+
+/// Defines [`FeatureGate`], whose variants are spelled as on the command line, and `GATES`.
+macro_rules! gates {
+    ($($gate:ident: $stage:ident $(.$with:ident())*,)*) => {
+        /// The name of a feature gate.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        pub(super) enum FeatureGate {
+            $($gate,)*
+        }
+
+        /// All gates with their defaults.
+        const GATES: &[Feature] = &[$($stage(FeatureGate::$gate, stringify!($gate))$(.$with())*,)*];
+    };
+}
+
+gates! {
+    // `AllAlpha` and `AllBeta` switch every gate of their stage that is not set explicitly.
+    AllAlpha: alpha.built(),
+    AllBeta: beta.built(),
+    StopGRPCServiceOnDefrag: alpha,
+    InitialCorruptCheck: alpha.built(),
+    CompactHashCheck: alpha,
+    TxnModeWriteWithSharedBuffer: beta.on(),
+    LeaseCheckpoint: alpha.built().on(),
+    LeaseCheckpointPersist: alpha,
+    SetMemberLocalAddr: alpha.built(),
+    FastLeaseKeepAlive: beta.on(),
+    PriorityRequest: alpha,
+    // This gate is from etcd 3.8. It has no effect, because stele's defragmentation never blocks.
+    NonBlockingDefrag: alpha,
+    // Only in stele.
+    AutoPromoteLearners: alpha.built(),
+}
+
+impl FeatureGate {
+    pub(super) fn is_on(self, features: &[Feature]) -> bool {
+        features.iter().any(|each| each.gate == self && each.is_on)
+    }
+}
+
+impl fmt::Display for FeatureGate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
 
 /// A feature gate and its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +65,9 @@ pub struct Feature {
     /// `ALPHA` or `BETA`, for the metric's `stage` label.
     pub stage: &'static str,
     pub is_on: bool,
+    gate: FeatureGate,
+    /// The gate that switches all gates of this stage.
+    stage_gate: FeatureGate,
     /// Whether the gate has an effect in stele.
     is_built: bool,
 }
@@ -35,41 +84,24 @@ impl Feature {
     }
 }
 
-const fn alpha(name: &'static str) -> Feature {
+const fn alpha(gate: FeatureGate, name: &'static str) -> Feature {
     Feature {
         name,
         stage: "ALPHA",
         is_on: false,
+        gate,
+        stage_gate: FeatureGate::AllAlpha,
         is_built: false,
     }
 }
 
-const fn beta(name: &'static str) -> Feature {
+const fn beta(gate: FeatureGate, name: &'static str) -> Feature {
     Feature {
         stage: "BETA",
-        ..alpha(name)
+        stage_gate: FeatureGate::AllBeta,
+        ..alpha(gate, name)
     }
 }
-
-/// All gates with their defaults.
-const GATES: &[Feature] = &[
-    // `AllAlpha` and `AllBeta` switch every gate of their stage that is not set explicitly.
-    alpha("AllAlpha").built(),
-    beta("AllBeta").built(),
-    alpha("StopGRPCServiceOnDefrag"),
-    alpha("InitialCorruptCheck").built(),
-    alpha("CompactHashCheck"),
-    beta("TxnModeWriteWithSharedBuffer").on(),
-    alpha("LeaseCheckpoint").built().on(),
-    alpha("LeaseCheckpointPersist"),
-    alpha("SetMemberLocalAddr").built(),
-    beta("FastLeaseKeepAlive").on(),
-    alpha("PriorityRequest"),
-    // This gate is from etcd 3.8. It has no effect, because stele's defragmentation never blocks.
-    alpha("NonBlockingDefrag"),
-    // Only in stele.
-    alpha("AutoPromoteLearners").built(),
-];
 
 /// Applies `Name=bool,...` to the defaults. If a gate is repeated, the last value wins.
 pub(super) fn parse(text: &str, notices: &mut Vec<String>) -> Result<Vec<Feature>, String> {
@@ -79,32 +111,42 @@ pub(super) fn parse(text: &str, notices: &mut Vec<String>) -> Result<Vec<Feature
             return Err(format!("missing bool value for {item}"));
         };
         let (name, is_on) = (name.trim(), parse_bool(value.trim())?);
-        match GATES.iter().find(|gate| gate.name == name) {
-            Some(gate) => given.insert(gate.name, is_on),
+        match GATES.iter().find(|default| default.name == name) {
+            Some(default) => given.insert(default.gate, is_on),
             None => return Err(format!("unrecognized feature gate: {name}")),
         };
     }
     let (mut features, mut ignored) = (Vec::new(), Vec::new());
-    for gate in GATES {
-        let for_stage = match gate.stage {
-            "ALPHA" => given.get("AllAlpha"),
-            _ => given.get("AllBeta"),
-        };
-        let is_on = *given.get(gate.name).or(for_stage).unwrap_or(&gate.is_on);
-        if is_on != gate.is_on && !gate.is_built {
-            ignored.push(gate.name);
+    for default in GATES {
+        let value = given.get(&default.gate).or(given.get(&default.stage_gate));
+        let is_on = *value.unwrap_or(&default.is_on);
+        if is_on != default.is_on && !default.is_built {
+            ignored.push(default.name);
         }
-        features.push(Feature { is_on, ..*gate });
+        features.push(Feature { is_on, ..*default });
     }
-    if is_on(&features, "LeaseCheckpointPersist") && !is_on(&features, "LeaseCheckpoint") {
-        return Err("feature LeaseCheckpointPersist needs feature LeaseCheckpoint".to_owned());
+    let (persist, needed) = (
+        FeatureGate::LeaseCheckpointPersist,
+        FeatureGate::LeaseCheckpoint,
+    );
+    if persist.is_on(&features) && !needed.is_on(&features) {
+        return Err(format!("feature {persist} needs feature {needed}"));
     }
     note_list(notices, "feature gates accepted without effect", ignored);
     Ok(features)
 }
 
-pub(super) fn is_on(features: &[Feature], name: &str) -> bool {
-    features.iter().any(|gate| gate.name == name && gate.is_on)
+/// Lists the gates for the help text: those that work with their defaults, then the others.
+pub(super) fn help() -> String {
+    let (built, others): (Vec<&Feature>, _) = GATES.iter().partition(|gate| gate.is_built);
+    let built = built
+        .iter()
+        .map(|gate| format!("{}={}", gate.name, gate.is_on));
+    format!(
+        "Gates and their defaults: {}. Gates without effect: {}.",
+        Vec::from_iter(built).join(", "),
+        Vec::from_iter(others.iter().map(|gate| gate.name)).join(", ")
+    )
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Generates the help text from the table of flags.
 
-use super::flags::{FLAGS, Group};
+use super::features;
+use super::flags::{self, FLAGS, Flag, Group, Support};
 
 /// The column where descriptions start. If a flag is too wide, its description goes on the next
 /// line.
@@ -9,16 +10,20 @@ const HELP_COLUMN: usize = 42;
 /// The column at which descriptions wrap.
 const WIDTH: usize = 110;
 
+/// Starts the description of a flag that has no effect.
+const NO_EFFECT: &str = "[no effect]";
+
 /// The hint printed after an invalid command line.
 pub const USAGE: &str = "Usage: stele [serve] [flags]\n\nAll flags and commands: stele --help\n";
 
 /// The flag syntax, followed by all flags by group.
 pub fn help() -> String {
-    let mut text = String::from(
-        "A server's flag is written with one dash or two, its value after a blank or an equals sign\n\
-         (booleans: only after an equals sign). Each flag has an environment variable:\n\
-         ETCD_ and its name in upper case, - as _. With --config-file, all options come from\n\
-         that file.\n",
+    let mut text = format!(
+        "Server flags take one or two dashes: --name value or --name=value. A boolean flag\n\
+         takes a value only after the equals sign. A duration needs a unit: 100ms, 5s, 1h30m.\n\
+         Each flag has an environment variable, such as ETCD_DATA_DIR for --data-dir. With\n\
+         --config-file, all options come from that file. Flags marked {NO_EFFECT} are accepted\n\
+         for compatibility with etcd; a value other than the default causes a warning.\n",
     );
     for (group, heading) in Group::SHOWN {
         text += &format!("\n{heading}:\n");
@@ -28,10 +33,22 @@ pub fn help() -> String {
                 "" => format!("  --{} ''", flag.name),
                 default => format!("  --{} {default}", flag.name),
             };
-            write_entry(&mut text, &name, flag.help);
+            write_entry(&mut text, &name, &description(flag));
         }
     }
     text
+}
+
+/// What `--help` and the man page say about a flag.
+pub(super) fn description(flag: &Flag) -> String {
+    let help = flag.help;
+    match flag.support {
+        Support::Later(why) | Support::NoCounterpart(why) => {
+            format!("{NO_EFFECT} {help} Ignored because {why}.")
+        }
+        _ if flag.name == flags::FEATURE_GATES.flag.name => format!("{help} {}", features::help()),
+        _ => help.to_owned(),
+    }
 }
 
 fn write_entry(text: &mut String, name: &str, help: &str) {
@@ -64,5 +81,34 @@ mod tests {
         assert!(text.contains("\nOnly in stele:\n  --stele-cache-bytes 134217728 "));
         assert!(!text.contains("experimental-"));
         assert!(text.lines().all(|line| line.len() <= WIDTH + 80));
+    }
+
+    #[test]
+    fn exactly_the_flags_without_effect_are_marked() {
+        let (text, command) = (help(), crate::config::command());
+        let entries = text.split("\n  --").skip(1);
+        let marked = entries.filter(|entry| entry.contains(NO_EFFECT));
+        let in_help = Vec::from_iter(marked.filter_map(|entry| entry.split(' ').next()));
+        let marked = command.get_arguments().filter(|argument| {
+            let help = argument.get_help().unwrap().to_string();
+            help.starts_with(NO_EFFECT)
+        });
+        let in_manual = Vec::from_iter(marked.filter_map(|argument| argument.get_long()));
+
+        let ignored = crate::config::without_effect().map(|ignored| ignored.flag);
+        let shown = ignored.filter(|name| flags::find(name).unwrap().group != Group::Old);
+        let expected = Vec::from_iter(shown);
+        assert!(expected.contains(&"max-wals") && expected.contains(&"compact-hash-check-time"));
+        assert_eq!(in_help, expected);
+        assert_eq!(in_manual, expected);
+    }
+
+    #[test]
+    fn the_feature_gates_are_listed_by_effect() {
+        let text = description(flags::FEATURE_GATES.flag);
+        let (working, ignored) = text.split_once("without effect").unwrap();
+        assert!(working.contains("LeaseCheckpoint=true"), "{text}");
+        assert!(ignored.contains("CompactHashCheck"), "{text}");
+        assert!(!ignored.contains("InitialCorruptCheck"), "{text}");
     }
 }

@@ -1,9 +1,9 @@
 //! Parses and validates the server's options into one [`Config`].
 //!
-//! `flags` is the table of all options. `source` collects their values from the command line, the
-//! environment or a file (`file`, `yaml`), and `value` parses each one. The other files validate
-//! one group of options each. `node` derives each component's settings from the `Config`, so the
-//! components never see it.
+//! `flags` is the table of all options. `sources` collects their values from the command line, the
+//! environment or a file, and `value` parses each one. `options` validates them, one subject per
+//! file. `node` derives each component's settings from the `Config`, so the components never see
+//! it.
 //!
 //! An option is never ignored silently: it works, causes a warning in [`Config::notices`], or
 //! fails the start. This module does not write to the disk.

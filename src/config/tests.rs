@@ -107,9 +107,9 @@ fn without_options_everything_has_its_default() {
         has_lease_checkpoints: true,
         promotes_learners: false,
         is_forced_new: false,
-        allows_old_etcd: false,
     };
     assert_eq!(config.cluster, cluster);
+    assert!(!config.initial.allows_old_etcd);
 }
 
 #[test]
@@ -360,8 +360,7 @@ fn options_are_checked_against_each_other() {
         ),
         (
             "--discovery http://a:1",
-            "--discovery: the discovery of etcd's second version is gone, as in etcd 3.7; use \
-             --discovery-endpoints",
+            "--discovery: v2 discovery was removed, as in etcd 3.7; use --discovery-endpoints",
         ),
     ] {
         assert_eq!(parse(args), invalid(text));
@@ -404,9 +403,9 @@ fn options_without_effect_are_named_in_one_line() {
         config.notices,
         [
             "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
-            "flags accepted without effect: --max-wals (the log is shortened as soon as its entries \
-             are in the store), --downgrade-check-time (a downgrade lasts until it is cancelled), --snapshot \
-             (obsolete in etcd, ignored), --proxy (obsolete in etcd, ignored)"
+            "flags accepted without effect: --max-wals (WAL files are deleted once they are no \
+             longer needed), --downgrade-check-time (a downgrade lasts until it is cancelled), \
+             --snapshot (obsolete in etcd, ignored), --proxy (obsolete in etcd, ignored)"
         ]
     );
 }
@@ -711,13 +710,12 @@ fn connections_to_peers_can_use_the_advertised_address() {
 
 #[test]
 fn the_cluster_settings_follow_their_options() {
-    let cluster = config(
+    let config = config(
         "--pre-vote=false --initial-election-tick-advance=false --strict-reconfig-check=false \
          --max-learners 3 --snapshot-count 50 --snapshot-catchup-entries 7 --corrupt-check-time 5m \
          --feature-gates LeaseCheckpoint=false,AutoPromoteLearners=true --force-new-cluster \
          --stele-allow-old-etcd",
-    )
-    .cluster;
+    );
     let expected = Cluster {
         advances_first_election: false,
         has_pre_vote: false,
@@ -730,9 +728,9 @@ fn the_cluster_settings_follow_their_options() {
         has_lease_checkpoints: false,
         promotes_learners: true,
         is_forced_new: true,
-        allows_old_etcd: true,
     };
-    assert_eq!(cluster, expected);
+    assert_eq!(config.cluster, expected);
+    assert!(config.initial.allows_old_etcd);
 }
 
 #[test]

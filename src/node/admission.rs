@@ -83,7 +83,7 @@ impl Admission {
     pub(super) fn new(config: &Config) -> Admission {
         Admission {
             inquiry: PeerInquiry::new(config.peer_tls.dial.as_ref(), config.peer_local_address),
-            allows_old_etcd: config.cluster.allows_old_etcd,
+            allows_old_etcd: config.initial.allows_old_etcd,
         }
     }
 

@@ -70,6 +70,7 @@ use side_runtime::SideRuntime;
 /// Why a node did not start.
 #[derive(Debug, Error)]
 pub enum StartError {
+    /// The options are invalid, or do not fit the data or the cluster.
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
@@ -82,8 +83,6 @@ pub enum StartError {
     Open(#[from] OpenError),
     #[error("cannot import etcd's data: {0}")]
     Import(#[from] ImportError),
-    #[error("this member does not enter the cluster, and has changed nothing: {0}")]
-    Admission(#[from] AdmissionError),
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
@@ -114,6 +113,14 @@ pub enum StartError {
     Publish(#[source] ProposeError),
     #[error("opening the store was interrupted: {0}")]
     Interrupted(#[from] tokio::task::JoinError),
+}
+
+impl From<AdmissionError> for StartError {
+    fn from(error: AdmissionError) -> StartError {
+        let text =
+            format!("this member does not enter the cluster, and has changed nothing: {error}");
+        ConfigError::Invalid(text).into()
+    }
 }
 
 /// Why a node must stop.

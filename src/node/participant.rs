@@ -96,7 +96,7 @@ impl Participant {
             peer_runtime.clone(),
         );
         let peers = transport.peers();
-        if !config.cluster.allows_old_etcd {
+        if !config.initial.allows_old_etcd {
             peers.keep_out_old_etcd(published.clone());
         }
         outgoing.connect(peers.clone());

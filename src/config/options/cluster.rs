@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::features::{Feature, is_on};
+use crate::config::features::{Feature, FeatureGate};
 use crate::config::sources::precedence::FlagValues;
 use crate::config::{ConfigError, flags, invalid};
 
@@ -34,8 +34,6 @@ pub struct Cluster {
     pub promotes_learners: bool,
     /// `--force-new-cluster`: keep the data but become a cluster of one member.
     pub is_forced_new: bool,
-    /// Whether to enter a cluster in which a release of etcd applies entries differently.
-    pub allows_old_etcd: bool,
 }
 
 pub(crate) fn cluster(values: &FlagValues, features: &[Feature]) -> Result<Cluster, ConfigError> {
@@ -53,12 +51,11 @@ pub(crate) fn cluster(values: &FlagValues, features: &[Feature]) -> Result<Clust
         max_learners,
         snapshot_entries: values.get(flags::SNAPSHOT_COUNT),
         catch_up_entries: values.get(flags::SNAPSHOT_CATCHUP_ENTRIES),
-        checks_corruption_first: is_on(features, "InitialCorruptCheck"),
+        checks_corruption_first: FeatureGate::InitialCorruptCheck.is_on(features),
         corruption_check_interval: Some(interval).filter(|interval| !interval.is_zero()),
-        has_lease_checkpoints: is_on(features, "LeaseCheckpoint"),
-        promotes_learners: is_on(features, "AutoPromoteLearners"),
+        has_lease_checkpoints: FeatureGate::LeaseCheckpoint.is_on(features),
+        promotes_learners: FeatureGate::AutoPromoteLearners.is_on(features),
         is_forced_new: values.get(flags::FORCE_NEW_CLUSTER),
-        allows_old_etcd: values.get(flags::STELE_ALLOW_OLD_ETCD),
     })
 }
 

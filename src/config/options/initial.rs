@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use super::discovery;
 use super::listening::advertised;
-use crate::config::features::{Feature, is_on};
+use crate::config::features::{Feature, FeatureGate};
 use crate::config::sources::precedence::FlagValues;
 use crate::config::value::split_list;
 use crate::config::{ConfigError, Discovery, flags, ids, invalid};
@@ -17,7 +17,7 @@ use crate::net::Url;
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::members::Identity;
 
-/// The `initial-*` options.
+/// The options for entering a cluster, most of which are named `initial-*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Initial {
     /// The members as `name=url,...`. `None` means this member alone.
@@ -28,6 +28,9 @@ pub struct Initial {
     pub peer_urls: Vec<Url>,
     cluster_token: String,
     joins_existing: bool,
+    /// Whether peers may run a release of etcd that applies entries differently. Unlike the other
+    /// fields, this also matters after the first start.
+    pub(crate) allows_old_etcd: bool,
 }
 
 /// Whether a member without data founds a new cluster or joins an existing one.
@@ -59,6 +62,7 @@ impl Initial {
             cluster: Some(values.get(flags::INITIAL_CLUSTER)).filter(|text| !text.is_empty()),
             cluster_token: values.get(flags::INITIAL_CLUSTER_TOKEN),
             joins_existing: values.get(flags::INITIAL_CLUSTER_STATE) == "existing",
+            allows_old_etcd: values.get(flags::STELE_ALLOW_OLD_ETCD),
             peer_urls: advertised(values, flags::INITIAL_ADVERTISE_PEER_URLS)?,
             discovery: discovery::discovery(values)?,
         })
@@ -234,8 +238,8 @@ pub(crate) fn local_address(
     initial: &Initial,
     notices: &mut Vec<String>,
 ) -> Option<IpAddr> {
-    const GATE: &str = "SetMemberLocalAddr";
-    if !is_on(features, GATE) {
+    const GATE: FeatureGate = FeatureGate::SetMemberLocalAddr;
+    if !GATE.is_on(features) {
         return None;
     }
     let urls = initial.peer_urls.iter();

@@ -151,7 +151,7 @@ impl FlagValues {
     pub(crate) fn to_line(&self) -> String {
         let given = FLAGS.iter().filter_map(|flag| {
             let value = self.given.get(flag.name)?;
-            Some(match flag.is_secret() {
+            Some(match flag.is_secret {
                 true => format!("--{}=...", flag.name),
                 false => format!("--{}={value}", flag.name),
             })

@@ -132,7 +132,7 @@ fn examine(config: Result<Config, String>, has_our_root: bool) -> OptionFacts {
         Err(error) => OptionFacts::Unknown(format!("its keys cannot be read from here: {error}")),
         Ok(()) => OptionFacts::Accepted {
             quota_bytes: config.quota_bytes.unwrap_or(u64::MAX),
-            allows_old_etcd: config.cluster.allows_old_etcd,
+            allows_old_etcd: config.initial.allows_old_etcd,
             notices: config.notices,
         },
     }
