@@ -16,8 +16,9 @@ use futures_util::future::try_join_all;
 use tempfile::TempDir;
 
 use super::check_move::MoveOptions;
+use super::error::{CallError, CallErrorKind};
 use super::save::download;
-use super::{ClientOptions, Connector, Link, status_text};
+use super::{ClientOptions, Connector, Link, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::formats::snapshot::{
     Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
@@ -29,16 +30,6 @@ use crate::proto::client::etcdserverpb::{Member, MemberListRequest, StatusReques
 
 /// How long to wait for members that are starting.
 const START_LIMIT: Duration = Duration::from_secs(15);
-
-pub(super) const NOT_STARTED: &str = "it has not started yet";
-
-/// Parts of the errors that a starting member causes.
-const WHILE_STARTING: [&str; 4] = [
-    NOT_STARTED,
-    "Connection refused",
-    "etcdserver: no leader",
-    "etcdserver: request timed out",
-];
 
 /// Limit on rounds of snapshots. More than two rounds are needed only if a compaction happens
 /// between the snapshots of one round.
@@ -79,15 +70,17 @@ impl CheckTool {
         };
         let limit = client.command_timeout.unwrap_or(START_LIMIT);
         let deadline = Instant::now() + limit.min(START_LIMIT);
-        let is_starting = |text: &str| WHILE_STARTING.iter().any(|part| text.contains(part));
         let (members, outcome) = loop {
-            let compared = client.run_with_connector(async |link, connector| {
+            let comparing = client.within_timeout(async |link, connector| {
                 let members = list_members(link).await?;
                 let outcome = compare_in_rounds(client, connector, &members).await?;
                 Ok((members, outcome))
             });
+            let compared = runtime()?.block_on(comparing);
             match compared {
-                Err(failure) if is_starting(&failure.text) && Instant::now() < deadline => {
+                Err(error)
+                    if error.kind == CallErrorKind::Unavailable && Instant::now() < deadline =>
+                {
                     std::thread::sleep(PAUSE);
                 }
                 compared => break compared?,
@@ -107,10 +100,10 @@ pub(super) fn private_dir() -> Result<TempDir, String> {
     created.map_err(|error| format!("cannot create a temporary directory: {error}"))
 }
 
-async fn list_members(link: Link) -> Result<Vec<Member>, String> {
+async fn list_members(link: Link) -> Result<Vec<Member>, CallError> {
     let request = MemberListRequest { linearizable: true };
     let response = ClusterClient::new(link).member_list(request).await;
-    Ok(response.map_err(status_text)?.into_inner().members)
+    Ok(response?.into_inner().members)
 }
 
 /// Returns the revision at which the members agree and the users whose passwords were not compared,
@@ -119,20 +112,20 @@ async fn compare_in_rounds(
     client: &ClientOptions,
     connector: &Connector,
     members: &[Member],
-) -> Result<Result<(i64, Vec<String>), Vec<DifferingItem>>, String> {
+) -> Result<Result<(i64, Vec<String>), Vec<DifferingItem>>, CallError> {
     let dir = private_dir()?;
     let mut earlier: Option<Vec<DifferingItem>> = None;
     for _ in 0..MAX_ROUNDS {
         let files = members.iter().map(|member| async {
             let file = snapshot_of(client, connector, member, dir.path()).await;
-            file.map_err(|error| format!("no snapshot of member {}: {error}", name(member)))
+            file.map_err(|error| error.context(format!("no snapshot of member {}", name(member))))
         });
         let (files, sources): (Vec<_>, Vec<_>) = try_join_all(files).await?.into_iter().unzip();
         // Compare on another thread, so that this slow step does not delay the connection's
         // keep-alive pings.
         let comparing = tokio::task::spawn_blocking(move || compare_members(&files, &sources));
-        let comparison = comparing.await.map_err(|error| error.to_string())?;
-        let (comparison, salted) = comparison.map_err(|error| error.to_string())?;
+        let comparison = comparing.await.map_err(CallError::other)?;
+        let (comparison, salted) = comparison.map_err(CallError::other)?;
         let Comparison {
             revision,
             keys,
@@ -157,9 +150,7 @@ async fn compare_in_rounds(
         tokio::time::sleep(PAUSE).await;
     }
     let reason = "the members' snapshots were compacted to different revisions";
-    Err(format!(
-        "the keys were not compared, because {reason}; try again"
-    ))
+    Err(format!("the keys were not compared, because {reason}; try again").into())
 }
 
 async fn snapshot_of(
@@ -167,9 +158,9 @@ async fn snapshot_of(
     connector: &Connector,
     member: &Member,
     dir: &Path,
-) -> Result<(SnapshotFile, MemberSource), String> {
+) -> Result<(SnapshotFile, MemberSource), CallError> {
     let path = dir.join(format!("{:x}", member.id));
-    let mut outcome = Err(NOT_STARTED.to_owned());
+    let mut outcome = Err(CallError::not_started());
     for url in &member.client_ur_ls {
         outcome = save(connector, &client.url(url)?, &path).await;
         if outcome.is_ok() {
@@ -179,14 +170,14 @@ async fn snapshot_of(
     let source = outcome?;
     // Open the file on another thread, so that the other downloads continue.
     let opening = tokio::task::spawn_blocking(move || SnapshotFile::open(&path, true));
-    let opened = opening.await.map_err(|error| error.to_string())?;
-    Ok((opened.map_err(|error| error.to_string())?, source))
+    let opened = opening.await.map_err(CallError::other)?;
+    Ok((opened.map_err(CallError::other)?, source))
 }
 
-async fn member_source(link: Link) -> Result<MemberSource, String> {
+async fn member_source(link: Link) -> Result<MemberSource, CallError> {
     let mut maintenance = MaintenanceClient::new(link.clone());
     let status = maintenance.status(StatusRequest {}).await;
-    let status = status.map_err(status_text)?.into_inner();
+    let status = status?.into_inner();
     if parse_version(&status.version)?.release() >= (3, 6) {
         return Ok(MemberSource::File);
     }
@@ -204,7 +195,7 @@ async fn member_source(link: Link) -> Result<MemberSource, String> {
     Ok(MemberSource::Served(members.collect()))
 }
 
-async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<MemberSource, String> {
+async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<MemberSource, CallError> {
     let attempt = async || {
         let file = File::create(path).map_err(|error| format!("{}: {error}", path.display()))?;
         let saving = async |link: Link| {
@@ -216,7 +207,7 @@ async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<MemberSou
     match attempt().await {
         // We logged in at another member. etcd rejects the token until it has applied that login,
         // so wait and retry.
-        Err(error) if error.ends_with("invalid auth token") => {
+        Err(error) if error.kind == CallErrorKind::Lagging => {
             tokio::time::sleep(2 * PAUSE).await;
             attempt().await
         }

@@ -3,6 +3,7 @@
 
 mod check;
 mod check_move;
+mod error;
 mod quota;
 mod restore_range;
 mod save;
@@ -13,14 +14,15 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use tonic::Status;
+use tokio::runtime::Runtime;
 
 pub(super) use self::check::CheckTool;
+use self::error::CallError;
 pub(super) use self::quota::{QuotaTool, quota_table};
 pub(super) use self::restore_range::RestoreRangeOptions;
 pub(super) use self::save::SaveOptions;
 pub(super) use self::top::TopOptions;
-use super::failure::{EXIT_INTERRUPTED, Failure};
+use super::failure::Failure;
 use crate::config::parse_duration;
 use crate::net::Url;
 use crate::net::dial::{self, Dialer};
@@ -37,7 +39,7 @@ const COMMON_AUTHORITIES: [&str; 3] = [
 
 #[derive(Debug, Args)]
 pub(super) struct ClientOptions {
-    /// Addresses of members; the first reachable one is used
+    /// Comma-separated client URLs of members; the first reachable one is used
     #[arg(
         long,
         env = "ETCDCTL_ENDPOINTS",
@@ -54,12 +56,13 @@ pub(super) struct ClientOptions {
     /// Private key of the client certificate
     #[arg(long, env = "ETCDCTL_KEY", requires = "cert")]
     key: Option<PathBuf>,
-    /// Do not check the server's certificate
+    /// Do not verify the server's TLS certificate
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", action = ArgAction::SetTrue)]
     insecure_skip_tls_verify: bool,
     /// User name, or name:password
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true)]
     user: Option<String>,
+    /// Password of --user
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     password: Option<String>,
     /// Timeout for connecting
@@ -83,44 +86,45 @@ impl Connector {
     async fn with_link<T>(
         &self,
         url: &Url,
-        work: impl AsyncFnOnce(Link) -> Result<T, String>,
-    ) -> Result<T, String> {
-        let dialed = self.dialer.dial(url, self.headers.clone()).await;
-        while_connected(dialed.map_err(|error| error.to_string())?, work).await
+        work: impl AsyncFnOnce(Link) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let dialed = self.dialer.dial(url, self.headers.clone()).await?;
+        while_connected(dialed, work).await
     }
 }
 
 impl ClientOptions {
     /// Connects and runs `work`, within the command timeout.
-    fn run<T>(&self, work: impl AsyncFnOnce(Link) -> Result<T, String>) -> Result<T, Failure> {
+    fn run<T>(&self, work: impl AsyncFnOnce(Link) -> Result<T, CallError>) -> Result<T, Failure> {
         self.run_with_connector(async |link, _| work(link).await)
     }
 
     /// Like [`ClientOptions::run`], for work that connects to further members.
     fn run_with_connector<T>(
         &self,
-        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, String>,
+        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, CallError>,
     ) -> Result<T, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let done = runtime.block_on(async {
-            let working = self.connected(work);
-            match self.command_timeout {
-                None => working.await,
-                Some(limit) => match tokio::time::timeout(limit, working).await {
-                    Ok(result) => result,
-                    Err(_) => Err("context deadline exceeded".to_owned()),
-                },
-            }
-        });
-        done.map_err(|text| Failure::new(EXIT_INTERRUPTED, text))
+        Ok(runtime()?.block_on(self.within_timeout(work))?)
+    }
+
+    async fn within_timeout<T>(
+        &self,
+        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let working = self.connected(work);
+        match self.command_timeout {
+            None => working.await,
+            Some(limit) => match tokio::time::timeout(limit, working).await {
+                Ok(result) => result,
+                Err(_) => Err(CallError::other("context deadline exceeded")),
+            },
+        }
     }
 
     async fn connected<T>(
         &self,
-        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, String>,
-    ) -> Result<T, String> {
+        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
         let dialer = Dialer::new(dial::DialSettings {
             tls: self.tls(),
             local_address: None,
@@ -128,12 +132,12 @@ impl ClientOptions {
             ping_interval: Duration::from_secs(30),
             ping_timeout: Duration::from_secs(20),
         });
-        let mut failure = "no endpoints".to_owned();
+        let mut failure = CallError::other("no endpoints");
         for endpoint in &self.endpoints {
             let url = self.url(endpoint)?;
             match dialer.dial(&url, HeaderMap::new()).await {
                 Ok(dialed) => return self.logged_in(dialer, &url, dialed, work).await,
-                Err(error) => failure = error.to_string(),
+                Err(error) => failure = error.into(),
             }
         }
         Err(failure)
@@ -145,8 +149,8 @@ impl ClientOptions {
         dialer: Dialer,
         url: &Url,
         dialed: (Link, dial::LinkDriver),
-        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, String>,
-    ) -> Result<T, String> {
+        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
         let headers = HeaderMap::new();
         let mut connector = Connector { dialer, headers };
         let Some((name, password)) = self.credentials()? else {
@@ -154,11 +158,10 @@ impl ClientOptions {
         };
         let request = AuthenticateRequest { name, password };
         let answer = while_connected(dialed, async |link| {
-            let answer = AuthClient::new(link).authenticate(request).await;
-            answer.map_err(status_text)
+            Ok(AuthClient::new(link).authenticate(request).await?)
         });
         let token = HeaderValue::try_from(answer.await?.into_inner().token);
-        let token = token.map_err(|error| error.to_string())?;
+        let token = token.map_err(CallError::other)?;
         // Reconnect to send the token, because headers cannot be added to an open connection.
         connector
             .headers
@@ -203,23 +206,24 @@ impl ClientOptions {
     }
 }
 
+fn runtime() -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+}
+
 /// Runs `work` while driving the connection. Fails if the connection ends first.
 async fn while_connected<T>(
     (link, connection): (Link, dial::LinkDriver),
-    work: impl AsyncFnOnce(Link) -> Result<T, String>,
-) -> Result<T, String> {
+    work: impl AsyncFnOnce(Link) -> Result<T, CallError>,
+) -> Result<T, CallError> {
     // The connection closes when the last clone of `link` is dropped, so keep one until `work` is
     // done.
     tokio::select! {
         done = work(link.clone()) => done,
         ended = connection => Err(match ended {
-            Ok(()) => "the server has closed the connection".to_owned(),
-            Err(error) => error.to_string(),
+            Ok(()) => CallError::other("the server has closed the connection"),
+            Err(error) => CallError::other(error),
         }),
     }
-}
-
-/// Formats a server error as etcdctl does.
-fn status_text(status: Status) -> String {
-    status.message().to_owned()
 }

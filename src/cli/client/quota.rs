@@ -9,7 +9,7 @@ use bytesize::ByteSize;
 use clap::{ArgGroup, Subcommand};
 use serde_json::json;
 
-use super::{ClientOptions, status_text};
+use super::ClientOptions;
 use crate::cli::failure::Failure;
 use crate::cli::print::{printable_prefix, rounded_bytes};
 use crate::proto::client::space::space_client::SpaceClient;
@@ -61,20 +61,20 @@ impl QuotaTool {
                     max_bytes: bytes.unwrap_or(0),
                 });
                 let request = QuotaSetRequest { quota };
-                let response = SpaceClient::new(link).quota_set(request).await;
-                response.map(|_| ok.to_owned()).map_err(status_text)
+                SpaceClient::new(link).quota_set(request).await?;
+                Ok(ok.to_owned())
             }),
             QuotaTool::List(client) => client.run(async |link| {
                 let request = QuotaListRequest::default();
-                let response = SpaceClient::new(link).quota_list(request).await;
-                let quotas = response.map_err(status_text)?.into_inner().quotas;
+                let response = SpaceClient::new(link).quota_list(request).await?;
+                let quotas = response.into_inner().quotas;
                 Ok(quota_table(quotas, is_json))
             }),
             QuotaTool::Remove { prefix, client } => client.run(async |link| {
                 let prefix = prefix.into_vec().into();
                 let request = QuotaRemoveRequest { prefix };
-                let response = SpaceClient::new(link).quota_remove(request).await;
-                response.map(|_| ok.to_owned()).map_err(status_text)
+                SpaceClient::new(link).quota_remove(request).await?;
+                Ok(ok.to_owned())
             }),
         }
     }

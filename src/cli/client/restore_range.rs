@@ -11,7 +11,7 @@ use bytes::Bytes;
 use clap::{ArgAction, Args};
 use prost::Message;
 
-use super::{ClientOptions, Link, status_text};
+use super::{CallError, ClientOptions, Link};
 use crate::api::undo::{Repair, RepairOutcome, Undo, UndoTarget, UndoTotals};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::print;
@@ -58,7 +58,7 @@ impl RestoreRangeOptions {
         }
     }
 
-    async fn restore(&self, link: Link) -> Result<UndoTotals, String> {
+    async fn restore(&self, link: Link) -> Result<UndoTotals, CallError> {
         let mut kv = KvClient::new(link.clone()).max_decoding_message_size(usize::MAX);
         let target = RemoteTarget {
             options: self,
@@ -113,9 +113,9 @@ struct RemoteTarget<'a> {
 }
 
 impl UndoTarget for RemoteTarget<'_> {
-    type Error = String;
+    type Error = CallError;
 
-    async fn txn(&mut self, mut request: server::TxnRequest) -> Result<bool, String> {
+    async fn txn(&mut self, mut request: server::TxnRequest) -> Result<bool, CallError> {
         if self.options.dry_run {
             return Ok(true);
         }
@@ -123,13 +123,13 @@ impl UndoTarget for RemoteTarget<'_> {
             request.compare.clear();
         }
         let response = self.kv.txn(convert::<TxnRequest>(&request)).await;
-        Ok(response.map_err(status_text)?.into_inner().succeeded)
+        Ok(response?.into_inner().succeeded)
     }
 
-    async fn has_lease(&mut self, id: i64) -> Result<bool, String> {
+    async fn has_lease(&mut self, id: i64) -> Result<bool, CallError> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let response = self.leases.lease_time_to_live(request).await;
-        Ok(response.map_err(status_text)?.into_inner().ttl >= 0)
+        Ok(response?.into_inner().ttl >= 0)
     }
 
     /// Prints each key's outcome immediately, because the connection may break partway through.
@@ -178,7 +178,7 @@ impl Pages {
     }
 
     /// Fetches the next page if the current one is used up.
-    async fn fill(&mut self, kv: &mut KvClient<Link>) -> Result<(), String> {
+    async fn fill(&mut self, kv: &mut KvClient<Link>) -> Result<(), CallError> {
         let Some(key) = self.next.clone().filter(|_| self.page.is_empty()) else {
             return Ok(());
         };
@@ -189,7 +189,7 @@ impl Pages {
             revision: self.revision,
             ..RangeRequest::default()
         };
-        let answer = kv.range(request).await.map_err(status_text)?.into_inner();
+        let answer = kv.range(request).await?.into_inner();
         self.store_revision = answer.header.map_or(0, |header| header.revision);
         self.page = answer.kvs.iter().map(convert).collect();
         self.next = self.page.back().filter(|_| answer.more).map(|last| {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use sha2::{Digest as _, Sha256};
 
-use super::{ClientOptions, Link, status_text};
+use super::{CallError, ClientOptions, Link};
 use crate::cli::failure::{EXIT_BAD_ARGS, Failure};
 use crate::cli::progress::ProgressBar;
 use crate::cli::snapshot_path::SnapshotPath;
@@ -61,7 +61,7 @@ fn part_path(path: &Path) -> PathBuf {
 }
 
 /// Downloads a snapshot to a file and returns the server's version.
-async fn save(link: Link, path: &Path) -> Result<String, String> {
+async fn save(link: Link, path: &Path) -> Result<String, CallError> {
     let part = part_path(path);
     let file = OpenOptions::new()
         .write(true)
@@ -86,17 +86,17 @@ pub(super) async fn download(
     link: Link,
     file: File,
     mut progress: Option<ProgressBar>,
-) -> Result<String, String> {
+) -> Result<String, CallError> {
     let write_error = |error: io::Error| format!("could not write snapshot: {error}");
     let answer = MaintenanceClient::new(link)
         .snapshot(SnapshotRequest {})
         .await;
-    let mut pieces = answer.map_err(status_text)?.into_inner();
+    let mut pieces = answer?.into_inner();
     let mut file = BufWriter::with_capacity(1 << 20, file);
 
     let (mut hasher, mut version) = (Sha256::new(), String::new());
     let (mut last, mut saved_bytes) = (bytes::Bytes::new(), 0);
-    while let Some(piece) = pieces.message().await.map_err(status_text)? {
+    while let Some(piece) = pieces.message().await? {
         // Hash each message only when the next arrives, because the last one is the checksum.
         hasher.update(&last);
         file.write_all(&piece.blob).map_err(write_error)?;
@@ -112,9 +112,11 @@ pub(super) async fn download(
     }
     drop(progress);
     if last.len() != CHECKSUM_LEN || last != hasher.finalize()[..] {
-        return Err("the checksum of the snapshot is missing or wrong".to_owned());
+        return Err(CallError::other(
+            "the checksum of the snapshot is missing or wrong",
+        ));
     }
-    let file = file.into_inner().map_err(|error| error.to_string())?;
+    let file = file.into_inner().map_err(CallError::other)?;
     file.sync_all()
         .map_err(|error| format!("could not fsync snapshot: {error}"))?;
     Ok(version)

@@ -18,7 +18,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tonic::{Code, Status};
 
-use super::{ClientOptions, Link, status_text};
+use super::{ClientOptions, Link};
 use crate::cli::failure::Failure;
 use crate::cli::print;
 use crate::cli::print::{printable_prefix, rounded_bytes};
@@ -111,13 +111,13 @@ impl TopOptions {
         let is_live = !self.once && !is_json && std::io::stdout().is_terminal();
         self.client.run(async |link| {
             let mut client = SpaceClient::new(link);
-            let mut table = self.measure(&mut client).await.map_err(status_text)?;
+            let mut table = self.measure(&mut client).await?;
             loop {
                 if is_live {
                     print(&format!("{CLEAR_SCREEN}{}", table.text()));
                 }
                 tokio::time::sleep(self.interval).await;
-                table = self.measure(&mut client).await.map_err(status_text)?;
+                table = self.measure(&mut client).await?;
                 if is_json {
                     return Ok(format!("{}\n", serde_json::json!(table)));
                 } else if !is_live {

@@ -12,9 +12,10 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use super::facts::{ClusterFacts, MemberFacts, TrialFault, TrialImport, V2Api};
-use crate::cli::client::check::{NOT_STARTED, private_dir};
+use crate::cli::client::check::private_dir;
+use crate::cli::client::error::{CallError, CallErrorKind};
 use crate::cli::client::save::download;
-use crate::cli::client::{ClientOptions, Connector, Link, status_text};
+use crate::cli::client::{ClientOptions, Connector, Link};
 use crate::cli::print::rounded_bytes;
 use crate::formats::snapshot::{self, FileError, RestoreError, SnapshotFile};
 use crate::net::Url;
@@ -46,13 +47,13 @@ pub(super) async fn examine(
     client: &ClientOptions,
     connector: &Connector,
     link: Link,
-) -> Result<ClusterFacts, String> {
+) -> Result<ClusterFacts, CallError> {
     let request = MemberListRequest { linearizable: true };
     let list = ClusterClient::new(link.clone()).member_list(request).await;
-    let list = list.map_err(status_text)?.into_inner();
+    let list = list?.into_inner();
     let mut maintenance = MaintenanceClient::new(link.clone());
     let alarms = answer(ANSWER_LIMIT, maintenance.alarm(AlarmRequest::default())).await;
-    let alarms = alarms.map(|response| {
+    let alarms = alarms.map_err(String::from).map(|response| {
         let names = response
             .alarms
             .iter()
@@ -79,12 +80,13 @@ pub(super) async fn examine(
 async fn answer<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Result<T, String> {
-    let response = timeout(limit, call).await.map_err(|_| "no answer")?;
-    Ok(response.map_err(status_text)?.into_inner())
+) -> Result<T, CallError> {
+    let response = timeout(limit, call).await;
+    let response = response.map_err(|_| CallError::other("no answer"))?;
+    Ok(response?.into_inner())
 }
 
-async fn status(link: Link) -> Result<StatusResponse, String> {
+async fn status(link: Link) -> Result<StatusResponse, CallError> {
     answer(
         ANSWER_LIMIT,
         MaintenanceClient::new(link).status(StatusRequest {}),
@@ -200,13 +202,13 @@ impl AskedMember<'_> {
                 .header
                 .is_some_and(|at| at.member_id == self.member.id)
         };
-        let mut failure = NOT_STARTED.to_owned();
+        let mut failure = CallError::not_started().to_string();
         for text in &self.member.client_ur_ls {
             let url = self.client.url(text)?;
             match self.call(&url, status).await {
                 Ok(status) if is_own(&status) => return Ok((url, status)),
                 Ok(_) => failure = format!("another member answers at {text}"),
-                Err(error) => failure = error,
+                Err(error) => failure = error.to_string(),
             }
         }
         for text in &self.client.endpoints {
@@ -223,11 +225,10 @@ impl AskedMember<'_> {
     async fn call<T>(
         &self,
         url: &Url,
-        work: impl AsyncFn(Link) -> Result<T, String>,
-    ) -> Result<T, String> {
-        const LAGGING: [&str; 2] = ["invalid auth token", "is a future revision"];
+        work: impl AsyncFn(Link) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
         match self.connector.with_link(url, &work).await {
-            Err(error) if LAGGING.iter().any(|end| error.ends_with(end)) => {
+            Err(error) if error.kind == CallErrorKind::Lagging => {
                 sleep(LAG).await;
                 self.connector.with_link(url, &work).await
             }

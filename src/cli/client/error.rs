@@ -1,0 +1,143 @@
+//! The error of a tool that calls a running member, and whether a retry can help.
+
+use std::fmt;
+use std::io::ErrorKind;
+
+use tonic::{Code, Status};
+
+use crate::cli::failure::{EXIT_INTERRUPTED, Failure};
+use crate::net::dial::DialError;
+
+#[derive(Debug)]
+pub(super) struct CallError {
+    pub(super) kind: CallErrorKind,
+    text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallErrorKind {
+    /// The member does not serve yet, or its cluster has no leader.
+    Unavailable,
+    /// The member may not have applied our login, or the requested revision, yet.
+    Lagging,
+    /// A retry would not help.
+    Other,
+}
+
+impl CallErrorKind {
+    fn of(status: &Status) -> CallErrorKind {
+        match status.code() {
+            Code::Unavailable => CallErrorKind::Unavailable,
+            // A compacted revision is out of range too. A retry then just fails again.
+            Code::Unauthenticated | Code::OutOfRange => CallErrorKind::Lagging,
+            // The Maintenance service of etcd 3.5 returns its auth errors without a code,
+            // so only the text identifies this one.
+            Code::Unknown if status.message().ends_with("invalid auth token") => {
+                CallErrorKind::Lagging
+            }
+            _ => CallErrorKind::Other,
+        }
+    }
+}
+
+impl CallError {
+    /// The error for a member that has been added, but has not published its client URLs.
+    pub(super) fn not_started() -> CallError {
+        CallError {
+            kind: CallErrorKind::Unavailable,
+            text: "it has not started yet".to_owned(),
+        }
+    }
+
+    pub(super) fn other(reason: impl ToString) -> CallError {
+        CallError {
+            kind: CallErrorKind::Other,
+            text: reason.to_string(),
+        }
+    }
+
+    /// Puts `context` before the text, and keeps the kind.
+    pub(super) fn context(self, context: impl fmt::Display) -> CallError {
+        let text = format!("{context}: {}", self.text);
+        CallError { text, ..self }
+    }
+}
+
+impl fmt::Display for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// Like etcdctl, shows only the message of a status.
+impl From<Status> for CallError {
+    fn from(status: Status) -> CallError {
+        CallError {
+            kind: CallErrorKind::of(&status),
+            text: status.message().to_owned(),
+        }
+    }
+}
+
+impl From<DialError> for CallError {
+    fn from(error: DialError) -> CallError {
+        let kind = match &error {
+            DialError::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused => {
+                CallErrorKind::Unavailable
+            }
+            _ => CallErrorKind::Other,
+        };
+        let text = error.to_string();
+        CallError { kind, text }
+    }
+}
+
+impl From<String> for CallError {
+    fn from(text: String) -> CallError {
+        CallError::other(text)
+    }
+}
+
+impl From<CallError> for String {
+    fn from(error: CallError) -> String {
+        error.text
+    }
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Failure {
+        Failure::new(EXIT_INTERRUPTED, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CallErrorKind::{Lagging, Other, Unavailable};
+    use super::*;
+
+    #[test]
+    fn the_code_of_a_status_decides_its_kind() {
+        for (status, kind) in [
+            (Status::unavailable("any text"), Unavailable),
+            (Status::unauthenticated("any text"), Lagging),
+            (Status::out_of_range("any text"), Lagging),
+            (Status::unknown("auth: invalid auth token"), Lagging),
+            (Status::unknown("any text"), Other),
+            (Status::permission_denied("etcdserver: no leader"), Other),
+        ] {
+            let text = format!("member a: {}", status.message());
+            let error = CallError::from(status).context("member a");
+            assert_eq!((error.kind, error.to_string()), (kind, text));
+        }
+    }
+
+    #[test]
+    fn only_a_refused_connection_means_that_a_member_is_starting() {
+        let kind_of = |source: ErrorKind| {
+            let (url, source) = ("http://127.0.0.1:1".parse().unwrap(), source.into());
+            CallError::from(DialError::Connect { url, source }).kind
+        };
+        assert_eq!(kind_of(ErrorKind::ConnectionRefused), Unavailable);
+        assert_eq!(kind_of(ErrorKind::HostUnreachable), Other);
+    }
+}
