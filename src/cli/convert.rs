@@ -42,7 +42,7 @@ impl ConvertOptions {
                 return Ok(format!("converted {dir}: {}", describe(&summary)));
             }
             Exported::Resumed => format!("completed the interrupted conversion of {dir}\n"),
-            Exported::Before => format!("{dir} is a data directory of etcd already\n"),
+            Exported::Before => format!("{dir} is already an etcd data directory\n"),
         };
         Ok(match self.etcd_version {
             Some(_) => text + "--etcd-version was not checked this time\n",

@@ -38,10 +38,10 @@ pub(super) struct RestoreOptions {
     /// All members of the new cluster: name=url,...
     #[arg(long, default_value = "default=http://localhost:2380")]
     initial_cluster: String,
-    /// Token that makes the cluster's ids unique
+    /// Token from which the new cluster derives its cluster ID and member IDs
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// URLs by which the other members reach this one
+    /// Comma-separated URLs at which the other members reach this member
     #[arg(long, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
     /// Accept a file without a checksum, such as etcd's member/snap/db. After a crash of

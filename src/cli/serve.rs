@@ -106,7 +106,7 @@ fn serve(config: Config) -> ExitCode {
             total_bytes,
             cache_bytes = config.memory.cache_bytes,
             max_inflight_bytes = config.memory.max_inflight_bytes,
-            "memory is limited"
+            "sized the memory budgets for the memory limit"
         );
     }
     raise_descriptor_limit();
@@ -195,7 +195,7 @@ async fn run_node(config: Config) -> ExitCode {
         }
         ending = node.wait() => match ending {
             Ending::Failed => {
-                error!(cause = find_cause(), "stopping, since this member cannot go on");
+                error!(cause = find_cause(), "stopping after a fatal error");
                 ExitCode::FAILURE
             }
             Ending::Removed => {
@@ -211,7 +211,7 @@ async fn run_node(config: Config) -> ExitCode {
         tokio::select! {
             () = &mut stopping => break info!("stopped"),
             // Some supervisors send a second signal. Ignore it: shutdown has its own timeout.
-            signal = signals.next() => info!(signal, "stopping already"),
+            signal = signals.next() => info!(signal, "already stopping; the signal is ignored"),
         }
     }
     code
@@ -236,7 +236,7 @@ async fn report_readiness(node: &Node) {
         // The node is stopping, and `run_node` logs why.
         Ok(Err(_)) => {}
         Err(_) => {
-            warn!("clients are not served yet, since the cluster is not ready");
+            warn!("not serving clients yet; waiting for a quorum of the cluster");
             systemd::notify("READY=1");
             systemd::notify("STATUS=waiting for a majority of the cluster");
             if node.ready().await.is_ok() {

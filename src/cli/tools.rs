@@ -39,7 +39,7 @@ enum Tool {
     /// Saves, checks and restores snapshots
     #[command(subcommand, infer_subcommands = true)]
     Snapshot(SnapshotTool),
-    /// Prints the hash of the history in a snapshot file
+    /// Prints the hash of the keys and their history in a snapshot file
     #[command(alias = "h")]
     Hashkv {
         /// The snapshot file
@@ -48,23 +48,23 @@ enum Tool {
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
-    /// Shows what is in a snapshot file, or in a data directory that no server uses
+    /// Shows the content of a snapshot file or of a stopped member's data directory
     Inspect(InspectOptions),
     /// Resets keys on a running member to an earlier revision
     RestoreRange(RestoreRangeOptions),
     /// Shows the largest and the fastest growing prefixes of a running member
     Top(TopOptions),
-    /// Limits the keys and bytes under a prefix
+    /// Sets, lists and removes quotas on key prefixes
     #[command(subcommand)]
     Quota(QuotaTool),
-    /// Checks a running cluster
+    /// Checks a running cluster for differing data, or before a move from etcd
     #[command(subcommand)]
     Check(CheckTool),
-    /// Turns the data directory of a stopped member into etcd's
+    /// Converts the data directory of a stopped member to etcd's format
     Convert(ConvertOptions),
     /// Frees the disk space of overwritten and deleted keys
     Defrag {
-        /// A data directory that no server uses
+        /// The data directory of a stopped member
         #[arg(long)]
         data_dir: PathBuf,
     },
@@ -85,10 +85,10 @@ enum Tool {
 
 #[derive(Debug, Subcommand)]
 enum SnapshotTool {
-    /// Saves the data of a running member to a file
+    /// Saves a snapshot of a running member to a file
     #[command(override_usage = "stele snapshot save [OPTIONS] <FILE>")]
     Save(SaveOptions),
-    /// Prints what a snapshot file holds
+    /// Prints the hash, revision, key count and size of a snapshot file
     #[command(override_usage = "stele snapshot status [OPTIONS] <FILE>")]
     Status(SnapshotPath),
     /// Creates a data directory from a snapshot file, for a member of a new cluster
@@ -199,7 +199,7 @@ impl Tools {
 /// Whether JSON was requested. Fails for formats other than simple and JSON.
 fn is_json(form: Form, tool: &str) -> Result<bool, Failure> {
     if matches!(form, Form::Table | Form::Fields) {
-        let text = format!("unsupported output format: {tool} has simple and json");
+        let text = format!("unsupported output format: {tool} supports only simple and json");
         return Err(Failure::new(EXIT_BAD_FEATURE, text));
     }
     Ok(form == Form::Json)

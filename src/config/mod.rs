@@ -182,7 +182,7 @@ pub fn read(
     match path(&values, flags::CONFIG_FILE).or(file_in_variable) {
         Some(path) => {
             let label = format!(
-                "options come from {} alone; other flags and environment variables are ignored",
+                "all options are read from {}; other flags and environment variables are ignored",
                 path.display()
             );
             note_list(&mut notices, &label, overridden_by_file(&values, variables));
@@ -295,7 +295,8 @@ fn max_request_bytes(values: &FlagValues, notices: &mut Vec<String>) -> Result<u
     let bytes = values.get(flags::MAX_REQUEST_BYTES);
     if bytes > MAX_RECOMMENDED_REQUEST_BYTES {
         notices.push(format!(
-            "--max-request-bytes is {bytes}; requests above {MAX_RECOMMENDED_REQUEST_BYTES} bytes make other requests wait"
+            "--max-request-bytes is {bytes}; requests above {MAX_RECOMMENDED_REQUEST_BYTES} \
+             bytes make other requests wait"
         ));
     }
     size(values, flags::MAX_REQUEST_BYTES)
@@ -308,7 +309,8 @@ fn watch_progress_interval(values: &FlagValues, notices: &mut Vec<String>) -> Du
     }
     if interval < MIN_PROGRESS_INTERVAL {
         notices.push(format!(
-            "--watch-progress-notify-interval is raised from {interval:?} to {MIN_PROGRESS_INTERVAL:?}"
+            "--watch-progress-notify-interval is raised from {interval:?} to \
+             {MIN_PROGRESS_INTERVAL:?}"
         ));
     }
     interval.max(MIN_PROGRESS_INTERVAL)

@@ -216,8 +216,7 @@ fn variables_fill_flags_that_are_not_given() {
     let unknown = |name| format!("unrecognized environment variable {name}");
     assert_eq!(config.notices, ["ETCD_VER", "ETCD_VERSION"].map(unknown));
 
-    let both = "environment variable ETCD_NAME conflicts with flag --name; unset the one or leave \
-                out the other";
+    let both = "environment variable ETCD_NAME conflicts with flag --name; set only one of them";
     assert_eq!(error("ETCD_NAME=a --name a"), both);
     assert_eq!(error("ETCD_NAME= --name a"), both);
     assert_eq!(
@@ -247,7 +246,7 @@ fn options_are_checked_against_each_other() {
         ),
         (
             "--listen-client-urls= --advertise-client-urls http://a:1",
-            "--listen-client-urls must name a URL",
+            "--listen-client-urls needs at least one URL",
         ),
         (
             "--listen-metrics-urls http://example.com:1",
@@ -285,7 +284,7 @@ fn options_are_checked_against_each_other() {
         ),
         (
             "--cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA --tls-min-version TLS1.3",
-            "--cipher-suites are for TLS 1.2, which --tls-min-version rules out",
+            "--cipher-suites applies only to TLS 1.2; remove it, or lower --tls-min-version",
         ),
         (
             "--auto-compaction-mode often",
@@ -328,7 +327,10 @@ fn options_are_checked_against_each_other() {
             "--self-signed-cert-validity is 1001, must be from 1 to 1000 years",
         ),
         ("--auth-token fancy", "auth: invalid auth options"),
-        ("--max-learners=-1", "--max-learners must not be below 0"),
+        (
+            "--max-learners=-1",
+            "--max-learners must be from 0 to 4294967295",
+        ),
         (
             "--discovery-fallback proxy",
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
@@ -417,8 +419,8 @@ fn certificates_without_a_url_that_uses_them_are_named() {
     assert_eq!(
         config.notices,
         [
-            "TLS is off, since no URL to listen on is https or unixs; unused: --cert-file, --key-file, \
-         --client-cert-auth"
+            "TLS is off for clients, because no client or metrics listen URL is https or \
+             unixs; ignored: --cert-file, --key-file, --client-cert-auth"
         ]
     );
 }
@@ -683,7 +685,7 @@ fn auto_tls_yields_to_given_certificates_and_verifies_no_clients() {
     assert_eq!(
         asking.notices,
         [
-            "--auto-tls asks nobody for a certificate and trusts everybody; unused: \
+            "--auto-tls neither requires nor verifies certificates; ignored: \
              --client-cert-auth, --trusted-ca-file"
         ]
     );
@@ -746,7 +748,8 @@ fn the_audit_log_follows_its_options() {
     assert_eq!(audit.rotation.max_bytes, 1 << 20);
     assert_eq!(
         error("--stele-audit-log=/log --stele-audit-log-classes=all"),
-        "--stele-audit-log-classes has \"all\", must be of: read, write, auth, admin"
+        "--stele-audit-log-classes has \"all\", but each class must be one of: \
+         read, write, auth, admin"
     );
 }
 

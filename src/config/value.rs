@@ -101,7 +101,7 @@ impl FlagKind {
             FlagKind::Uint => Ok(FlagValue::Uint(parse_uint(text)?)),
             FlagKind::Uint32 => match u32::try_from(parse_uint(text)?) {
                 Ok(number) => Ok(FlagValue::Uint(number.into())),
-                Err(_) => Err("larger than 32 bits".to_owned()),
+                Err(_) => Err("larger than 4294967295".to_owned()),
             },
             FlagKind::Int => parse_int(text).map(FlagValue::Int),
             FlagKind::Duration => parse_duration(text).map(FlagValue::Duration),

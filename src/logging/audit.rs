@@ -117,7 +117,7 @@ impl Losses {
         if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
             *reported_at = Some(Instant::now());
             drop(reported_at);
-            tracing::error!(%reason, "lines of the audit log are lost");
+            tracing::error!(%reason, "dropping audit log lines");
         }
     }
 }

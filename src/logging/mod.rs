@@ -172,7 +172,8 @@ impl<S: Subscriber> Layer<S> for LineLayer {
             let report = Line {
                 level: "warn",
                 caller: "logging/outbox.rs".to_owned(),
-                message: "log lines were lost: they were not read".to_owned(),
+                message: "dropped log lines, because the log output is blocked or too slow"
+                    .to_owned(),
                 fields: vec![("lines", lost.into())],
             };
             self.outbox.send(report.format(self.format));

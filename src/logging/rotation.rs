@@ -67,7 +67,10 @@ impl RotatingFile {
                 if let Err(error) = clear(&path, &rotation) {
                     // Write to stderr directly. Logging would re-enter this code, and `eprintln!`
                     // panics if stderr is closed.
-                    let text = format!("cannot clear old log files of {}: {error}", path.display());
+                    let text = format!(
+                        "cannot delete or compress the rotated log files of {}: {error}",
+                        path.display()
+                    );
                     let _ = writeln!(io::stderr(), "{text}");
                 }
             })?);

@@ -60,7 +60,7 @@ metrics! {
         "Leader changes this member has seen since its start.",
     );
     SERVER_PROPOSALS_PENDING: IntGauge =
-        metric("etcd_server_proposals_pending", "Proposals that wait to be committed.");
+        metric("etcd_server_proposals_pending", "Proposals waiting to be committed.");
     SERVER_PROPOSALS_FAILED_TOTAL: IntCounter =
         metric("etcd_server_proposals_failed_total", "Proposals that failed.");
     SERVER_PROPOSALS_COMMITTED_TOTAL: IntGauge =
@@ -69,18 +69,18 @@ metrics! {
         metric("etcd_server_proposals_applied_total", "Index of the last applied entry.");
     SERVER_LEARNER_PROMOTE_SUCCESSES: IntCounter = metric(
         "etcd_server_learner_promote_successes",
-        "Learners that this member has promoted while it led.",
+        "Learners that this member has promoted as the leader.",
     );
     SERVER_LEARNER_PROMOTE_FAILURES: IntCounterVec = metric(
         "etcd_server_learner_promote_failures",
-        "Promotions that this member has refused while it led, by reason.",
+        "Learner promotions that this member has refused as the leader, by reason.",
     ).by(&["Reason"]);
     SERVER_HEARTBEAT_SEND_FAILURES_TOTAL: IntCounter =
         metric("etcd_server_heartbeat_send_failures_total", "Heartbeats the leader sent too late.");
     SERVER_SLOW_READ_INDEXES_TOTAL: IntCounter =
-        metric("etcd_server_slow_read_indexes_total", "Read barriers that waited too long.");
+        metric("etcd_server_slow_read_indexes_total", "Read index requests that were slow.");
     SERVER_READ_INDEXES_FAILED_TOTAL: IntCounter =
-        metric("etcd_server_read_indexes_failed_total", "Read barriers that failed.");
+        metric("etcd_server_read_indexes_failed_total", "Read index requests that failed.");
     SERVER_SNAPSHOT_APPLY_IN_PROGRESS_TOTAL: IntGauge = metric(
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while a received snapshot is being applied.",
@@ -89,29 +89,29 @@ metrics! {
     // Applying commands
     SERVER_SLOW_APPLY_TOTAL: IntCounter = metric(
         "etcd_server_slow_apply_total",
-        "Applied commands and syncs of the log that took longer than warning-apply-duration.",
+        "Applied requests and WAL syncs that took longer than warning-apply-duration.",
     );
     SERVER_APPLY_DURATION_SECONDS: HistogramVec = metric(
         "etcd_server_apply_duration_seconds",
-        "Time it took to apply a command.",
+        "Time it took to apply a request.",
     )
     .by(&["version", "op", "success"])
     .exponential(0.0001, 2.0, 20);
     SERVER_RANGE_DURATION_SECONDS: HistogramVec = metric(
         "etcd_server_range_duration_seconds",
-        "Time it took to execute a read.",
+        "Time it took to execute a range request.",
     )
     .by(&["success"])
     .exponential(0.0001, 2.0, 20);
     SERVER_REQUEST_DURATION_SECONDS: HistogramVec = metric(
         "etcd_server_request_duration_seconds",
-        "Time a request took from its arrival in the server to its answer.",
+        "Latency of a request, from its arrival to its response.",
     )
     .by(&["type", "success"])
     .exponential(0.001, 2.0, 14);
     DEBUGGING_SERVER_ALARMS: IntGaugeVec = metric(
         "etcd_debugging_server_alarms",
-        "1 for each alarm that is on.",
+        "1 for each active alarm.",
     ).by(&["server_id", "alarm_type"]);
 
     DEBUGGING_AUTH_REVISION: IntGauge = metric(
@@ -122,21 +122,21 @@ metrics! {
     // The log and the store on disk
     DISK_WAL_FSYNC_DURATION_SECONDS: Histogram = metric(
         "etcd_disk_wal_fsync_duration_seconds",
-        "Time of one synced append to the log.",
+        "Latency of one WAL append, including its fsync.",
     ).exponential(0.001, 2.0, 14);
     DISK_WAL_WRITE_DURATION_SECONDS: Histogram = metric(
         "etcd_disk_wal_write_duration_seconds",
-        "Time of one write to the log.",
+        "Latency of one WAL write.",
     ).exponential(0.001, 2.0, 14);
     DISK_WAL_WRITE_BYTES_TOTAL: IntGauge =
-        metric("etcd_disk_wal_write_bytes_total", "Bytes written to the log.");
+        metric("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.");
     DISK_BACKEND_COMMIT_DURATION_SECONDS: Histogram = metric(
         "etcd_disk_backend_commit_duration_seconds",
-        "Time of one write of a batch of applied commands to the store.",
+        "Latency of committing one batch of applied requests to RocksDB.",
     ).exponential(0.001, 2.0, 14);
     DISK_BACKEND_DEFRAG_DURATION_SECONDS: Histogram = metric(
         "etcd_disk_backend_defrag_duration_seconds",
-        "Time of one defragmentation.",
+        "Duration of a defragmentation.",
     ).exponential(0.1, 2.0, 13);
     DISK_BACKEND_SNAPSHOT_DURATION_SECONDS: Histogram = metric(
         "etcd_disk_backend_snapshot_duration_seconds",
@@ -152,7 +152,7 @@ metrics! {
     );
     SERVER_QUOTA_BACKEND_BYTES: IntGauge = metric(
         "etcd_server_quota_backend_bytes",
-        "Quota in force for the size of the store, in bytes.",
+        "Space quota of the store, in bytes.",
     );
 
     // Keys and revisions
@@ -160,18 +160,18 @@ metrics! {
     MVCC_PUT_TOTAL: IntCounter = metric("etcd_mvcc_put_total", "Puts executed.");
     MVCC_DELETE_TOTAL: IntCounter = metric("etcd_mvcc_delete_total", "Deletes executed.");
     MVCC_TXN_TOTAL: IntCounter =
-        metric("etcd_mvcc_txn_total", "Transactions of several operations executed.");
+        metric("etcd_mvcc_txn_total", "Transactions executed that had several operations.");
     MVCC_DB_OPEN_READ_TRANSACTIONS: IntGauge = metric(
         "etcd_mvcc_db_open_read_transactions",
-        "Consistent views of the store that are open.",
+        "Open read transactions (RocksDB snapshots).",
     );
     MVCC_HASH_DURATION_SECONDS: Histogram = metric(
         "etcd_mvcc_hash_duration_seconds",
-        "Time of one hash over the whole store.",
+        "Duration of hashing the whole store (Hash).",
     ).exponential(0.01, 2.0, 15);
     MVCC_HASH_REV_DURATION_SECONDS: Histogram = metric(
         "etcd_mvcc_hash_rev_duration_seconds",
-        "Time of one hash over the keys up to a revision.",
+        "Duration of hashing the keys up to a revision (HashKV).",
     ).exponential(0.01, 2.0, 15);
     DEBUGGING_MVCC_KEYS_TOTAL: IntGauge = metric("etcd_debugging_mvcc_keys_total", "Live keys.");
     DEBUGGING_MVCC_TOTAL_PUT_SIZE_IN_BYTES: IntGauge = metric(
@@ -192,15 +192,15 @@ metrics! {
     );
     DEBUGGING_MVCC_DB_COMPACTION_PAUSE_DURATION_MILLISECONDS: Histogram = metric(
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
-        "Time of one step of a compaction.",
+        "Duration of one step of a compaction.",
     ).exponential(1.0, 2.0, 13);
     DEBUGGING_MVCC_DB_COMPACTION_TOTAL_DURATION_MILLISECONDS: Histogram = metric(
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
-        "Time of a whole compaction.",
+        "Duration of a whole compaction.",
     ).exponential(100.0, 2.0, 14);
     DEBUGGING_MVCC_INDEX_COMPACTION_PAUSE_DURATION_MILLISECONDS: Histogram = metric(
         "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
-        "Time a compaction kept the apply thread from other work.",
+        "Time for which a compaction blocked the apply thread.",
     ).exponential(0.5, 2.0, 14);
 
     // Watch
@@ -209,22 +209,22 @@ metrics! {
     DEBUGGING_MVCC_WATCHER_TOTAL: IntGauge =
         metric("etcd_debugging_mvcc_watcher_total", "Watchers.");
     DEBUGGING_MVCC_SLOW_WATCHER_TOTAL: IntGauge =
-        metric("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are behind.");
+        metric("etcd_debugging_mvcc_slow_watcher_total", "Slow (unsynced) watchers.");
     DEBUGGING_MVCC_EVENTS_TOTAL: IntCounter =
         metric("etcd_debugging_mvcc_events_total", "Events handed to watch streams.");
     DEBUGGING_MVCC_PENDING_EVENTS_TOTAL: IntGauge =
-        metric("etcd_debugging_mvcc_pending_events_total", "Events that wait for slow streams.");
+        metric("etcd_debugging_mvcc_pending_events_total", "Events queued for slow streams.");
     DEBUGGING_SERVER_WATCH_SEND_LOOP_WATCH_STREAM_DURATION_SECONDS: Histogram = metric(
         "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
         "Time it took to send one response with events.",
     ).exponential(0.001, 2.0, 14);
     DEBUGGING_SERVER_WATCH_SEND_LOOP_WATCH_STREAM_DURATION_PER_EVENT_SECONDS: Histogram = metric(
         "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-        "The same, divided by the number of its events.",
+        "Time it took to send one response with events, divided by the number of events.",
     ).exponential(0.001, 2.0, 14);
     DEBUGGING_SERVER_WATCH_SEND_LOOP_CONTROL_STREAM_DURATION_SECONDS: Histogram = metric(
         "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-        "Time it took to send one answer to a create or cancel.",
+        "Time it took to send one response to a watch's create or cancel request.",
     ).exponential(0.001, 2.0, 14);
     DEBUGGING_SERVER_WATCH_SEND_LOOP_PROGRESS_DURATION_SECONDS: Histogram = metric(
         "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
@@ -237,13 +237,13 @@ metrics! {
     DEBUGGING_LEASE_REVOKED_TOTAL: IntCounter =
         metric("etcd_debugging_lease_revoked_total", "Leases revoked.");
     DEBUGGING_LEASE_RENEWED_TOTAL: IntCounter =
-        metric("etcd_debugging_lease_renewed_total", "Renewals seen by the leader.");
+        metric("etcd_debugging_lease_renewed_total", "Lease renewals seen by the leader.");
     DEBUGGING_LEASE_TTL_TOTAL: Histogram = metric(
         "etcd_debugging_lease_ttl_total",
-        "Times to live of granted leases, in seconds.",
+        "TTLs of granted leases, in seconds.",
     ).exponential(1.0, 2.0, 24);
     DEBUGGING_SERVER_LEASE_EXPIRED_TOTAL: IntCounter =
-        metric("etcd_debugging_server_lease_expired_total", "Leases that ran out.");
+        metric("etcd_debugging_server_lease_expired_total", "Leases that expired.");
 
     // gRPC
     GRPC_SERVER_STARTED_TOTAL: IntCounterVec = metric(
@@ -252,7 +252,7 @@ metrics! {
     ).by(&["grpc_type", "grpc_service", "grpc_method"]);
     GRPC_SERVER_HANDLED_TOTAL: IntCounterVec = metric(
         "grpc_server_handled_total",
-        "Calls finished, whatever their outcome.",
+        "Calls finished, by status code.",
     ).by(&["grpc_type", "grpc_service", "grpc_method", "grpc_code"]);
     GRPC_SERVER_HANDLING_SECONDS: HistogramVec = metric(
         "grpc_server_handling_seconds",
@@ -280,61 +280,61 @@ metrics! {
     ).by(&["Type", "API"]);
     SERVER_CLIENT_REQUESTS_TOTAL: IntCounterVec = metric(
         "etcd_server_client_requests_total",
-        "Requests by kind and by the API version the client says it speaks.",
+        "Client requests, by type and by the client's API version.",
     ).by(&["type", "client_api_version"]);
 
     // Snapshots between members
     NETWORK_SNAPSHOT_SEND_SUCCESS: IntCounterVec = metric(
         "etcd_network_snapshot_send_success",
-        "Times the state was sent to a member.",
+        "Snapshots sent to a peer.",
     ).by(&["To"]);
     NETWORK_SNAPSHOT_SEND_INFLIGHTS_TOTAL: IntGaugeVec = metric(
         "etcd_network_snapshot_send_inflights_total",
-        "Members that are being sent the state.",
+        "Snapshots that are being sent to a peer.",
     ).by(&["To"]);
     NETWORK_SNAPSHOT_SEND_FAILURES: IntCounterVec = metric(
         "etcd_network_snapshot_send_failures",
-        "Times sending the state to a member failed.",
+        "Snapshots that could not be sent to a peer.",
     ).by(&["To"]);
     NETWORK_SNAPSHOT_SEND_TOTAL_DURATION_SECONDS: HistogramVec = metric(
         "etcd_network_snapshot_send_total_duration_seconds",
-        "Time it took to send the state to a member.",
+        "Time it took to send a snapshot to a peer.",
     ).by(&["To"]).exponential(0.1, 2.0, 10);
     NETWORK_SNAPSHOT_RECEIVE_SUCCESS: IntCounterVec = metric(
         "etcd_network_snapshot_receive_success",
-        "Times the state of a member was received.",
+        "Snapshots received from a peer.",
     ).by(&["From"]);
     NETWORK_SNAPSHOT_RECEIVE_INFLIGHTS_TOTAL: IntGaugeVec = metric(
         "etcd_network_snapshot_receive_inflights_total",
-        "Members whose state is being received.",
+        "Snapshots that are being received from a peer.",
     ).by(&["From"]);
     NETWORK_SNAPSHOT_RECEIVE_FAILURES: IntCounterVec = metric(
         "etcd_network_snapshot_receive_failures",
-        "Times receiving the state of a member failed.",
+        "Snapshots that could not be received from a peer.",
     ).by(&["From"]);
     NETWORK_SNAPSHOT_RECEIVE_TOTAL_DURATION_SECONDS: HistogramVec = metric(
         "etcd_network_snapshot_receive_total_duration_seconds",
-        "Time it took to receive the state of a member.",
+        "Time it took to receive a snapshot from a peer.",
     ).by(&["From"]).exponential(0.1, 2.0, 10);
     DEBUGGING_SNAP_SAVE_TOTAL_DURATION_SECONDS: Histogram = metric(
         "etcd_debugging_snap_save_total_duration_seconds",
-        "Time it took to make a checkpoint of the state.",
+        "Time it took to create a snapshot (a RocksDB checkpoint).",
     ).exponential(0.001, 2.0, 14);
     DEBUGGING_SNAP_SAVE_MARSHALLING_DURATION_SECONDS: Histogram = metric(
         "etcd_debugging_snap_save_marshalling_duration_seconds",
-        "Always without samples: a checkpoint is not encoded.",
+        "Always empty, because stele does not marshal snapshots.",
     ).exponential(0.001, 2.0, 14);
     SNAP_FSYNC_DURATION_SECONDS: Histogram = metric(
         "etcd_snap_fsync_duration_seconds",
-        "Time of the sync of one file of a received state.",
+        "Latency of the fsync of one file of a received snapshot.",
     ).exponential(0.001, 2.0, 14);
     SNAP_DB_SAVE_TOTAL_DURATION_SECONDS: Histogram = metric(
         "etcd_snap_db_save_total_duration_seconds",
-        "Time from the first to the last byte of a received state.",
+        "Time from the first to the last byte of a received snapshot.",
     ).exponential(0.1, 2.0, 10);
     SNAP_DB_FSYNC_DURATION_SECONDS: Histogram = metric(
         "etcd_snap_db_fsync_duration_seconds",
-        "Time of the last sync of a received state.",
+        "Latency of the final fsync of a received snapshot.",
     ).exponential(0.001, 2.0, 14);
 
     // Peers
@@ -369,12 +369,12 @@ metrics! {
 
     // Health, identity, process
     SERVER_HEALTH_SUCCESS: IntCounter =
-        metric("etcd_server_health_success", "Answers of /health that said healthy.");
+        metric("etcd_server_health_success", "Requests to /health that reported healthy.");
     SERVER_HEALTH_FAILURES: IntCounter =
-        metric("etcd_server_health_failures", "Answers of /health that said unhealthy.");
+        metric("etcd_server_health_failures", "Requests to /health that reported unhealthy.");
     SERVER_HEALTHCHECK: IntGaugeVec = metric(
         "etcd_server_healthcheck",
-        "Last result of a check of /livez or /readyz, 1 is good.",
+        "Last result of a check of /livez or /readyz: 1 if it passed, else 0.",
     ).by(&["type", "name"]);
     SERVER_HEALTHCHECKS_TOTAL: IntCounterVec = metric(
         "etcd_server_healthchecks_total",
@@ -390,7 +390,7 @@ metrics! {
     ).by(&["server_id"]);
     CLUSTER_VERSION: IntGaugeVec = metric(
         "etcd_cluster_version",
-        "1 for the version the cluster works at, 0 for those before it.",
+        "1 for the current cluster version, 0 for earlier ones.",
     ).by(&["cluster_version"]);
     SERVER_FEATURE_ENABLED: IntGaugeVec = metric(
         "etcd_server_feature_enabled",
@@ -410,7 +410,7 @@ metrics! {
     // The storage engine, which etcd does not have
     STELE_STORAGE_TABLE_BYTES: IntGauge = metric(
         "stele_storage_table_bytes",
-        "Bytes of the engine's tables on disk, without large values.",
+        "Bytes of RocksDB's SST files, without large values.",
     );
     STELE_STORAGE_VALUE_BYTES: IntGauge = metric(
         "stele_storage_value_bytes",
@@ -418,23 +418,23 @@ metrics! {
     );
     STELE_STORAGE_MEMTABLE_BYTES: IntGauge = metric(
         "stele_storage_memtable_bytes",
-        "Memory of what is written and not yet flushed, with what is set aside for it.",
+        "Bytes allocated for RocksDB's memtables.",
     );
     STELE_STORAGE_COMPACTION_BACKLOG_BYTES: IntGauge = metric(
         "stele_storage_compaction_backlog_bytes",
-        "Bytes that the engine has to rewrite until its levels are in shape.",
+        "Estimated bytes that RocksDB's pending compactions must rewrite.",
     );
     STELE_STORAGE_RUNNING_COMPACTIONS: IntGauge =
-        metric("stele_storage_running_compactions", "Compactions of the engine that run.");
+        metric("stele_storage_running_compactions", "Running RocksDB compactions.");
     STELE_STORAGE_RUNNING_FLUSHES: IntGauge =
-        metric("stele_storage_running_flushes", "Flushes of the engine that run.");
+        metric("stele_storage_running_flushes", "Running RocksDB flushes.");
     STELE_STORAGE_WRITES_STOPPED: IntGauge = metric(
         "stele_storage_writes_stopped",
-        "1 while writes wait until the engine's compactions have caught up.",
+        "1 during a write stall, while RocksDB's compactions catch up.",
     );
     STELE_STORAGE_BACKGROUND_ERRORS: IntGauge = metric(
         "stele_storage_background_errors",
-        "Flushes and compactions that have failed since the state was opened.",
+        "RocksDB flushes and compactions that have failed since the store was opened.",
     );
 
     // Sizes and quotas of prefixes
@@ -445,13 +445,13 @@ metrics! {
     STELE_QUOTA_REFUSALS_TOTAL: IntCounter =
         metric("stele_quota_refusals_total", "Requests that exceeded the quota of a prefix.");
     STELE_QUOTA_USED_KEYS: IntGaugeVec =
-        metric("stele_quota_used_keys", "Live keys under a quota.").by(&["prefix"]);
+        metric("stele_quota_used_keys", "Live keys under a prefix.").by(&["prefix"]);
     STELE_QUOTA_MAX_KEYS: IntGaugeVec =
-        metric("stele_quota_max_keys", "A quota's limit of keys.").by(&["prefix"]);
+        metric("stele_quota_max_keys", "Key quota of a prefix.").by(&["prefix"]);
     STELE_QUOTA_USED_BYTES: IntGaugeVec =
-        metric("stele_quota_used_bytes", "Live bytes under a quota.").by(&["prefix"]);
+        metric("stele_quota_used_bytes", "Live bytes under a prefix.").by(&["prefix"]);
     STELE_QUOTA_MAX_BYTES: IntGaugeVec =
-        metric("stele_quota_max_bytes", "A quota's limit of bytes.").by(&["prefix"]);
+        metric("stele_quota_max_bytes", "Byte quota of a prefix.").by(&["prefix"]);
 
     STELE_SPACE_USED_BYTES: Gauge = metric(
         "stele_space_used_bytes",

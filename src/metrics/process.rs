@@ -22,7 +22,7 @@ static LIBRARY: LazyLock<ProcessCollector> = LazyLock::new(ProcessCollector::for
 static COUNTERS: LazyLock<[Counter; 3]> = LazyLock::new(|| {
     let counter = |name, help| Counter::new(name, help).expect("the name is valid");
     [
-        counter(CPU_SECONDS, "Time on the CPU, of the user and the system."),
+        counter(CPU_SECONDS, "User and system CPU time, in seconds."),
         counter(
             "process_network_receive_bytes_total",
             "Bytes received in the network namespace of the process.",

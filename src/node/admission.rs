@@ -304,7 +304,7 @@ impl PeerHashes {
             for (url, _) in differing {
                 warn!(
                     url,
-                    revision, "the peer's keys differ from those of the others"
+                    revision, "the peer's keys differ from the other members' keys"
                 );
             }
             return Ok(());

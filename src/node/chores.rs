@@ -91,7 +91,7 @@ impl Chores {
             while let Some(Some(ended)) = stopped.run_until_cancelled(running.join_next()).await {
                 // A normal return is not a failure: it means that the chore had nothing to do.
                 if let Err(error) = ended {
-                    error!(%error, "a chore has ended");
+                    error!(%error, "a background task panicked");
                     report.cancel();
                 }
             }
@@ -108,7 +108,7 @@ impl Chores {
     pub(super) async fn stop(self) {
         self.stopping.cancel();
         if let Err(error) = self.supervisor.await {
-            error!(%error, "the chores did not end cleanly");
+            error!(%error, "the background tasks did not stop cleanly");
         }
     }
 }

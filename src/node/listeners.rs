@@ -98,7 +98,7 @@ impl Listeners {
     pub(super) async fn drain(mut self) {
         let drained = async { while self.serving.join_next().await.is_some() {} };
         if tokio::time::timeout(STOP_LIMIT, drained).await.is_err() {
-            warn!("cut off the calls that were still running");
+            warn!("shutdown timed out; cancelled the calls that were still running");
             self.serving.shutdown().await;
         }
     }

@@ -105,11 +105,11 @@ pub enum StartError {
     Diverged { file: PathBuf, reason: String },
     #[error("cannot start threads: {0}")]
     Threads(#[source] io::Error),
-    #[error("cannot prepare for the transfer of states: {0}")]
+    #[error("cannot prepare for snapshot transfers: {0}")]
     Transfer(#[source] io::Error),
     #[error("cannot open the audit log {}: {source}", path.display())]
     AuditLog { path: PathBuf, source: io::Error },
-    #[error("cannot make this member known: {0}")]
+    #[error("cannot publish this member to the cluster: {0}")]
     Publish(#[source] ProposeError),
     #[error("opening the store was interrupted: {0}")]
     Interrupted(#[from] tokio::task::JoinError),
@@ -117,8 +117,7 @@ pub enum StartError {
 
 impl From<AdmissionError> for StartError {
     fn from(error: AdmissionError) -> StartError {
-        let text =
-            format!("this member does not enter the cluster, and has changed nothing: {error}");
+        let text = format!("refusing to enter the cluster; no data was changed: {error}");
         ConfigError::Invalid(text).into()
     }
 }
@@ -292,7 +291,7 @@ impl Node {
                 () = self.consensus.failed() => {}
                 () = self.unfit.cancelled() => {}
                 () = self.chores.broken.cancelled() => {}
-                () = self.hub.broken() => error!("the thread for watchers that are behind has ended"),
+                () = self.hub.broken() => error!("the thread for slow watchers has stopped"),
             }
         };
         let stay = || tokio::time::sleep(REMOVED_STAY);
@@ -333,7 +332,7 @@ impl Node {
             engine.close();
         };
         if let Err(error) = tokio::task::spawn_blocking(closing).await {
-            error!(%error, "the log did not close cleanly");
+            error!(%error, "the raft log and the store did not close cleanly");
         }
         drop(data_dir);
     }
@@ -356,9 +355,9 @@ impl Node {
         let transfer = self.consensus.transfer_leadership(to);
         let to = format!("{to:x}");
         match tokio::time::timeout(HAND_OVER_LIMIT, transfer).await {
-            Ok(Ok(())) => info!(to, "leadership is handed over"),
-            Ok(Err(error)) => warn!(to, %error, "leadership was not handed over"),
-            Err(_) => warn!(to, "leadership was not handed over in time"),
+            Ok(Ok(())) => info!(to, "transferred leadership"),
+            Ok(Err(error)) => warn!(to, %error, "leadership transfer failed"),
+            Err(_) => warn!(to, "leadership transfer timed out"),
         }
     }
 }

@@ -64,7 +64,7 @@ pub(super) async fn ensure(
             Err(ProposeError::Stopped) => return Err(PasswordError::Stopped),
             Err(error) => {
                 if !is_logged {
-                    info!(%error, "clients are served once the cluster has its user root");
+                    info!(%error, "cannot create the user root yet; will retry");
                     is_logged = true;
                 }
                 tokio::time::sleep(RETRY).await;

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::priority;
 use crate::api::rpc::max_turns;
 
-const USUAL_PRIORITY: &str = "long lists are read with the priority of short requests";
+const USUAL_PRIORITY: &str = "cannot lower the thread priority of long range requests";
 
 /// A runtime that shuts down without waiting when it is dropped, so async code may drop it.
 pub(super) struct SideRuntime(Option<Runtime>);

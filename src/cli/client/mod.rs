@@ -179,7 +179,11 @@ impl ClientOptions {
         let (name, password) = match (user.split_once(':'), &self.password) {
             (_, Some(password)) => (user.as_str(), password.as_str()),
             (Some(pair), None) => pair,
-            (None, None) => return Err("a user needs a password (--password)".to_owned()),
+            (None, None) => {
+                return Err(
+                    "--user needs a password; use --user name:password or --password".to_owned(),
+                );
+            }
         };
         Ok(Some((name.to_owned(), password.to_owned())))
     }

@@ -49,10 +49,10 @@ pub(in crate::cli) struct TopOptions {
     /// The order of the lines; size and growth include the history
     #[arg(long, value_enum, default_value = "size")]
     sort: TopOrder,
-    /// The number of lines
+    /// Maximum number of lines
     #[arg(long, default_value_t = 20)]
     limit: usize,
-    /// Time between two measurements
+    /// Interval between measurements, such as 2s
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     interval: Duration,
     /// Print one table after one interval and exit; implied if the output is JSON or not a terminal

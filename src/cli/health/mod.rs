@@ -25,7 +25,7 @@ pub(super) struct HealthOptions {
     /// Client certificate, if the member requires one [default: the member's own]
     #[arg(long, env = "ETCDCTL_CERT")]
     cert: Option<String>,
-    /// Key of that certificate [default: in the certificate's file]
+    /// Private key of the client certificate [default: in the certificate's file]
     #[arg(long, env = "ETCDCTL_KEY")]
     key: Option<String>,
 }

@@ -93,7 +93,7 @@ impl Process {
             .map_err(|error| format!("process {pid}: {error}"))?;
         match config::read(self.flags(), variables) {
             Ok(Action::Serve(config)) => Ok(*config),
-            Ok(Action::Help | Action::Version) => Err(format!("process {pid} does not serve")),
+            Ok(Action::Help | Action::Version) => Err(format!("process {pid} is not a server")),
             Err(error) => Err(format!("options of process {pid}: {error}")),
         }
     }

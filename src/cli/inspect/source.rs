@@ -136,7 +136,7 @@ impl InspectSource {
                     );
                     if named != attached {
                         problems.push(format!(
-                            "{named} keys name the lease {:x}, {attached} are attached to it",
+                            "{named} keys refer to lease {:x}, but {attached} are attached to it",
                             lease.id
                         ));
                     }

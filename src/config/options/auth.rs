@@ -71,7 +71,7 @@ pub(crate) fn auth(values: &FlagValues, notices: &mut Vec<String>) -> Result<Aut
         u32::try_from(cost).expect("it is at most 31")
     } else {
         notices.push(format!(
-            "--bcrypt-cost is {cost}, not from 4 to 31; it is {DEFAULT_BCRYPT_COST} instead"
+            "--bcrypt-cost is {cost}, but must be from 4 to 31; using {DEFAULT_BCRYPT_COST}"
         ));
         DEFAULT_BCRYPT_COST
     };

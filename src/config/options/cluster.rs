@@ -39,7 +39,7 @@ pub struct Cluster {
 pub(crate) fn cluster(values: &FlagValues, features: &[Feature]) -> Result<Cluster, ConfigError> {
     let interval = values.get(flags::CORRUPT_CHECK_TIME);
     let Ok(max_learners) = u32::try_from(values.get(flags::MAX_LEARNERS)) else {
-        return invalid("--max-learners must not be below 0");
+        return invalid("--max-learners must be from 0 to 4294967295");
     };
     if values.get(flags::COMPACT_HASH_CHECK_TIME).is_zero() {
         return invalid("--compact-hash-check-time must be >0 (set to 0s)");

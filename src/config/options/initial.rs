@@ -247,8 +247,8 @@ pub(crate) fn local_address(
     let address = addresses.find(|address| !address.is_loopback() && !address.is_unspecified());
     if address.is_none() {
         notices.push(format!(
-            "feature gate {GATE} has no effect: no URL of --initial-advertise-peer-urls has an \
-             address that is not of this machine alone"
+            "feature gate {GATE} has no effect: --initial-advertise-peer-urls has no IP \
+             address other than loopback or unspecified ones"
         ));
     }
     address

@@ -37,10 +37,10 @@ pub(crate) fn listen(values: &FlagValues) -> Result<Listen, ConfigError> {
         },
     };
     if listen.client.is_empty() {
-        return invalid("--listen-client-urls must name a URL");
+        return invalid("--listen-client-urls needs at least one URL");
     }
     if listen.peer.is_empty() {
-        return invalid("--listen-peer-urls must name a URL");
+        return invalid("--listen-peer-urls needs at least one URL");
     }
     Ok(listen)
 }
@@ -62,7 +62,7 @@ pub(crate) fn advertise_client_urls(values: &FlagValues) -> Result<Vec<Url>, Con
 pub(super) fn advertised(values: &FlagValues, key: Key<Vec<Url>>) -> Result<Vec<Url>, ConfigError> {
     let (urls, name) = (values.get(key), key.flag.name);
     if urls.is_empty() {
-        return invalid(format!("--{name} must name a URL"));
+        return invalid(format!("--{name} needs at least one URL"));
     }
     match urls.iter().find_map(|url| url.check_advertisable().err()) {
         Some(error) => invalid(format!("--{name}: {error}")),

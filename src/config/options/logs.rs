@@ -67,7 +67,8 @@ pub(crate) fn audit(
         "auth" => Ok(AuditClass::Auth),
         "admin" => Ok(AuditClass::Admin),
         _ => invalid(format!(
-            "--stele-audit-log-classes has {name:?}, must be of: read, write, auth, admin"
+            "--stele-audit-log-classes has {name:?}, but each class must be one of: \
+             read, write, auth, admin"
         )),
     };
     let classes = values.get(flags::STELE_AUDIT_LOG_CLASSES);
@@ -125,7 +126,10 @@ fn rotation(values: &FlagValues, notices: &mut Vec<String>) -> Result<Rotation, 
         false => invalid(format!("improperly formatted log rotation config: {error}")),
     })?;
     if options.localtime {
-        notices.push("names of rotated log files are in UTC, whatever localtime says".to_owned());
+        notices.push(
+            "localtime in --log-rotation-config-json is ignored; rotated files are named in UTC"
+                .to_owned(),
+        );
     }
     let megabytes = match options.maxsize {
         0 => DEFAULT_MAX_MEGABYTES,

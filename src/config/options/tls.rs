@@ -33,7 +33,9 @@ pub(crate) fn settings(
         return invalid(format!("--cipher-suites: unknown cipher suite {name:?}"));
     }
     if !cipher_suites.is_empty() && min_version == Version::Tls13 {
-        return invalid("--cipher-suites are for TLS 1.2, which --tls-min-version rules out");
+        return invalid(
+            "--cipher-suites applies only to TLS 1.2; remove it, or lower --tls-min-version",
+        );
     }
 
     const TLS_FLAGS: [&Flag; 8] = [
@@ -51,7 +53,8 @@ pub(crate) fn settings(
     let Some(url) = urls.find(|url| url.scheme().is_tls()) else {
         if let Some(unused) = non_default(values, &TLS_FLAGS) {
             notices.push(format!(
-                "TLS is off, since no URL to listen on is https or unixs; unused: {unused}"
+                "TLS is off for clients, because no client or metrics listen URL is \
+                 https or unixs; ignored: {unused}"
             ));
         }
         return Ok(None);
@@ -96,7 +99,7 @@ fn non_default(values: &FlagValues, flags: &[&Flag]) -> Option<String> {
 fn note_unverified(values: &FlagValues, flag: &str, demands: &[&Flag], notices: &mut Vec<String>) {
     if let Some(unused) = non_default(values, demands) {
         notices.push(format!(
-            "--{flag} asks nobody for a certificate and trusts everybody; unused: {unused}"
+            "--{flag} neither requires nor verifies certificates; ignored: {unused}"
         ));
     }
 }

@@ -202,7 +202,8 @@ fn check(variables: &Variables, notices: &mut Vec<String>) -> Result<(), ConfigE
     }
     if is_yes(DISASTER_RECOVERY) {
         notices.push(format!(
-            "{DISASTER_RECOVERY} has no effect: a cluster without a majority is restored by hand"
+            "{DISASTER_RECOVERY} has no effect: restore a cluster that has lost its quorum \
+             from a snapshot"
         ));
     }
     Ok(())

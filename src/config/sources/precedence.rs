@@ -79,8 +79,7 @@ impl FlagValues {
             };
             if self.is_given(flag) {
                 return Err(Invalid(format!(
-                    "environment variable {name} conflicts with flag --{}; unset the one or leave \
-                     out the other",
+                    "environment variable {name} conflicts with flag --{}; set only one of them",
                     flag.name
                 )));
             }

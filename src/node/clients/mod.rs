@@ -133,7 +133,7 @@ impl Clients {
         if let Some(subject) = &self.check_first
             && let Err(error) = check_hash::check_first(subject, FIRST_CHECK_LIMIT).await
         {
-            error!(%error, "clients are not served");
+            error!(%error, "the initial corruption check failed; not serving clients");
             self.unfit.cancel();
             return false;
         }
@@ -145,7 +145,7 @@ impl Clients {
             Ok(()) => true,
             Err(PasswordError::Stopped) => false,
             Err(error) => {
-                error!(%error, "clients are not served: there can be no user root");
+                error!(%error, "cannot create the user root; not serving clients");
                 self.unfit.cancel();
                 false
             }

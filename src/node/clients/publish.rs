@@ -77,7 +77,9 @@ pub(super) async fn at_start(
             // The command had no effect, because this member had not been added yet. Retry.
             Ok(()) => {}
             Err(ProposeError::Stopped) => return Err(ProposeError::Stopped),
-            Err(error) => warn!(%error, "this member is not known to its cluster yet, will retry"),
+            Err(error) => {
+                warn!(%error, "cannot publish this member to the cluster yet; will retry");
+            }
         }
         tokio::time::sleep(PUBLISH_RETRY).await;
     }

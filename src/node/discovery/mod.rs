@@ -40,7 +40,7 @@ pub(super) async fn discover(config: &Config) -> Result<Option<String>, Discover
         }
         Some(Discovery::Service(service)) => service::join(service, config).await?,
     };
-    info!(members, "found the members to bootstrap with");
+    info!(members, "discovered the initial members");
     Ok(Some(members))
 }
 

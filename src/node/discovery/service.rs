@@ -52,7 +52,7 @@ pub(super) async fn join(
             Err(error @ (ServiceError::NoSize | ServiceError::BadSize | ServiceError::Full)) => {
                 return Err(error);
             }
-            Err(error) => warn!(%error, "the discovery service is asked again"),
+            Err(error) => warn!(%error, "a request to the discovery service failed; will retry"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

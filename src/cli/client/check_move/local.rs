@@ -129,7 +129,9 @@ fn examine(config: Result<Config, String>, has_our_root: bool) -> OptionFacts {
     let makes_files = config.self_made.client.is_some() || config.self_made.peer.is_some();
     match check_key_files(&config) {
         Err(error) if has_our_root && !makes_files => OptionFacts::Refused(error.to_string()),
-        Err(error) => OptionFacts::Unknown(format!("its keys cannot be read from here: {error}")),
+        Err(error) => OptionFacts::Unknown(format!(
+            "its certificate or key files cannot be read from here: {error}"
+        )),
         Ok(()) => OptionFacts::Accepted {
             quota_bytes: config.quota_bytes.unwrap_or(u64::MAX),
             allows_old_etcd: config.initial.allows_old_etcd,

@@ -261,7 +261,8 @@ impl AskedMember<'_> {
         let (status, page) = self.get(url, "/metrics").await?;
         let value = page.lines().find_map(|line| line.strip_prefix(METRIC));
         let bytes = value.and_then(|value| value.parse::<f64>().ok());
-        let bytes = bytes.ok_or_else(|| format!("/metrics ({status}) does not have it"))?;
+        let bytes =
+            bytes.ok_or_else(|| format!("/metrics ({status}) does not report the quota"))?;
         Ok(quota(bytes as i64))
     }
 

@@ -79,7 +79,7 @@ const CASES: &[VerdictCase] = &[
     (|it| release(it, "3.5.16"), "Fail release", "3.5.33 or later"),
     (|it| release(it, "3.7.0"), "Fail release", "3.7.1 or later"),
     (|it| release(it, crate::node::SERVER_VERSION), "", ""),
-    (|it| release(it, "nightly"), "Warn release", "no known release"),
+    (|it| release(it, "nightly"), "Warn release", "not a known release"),
     (|it| { release(it, "3.5.16"); local(it).options = accepted(&[], 2 * GB, true); }, "Warn release", "can get lost"),
     (|it| { release(it, "3.4.23"); local(it).options = accepted(&[], 2 * GB, true); }, "Fail release", "crashes"),
     (|it| { release(it, "3.4.23"); it.cluster.members.truncate(1); }, "Warn release", "in place"),

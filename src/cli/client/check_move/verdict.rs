@@ -117,7 +117,7 @@ fn releases(facts: &MoveFacts, lines: &mut TopicLines) {
     for (text, names) in lines.known(facts, |member| member.release.as_ref(), remedy) {
         let found = format!("{text} on {names}");
         let Some(release) = Release::parse(text) else {
-            lines.warn(&format!("{found} is no known release"), remedy);
+            lines.warn(&format!("{found} is not a known release"), remedy);
             continue;
         };
         let (problem, lowest_safe, is_allowed) = match release.compatibility(false) {
@@ -137,7 +137,7 @@ fn releases(facts: &MoveFacts, lines: &mut TopicLines) {
         if facts.cluster.members.len() == 1 {
             lines.warn(
                 &text,
-                "Convert this only member in place, and do not add stele beside it",
+                "Convert this single member in place; do not add a stele member to its cluster",
             );
         } else if is_allowed {
             let remedy =
@@ -295,17 +295,17 @@ fn options(facts: &MoveFacts, lines: &mut TopicLines) {
     for LocalFacts { name, options, .. } in local_members(facts, lines) {
         match options {
             OptionFacts::Accepted { notices, .. } if notices.is_empty() => {
-                lines.pass(format!("stele accepts those of {name}"));
+                lines.pass(format!("stele accepts the options of {name}"));
             }
             OptionFacts::Accepted { notices, .. } => lines.warn(
                 &format!(
-                    "stele accepts those of {name}, but logs: {}",
+                    "stele accepts the options of {name}, but logs: {}",
                     notices.join("; ").trim_end_matches('.')
                 ),
                 "Make sure that you do not depend on them",
             ),
             OptionFacts::Refused(reason) => lines.fail(
-                &format!("stele refuses those of {name}: {reason}"),
+                &format!("stele refuses the options of {name}: {reason}"),
                 "Change or remove that option, and check again",
             ),
             OptionFacts::Unknown(reason) => lines.warn(
