@@ -314,7 +314,8 @@ mod tests {
     #[test]
     fn json_lines_have_the_shape_of_etcd() {
         let log = || warn!(id = "8e9e", ms = 5_u64, ok = true, "slow \"apply\"");
-        let head = r#""level":"warn","ts":"0000-00-00T00:00:00.000000Z","caller":"logging.rs:000""#;
+        let head =
+            r#""level":"warn","ts":"0000-00-00T00:00:00.000000Z","caller":"logging/mod.rs:000""#;
         let rest = r#""msg":"slow \"apply\"","id":"8e9e","ms":5,"ok":true"#;
         assert_eq!(line(LogFormat::Json, log), format!("{{{head},{rest}}}\n"));
     }
@@ -323,7 +324,7 @@ mod tests {
     fn console_lines_are_separated_by_tabs() {
         assert_eq!(
             line(LogFormat::Console, || info!(revision = 7, "compacted")),
-            "0000-00-00T00:00:00.000000Z\tinfo\tlogging.rs:000\tcompacted\t{\"revision\":7}\n"
+            "0000-00-00T00:00:00.000000Z\tinfo\tlogging/mod.rs:000\tcompacted\t{\"revision\":7}\n"
         );
     }
 
