@@ -19,7 +19,7 @@
 
 use super::record::{self, Fields};
 use crate::proto::mvccpb::KeyValue;
-use crate::state::mvcc::revision::Revision;
+use crate::state::mvcc::revision::{self, Revision};
 use crate::state::storage::{Column, StorageError};
 use bytes::BufMut;
 use prost::Message;
@@ -65,7 +65,7 @@ const IS_CREATE: u8 = 1 << 3;
 
 /// The maximum size of a row, excluding its two records: flags, length, predecessor, type and two
 /// field headers.
-const MAX_FRAME_LEN: usize = 1 + 4 + crate::state::mvcc::revision::ENCODED_LEN + 2 + 2 * 11;
+const MAX_FRAME_LEN: usize = 1 + 4 + revision::ENCODED_LEN + 2 + 2 * 11;
 
 /// Field `type` with value DELETE; a put leaves the field out.
 const TYPE_DELETE: &[u8] = &[0x08, 0x01];
@@ -187,8 +187,7 @@ impl<'a> LogRow<'a> {
         let mut inline_sub = 0;
         match flags & KIND_MASK {
             KIND_TOMBSTONE | KIND_PUT => {
-                let (bytes, after) =
-                    rest.split_at_checked(crate::state::mvcc::revision::ENCODED_LEN)?;
+                let (bytes, after) = rest.split_at_checked(revision::ENCODED_LEN)?;
                 (revision, rest) = (Revision::from_bytes(bytes)?, after);
             }
             KIND_INLINE => {

@@ -20,7 +20,7 @@
 //! [`Values`](crate::state::mvcc::reading::values::Values) turns stubs into whole records.
 
 use crate::proto::mvccpb::KeyValue;
-use crate::state::mvcc::revision::Revision;
+use crate::state::mvcc::revision::{FIRST_MAIN, Revision};
 use crate::state::storage::{Column, Columns, StorageError, keys};
 use bytes::{BufMut, Bytes};
 use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
@@ -334,7 +334,7 @@ pub(crate) mod current_row {
 
     pub(in crate::state::mvcc) fn parse_revision(value: &[u8]) -> Result<i64, StorageError> {
         let revision = value.try_into().map(i64::from_be_bytes).unwrap_or(0);
-        if revision < crate::state::mvcc::revision::FIRST_MAIN {
+        if revision < FIRST_MAIN {
             return Err(StorageError::corrupt(
                 Column::Current,
                 b"",

@@ -72,6 +72,14 @@ impl KeyState {
         }
     }
 
+    /// The revision of the key's last change, unless that is compacted.
+    pub(super) fn last_change(&self) -> Option<Revision> {
+        match self.latest {
+            Latest::Live { at, .. } | Latest::Deleted { at } => Some(at),
+            Latest::Unknown => None,
+        }
+    }
+
     /// The revision and the record or stub of the last put, if the key is live.
     pub(super) fn last_put(&self) -> Option<(Revision, &[u8])> {
         match &self.latest {

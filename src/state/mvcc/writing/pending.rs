@@ -104,6 +104,10 @@ impl Pending {
 
     /// Adds a log row and the resulting state of its key.
     pub(super) fn add_change(&mut self, staged: StagedRow, state: KeyState) {
+        debug_assert!(
+            self.log.last().is_none_or(|last| last.at < staged.at),
+            "log rows are staged in the order of their revisions"
+        );
         let key = staged.key.clone();
         // The batch has the record twice: in `Log` and in `Current`.
         self.bytes += 2 * (staged.row.len() + key.len());
@@ -113,11 +117,17 @@ impl Pending {
     }
 
     pub(super) fn add_large_value(&mut self, at: Revision, record: Bytes) {
+        debug_assert!(
+            self.values.last().is_none_or(|(last, _)| *last < at),
+            "large values are staged in the order of their revisions"
+        );
         self.bytes += record.len();
         self.values.push((at, record));
     }
 
     pub(super) fn supersede_large_value(&mut self, by: Revision, put_at: Revision) {
+        // A compaction to `by` removes the value, so nothing newer may refer to it.
+        debug_assert!(put_at < by, "a value is replaced after it was put");
         self.superseded.push((by, put_at));
     }
 
@@ -126,7 +136,7 @@ impl Pending {
     }
 
     pub(super) fn mark(&self) -> Mark {
-        debug_assert!(self.undo.is_empty());
+        debug_assert!(self.undo.is_empty(), "one command runs at a time");
         Mark {
             log: self.log.len(),
             values: self.values.len(),
@@ -138,7 +148,17 @@ impl Pending {
 
     /// Ends a successful command: the changes since `mark` become one revision.
     pub(super) fn end_revision(&mut self, mark: &Mark, revision: i64, events: Vec<Event>) {
+        debug_assert!(
+            self.revisions
+                .last()
+                .is_none_or(|last| last.revision + 1 == revision),
+            "revisions have no gaps"
+        );
         let sweeps = &self.sweeps[mark.sweeps..];
+        debug_assert!(
+            !sweeps.is_empty() || events.len() == self.log.len() - mark.log,
+            "each change has one event"
+        );
         let others = self.undo.drain(..).map(|(key, _)| key);
         let in_log = (!sweeps.is_empty()).then(|| ChangedKeys::new(sweeps, others.collect()));
         self.revisions.push(RevisionEvents {
@@ -166,6 +186,10 @@ impl Pending {
     /// Builds a batch of all staged rows. Within each column, rows are added in key order, because
     /// the memtable inserts sorted keys fastest.
     pub(super) fn to_batch(&self) -> Batch {
+        assert!(
+            self.undo.is_empty(),
+            "a command is committed whole or not at all"
+        );
         let copied_bytes = self.keys.iter().map(|(key, state)| {
             key.len() + state.stored().map_or(0, Bytes::len) + 2 * keys::REVISION_LEN
         });

@@ -22,6 +22,9 @@ use std::sync::Arc;
 
 /// The only writer of a store, owned by the apply thread. Its staged changes become visible
 /// atomically, and also become durable atomically.
+///
+/// The applied entry, the revision and the compacted revision never go back, and the compacted
+/// revision is never above the revision.
 pub struct Writer {
     shared: Arc<Shared>,
     /// A copy of the state that was last published.
@@ -236,6 +239,10 @@ impl Writer {
             return Err(error);
         }
         let revision = self.revision();
+        debug_assert!(
+            (self.committed.compacted_revision..=revision).contains(&self.compacted_revision),
+            "the compacted revision never goes back, and never passes the revision"
+        );
         let pending = std::mem::take(&mut self.pending);
         let mut batch = pending.to_batch();
         meta::put_applied(&mut batch, index, term);
@@ -270,7 +277,12 @@ impl Writer {
             self.history.compact(revision, compacted, &write)?;
             self.compaction.scheduled_revision = compacted;
         }
-        Ok(pending.into_events())
+        let events = pending.into_events();
+        debug_assert!(
+            events.last().is_none_or(|last| last.revision == revision),
+            "the last events have the published revision"
+        );
+        Ok(events)
     }
 }
 

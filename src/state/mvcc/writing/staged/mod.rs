@@ -1,11 +1,12 @@
 //! One running command: its reads and its changes.
 //!
-//! Each change becomes a log row and an event, and is added to [`Pending`]. Deletions are in
-//! [`delete`], reads of ranges in [`source`]. A *stub* is a record whose large value is stored
-//! separately. A *sweep* is the part of a very large deletion that is written to RocksDB before the
-//! commit.
+//! Each change becomes a log row and an event ([`encode`]), and is added to [`Pending`]. Deletions
+//! are in [`delete`], reads of ranges in [`source`]. A *stub* is a record whose large value is
+//! stored separately. A *sweep* is the part of a very large deletion that is written to RocksDB
+//! before the commit.
 
 mod delete;
+mod encode;
 mod source;
 
 use super::key_state::{KeyState, Latest};
@@ -16,13 +17,12 @@ use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::KeyRange;
-use crate::state::mvcc::reading::events::{Event, EventKind};
+use crate::state::mvcc::reading::events::Event;
 use crate::state::mvcc::reading::select;
 use crate::state::mvcc::reading::unread::Unread;
 use crate::state::mvcc::reading::values::Values;
 use crate::state::mvcc::reading::view::{self, Reads, View};
 use crate::state::mvcc::revision::Revision;
-use crate::state::mvcc::rows::log_row::{self, Kv};
 use crate::state::mvcc::rows::record;
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::{RangeResult, ReadError};
@@ -218,67 +218,35 @@ impl<'a> Staged<'a> {
         kv: &KeyValue,
     ) -> Result<(), StorageError> {
         let at = self.take_revision();
-        let is_tombstone = kv.version == 0;
-        let is_large = !is_tombstone && kv.value.len() >= self.shared.engine.large_value_bytes();
-        // WAT-19: a put that creates a key has no `prev_kv`, even if the same revision deleted the
-        // key first.
-        let prev = state.stored_before(at.main).map(Bytes::as_ref);
-        let prev = prev.filter(|_| kv.create_revision != at.main);
-        let lacks_prev = prev.is_some_and(record::is_stub) && !self.shared.is_previous_wanted();
-        let sent_prev = prev.filter(|_| !lacks_prev);
-
-        // Normally the event is a slice of the log row. If that slice would contain a stub, the
-        // event is encoded separately, with the whole values.
-        let (mut separate_event, mut stub) = (None, Vec::new());
-        if is_large || sent_prev.is_some_and(record::is_stub) {
-            let mut event = Vec::new();
-            let prev = sent_prev.map(|prev| self.values().whole(prev));
-            let place =
-                log_row::encode_event(&mut event, Kv::Message(kv), prev.transpose()?.as_deref());
-            let event = Bytes::from(event);
-            if is_large {
-                let record = event.slice(place.clone());
-                record::encode_stub(&record, at.sub, &mut stub);
-                self.pending.add_large_value(at, record);
-            }
-            separate_event = Some((event, place.end));
+        debug_assert!(
+            state.last_change().is_none_or(|last| last < at),
+            "a key's changes have rising revisions"
+        );
+        let change = self.encode(at, state, kv)?;
+        let key = change.event.key.clone();
+        if let Some(events) = &mut self.events {
+            events.push(change.event);
         }
 
-        let in_row = match is_large {
-            true => Kv::Encoded(&stub, kv.version),
-            false => Kv::Message(kv),
-        };
-        let mut row = Vec::new();
-        let (start, place) = log_row::encode(&mut row, in_row, state.predecessor(at.main), prev);
-        let row = Bytes::from(row);
-        let stored = row.slice(place.clone());
-        // Take the key from the row. The request's key would keep the whole raft entry in memory.
-        let key = row.slice_ref(record::key_of(&stored).expect("keys are not empty"));
-        if let Some(events) = &mut self.events {
-            let end = if lacks_prev { place.end } else { row.len() };
-            let in_row = || (row.slice(start..end), place.end - start);
-            let (encoded, without_prev_len) = separate_event.unwrap_or_else(in_row);
-            events.push(Event {
-                key: key.clone(),
-                kind: EventKind::of(is_tombstone),
-                encoded,
-                without_prev_len,
-                lacks_prev,
-            });
+        if let Some(record) = change.large_record {
+            self.pending.add_large_value(at, record);
         }
         if let Some(put_at) = state.large_value_at() {
             self.pending.supersede_large_value(at, put_at);
         }
-        let size = Size::one(kv.key.len() + kv.value.len());
-        let (latest, after) = match is_tombstone {
-            true => (Latest::Deleted { at }, Size::ZERO),
-            false => (Latest::Live { at, stored }, size),
+
+        let (latest, after) = match change.live {
+            Some(stored) => (
+                Latest::Live { at, stored },
+                Size::one(kv.key.len() + kv.value.len()),
+            ),
+            None => (Latest::Deleted { at }, Size::ZERO),
         };
         self.quotas
             .note(&mut self.quota_growth, &key, after - before);
         let row = StagedRow {
             at,
-            row,
+            row: change.row,
             key,
             before,
             after,
