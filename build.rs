@@ -47,9 +47,6 @@ const SPLICED: [(&str, &str); 4] = [
     ("WatchResponse", "events"),
 ];
 
-/// A user's roles are bytes too, because etcd 3.5 and 3.6 store names that are not UTF-8.
-const ROLE_NAMES: (&str, &str) = ("User", "roles");
-
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=proto");
@@ -78,13 +75,13 @@ fn compile(files: &[&str]) -> Result<FileDescriptorSet, Box<dyn Error>> {
     Ok(compiler.file_descriptor_set())
 }
 
-/// Redeclares [`ROLE_NAMES`] and every field of [`SPLICED`] as `bytes`; fails when one is missing.
+/// Redeclares every field of [`SPLICED`] as `bytes`; fails when one is missing.
 fn splice(set: &mut FileDescriptorSet) -> Result<(), Box<dyn Error>> {
-    for (message_name, field_name) in SPLICED.into_iter().chain([ROLE_NAMES]) {
+    for (message_name, field_name) in SPLICED {
         let field = set
             .file
             .iter_mut()
-            .filter(|file| matches!(file.package(), "etcdserverpb" | "authpb"))
+            .filter(|file| file.package() == "etcdserverpb")
             .flat_map(|file| &mut file.message_type)
             .filter(|message| message.name() == message_name)
             .flat_map(|message| &mut message.field)

@@ -75,7 +75,7 @@ impl Chores {
             reserve: config.disk_reserve,
         };
         let limit = member.limit.clone();
-        running.spawn(SpaceKeeper::new(limit, disks, config.compact_when_full).run());
+        running.spawn(SpaceKeeper::of(limit, disks, config.compact_when_full).run());
         running.spawn(live_copy::watch(
             &member.data_dir,
             wal_dir,

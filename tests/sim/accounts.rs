@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
-use stele::auth::table::name_as_text;
 use stele::auth::{Access, Denied, Permissions, ROOT};
 use stele::machine::command::{AuthChangeKind as Change, Body, Header};
 use stele::proto::authpb::permission::Type;
@@ -177,8 +176,7 @@ impl State {
     pub fn is_as_stored(&self, users: &[User], roles: &[Role]) -> bool {
         let users = users.iter().map(|user| {
             let name = String::from_utf8(user.name.to_vec()).unwrap();
-            let roles = user.roles.iter().map(|role| name_as_text(role));
-            (name, roles.collect())
+            (name, user.roles.iter().cloned().collect())
         });
         let roles = roles.iter().map(|role| {
             let name = String::from_utf8(role.name.to_vec()).unwrap();

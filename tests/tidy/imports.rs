@@ -46,7 +46,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &[
             "auth::Access",
             "auth::AuthError",
-            "auth::Check",
+            "auth::EntryCheck",
             "auth::Denied",
             "auth::AuthInfo",
             "auth::Permissions",
@@ -267,7 +267,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("clap", &["cli", "config/command.rs"]),
 ];
 
-/// This also refuses the paths of `src/released.rs`, which belong to no layer.
+/// This also refuses the paths of `src/released`, which belong to no layer.
 #[test]
 fn a_layer_imports_only_the_layers_below_it() {
     let mut wrong = Findings::default();

@@ -179,17 +179,17 @@ fn names_are_meaningful() {
     wrong.assert_none();
 }
 
-/// This rule does not apply to types that are private to one file.
+/// This rule does not apply to types that are private to one file, or to earlier releases' types.
 #[test]
 fn no_two_shared_types_have_the_same_name() {
     let mut wrong = Findings::default();
     let mut declared = HashMap::new();
-    for source in read_sources() {
+    for source in read_sources().iter().filter(|it| !it.is_in("released")) {
         for (line, name) in source.shared_types() {
             if let Some(other) = declared.insert(name.to_owned(), source.path.clone())
                 && !REPEATABLE_NAMES.contains(&name)
             {
-                wrong.add(&source, line, format!("{other} also has a type {name}"));
+                wrong.add(source, line, format!("{other} also has a type {name}"));
             }
         }
     }

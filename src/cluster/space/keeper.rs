@@ -43,7 +43,7 @@ pub struct SpaceKeeper {
 }
 
 impl SpaceKeeper {
-    pub fn new(limit: Arc<StoreLimit>, disks: Disks, mode: CompactWhenFull) -> SpaceKeeper {
+    pub(crate) fn of(limit: Arc<StoreLimit>, disks: Disks, mode: CompactWhenFull) -> SpaceKeeper {
         let may_discard = mode != CompactWhenFull::Never;
         limit.may_discard.store(may_discard, Relaxed);
         SpaceKeeper {

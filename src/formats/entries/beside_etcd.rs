@@ -8,7 +8,7 @@
 
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
-use crate::state::auth::{Check, Permissions, TreeOrder, no_leases};
+use crate::state::auth::{EntryCheck, Permissions, TreeOrder, no_leases};
 use crate::state::machine::command::{Body, Header};
 use crate::state::machine::{CommandError, Published};
 use crate::state::mvcc::KeyRange;
@@ -83,8 +83,8 @@ fn check_for<'a>(
     header: &'a Header,
     permissions: &'a Permissions,
     etcd_trees: &'a [TreeOrder],
-) -> Check<'a> {
-    Check {
+) -> EntryCheck<'a> {
+    EntryCheck {
         permissions,
         user: (header.auth_revision != 0).then_some(header.username.as_bytes()),
         auth_revision: header.auth_revision,

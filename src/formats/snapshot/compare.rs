@@ -22,8 +22,9 @@ use super::hash::hash_of_keys;
 use super::restore::{accounts, alarms, all_of, quotas};
 use super::schema::{self, Lease};
 use super::{ClusterRows, FileError, HashError, SnapshotFile};
-use crate::proto::authpb::{Role, User};
+use crate::proto::authpb::Role;
 use crate::proto::etcdserverpb::Member;
+use crate::state::auth::table::StoredUser;
 use crate::state::auth::table::has_no_password;
 
 /// A bcrypt hash has this length, and begins with this many bytes of version, cost and salt.
@@ -218,7 +219,7 @@ fn items_of(
 }
 
 /// Shows a digest in place of the password's hash, which should not end up in a terminal's log.
-fn describe_user(user: &User, has_own_salt: bool) -> String {
+fn describe_user(user: &StoredUser, has_own_salt: bool) -> String {
     let quoted = |role: &Bytes| format!("\"{}\"", role.escape_ascii());
     let roles = Vec::from_iter(user.roles.iter().map(quoted)).join(", ");
     if has_no_password(user) {

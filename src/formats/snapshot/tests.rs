@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::formats::bolt::tests::{encode, fuzz_cases};
-use crate::proto::authpb::{Role, User};
+use crate::proto::authpb::Role;
 use crate::proto::etcdserverpb::{Member, RangeRequest};
 use crate::proto::mvccpb::KeyValue;
-use crate::state::auth::table::Accounts;
+use crate::state::auth::table::{Accounts, StoredUser};
 use crate::state::lease::table::{LeaseTable, LeaseTime};
 use crate::state::machine::Contents;
 use crate::state::machine::members::{Identity, Start};
@@ -237,11 +237,11 @@ fn accounts() -> Accounts {
         name: "reader".into(),
         ..Role::default()
     };
-    let user = User {
+    let user = StoredUser {
         name: "alice".into(),
         password: "a hash".into(),
         roles: vec!["reader".into()],
-        ..User::default()
+        ..StoredUser::default()
     };
     Accounts {
         is_enabled: true,
@@ -562,10 +562,10 @@ fn file_with(bucket: &[u8], key: &[u8], value: Vec<u8>) -> SnapshotFile {
 #[test]
 fn passwords_are_compared_only_if_their_salts_are_equal() {
     let with_hash = |(salt, digest): (&str, &str)| {
-        let user = User {
+        let user = StoredUser {
             name: "ann".into(),
             password: format!("$2a$10${}{}", salt.repeat(22), digest.repeat(31)).into(),
-            ..User::default()
+            ..StoredUser::default()
         };
         file_with(schema::AUTH_USERS, b"ann", user.encode_to_vec())
     };

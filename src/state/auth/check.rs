@@ -42,10 +42,69 @@ pub fn no_leases<'a>() -> &'a LeaseKeys<'a> {
     &|_| None
 }
 
-/// The context for checking one request. Every check passes while auth is disabled.
+/// The context for checking a call to this member. It has the rules of [`EntryCheck`].
 pub struct Check<'a> {
     pub permissions: &'a Permissions,
     /// `None` if the caller is not authenticated.
+    pub user: Option<&'a str>,
+    /// The auth revision at which the user was authenticated (AUT-7).
+    pub auth_revision: u64,
+    pub leases: &'a LeaseKeys<'a>,
+}
+
+impl<'a> Check<'a> {
+    pub fn user(&self) -> Result<(), Denied> {
+        self.rules().user()
+    }
+
+    pub fn root(&self) -> Result<(), Denied> {
+        self.rules().root()
+    }
+
+    pub fn keys(&self, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), Denied> {
+        self.rules().keys(access, key, range_end)
+    }
+
+    pub fn lease(&self, access: Access, id: i64) -> Result<(), Denied> {
+        self.rules().lease(access, id)
+    }
+
+    pub fn key_set<K: AsRef<[u8]>, E: From<Denied>>(
+        &self,
+        access: Access,
+        seek: impl FnMut(&[u8]) -> Result<Option<K>, E>,
+    ) -> Result<(), E> {
+        self.rules().key_set(access, seek)
+    }
+
+    pub fn put(&self, request: &PutRequest) -> Result<(), Denied> {
+        self.rules().put(request)
+    }
+
+    pub fn delete_range(&self, request: &DeleteRangeRequest) -> Result<(), Denied> {
+        self.rules().delete_range(request)
+    }
+
+    pub fn txn(&self, request: &TxnRequest) -> Result<(), Denied> {
+        self.rules().txn(request)
+    }
+
+    fn rules(&self) -> EntryCheck<'a> {
+        EntryCheck {
+            permissions: self.permissions,
+            user: self.user.map(str::as_bytes),
+            auth_revision: self.auth_revision,
+            leases: self.leases,
+            etcd_trees: &[],
+        }
+    }
+}
+
+/// The context for checking a raft entry, which a member that runs etcd may have proposed. Every
+/// check passes while auth is disabled.
+pub struct EntryCheck<'a> {
+    pub permissions: &'a Permissions,
+    /// `None` if the caller is not authenticated. etcd accepts names that are not UTF-8.
     pub user: Option<&'a [u8]>,
     /// The auth revision at which the user was authenticated (AUT-7).
     pub auth_revision: u64,
@@ -54,7 +113,7 @@ pub struct Check<'a> {
     pub etcd_trees: &'a [TreeOrder],
 }
 
-impl Check<'_> {
+impl EntryCheck<'_> {
     /// Requires an authenticated user (AUT-39).
     pub fn user(&self) -> Result<(), Denied> {
         if self.permissions.is_enabled() && self.user.is_none() {
@@ -72,7 +131,7 @@ impl Check<'_> {
         if name.is_empty() {
             return Err(Denied::UserEmpty);
         }
-        match self.permissions.user(name) {
+        match self.permissions.user_by_bytes(name) {
             None => Err(Denied::UserNotFound),
             Some(user) if user.is_root() => Ok(()),
             Some(_) => Err(Denied::PermissionDenied),
@@ -92,7 +151,7 @@ impl Check<'_> {
             let is_refused = |order: &TreeOrder| user.etcd_refuses(*order, access, key, range_end);
             user.permits(access, key, range_end) && !self.etcd_trees.iter().any(is_refused)
         };
-        if self.permissions.user(name).is_some_and(permits) {
+        if self.permissions.user_by_bytes(name).is_some_and(permits) {
             Ok(())
         } else {
             Err(Denied::PermissionDenied)
@@ -118,7 +177,9 @@ impl Check<'_> {
         if self.root().is_ok() {
             return Ok(());
         }
-        let user = self.user.and_then(|name| self.permissions.user(name));
+        let user = self
+            .user
+            .and_then(|name| self.permissions.user_by_bytes(name));
         let mut next: Option<&[u8]> = Some(b"");
         while let Some(from) = next
             && let Some(key) = seek(from)?
@@ -203,7 +264,7 @@ mod tests {
                 revision: 1,
                 users: [("ann".into(), user.into())].into(),
             };
-            let check = Check {
+            let check = EntryCheck {
                 permissions: &permissions,
                 user: Some(b"ann"),
                 auth_revision: 1,

@@ -26,7 +26,7 @@ pub mod token;
 
 use std::sync::Arc;
 
-pub use check::{Check, Denied, LeaseKeys, no_leases};
+pub use check::{Check, Denied, EntryCheck, LeaseKeys, no_leases};
 pub use etcd_tree::TreeOrder;
 pub use jwt::{Jwt, JwtError, JwtSettings};
 pub use password::{PasswordError, Passwords, hash_password};

@@ -59,8 +59,13 @@ impl Permissions {
         self.revision
     }
 
-    pub fn user(&self, name: impl AsRef<[u8]>) -> Option<&UserPermissions> {
-        self.users.get(name.as_ref()).map(AsRef::as_ref)
+    pub fn user(&self, name: &str) -> Option<&UserPermissions> {
+        self.user_by_bytes(name.as_bytes())
+    }
+
+    /// Also finds a user whose name is not UTF-8.
+    pub(super) fn user_by_bytes(&self, name: &[u8]) -> Option<&UserPermissions> {
+        self.users.get(name).map(AsRef::as_ref)
     }
 }
 

@@ -11,7 +11,7 @@
 use super::command::{Body, Header};
 use super::{CommandError, Machine};
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::state::auth::{Access, Check, Denied, TreeOrder};
+use crate::state::auth::{Access, Denied, EntryCheck, TreeOrder};
 
 impl Machine {
     pub(super) fn check_rights(
@@ -26,7 +26,7 @@ impl Machine {
         }
         let signed = header.filter(|header| header.auth_revision != 0);
         let user = signed.map(|header| header.name(&header.username));
-        let check = Check {
+        let check = EntryCheck {
             permissions,
             user: user.as_deref(),
             auth_revision: signed.map_or(0, |header| header.auth_revision),

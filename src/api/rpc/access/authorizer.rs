@@ -210,10 +210,9 @@ impl Principal {
         let identity = known.identity.as_ref();
         check(&Check {
             permissions: &known.permissions,
-            user: identity.map(|identity| identity.user.as_bytes()),
+            user: identity.map(|identity| &*identity.user),
             auth_revision: identity.map_or(0, |identity| identity.auth_revision),
             leases: no_leases(),
-            etcd_trees: &[],
         })
     }
 

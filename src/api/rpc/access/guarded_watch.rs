@@ -120,10 +120,9 @@ fn may_watch(
 ) -> Result<(), Arc<str>> {
     let check = Check {
         permissions,
-        user: user.map(str::as_bytes),
+        user,
         auth_revision: permissions.revision(),
         leases: no_leases(),
-        etcd_trees: &[],
     };
     let may_read = check.keys(Access::Read, key, range_end);
     may_read.map_err(|denied| reason(denied.into()))

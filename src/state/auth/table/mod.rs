@@ -29,7 +29,7 @@ use thiserror::Error;
 
 use super::go_sort;
 use super::permission::{Permissions, ROOT, UserPermissions};
-use crate::proto::authpb::{Permission, Role, User};
+use crate::proto::authpb::{Permission, Role, UserAddOptions};
 use crate::proto::etcdserverpb::AuthUserAddRequest;
 use crate::state::storage::{Column, Engine, Lookup, MetaRows, StorageError};
 
@@ -83,12 +83,27 @@ pub enum GrantRule {
     AsEtcd,
 }
 
+/// `authpb.User`, but the names of its roles are bytes, because they need not be UTF-8.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StoredUser {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: Bytes,
+    /// A bcrypt hash, or empty.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password: Bytes,
+    /// Sorted.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub roles: Vec<Bytes>,
+    #[prost(message, optional, tag = "4")]
+    pub options: Option<UserAddOptions>,
+}
+
 /// The contents of a table, with users and roles sorted by name.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Accounts {
     pub is_enabled: bool,
     pub revision: u64,
-    pub users: Vec<User>,
+    pub users: Vec<StoredUser>,
     pub roles: Vec<Role>,
 }
 
@@ -110,7 +125,7 @@ impl Accounts {
 /// Invariant: `permissions` always matches `users` and `roles`.
 #[derive(Debug, Default)]
 pub struct AuthTable {
-    users: BTreeMap<Bytes, User>,
+    users: BTreeMap<Bytes, StoredUser>,
     roles: BTreeMap<Bytes, Role>,
     permissions: Arc<Permissions>,
 }
@@ -195,7 +210,7 @@ impl AuthTable {
             true => Bytes::new(),
             false => decode_hash(&request.hashed_password)?,
         };
-        let user = User {
+        let user = StoredUser {
             name: Bytes::copy_from_slice(name),
             password,
             roles: Vec::new(),
@@ -366,7 +381,7 @@ impl AuthTable {
         Ok(())
     }
 
-    fn put_user(&mut self, rows: &mut impl MetaRows, name: &[u8], user: User) {
+    fn put_user(&mut self, rows: &mut impl MetaRows, name: &[u8], user: StoredUser) {
         rows.put_meta(&row(USER_PREFIX, name), &user.encode_to_vec());
         self.users.insert(Bytes::copy_from_slice(name), user);
         self.update_permissions(|each, _| each == name);
@@ -381,7 +396,7 @@ impl AuthTable {
     }
 
     /// Recomputes the permissions of the chosen users. Users with the same roles share the result.
-    fn update_permissions(&mut self, is_chosen: impl Fn(&[u8], &User) -> bool) {
+    fn update_permissions(&mut self, is_chosen: impl Fn(&[u8], &StoredUser) -> bool) {
         let mut by_roles: BTreeMap<&[Bytes], Arc<UserPermissions>> = BTreeMap::new();
         let permissions = Arc::make_mut(&mut self.permissions);
         let chosen = self
@@ -407,7 +422,7 @@ impl AuthTable {
 }
 
 /// Reads a user from the committed state. Any thread may call this.
-pub fn user(engine: &Engine, name: &str) -> Result<Option<User>, StorageError> {
+pub fn user(engine: &Engine, name: &str) -> Result<Option<StoredUser>, StorageError> {
     read(engine, USER_PREFIX, name)
 }
 
@@ -432,12 +447,12 @@ pub fn name_as_text(name: &[u8]) -> String {
 }
 
 /// Whether the user can authenticate only with a certificate.
-pub fn has_no_password(user: &User) -> bool {
+pub fn has_no_password(user: &StoredUser) -> bool {
     user.options.is_some_and(|options| options.no_password)
 }
 
 /// Binary search for `role` in the user's sorted roles.
-fn find_role(user: &User, role: &[u8]) -> Result<usize, usize> {
+fn find_role(user: &StoredUser, role: &[u8]) -> Result<usize, usize> {
     user.roles.binary_search_by(|each| each[..].cmp(role))
 }
 
