@@ -48,7 +48,7 @@ pub enum IssueError {
     /// The message is the same as etcd's (AUT-25).
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnly,
-    #[error("the token cannot be signed")]
+    #[error("cannot sign the token")]
     NotSigned,
     /// Tokens are disabled.
     #[error("there are no tokens")]

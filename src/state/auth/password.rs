@@ -23,12 +23,12 @@ pub enum PasswordError {
     /// The message is the same as in etcd's bcrypt library.
     #[error("bcrypt: password length exceeds 72 bytes")]
     TooLong,
-    #[error("too many passwords wait to be checked")]
+    #[error("too many password checks are waiting")]
     Busy,
     /// The runtime is shutting down.
     #[error("stopped")]
     Stopped,
-    #[error("bcrypt: no salt can be drawn")]
+    #[error("bcrypt: cannot generate a salt")]
     NoSalt,
 }
 

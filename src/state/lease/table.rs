@@ -124,11 +124,10 @@ impl LeaseTable {
         for (row, value) in state.scan_prefix(Column::Meta, LEASE_PREFIX)? {
             let (id, rest) = split_row(&row, LEASE_PREFIX)?;
             if !rest.is_empty() {
-                return Err(corrupt(&row, "bytes after the lease id"));
+                return Err(corrupt(&row, "unexpected bytes after the lease id"));
             }
             let lease = StoredLease::decode(&value);
-            let lease =
-                lease.ok_or_else(|| corrupt(&row, "neither a TTL nor one with a checkpoint"))?;
+            let lease = lease.ok_or_else(|| corrupt(&row, "invalid lease TTL or checkpoint"))?;
             table.leases.insert(id, lease);
         }
         Ok(table)

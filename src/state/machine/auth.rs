@@ -1,7 +1,7 @@
 //! Applies logins and changes to users and roles.
 //!
-//! The rules are in [`crate::state::auth::table`]. This file dispatches to them, records the effects on
-//! tokens, and publishes the new permissions. The command has already been authorized.
+//! The rules are in [`crate::state::auth::table`]. This file dispatches to them, records the
+//! effects on tokens, and publishes the new permissions. The command has already been authorized.
 
 use std::sync::Arc;
 

@@ -139,7 +139,7 @@ pub enum CommandError {
     #[error("authentication is not enabled")]
     AuthNotEnabled,
     /// Users or roles have changed since the password was verified.
-    #[error("the login is based on old users and roles")]
+    #[error("users or roles changed during the login")]
     LoginOutdated,
     #[error(transparent)]
     Quota(mvcc::QuotaError),

@@ -51,8 +51,8 @@ impl Machine {
         let found = mvcc::applied_in(state)?;
         if found != applied || found.0 <= self.applied.0 {
             let problem = format!(
-                "the last entry of the received state is {found:?}: {applied:?} was announced, \
-                 and {:?} is applied here",
+                "the snapshot ends at entry {found:?}, but its sender announced {applied:?}, and \
+                 this member has applied {:?}",
                 self.applied
             );
             return Err(StorageError::corrupt(Column::Meta, b"applied", problem));

@@ -52,7 +52,8 @@ impl Release {
         }
     }
 
-    /// The compatibility of a peer that reports this release. A peer that runs stele is always safe.
+    /// The compatibility of a peer that reports this release. A peer that runs stele is always
+    /// safe.
     ///
     /// stele reports a safe release at `/version` and in `Status`, so `runs_stele` may be false for
     /// those. In the header `X-Server-Version` it reports 3.7.0.

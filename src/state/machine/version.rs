@@ -114,8 +114,8 @@ impl Version {
             return Ok(());
         }
         Err(StorageError::Newer(format!(
-            "server version is lower than determined cluster version: the cluster works at \
-             {} (commands {}), this release knows {} (commands {})",
+            "server version is lower than determined cluster version: the cluster version is {} \
+             (command set {}), but this release supports {} (command set {})",
             self.text(),
             self.commands,
             Version::OWN.text(),
@@ -165,13 +165,13 @@ pub fn known_since(body: &Body) -> u32 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum UnknownCommand {
     #[error(
-        "it holds a command that this release does not know: upgrade this member, its data are \
-         as they were before"
+        "the entry has a command that this release does not know; upgrade this member, whose data \
+         is intact"
     )]
     Body,
     #[error(
-        "it holds a change of the members (kind {0}) that this release does not know: upgrade \
-         this member, its data are as they were before"
+        "the entry has a membership change of unknown kind {0}; upgrade this member, whose data \
+         is intact"
     )]
     MemberChange(i32),
 }

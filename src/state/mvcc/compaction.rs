@@ -44,8 +44,10 @@ impl Compaction {
         let finished_revision =
             meta::read_revision(generation, meta::COMPACT_FINISHED)?.unwrap_or(NEVER_COMPACTED);
         if finished_revision > scheduled_revision {
-            let problem =
-                format!("compacted to {finished_revision}, but {scheduled_revision} was asked for");
+            let problem = format!(
+                "the finished compaction {finished_revision} is after the scheduled compaction \
+                 {scheduled_revision}"
+            );
             return Err(StorageError::corrupt(
                 Column::Meta,
                 meta::COMPACT_FINISHED,

@@ -1,7 +1,8 @@
 //! Errors of reads and compactions.
 
-use crate::state::storage::StorageError;
 use thiserror::Error;
+
+use crate::state::storage::StorageError;
 
 #[derive(Error, Debug, Clone, PartialEq, Eq)]
 pub enum ReadError {

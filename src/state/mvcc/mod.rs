@@ -1,10 +1,11 @@
 //! The key space with all its revisions.
 //!
-//! This module lays out keys and their history in the columns of [`storage`](crate::state::storage). It
-//! serves current and old revisions, events, counts and hashes. One [`Writer`] changes the key
-//! space on the apply thread, and any number of [`Store`] handles read it without waiting for a
-//! commit. The module knows nothing of permissions or leases. In this module, *the log* means the
-//! column `Log`, not the raft log, and *the engine* means RocksDB.
+//! This module lays out keys and their history in the columns of
+//! [`storage`](crate::state::storage). It serves current and old revisions, events, counts and
+//! hashes. One [`Writer`] changes the key space on the apply thread, and any number of [`Store`]
+//! handles read it without waiting for a commit. The module knows nothing of permissions or leases.
+//! In this module, *the log* means the column `Log`, not the raft log, and *the engine* means
+//! RocksDB.
 //!
 //! # One key's life
 //!

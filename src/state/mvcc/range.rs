@@ -1,7 +1,8 @@
 //! Key ranges: the meaning of `key` and `range_end` in a request (RNG-2 to RNG-7).
 
-use crate::state::storage::{Bounds, keys};
 use std::borrow::Cow;
+
+use crate::state::storage::{Bounds, keys};
 
 /// The `range_end` that means "no end" (RNG-3).
 const OPEN_END: &[u8] = b"\0";

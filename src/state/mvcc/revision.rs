@@ -1,7 +1,8 @@
 //! Revisions: the store's clock.
 
-use crate::state::storage::{Column, StorageError, keys};
 use std::fmt;
+
+use crate::state::storage::{Column, StorageError, keys};
 
 /// Identifies one change. `main` counts the commands that changed something, and `sub` counts the
 /// changes within one command (REV-2). Clients see only `main`.

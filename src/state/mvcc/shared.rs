@@ -4,6 +4,12 @@
 //! *view* is a consistent read of the store. A *sweep* is the part of a very large deletion that is
 //! written to RocksDB before the deletion commits.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::RwLock;
+
 use super::indexes::counted_ranges::CountedRanges;
 use super::indexes::counts::Counts;
 use super::indexes::history_sizes::HistorySizes;
@@ -12,10 +18,6 @@ use super::indexes::past_counts::PastCounts;
 use super::revision::NEVER_COMPACTED;
 use super::writing::quotas::Quotas;
 use crate::state::storage::{Engine, Generation};
-use arc_swap::{ArcSwap, Guard};
-use parking_lot::RwLock;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 /// Each store has one `Shared`. [`Committed`] is replaced atomically by each commit, and when a
 /// raft snapshot is installed.

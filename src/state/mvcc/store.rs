@@ -1,6 +1,14 @@
 //! The entry point for readers of the key space. A *view* is a consistent read that is backed by a
 //! RocksDB snapshot.
 
+use std::borrow::Cow;
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+use bytes::Bytes;
+
 use super::indexes::size::Size;
 use super::indexes::usage::UsageReader;
 use super::reading::events;
@@ -17,12 +25,6 @@ use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage,
 use crate::state::storage::{
     Batch, Bounds, Column, Engine, EngineStats, RewriteError, RewriteScope, StorageError, keys,
 };
-use bytes::Bytes;
-use std::borrow::Cow;
-use std::convert::Infallible;
-use std::ops::ControlFlow;
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 /// About the disk space that a key's revisions, lease and framing take.
 const ROW_OVERHEAD_BYTES: u64 = 48;

@@ -37,7 +37,7 @@ pub enum RewriteError {
          can spare only {room_bytes}; make room on the disk, or delete keys and compact"
     )]
     NoRoom { needed_bytes: u64, room_bytes: u64 },
-    #[error("RocksDB has failed to rewrite files; see the file LOG in the store's directory")]
+    #[error("RocksDB failed to rewrite files; see the file LOG in the store's directory")]
     Failed,
     #[error("cannot measure the disk: {0}")]
     Measure(#[from] io::Error),

@@ -52,8 +52,8 @@ impl StreamHandle {
         self.update(|state, _| state.progress(self.stream));
     }
 
-    /// Begins a round of periodic progress notifications, unless the last one is unfinished. Call it
-    /// once per progress interval. The round continues whenever the queue has room.
+    /// Begins a round of periodic progress notifications, unless the last one is unfinished. Call
+    /// it once per progress interval. The round continues whenever the queue has room.
     pub fn tick(&self) {
         self.update(|state, _| state.begin_tick(self.stream));
         self.continue_tick();

@@ -62,7 +62,7 @@ pub enum JwtError {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("{} holds no key for the signature method", .0.display())]
+    #[error("{} has no key for the JWT signing method", .0.display())]
     WrongKey(PathBuf),
 }
 

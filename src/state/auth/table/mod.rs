@@ -138,8 +138,8 @@ impl AuthTable {
     pub(crate) fn open(state: &impl Lookup) -> Result<AuthTable, StorageError> {
         let mut permissions = Permissions::default();
         if let Some(value) = state.get(Column::Meta, STATE_ROW)? {
-            (permissions.is_enabled, permissions.revision) = decode_state(&value)
-                .ok_or_else(|| corrupt(STATE_ROW, "not whether auth is on and its revision"))?;
+            (permissions.is_enabled, permissions.revision) =
+                decode_state(&value).ok_or_else(|| corrupt(STATE_ROW, "invalid auth state"))?;
         }
         let mut table = AuthTable {
             users: read_named(state, USER_PREFIX)?,

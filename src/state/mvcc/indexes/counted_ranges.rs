@@ -4,9 +4,11 @@
 //! revision is very old, or when most keys have been deleted since. In that case the first page
 //! reads all keys, and each later page subtracts its own keys from the count kept here.
 
-use crate::state::mvcc::range::KeyRange;
-use parking_lot::Mutex;
 use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+
+use crate::state::mvcc::range::KeyRange;
 
 /// The cache size. About this many paginated lists can run concurrently without recounting.
 const MAX_KEPT: usize = 128;

@@ -9,12 +9,14 @@
 //! reader's revision. Deletions are not cached, because a compaction removes their rows without
 //! updating the cache.
 
-use crate::state::mvcc::revision::Revision;
-use crate::state::mvcc::rows::record;
+use std::hash::BuildHasher as _;
+
 use bytes::Bytes;
 use hashbrown::HashTable;
 use parking_lot::{Mutex, MutexGuard};
-use std::hash::BuildHasher as _;
+
+use crate::state::mvcc::revision::Revision;
+use crate::state::mvcc::rows::record;
 
 /// With this many shards, threads rarely contend for a lock, and resizing one table is quick.
 const SHARDS: usize = if cfg!(test) { 2 } else { 64 };

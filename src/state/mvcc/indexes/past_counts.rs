@@ -5,8 +5,9 @@
 //! half a microsecond per change. The result is kept for the next pages, and for lists at nearby
 //! revisions.
 
-use super::counts::Counts;
 use parking_lot::Mutex;
+
+use super::counts::Counts;
 
 /// Shared by all readers. The counts of a revision never change, even if a snapshot is installed.
 #[derive(Default)]

@@ -3,12 +3,13 @@
 //! A size counts the bytes of keys and values. It does not depend on how they are stored, so
 //! it is the same on every member.
 
+use std::iter::Sum;
+use std::ops::{Add, AddAssign, Sub};
+
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
 use crate::state::mvcc::rows::record::{self, Fields, current_row};
 use crate::state::storage::{Bounds, Column, Columns, StorageError, keys};
-use std::iter::Sum;
-use std::ops::{Add, AddAssign, Sub};
 
 /// The count index and the history index publish their sizes after at most this many changes.
 /// Publishing after every overwrite would copy too much memory. Readers get the unpublished changes

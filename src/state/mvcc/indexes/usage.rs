@@ -5,6 +5,9 @@
 //! snapshot that a query reads. The missing changes are read from the log (the store's `Log`
 //! column).
 
+use bytes::Bytes;
+use parking_lot::RwLockReadGuard;
+
 use super::size;
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::space::{Child, ChildrenRequest, ChildrenResponse, Usage, UsageResponse};
@@ -12,8 +15,6 @@ use crate::state::mvcc::range::{DisjointRanges, KeyRange, prefix_range};
 use crate::state::mvcc::rows::record::current_row;
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::storage::{Column, Columns, Rows, StorageError, keys};
-use bytes::Bytes;
-use parking_lot::RwLockReadGuard;
 
 /// A query seeks twice in each segment of the history index. With this many segments, the query
 /// takes less than a millisecond. There are more segments only while merging falls behind.

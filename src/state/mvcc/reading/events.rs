@@ -1,5 +1,7 @@
 //! Events for watchers, and how they are read from the log (the store's `Log` column).
 
+use bytes::Bytes;
+
 use super::values::Values;
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::buffer::Buffer;
@@ -8,7 +10,6 @@ use crate::state::mvcc::rows::log_row::{self, Kv, LogRow};
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::writing::sweep::ChangedKeys;
 use crate::state::storage::{Bounds, Column, StorageError, keys};
-use bytes::Bytes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {

@@ -5,6 +5,10 @@
 //! result share a few large buffers. A *stub* is a record without its large value, which is stored
 //! separately.
 
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
 use super::source::Source;
 use super::values::Values;
 use crate::proto::etcdserverpb::RangeRequest;
@@ -14,8 +18,6 @@ use crate::state::mvcc::buffer::Buffer;
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::rows::record::{self, Fields};
 use crate::state::storage::{Column, keys};
-use bytes::Bytes;
-use std::ops::ControlFlow;
 
 /// The answer to a range request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

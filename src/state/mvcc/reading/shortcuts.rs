@@ -18,11 +18,12 @@
 //! they slow the read by at most a small factor. A search that misses a change only costs time; the
 //! result stays the same.
 
+use std::collections::HashMap;
+
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::LogRow;
 use crate::state::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
-use std::collections::HashMap;
 
 /// A walk starts scanning only after this many steps, because most keys have few versions.
 const SCAN_FROM_STEP: usize = if cfg!(test) { 1 } else { 8 };

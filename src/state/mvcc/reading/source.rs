@@ -1,7 +1,7 @@
 //! A source yields the live keys of one state in key order. There are three sources: the current
 //! revision ([`super::current`]), an old revision ([`super::history`]), and the current revision
-//! with staged changes ([`crate::state::mvcc::writing::staged`]). A key with a large value comes as a *stub*: its record
-//! without the value.
+//! with staged changes ([`crate::state::mvcc::writing::staged`]). A key with a large value comes as
+//! a *stub*: its record without the value.
 
 use super::values::Values;
 use crate::state::mvcc::ReadError;

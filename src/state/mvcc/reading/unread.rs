@@ -3,17 +3,19 @@
 //! Each such record is held as a *stub*: the record without its value. The stub gives the length of
 //! the whole record, so the server can start sending a long response before it has read the values.
 
-use super::values::Values;
-use crate::state::mvcc::ReadError;
-use crate::state::mvcc::rows::record;
-use crate::state::storage::Snapshot;
-use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-/// Records and stubs in result order. Like a [`View`](crate::state::mvcc::View), this pins a RocksDB snapshot,
-/// so it should not be held for long while waiting for a client.
+use bytes::Bytes;
+
+use super::values::Values;
+use crate::state::mvcc::ReadError;
+use crate::state::mvcc::rows::record;
+use crate::state::storage::Snapshot;
+
+/// Records and stubs in result order. Like a [`View`](crate::state::mvcc::View), this pins a
+/// RocksDB snapshot, so it should not be held for long while waiting for a client.
 pub struct Unread {
     snapshot: Arc<Snapshot>,
     stored: VecDeque<Bytes>,

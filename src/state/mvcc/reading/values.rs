@@ -1,16 +1,18 @@
 //! Reads large values.
 //!
 //! A record with a large value is stored only in the column `Values`, under the revision of its
-//! put. Other rows hold its [stub](crate::state::mvcc::rows::record), so overwrites never copy the value. The record
-//! is removed when a [compaction](crate::state::mvcc::compaction) reaches the revision in which the value was
-//! overwritten or deleted.
+//! put. Other rows hold its [stub](crate::state::mvcc::rows::record), so overwrites never copy the
+//! value. The record is removed when a [compaction](crate::state::mvcc::compaction) reaches the
+//! revision in which the value was overwritten or deleted.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
 
 use crate::state::mvcc::buffer::Buffer;
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::record::{self, Fields};
 use crate::state::storage::{Column, Columns, StorageError, Value};
-use bytes::Bytes;
-use std::ops::Deref;
 
 /// Records are read in batches of this size. Larger batches let more records share one block read.
 const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
@@ -166,7 +168,7 @@ fn check<'a>(stub: &Fields<'_>, record: Option<Value<'a>>) -> Result<Value<'a>, 
         Some(record) if len == Some(record.len()) && record.starts_with(prefix) => {
             return Ok(record);
         }
-        Some(_) => "the record is not the one that its stub stands for",
+        Some(_) => "the record does not match its stub",
         None => "the record is missing",
     };
     let row_key = stub.put_at().to_bytes();

@@ -62,7 +62,7 @@ impl<'a> FoundChange<'a> {
             let user_key = take_field(record, record::KEY_FIELD).filter(|key| !key.is_empty());
             return Ok(FoundChange {
                 change,
-                user_key: user_key.ok_or("a tombstone is not a key alone")?,
+                user_key: user_key.ok_or("a tombstone has more than a key")?,
                 lease: 0,
                 create_revision: 0,
                 version: 0,
@@ -74,7 +74,7 @@ impl<'a> FoundChange<'a> {
             return Err("a put has the record of a deletion");
         }
         if fields.mod_revision != change.main {
-            return Err("a record is of another revision than its key");
+            return Err("a record's revision differs from its row key");
         }
         Ok(FoundChange {
             change,

@@ -17,14 +17,16 @@
 //! `prev_kv` is the record from before the transaction (WAT-19), and the predecessor is another row
 //! of the same revision.
 
+use std::ops::Range;
+
+use bytes::BufMut;
+use prost::Message;
+use prost::encoding::{encode_varint, encoded_len_varint};
+
 use super::record::{self, Fields};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::revision::{self, Revision};
 use crate::state::storage::{Column, StorageError};
-use bytes::BufMut;
-use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
-use std::ops::Range;
 
 /// The previous change of the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,9 +242,10 @@ pub(super) fn take_field(bytes: &[u8], tag: u8) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+
     use super::*;
     use crate::proto::client::mvccpb::{Event, KeyValue, event::EventType};
-    use prost::Message;
 
     fn put(mod_revision: i64, version: i64) -> KeyValue {
         KeyValue {

@@ -8,7 +8,8 @@ pub(super) const APPLIED: &[u8] = b"applied";
 pub(crate) const COMPACT_SCHEDULED: &[u8] = b"compact/scheduled";
 /// The revision (i64) of the last compaction whose rows have all been removed.
 pub(crate) const COMPACT_FINISHED: &[u8] = b"compact/finished";
-/// The revision (i64) of the [bump row](crate::state::mvcc::whole_store::scan), if the store has one.
+/// The revision (i64) of the [bump row](crate::state::mvcc::whole_store::scan), if the store has
+/// one.
 pub(crate) const BUMPED: &[u8] = b"bumped";
 
 /// Reads a row that holds a revision.

@@ -19,11 +19,12 @@
 //! Throughout `mvcc`, a variable called `stored` holds either a record or a stub.
 //! [`Values`](crate::state::mvcc::reading::values::Values) turns stubs into whole records.
 
+use bytes::{BufMut, Bytes};
+use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
+
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::revision::{FIRST_MAIN, Revision};
 use crate::state::storage::{Column, Columns, StorageError, keys};
-use bytes::{BufMut, Bytes};
-use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
 
 /// The first byte of a stub.
 const STUB_MARK: u8 = 0;
@@ -314,7 +315,7 @@ pub(crate) mod current_row {
     #[inline(always)]
     fn check_key(user_key: &[u8], record_key: Option<&[u8]>) -> Result<(), StorageError> {
         if record_key != Some(user_key) {
-            return Err(corrupt(user_key, "the record is of another key"));
+            return Err(corrupt(user_key, "the record belongs to another key"));
         }
         Ok(())
     }
@@ -347,9 +348,10 @@ pub(crate) mod current_row {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
     use prost::Message as _;
+
+    use super::*;
 
     fn any_put() -> impl Strategy<Value = KeyValue> {
         let bytes = |min| prop::collection::vec(any::<u8>(), min..300).prop_map(Bytes::from);

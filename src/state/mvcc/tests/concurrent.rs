@@ -1,16 +1,18 @@
 //! Concurrent reads and writes: every result must belong to one revision.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+
 use super::{Fixture, bytes, get, list};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::{EventsRequest, ReadError, Reads, Store};
 use crate::state::storage::{Engine, Settings};
-use bytes::Bytes;
-use prost::Message;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
 
 /// The writer keeps an invariant that depends on the revision alone: there are [`keys_at`] keys,
 /// all with the value [`value_at`], and the key `even` exists at even revisions only.

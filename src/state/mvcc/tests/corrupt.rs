@@ -1,9 +1,10 @@
 //! Tests that reading a corrupt row fails with an error that identifies the row.
 
+use std::sync::Arc;
+
 use super::{Fixture, all_at, get};
 use crate::state::mvcc::{EventsRequest, ReadError, Store};
 use crate::state::storage::{Batch, Column, Lookup as _, StorageError, keys};
-use std::sync::Arc;
 
 /// Expects an error about this column and row.
 fn assert_corrupt<T: std::fmt::Debug>(result: Result<T, ReadError>, column: &str, key: &str) {

@@ -1,10 +1,11 @@
 //! Checks that an operation's cost depends on the size of its result, not on the history's size.
 
+use prost::Message as _;
+
 use super::{Fixture, bytes, get, list, temp_dir};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::{EventsRequest, ReadError, Reads as _, Store};
 use crate::state::storage::{Column, Lookup as _, Settings, rows_touched};
-use prost::Message as _;
 
 /// A store that never flushes, so that every run touches the same number of rows.
 fn fixture() -> Fixture {

@@ -14,12 +14,14 @@ mod recorded;
 mod sizes;
 mod vectors;
 
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tempfile::TempDir;
+
 use super::{Staged, Store, Writer};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::state::storage::{Engine, Settings};
-use bytes::Bytes;
-use std::sync::Arc;
-use tempfile::TempDir;
 
 /// A store in a directory of its own.
 struct Fixture {

@@ -1,14 +1,16 @@
 //! A model of the key space: a plain map from each key to its history. It is written for clarity
 //! and not for speed. It follows the statements in behaviour.md.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prost::Message;
+
 use crate::proto::client::mvccpb::{Event, event::EventType};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::proto::space::Usage;
 use crate::state::mvcc::{EventKind, KeyRange, RangeResult, ReadError};
-use bytes::Bytes;
-use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug)]
 pub(super) struct Model {

@@ -1,5 +1,13 @@
 //! Runs random histories and compares every kind of read with the model.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use prost::Message;
+
 use super::model::Model;
 use super::{Fixture, all_at, list};
 use crate::proto::client::mvccpb::Event;
@@ -11,12 +19,6 @@ use crate::state::mvcc::{
     EventKind, EventsRequest, HashKv, KeyRange, QuotaError, ReadError, Reads, RevisionEvents, View,
 };
 use crate::state::storage::{Batch, Column};
-use bytes::Bytes;
-use proptest::prelude::*;
-use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -1,5 +1,10 @@
 //! Fixed cases that the test scripts cannot check through the API. The ids refer to behaviour.md.
 
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use prost::Message;
+
 use super::{Fixture, all_at, list, put};
 use crate::proto::client::mvccpb;
 use crate::proto::etcdserverpb::RangeRequest;
@@ -7,9 +12,6 @@ use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::{Event, EventKind, EventsRequest, ReadError, Reads};
 use crate::state::storage::{Column, Lookup as _, MetaRows as _};
-use bytes::Bytes;
-use prost::Message;
-use std::ops::ControlFlow;
 
 fn decode(kv: &Bytes) -> KeyValue {
     KeyValue::decode(kv.clone()).unwrap()

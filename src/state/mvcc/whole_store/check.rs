@@ -1,6 +1,9 @@
 //! Checks every row of the key space and the references between rows (ARCHITECTURE.md, "On
 //! disk"). Reading all rows also makes RocksDB verify every block's checksum.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::reading::values::Values;
 use crate::state::mvcc::revision::Revision;
@@ -8,8 +11,6 @@ use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::mvcc::store::Store;
 use crate::state::storage::{Bounds, Column, Generation, Lookup as _, StorageError, keys};
-use std::collections::HashMap;
-use std::sync::Arc;
 
 /// The maximum number of problems to report. A longer list would not help the operator.
 const MAX_PROBLEMS: usize = 100;
@@ -45,7 +46,7 @@ impl Store {
         let (counted, live) = (committed.counts.total(), check.live);
         let has_bytes = committed.counts.bytes_revision() == committed.revision;
         let mut differs = |unit, counted, live| {
-            let problem = format!("{counted} {unit} are counted, {live} are there");
+            let problem = format!("the index counts {counted} {unit}, but the store has {live}");
             check.add(StorageError::corrupt(Column::Meta, b"counts", problem));
         };
         if counted.keys != live.keys {
@@ -118,10 +119,13 @@ impl Check {
         }
         let at = Revision::new(fields.mod_revision, sub);
         let row = self.generation.get(Column::Log, &at.to_bytes())?;
-        let row = row.ok_or_else(|| corrupt("its last change is not in the log"))?;
+        let row =
+            row.ok_or_else(|| corrupt("the key's last change is missing from the history"))?;
         match LogRow::parse(at, &row)?.stored == stored {
             true => Ok(()),
-            false => Err(corrupt("its last change in the log is another one")),
+            false => Err(corrupt(
+                "the key differs from its last change in the history",
+            )),
         }
     }
 
@@ -142,7 +146,7 @@ impl Check {
             }
         };
         if earlier.is_some_and(|earlier| earlier >= at) {
-            let problem = "what it has replaced is not earlier";
+            let problem = "the predecessor is not earlier";
             return Err(StorageError::corrupt(Column::Log, key, problem));
         }
         if at.main > self.compacted_revision {
@@ -183,16 +187,18 @@ impl Check {
             .as_deref()
             != Some(user_key)
         {
-            return Err(corrupt("the deletion is not found by its revision"));
+            return Err(corrupt(
+                "the deletion is missing from the index by revision",
+            ));
         }
         if self.generation.get(Column::Current, user_key)?.is_some() {
-            return Err(corrupt("the key lives"));
+            return Err(corrupt("the deleted key still exists"));
         }
         let row = self.generation.get(Column::Log, &at.to_bytes())?;
-        let row = row.ok_or_else(|| corrupt("the deletion is not in the log"))?;
+        let row = row.ok_or_else(|| corrupt("the deletion is missing from the history"))?;
         match LogRow::parse(at, &row)?.is_tombstone {
             true => Ok(()),
-            false => Err(corrupt("what the log has there is no deletion")),
+            false => Err(corrupt("the history has a put at the deletion's revision")),
         }
     }
 
@@ -200,7 +206,7 @@ impl Check {
         let at = Revision::from_log_key(key)?;
         let fields = record::parse_in(Column::Values, key, value)?;
         if fields.stub.is_some() || fields.mod_revision != at.main {
-            let problem = "the record is of another revision";
+            let problem = "the record has another revision than its row";
             return Err(StorageError::corrupt(Column::Values, key, problem));
         }
         Ok(())

@@ -3,14 +3,16 @@
 //! No commands are run. The rows are built directly from the changes and bypass RocksDB's
 //! memtables. The caller supplies each key's previous change.
 
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
 use crate::state::mvcc::revision::{FIRST_MAIN, NEVER_COMPACTED, Revision};
 use crate::state::mvcc::rows::etcd_row::{Change, FoundChange};
 use crate::state::mvcc::rows::log_row::{self, Kv, Predecessor};
 use crate::state::mvcc::rows::meta;
 use crate::state::mvcc::rows::record;
 use crate::state::storage::{Batch, Bulk, Column, Engine, StorageError, keys};
-use bytes::Bytes;
-use std::borrow::Cow;
 
 /// The columns that are filled in revision order.
 const ORDERED: &[Column] = &[Column::Log, Column::Values];
@@ -141,8 +143,9 @@ impl<'e> Loader<'e> {
         self.rows.put(Column::Deleted, &by_revision, &[key])
     }
 
-    /// Records the bump row ([`Changes::bumped_revision`](crate::state::mvcc::Changes::bumped_revision)). No
-    /// change may have this revision.
+    /// Records the bump row
+    /// ([`Changes::bumped_revision`](crate::state::mvcc::Changes::bumped_revision)). No change may
+    /// have this revision.
     pub fn bump_row(&mut self, revision: i64) {
         assert!((FIRST_MAIN..=self.compacted_revision).contains(&revision));
         self.bumped_revision = Some(revision);

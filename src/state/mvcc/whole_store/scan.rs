@@ -6,12 +6,15 @@
 //! if its key has not changed since, and otherwise in the log row that replaced it. One scan of
 //! `Current` and one of `Log` find all survivors, and a [`Sorter`] orders them.
 //!
-//! A restore with `--bump-revision` writes a row with an empty record, the *bump row*. etcd takes it
-//! for a put of a key with an empty name, which no client can read or delete. So the latest bump
+//! A restore with `--bump-revision` writes a row with an empty record, the *bump row*. etcd takes
+//! it for a put of a key with an empty name, which no client can read or delete. So the latest bump
 //! row survives every compaction, and counts in HashKV. This store keeps only its revision.
 //!
 //! HashKV and the export to a snapshot file both use these scans. A hash that matches etcd's
 //! therefore also verifies the exported data.
+
+use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::reading::values::Values;
@@ -24,8 +27,6 @@ use crate::state::mvcc::shared::Shared;
 use crate::state::storage::{
     Bounds, Column, RowHead, Snapshot, Sorted, Sorter, StorageError, keys,
 };
-use std::ops::RangeInclusive;
-use std::sync::OnceLock;
 
 /// Marks a tombstone in a sorted row's `summary`. The other bits hold the record's length.
 const IS_TOMBSTONE: u64 = 1 << 63;
@@ -104,7 +105,8 @@ impl Changes {
     }
 
     /// Like [`Changes::visit`], but includes the bump row. Calls `pace` for each row that it reads
-    /// while sorting the compacted changes. `pace` may sleep, or return an error to abort the visit.
+    /// while sorting the compacted changes. `pace` may sleep, or return an error to abort the
+    /// visit.
     pub fn visit_paced<E: From<StorageError>>(
         &self,
         pace: impl Fn() -> Result<(), E>,

@@ -1,10 +1,11 @@
 //! One key as the writer sees it: its last change, and its rows in RocksDB.
 
+use bytes::Bytes;
+
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::Predecessor;
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::storage::{Batch, Column, Generation, StorageError, keys};
-use bytes::Bytes;
 
 #[derive(Clone, Debug)]
 pub(crate) struct KeyState {

@@ -5,6 +5,10 @@
 //! here. If several commands in one batch change the same key, only its final state is written to
 //! `Current`.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
 use super::key_state::KeyState;
 use super::sweep::{ChangedKeys, Sweep};
 use crate::state::mvcc::indexes::counts::CountIndex;
@@ -15,8 +19,6 @@ use crate::state::mvcc::reading::events::{Event, RevisionEvents};
 use crate::state::mvcc::reading::values::Values;
 use crate::state::mvcc::revision::Revision;
 use crate::state::storage::{Batch, Column, Generation, MetaRows, StorageError, keys};
-use bytes::Bytes;
-use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(crate) struct Pending {

@@ -3,17 +3,19 @@
 //! The quotas are replicated rows of `Meta`. Their usage is measured when a state is opened or a
 //! quota is set, and then updated by each command, so checking a quota needs no storage reads.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use thiserror::Error;
+
 use crate::proto::etcdserverpb::PutRequest;
 use crate::proto::space::{Quota, QuotaStatus};
 use crate::state::mvcc::indexes::counts::Counts;
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::{KeyRange, prefix_range};
 use crate::state::storage::{Column, Generation, Lookup, MetaRows, StorageError};
-use bytes::Bytes;
-use prost::Message as _;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use thiserror::Error;
 
 /// Each `Quota` is stored in `Meta` under this prefix plus the key prefix that it limits.
 const ROW_PREFIX: &[u8] = b"quota/";

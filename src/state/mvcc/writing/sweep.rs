@@ -13,6 +13,12 @@
 //! Invariant: every committed key in a [`Sweep`] counts as deleted. The exception is a key that has
 //! a staged state in [`Pending`](super::pending::Pending); that state takes precedence.
 
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
 use super::key_state::KeyState;
 use crate::state::mvcc::indexes::counts::{BlockGrowth, Counts};
 use crate::state::mvcc::indexes::history_sizes::segment::{self, HistorySegment, SegmentBuilder};
@@ -24,10 +30,6 @@ use crate::state::mvcc::rows::record;
 use crate::state::storage::{
     Batch, Bounds, Column, Engine, Generation, StorageError, WriteBehind, keys,
 };
-use bytes::Bytes;
-use std::collections::BTreeSet;
-use std::ops::Bound;
-use std::sync::Arc;
 
 /// The number of changes that a command stages in memory before it starts a sweep: about 10 MB.
 pub(crate) const SWEEP_AFTER: usize = if cfg!(test) { 3 } else { 16 << 10 };

@@ -1,6 +1,8 @@
 //! Commits the changes of many commands as one batch and publishes them to readers. Until that
 //! commit, the changes are *staged*: later commands see them, but readers do not.
 
+use std::sync::Arc;
+
 use super::pending::Pending;
 use super::quotas::{self, QuotaError, Quotas};
 use super::staged::Staged;
@@ -18,7 +20,6 @@ use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::storage::{
     Batch, Column, Engine, Generation, MetaRows, NextState, StorageError, keys,
 };
-use std::sync::Arc;
 
 /// The only writer of a store, owned by the apply thread. Its staged changes become visible
 /// atomically, and also become durable atomically.
@@ -98,7 +99,8 @@ impl Writer {
         let (theirs, ours) = (loaded.revision(), self.revision());
         if theirs < ours || loaded.applied < self.applied {
             let problem = format!(
-                "the received state ends at {theirs} and entry {:?}, the present one at {ours} and {:?}",
+                "the snapshot ends at revision {theirs} and entry {:?}, before this member's \
+                 revision {ours} and entry {:?}",
                 loaded.applied, self.applied
             );
             return Err(StorageError::corrupt(

@@ -1,7 +1,8 @@
 //! Replaces stele's files with converted ones that etcd can open. A crash at any point is safe.
 //!
 //! 1. etcd's files are built beside stele's, in `snap/converting/` and in `wal.converting/` inside
-//!    the log's folder. The member still belongs to stele, and its next start removes these folders.
+//!    the log's folder. The member still belongs to stele, and its next start removes these
+//!    folders.
 //! 2. The file `FORMAT` is rewritten to say that the conversion is decided. No release of stele
 //!    starts on such a directory. A repeated conversion continues with the next step.
 //! 3. The log's segments are exchanged, and the state is deleted.

@@ -68,7 +68,7 @@ const MIN_BOLT_BYTES: u64 = 4096;
 const FOREIGN: &[(&str, &str)] = &[
     (
         restoring::RESTORING,
-        "restoring a snapshot into it is under way or was interrupted; restore it again",
+        "a snapshot restore into it is running or was interrupted; restore it again",
     ),
     ("CURRENT", "this is the directory of a RocksDB or LevelDB"),
     ("PG_VERSION", "this is the data directory of PostgreSQL"),
@@ -135,7 +135,8 @@ pub fn etcd_database(path: &Path) -> PathBuf {
     path.join(MEMBER).join(DATABASE)
 }
 
-/// Whether [`DATABASE`] is too short for a database of etcd, but not empty. `None` if it is missing.
+/// Whether [`DATABASE`] is too short for a database of etcd, but not empty. `None` if it is
+/// missing.
 fn is_placeholder(path: &Path) -> Result<Option<bool>, OpenError> {
     let database = etcd_database(path);
     if !exists(&database)? {
@@ -237,8 +238,8 @@ impl DataDir {
         self.path().join(MEMBER)
     }
 
-    /// `FORMAT` and the placeholder, which a running server never reopens. If one of them is opened,
-    /// another program may be copying the directory.
+    /// `FORMAT` and the placeholder, which a running server never reopens. If one of them is
+    /// opened, another program may be copying the directory.
     pub fn marker_files(&self) -> [PathBuf; 2] {
         [FORMAT, DATABASE].map(|name| self.member_dir().join(name))
     }

@@ -3,6 +3,11 @@
 //! The index counts the keys in blocks. A block's *fence* is its lowest possible key. "The log" is
 //! the store's `Log` column, not the raft log.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
 use super::saved::SavedCounts;
 use super::{
     Block, BlockGrowth, Counts, Group, MAX_BLOCK_KEYS, MAX_GROUP_BLOCKS, MIN_BLOCK_KEYS, Position,
@@ -10,9 +15,6 @@ use super::{
 };
 use crate::state::mvcc::indexes::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
 use crate::state::storage::{Batch, Bounds, Column, Generation, Rows, StorageError};
-use bytes::Bytes;
-use std::collections::BTreeSet;
-use std::sync::Arc;
 
 #[derive(Debug)]
 pub(crate) struct CountIndex {

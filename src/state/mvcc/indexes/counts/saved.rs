@@ -7,11 +7,13 @@
 //! The rows are only a cache. If they are missing or cannot be decoded, the keys are
 //! counted again and the next save replaces them.
 
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+
 use super::{Counts, Group};
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::storage::{Batch, Column, Generation, Lookup as _, StorageError};
-use bytes::{Buf, Bytes};
-use std::sync::Arc;
 
 /// The row with the revision (i64) and the number of groups (u32).
 const HEAD_ROW: &[u8] = b"sizes";

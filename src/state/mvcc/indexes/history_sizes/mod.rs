@@ -24,16 +24,18 @@ mod merge;
 pub(crate) mod segment;
 mod tail;
 
-use super::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
-use crate::state::mvcc::range::DisjointRanges;
-use crate::state::mvcc::revision::FIRST_MAIN;
-use crate::state::storage::{Batch, Column, Columns, StorageError};
+use std::sync::Arc;
+
 use bytes::Bytes;
 use merge::SegmentMerge;
 use prost::Message;
 use segment::{HistorySegment, SegmentBuilder};
-use std::sync::Arc;
 use tail::HistoryTail;
+
+use super::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
+use crate::state::mvcc::range::DisjointRanges;
+use crate::state::mvcc::revision::FIRST_MAIN;
+use crate::state::storage::{Batch, Column, Columns, StorageError};
 
 /// Writes a batch to the RocksDB instance that the index belongs to.
 pub(crate) type WriteRows<'a> = &'a dyn Fn(Batch) -> Result<(), StorageError>;

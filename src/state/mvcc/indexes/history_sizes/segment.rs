@@ -16,14 +16,16 @@
 //! compacted. A merged segment has none either, because its parts replace it when it is partly
 //! compacted.
 
+use std::ops::Range;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use prost::encoding::{decode_varint, encode_varint};
+
 use super::tail::OldVersion;
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::DisjointRanges;
 use crate::state::mvcc::revision::Revision;
 use crate::state::storage::{Batch, Bounds, Column, Columns, Rows, StorageError, keys};
-use bytes::{Buf as _, BufMut as _, Bytes};
-use prost::encoding::{decode_varint, encode_varint};
-use std::ops::Range;
 
 const MERGED_PAGES: &[u8] = b"history/merged/";
 const PAGES: &[u8] = b"history/pages/";

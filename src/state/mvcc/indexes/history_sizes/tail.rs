@@ -4,8 +4,9 @@
 //! The versions are stored in chunks that readers share. Each version is encoded as its revision
 //! (i64), its size in bytes (u32), the length of its key (u32), and the key.
 
-use crate::state::mvcc::indexes::size::SizeChange;
 use bytes::{Buf as _, BufMut as _, Bytes};
+
+use crate::state::mvcc::indexes::size::SizeChange;
 
 /// The limits of a tail. A longer tail means fewer segments on disk, but every query scans the tail
 /// (about 0.1 ms), and writes wait while it is sorted (about 1.5 ms).
@@ -129,9 +130,10 @@ fn first_digit(key: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::collection::vec;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

@@ -4,6 +4,11 @@
 mod diff;
 mod versions;
 
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
 use super::current::CurrentSource;
 use super::history::HistorySource;
 use super::select::{self, OnProgress};
@@ -18,9 +23,6 @@ use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::{QuotaError, RangeResult, ReadError};
 use crate::state::storage::{Column, Snapshot};
-use bytes::Bytes;
-use std::ops::ControlFlow;
-use std::sync::Arc;
 
 /// The reads of a transaction, whether it is read-only ([`View`]) or also writes
 /// ([`Staged`](crate::state::mvcc::Staged)).

@@ -3,6 +3,10 @@
 //! The first [`SWEEP_AFTER`] changes of a command are staged in memory. Further deletions go to a
 //! [sweep](crate::state::mvcc::writing::sweep), which writes them to RocksDB before the commit.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
 use super::{Previous, Staged};
 use crate::state::mvcc::KeyRange;
 use crate::state::mvcc::buffer::Buffer;
@@ -11,8 +15,6 @@ use crate::state::mvcc::rows::record;
 use crate::state::mvcc::writing::key_state::KeyState;
 use crate::state::mvcc::writing::sweep::{SWEEP_AFTER, SweepBuilder, SweptKeys};
 use crate::state::storage::{Column, StorageError, keys};
-use bytes::Bytes;
-use std::collections::BTreeSet;
 
 /// A deletion reads keys in chunks of this many, which take about 100 KB.
 const CHUNK_KEYS: usize = if cfg!(test) { 3 } else { 1024 };

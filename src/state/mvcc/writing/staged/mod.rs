@@ -9,6 +9,13 @@ mod delete;
 mod encode;
 mod source;
 
+use std::cell::Cell;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use source::StagedSource;
+
 use super::key_state::{KeyState, Latest};
 use super::pending::{Mark, Pending, StagedRow};
 use super::quotas::{QuotaError, QuotaGrowth, Quotas};
@@ -27,15 +34,10 @@ use crate::state::mvcc::rows::record;
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::{RangeResult, ReadError};
 use crate::state::storage::{Column, StorageError};
-use bytes::Bytes;
-use source::StagedSource;
-use std::cell::Cell;
-use std::ops::ControlFlow;
-use std::sync::Arc;
 
-/// A command between [`Writer::begin`](crate::state::mvcc::Writer::begin) and [`Staged::finish`]. It sees its
-/// own changes and those of earlier commands. All its changes make one revision (REV-2). Dropping
-/// it without `finish` undoes its changes.
+/// A command between [`Writer::begin`](crate::state::mvcc::Writer::begin) and [`Staged::finish`].
+/// It sees its own changes and those of earlier commands. All its changes make one revision
+/// (REV-2). Dropping it without `finish` undoes its changes.
 pub struct Staged<'a> {
     shared: &'a Arc<Shared>,
     committed: &'a Committed,

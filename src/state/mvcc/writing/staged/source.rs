@@ -1,5 +1,11 @@
 //! Merges the committed keys with the staged changes, for ranges that a command reads.
 
+use std::collections::btree_map;
+use std::iter::Peekable;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::indexes::counts::WholeBlocks;
 use crate::state::mvcc::range::KeyRange;
@@ -11,10 +17,6 @@ use crate::state::mvcc::shared::Committed;
 use crate::state::mvcc::writing::key_state::KeyState;
 use crate::state::mvcc::writing::pending::Pending;
 use crate::state::storage::StorageError;
-use bytes::Bytes;
-use std::collections::btree_map;
-use std::iter::Peekable;
-use std::ops::Bound;
 
 pub(super) struct StagedSource<'a> {
     pending: &'a Pending,
