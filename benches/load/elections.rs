@@ -11,18 +11,13 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::measure::{Sample, latencies, record};
-use crate::support::client::Clients;
-use crate::support::process::Server;
+use crate::support::client::Client;
+use crate::support::wait::{PATIENCE, Wait};
 use crate::target::Target;
 
 /// The time between puts, which is also the resolution of the measurement. An election takes about
 /// a second with the default timeouts.
 const PUT_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Longer than any election takes.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-const PAUSE: Duration = Duration::from_millis(10);
 
 /// Pause between an election and the next kill.
 const CALM: Duration = Duration::from_millis(500);
@@ -34,10 +29,10 @@ pub async fn run(target: &mut Target, kills: usize) -> Sample {
         let leader = leader(target).await.1;
         let left = target.members().enumerate();
         let left = left.filter(|(number, _)| *number != leader);
-        let left: Vec<Clients> = left.map(|(_, member)| Server::clients(member)).collect();
-        for clients in &left {
+        let left: Vec<Client> = left.map(|(_, member)| member.client()).collect();
+        for client in &left {
             // Connect before the measurement starts.
-            put(clients.clone()).await.expect("a put while all is well");
+            put(client.clone()).await.expect("a put while all is well");
         }
         let killed = Instant::now();
         target.member_mut(leader).kill();
@@ -72,7 +67,7 @@ pub async fn run(target: &mut Target, kills: usize) -> Sample {
 /// Makes the first member the leader. This keeps runs comparable, because the same clients are then
 /// connected to the leader each time.
 pub async fn lead_with_first(target: &Target) {
-    let began = Instant::now();
+    let wait = Wait::until("the first member leads");
     loop {
         let (ids, leader) = leader(target).await;
         if leader == 0 {
@@ -80,22 +75,21 @@ pub async fn lead_with_first(target: &Target) {
         }
         let leader = target.members().nth(leader).expect("one of the members");
         let transfer = MoveLeaderRequest { target_id: ids[0] };
-        let moved = leader.clients().maintenance.move_leader(transfer).await;
+        let moved = leader.client().maintenance().move_leader(transfer).await;
         // The transfer can fail in a cluster that has just started.
         if let Err(status) = moved {
-            assert!(began.elapsed() < PATIENCE, "move leader: {status:?}");
-            sleep(PAUSE).await;
+            wait.again(status).await;
         }
     }
 }
 
 /// Waits until all members agree on a leader. Returns their ids and the leader's position.
 async fn leader(target: &Target) -> (Vec<u64>, usize) {
-    let began = Instant::now();
+    let wait = Wait::until("all members agree on a leader");
     loop {
         let (mut ids, mut leaders) = (Vec::new(), Vec::new());
         for member in target.members() {
-            let status = member.clients().maintenance.status(StatusRequest {}).await;
+            let status = member.client().maintenance().status(StatusRequest {}).await;
             let status = status.expect("a member that runs has a status");
             let status = status.into_inner();
             ids.push(status.header.map_or(0, |header| header.member_id));
@@ -106,13 +100,12 @@ async fn leader(target: &Target) -> (Vec<u64>, usize) {
         if let Some(leader) = leader.filter(|_| is_agreed) {
             return (ids, leader);
         }
-        assert!(began.elapsed() < PATIENCE, "no leader is agreed on");
-        sleep(PAUSE).await;
+        wait.again(leaders).await;
     }
 }
 
 /// Sends puts to the surviving members until one put succeeds, and then cancels the rest.
-async fn first_put(left: &[Clients]) {
+async fn first_put(left: &[Client]) {
     let mut puts = JoinSet::new();
     let mut ticks = interval(PUT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -128,15 +121,15 @@ async fn first_put(left: &[Clients]) {
             }
             _ = ticks.tick() => {
                 assert!(began.elapsed() < PATIENCE, "no put succeeds any more");
-                let clients = turns.next().expect("somebody is left");
-                puts.spawn(put(clients.clone()));
+                let client = turns.next().expect("somebody is left");
+                puts.spawn(put(client.clone()));
             }
         }
     }
 }
 
-async fn put(clients: Clients) -> Result<(), tonic::Status> {
-    let mut kv = clients.kv;
+async fn put(client: Client) -> Result<(), tonic::Status> {
+    let mut kv = client.kv();
     let request = PutRequest {
         key: "election".into(),
         value: "held".into(),

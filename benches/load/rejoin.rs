@@ -2,18 +2,19 @@
 //! added again and started without data. The time runs from that start until the member has
 //! received a snapshot and serves clients.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use stele::proto::client::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, StatusRequest};
 
 use crate::measure::Sample;
+use crate::support::wait::Wait;
 use crate::target::Target;
 use crate::usage::Processes;
 
 pub async fn run(target: &mut Target) -> Sample {
-    let mut cluster = target.server.clients().cluster;
+    let mut cluster = target.server.client().cluster();
     let lost = target.others.last_mut().expect("a cluster has others");
-    let status = lost.clients().maintenance.status(StatusRequest {}).await;
+    let status = lost.client().maintenance().status(StatusRequest {}).await;
     let header = status.expect("a member has a status").into_inner().header;
     lost.kill();
     lost.wipe().expect("the data can be removed");
@@ -26,11 +27,11 @@ pub async fn run(target: &mut Target) -> Sample {
     };
     // The cluster refuses to add a member until the existing members have been connected for five
     // seconds.
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let wait = Wait::until("the member is added").every_ms(200);
     while let Err(status) = cluster.member_add(add.clone()).await {
-        let is_early = status.message().contains("unhealthy cluster") && Instant::now() < deadline;
+        let is_early = status.message().contains("unhealthy cluster");
         assert!(is_early, "cannot add the member: {status}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        wait.again(status).await;
     }
     if let Some(membership) = &mut lost.settings_mut().membership {
         membership.is_new_cluster = false;

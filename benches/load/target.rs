@@ -9,6 +9,7 @@ use stele::proto::etcdserverpb::RangeRequest;
 
 use crate::keys::KeySpace;
 use crate::lean::LeanClient;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::tls::TlsPort;
 use crate::usage::Processes;
@@ -102,7 +103,8 @@ impl Target {
         let (server, others) = if members == 1 {
             (Server::start(settings).await, Vec::new())
         } else {
-            let mut all = Server::start_cluster(&settings, members).await;
+            let mut cluster = Cluster::start(&vec![program; members], settings).await;
+            let mut all = std::mem::take(&mut cluster.servers);
             (all.remove(0), all)
         };
         Target {

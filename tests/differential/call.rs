@@ -3,8 +3,6 @@
 //! Every call is sent as a stream with one request, which looks the same on the wire as a unary
 //! call. This lets one function call every method. It can also send malformed bodies.
 
-use std::time::Duration;
-
 use bytes::{Buf, BufMut, Bytes};
 use http::uri::PathAndQuery;
 use tonic::client::Grpc;
@@ -14,9 +12,7 @@ use tonic::{Code, Status};
 
 use super::gateway::Gateway;
 use super::request::Request;
-
-/// A generous timeout that only keeps the test from hanging.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+use crate::support::wait::PATIENCE;
 
 /// The response messages, and the status if it was not OK.
 #[derive(Clone, Debug)]

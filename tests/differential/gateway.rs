@@ -18,7 +18,8 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::call::{Answer, Failure, PATIENCE};
+use crate::call::{Answer, Failure};
+use crate::support::wait::PATIENCE;
 use crate::support::web::{Lines, Web};
 
 /// Requests with deeper nesting are not sent as JSON. The JSON parser allows 127 levels of nesting,

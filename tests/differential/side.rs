@@ -12,12 +12,13 @@ use crate::call::Caller;
 use crate::gateway::Gateway;
 use crate::outcome::Outcome;
 use crate::request::Request;
-use crate::support::client::Clients;
-use crate::support::process::{Program, Server, Settings};
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
+use crate::support::process::{Program, Settings};
 use crate::support::requests::get_request;
 
 pub struct Side {
-    members: Vec<Server>,
+    cluster: Cluster,
     callers: Vec<Caller>,
     turn: usize,
     speaks_json: bool,
@@ -38,9 +39,8 @@ impl Side {
         let settings = arguments
             .iter()
             .fold(settings, |settings, argument| settings.argument(argument));
-        let members = Server::start_cluster(&settings, size).await;
         let mut side = Side {
-            members,
+            cluster: Cluster::start(&vec![program; size], settings).await,
             callers: Vec::new(),
             turn: 0,
             speaks_json,
@@ -50,7 +50,7 @@ impl Side {
     }
 
     fn connect(&mut self) {
-        let callers = self.members.iter().map(|member| {
+        let callers = self.cluster.servers.iter().map(|member| {
             let gateway = self.speaks_json.then(|| Gateway::new(&member.url()));
             Caller::new(member.channel(), gateway)
         });
@@ -66,15 +66,15 @@ impl Side {
         &self.callers[self.turn]
     }
 
-    /// Clients of the member that serves all watches. [`Side::settle_watched`] brings it up to
+    /// A client of the member that serves all watches. [`Side::settle_watched`] brings it up to
     /// date.
-    pub fn watched(&self) -> Clients {
-        self.members[0].clients()
+    pub fn watched(&self) -> Client {
+        self.cluster.servers[0].client()
     }
 
     /// Switches to the next member, which receives the requests that follow.
     pub fn pass_turn(&mut self) {
-        self.turn = (self.turn + 1) % self.members.len();
+        self.turn = (self.turn + 1) % self.cluster.servers.len();
     }
 
     /// Waits until the current member has applied all writes.
@@ -87,7 +87,7 @@ impl Side {
     }
 
     async fn catch_up(&self, member: usize) {
-        if self.members.len() > 1 {
+        if self.cluster.servers.len() > 1 {
             let read = get_request("settle");
             let answer = self.callers[member].call(&Request::Range(read)).await;
             let failure = answer.failure;
@@ -99,10 +99,9 @@ impl Side {
     /// rolling restart.
     pub async fn restart(&mut self, is_killed: bool) {
         if is_killed {
-            self.members.iter_mut().for_each(Server::kill);
-            Server::restart_all(&mut self.members).await.unwrap();
+            self.cluster.restart_all().await;
         } else {
-            for member in &mut self.members {
+            for member in &mut self.cluster.servers {
                 member.terminate().await;
                 member.restart().await;
             }
@@ -112,14 +111,6 @@ impl Side {
 
     /// Each member's state and the end of its log.
     pub fn log(&mut self) -> String {
-        let logs = self.members.iter_mut().map(|member| {
-            let state = if member.is_running() {
-                "runs"
-            } else {
-                "has ended"
-            };
-            format!("{:?} {state}\n{}", member.program(), member.log_tail())
-        });
-        logs.collect::<Vec<_>>().join("\n")
+        self.cluster.logs()
     }
 }

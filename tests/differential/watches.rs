@@ -21,9 +21,8 @@ use tonic::Status;
 use crate::doubt::{Cause, Ledger};
 use crate::generate::{FAR_STREAM, Model};
 use crate::outcome::mask_header;
-use crate::support::client::Clients;
-
-const PATIENCE: Duration = Duration::from_secs(120);
+use crate::support::client::Client;
+use crate::support::wait::PATIENCE;
 
 /// How long to wait for an answer to a progress request before asking again:
 /// etcd drops the request while a watcher is behind (WAT-41).
@@ -63,7 +62,7 @@ pub struct Watches {
 }
 
 impl Watches {
-    pub fn open(reference: &Clients, subject: &Clients, ledger: &Ledger) -> Watches {
+    pub fn open(reference: &Client, subject: &Client, ledger: &Ledger) -> Watches {
         let pair = |index| Pair {
             reference: Stream::open(reference),
             subject: Stream::open(subject),
@@ -355,13 +354,13 @@ struct Arrived {
 }
 
 impl Stream {
-    fn open(clients: &Clients) -> Stream {
+    fn open(client: &Client) -> Stream {
         const QUEUE: usize = 64;
         let (requests, queued) = mpsc::channel(QUEUE);
         // How many responses can be queued between two polls. A full queue makes the server wait.
         const ARRIVED: usize = 1 << 16;
         let (arrived, responses) = mpsc::channel(ARRIVED);
-        let mut client = clients.watch.clone();
+        let mut client = client.watch();
         // Spawn a task, because the call does not return until the first response arrives.
         tokio::spawn(async move {
             let mut stream = match client.watch(ReceiverStream::new(queued)).await {

@@ -5,7 +5,6 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixListener;
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
@@ -13,6 +12,7 @@ use stele::proto::client::etcdserverpb::{AlarmRequest, AlarmType};
 use tempfile::TempDir;
 
 use crate::support::process::{Membership, Program, Server, Settings};
+use crate::support::wait::Wait;
 use crate::{checksums, extract, refusal, unpack};
 
 const ALLOW: &str = "--stele-allow-old-etcd";
@@ -109,9 +109,10 @@ fn serve(socket: &UnixListener, peer: MockPeer, cluster_id: u64, members: &Value
 /// Starts the server, and waits until it has taken over the data directory.
 async fn assert_enters(server: &mut Server) {
     server.spawn();
+    let wait = Wait::until("the data directory is taken over").every_ms(10);
     while !server.data_dir().join("member/FORMAT").exists() {
         assert!(server.is_running(), "{}", server.log_tail());
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        wait.again(server.log_tail()).await;
     }
 }
 
@@ -211,7 +212,7 @@ async fn check_move_reports_on_a_running_member() {
         member_id: 1,
         alarm: AlarmType::Nospace.into(),
     };
-    server.clients().maintenance.alarm(alarm).await.unwrap();
+    server.client().call(alarm).await.unwrap();
     let (code, text) = check(&["--discovery=x"]);
     assert!(code == Some(1) && text.contains("fail  alarms"), "{text}");
     assert!(text.contains("fail  options"), "{text}");

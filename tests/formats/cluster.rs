@@ -26,7 +26,7 @@ async fn raft_decides_the_ends_of_the_logs() {
         }
         let mut last = spawn(dir.path(), "m2");
         check(&mut last, &expected).await;
-        last.clients().put("new", "value").await;
+        last.client().put("new", "value").await;
     }
 }
 
@@ -55,12 +55,9 @@ fn spawn(dir: &Path, name: &str) -> Server {
 
 async fn check(member: &mut Server, expected: &Value) {
     member.wait_until_ready().await.unwrap();
-    let mut clients = member.clients();
-    let lost = clients.kv.range(get_request("lost")).await.unwrap();
-    assert_eq!(lost.into_inner().count, 0);
-    let hash = clients.maintenance.hash_kv(HashKvRequest { revision: 0 });
-    assert_eq!(
-        hash.await.unwrap().into_inner().hash,
-        expected[0]["HashKV"]["hash"]
-    );
+    let client = member.client();
+    let lost = client.call(get_request("lost")).await.unwrap();
+    assert_eq!(lost.count, 0);
+    let hash = client.call(HashKvRequest { revision: 0 });
+    assert_eq!(hash.await.unwrap().hash, expected[0]["HashKV"]["hash"]);
 }

@@ -8,10 +8,10 @@ use std::process::Command;
 
 use stele::wal::{HardState, WalReader};
 
-use crate::support::agreement::{printed, run_stele};
-use crate::support::mixed::Wait;
+use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::get_request;
+use crate::support::wait::Wait;
 use crate::{check_contents, check_users_and_disable_auth, checksums, refusal, run, unpack};
 
 /// A stopped member that has imported the archive, and whose last write is only in its log.
@@ -25,7 +25,7 @@ async fn killed_member(archive: &str, has_wal_dir: bool) -> Server {
     }
     server.restart().await;
     check_users_and_disable_auth(&server).await;
-    server.clients().put("last", "write").await;
+    server.client().put("last", "write").await;
     server.kill();
     server
 }
@@ -33,8 +33,8 @@ async fn killed_member(archive: &str, has_wal_dir: bool) -> Server {
 async fn check_member(server: &mut Server) {
     server.restart().await;
     check_contents(server).await;
-    let found = server.clients().kv.range(get_request("last")).await;
-    assert_eq!(found.unwrap().into_inner().kvs[0].value, "write");
+    let found = server.client().call(get_request("last")).await;
+    assert_eq!(found.unwrap().kvs[0].value, "write");
 }
 
 fn hard_state(server: &Server) -> HardState {

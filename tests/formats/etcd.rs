@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 
-use stele::proto::client::etcdserverpb::auth_client::AuthClient;
 use stele::proto::client::etcdserverpb::{AuthRoleGetRequest, MemberListRequest};
 
 use crate::support::process::Server;
@@ -30,13 +29,13 @@ async fn every_release_is_imported_and_its_files_are_kept() {
 async fn check_import(server: &Server) {
     check_users_and_disable_auth(server).await;
     check_contents(server).await;
-    let mut clients = server.clients();
-    let denied = clients.kv.range(get_request("denied")).await.unwrap();
-    assert_eq!(denied.into_inner().count, 0);
+    let client = server.client();
+    let denied = client.call(get_request("denied")).await.unwrap();
+    assert_eq!(denied.count, 0);
 
     let expected = recorded(server, "members.json");
-    let list = clients.cluster.member_list(MemberListRequest::default());
-    let list = list.await.unwrap().into_inner();
+    let list = client.call(MemberListRequest::default());
+    let list = list.await.unwrap();
     let header = list.header.unwrap();
     assert_eq!(header.cluster_id, expected["header"]["cluster_id"]);
     assert_eq!(header.member_id, expected["header"]["member_id"]);
@@ -51,12 +50,12 @@ async fn check_import(server: &Server) {
     let request = AuthRoleGetRequest {
         role: "reader".to_owned(),
     };
-    let role = AuthClient::new(server.channel()).role_get(request).await;
+    let role = client.call(request).await;
     let expected = recorded(server, "role.json")["perm"]
         .as_array()
         .unwrap()
         .len();
-    assert_eq!(role.unwrap().into_inner().perm.len(), expected);
+    assert_eq!(role.unwrap().perm.len(), expected);
 }
 
 #[tokio::test]
@@ -98,17 +97,12 @@ async fn a_backup_of_etcdctl_starts_as_a_new_cluster() {
     server.settings_mut().arguments.push(flag);
     server.restart().await;
     assert!(server.log_tail().contains("v2 API are not imported"));
-    let mut clients = server.clients();
-    clients.put("k6", "value").await;
-    let found = clients
-        .kv
-        .range(get_request("k5"))
-        .await
-        .unwrap()
-        .into_inner();
+    let client = server.client();
+    client.put("k6", "value").await;
+    let found = client.call(get_request("k5")).await.unwrap();
     assert_eq!((found.count, found.header.unwrap().revision), (1, 7));
-    let list = clients.cluster.member_list(MemberListRequest::default());
-    let members = list.await.unwrap().into_inner().members;
+    let list = client.call(MemberListRequest::default());
+    let members = list.await.unwrap().members;
     let urls = Vec::from_iter(members.into_iter().map(|member| member.peer_ur_ls));
     assert_eq!(urls, [[server.peer_url()]]);
 }

@@ -76,7 +76,7 @@ async fn listing_the_directory_keeps_little_of_the_log() {
     let mut most_segments = 0;
     for _ in 0..240 {
         run(Command::new("ls").arg(server.data_dir().join("member")));
-        server.clients().put("key", "v".repeat(1 << 20)).await;
+        server.client().put("key", "v".repeat(1 << 20)).await;
         most_segments = most_segments.max(fs::read_dir(&log_dir).unwrap().count());
     }
     // The puts have filled 30 segments.
@@ -92,7 +92,7 @@ async fn a_copy_that_begins_with_the_state_gets_its_log() {
     let server = Server::start(settings).await;
     let write = async |puts| {
         for _ in 0..puts {
-            server.clients().put("key", "v".repeat(1 << 20)).await;
+            server.client().put("key", "v".repeat(1 << 20)).await;
         }
     };
     write(30).await;

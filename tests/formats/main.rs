@@ -32,16 +32,14 @@ use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
-use stele::proto::client::etcdserverpb::auth_client::AuthClient;
 use stele::proto::client::etcdserverpb::{
-    AuthDisableRequest, AuthenticateRequest, HashKvRequest, LeaseLeasesRequest,
-    LeaseTimeToLiveRequest, RangeRequest,
+    AuthDisableRequest, HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
 use stele::proto::client::mvccpb::KeyValue;
 use stele::storage::data_dir::FORMAT_VERSION;
 use support::process::{Program, Server, Settings};
 use support::requests::get_request;
-use tonic::{Code, Request};
+use tonic::Code;
 
 #[tokio::test]
 async fn a_server_has_everything_and_can_write() {
@@ -56,7 +54,7 @@ async fn a_server_has_everything_and_can_write() {
         assert!(marker.ends_with(&format!("format {FORMAT_VERSION}\n")));
 
         let value = "new".repeat(1000);
-        server.clients().put("overwritten", value.clone()).await;
+        server.client().put("overwritten", value.clone()).await;
         // Kill the server before it has flushed anything in the current format.
         server.kill();
         server.restart().await;
@@ -68,12 +66,11 @@ async fn a_server_has_everything_and_can_write() {
         server.restart().await;
         check_contents(&server).await;
         let found = server
-            .clients()
-            .kv
-            .range(get_request("overwritten"))
+            .client()
+            .call(get_request("overwritten"))
             .await
             .unwrap();
-        assert_eq!(found.into_inner().kvs[0].value, value);
+        assert_eq!(found.kvs[0].value, value);
     }
 }
 
@@ -196,11 +193,11 @@ fn recorded_pairs(server: &Server, name: &str) -> Vec<KeyValue> {
 
 /// Compares history, keys, counts and leases with the recorded answers.
 async fn check_contents(server: &Server) {
-    let mut clients = server.clients();
+    let client = server.client();
     let expected = &recorded(server, "hash.json")[0]["HashKV"];
     let revision = expected["header"]["revision"].as_i64().unwrap();
-    let hash = clients.maintenance.hash_kv(HashKvRequest { revision });
-    let hash = hash.await.unwrap().into_inner();
+    let hash = client.call(HashKvRequest { revision });
+    let hash = hash.await.unwrap();
     assert_eq!(hash.hash, expected["hash"]);
     assert_eq!(hash.compact_revision, expected["compact_revision"]);
 
@@ -217,7 +214,7 @@ async fn check_contents(server: &Server) {
                 limit: limit as i64,
                 ..get_request("\0")
             };
-            let found = clients.kv.range(list).await.unwrap().into_inner();
+            let found = client.call(list).await.unwrap();
             assert_eq!(found.kvs, pairs[..limit]);
             assert_eq!(found.count, pairs.len() as i64);
         }
@@ -225,36 +222,21 @@ async fn check_contents(server: &Server) {
 
     let mut leased = recorded_pairs(server, "present.json");
     leased.retain(|kv| kv.lease != 0);
-    let listed = clients.lease.lease_leases(LeaseLeasesRequest {}).await;
-    assert_eq!(listed.unwrap().into_inner().leases.len(), leased.len());
+    let listed = client.call(LeaseLeasesRequest {}).await;
+    assert_eq!(listed.unwrap().leases.len(), leased.len());
     for KeyValue { key, lease: id, .. } in leased {
         let request = LeaseTimeToLiveRequest { id, keys: true };
-        let lease = clients.lease.lease_time_to_live(request).await;
-        let lease = lease.unwrap().into_inner();
+        let lease = client.call(request).await;
+        let lease = lease.unwrap();
         assert_eq!((lease.granted_ttl, lease.keys), (100_000, vec![key]));
     }
 }
 
 async fn check_users_and_disable_auth(server: &Server) {
-    let mut kv = server.clients().kv;
-    let allowed = as_user(server, "alice", get_request("overwritten")).await;
-    kv.range(allowed).await.unwrap();
-    let denied = as_user(server, "alice", get_request("recreated")).await;
-    let refusal = kv.range(denied).await.unwrap_err();
+    let alice = server.client().log_in("alice").await.unwrap();
+    alice.call(get_request("overwritten")).await.unwrap();
+    let refusal = alice.call(get_request("recreated")).await.unwrap_err();
     assert_eq!(refusal.code(), Code::PermissionDenied);
-    let disable = as_user(server, "root", AuthDisableRequest {}).await;
-    let mut auth = AuthClient::new(server.channel());
-    auth.auth_disable(disable).await.unwrap();
-}
-
-async fn as_user<T>(server: &Server, name: &str, message: T) -> Request<T> {
-    let login = AuthenticateRequest {
-        name: name.to_owned(),
-        password: "secret".to_owned(),
-    };
-    let response = AuthClient::new(server.channel()).authenticate(login).await;
-    let token = response.unwrap().into_inner().token.parse().unwrap();
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("token", token);
-    request
+    let root = server.client().log_in("root").await.unwrap();
+    root.call(AuthDisableRequest {}).await.unwrap();
 }

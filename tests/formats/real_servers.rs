@@ -1,15 +1,15 @@
 //! Tests that stele takes over from real etcd servers.
 
 use std::fs;
-use std::process::Command;
 use std::time::Instant;
 
+use crate::refusal;
+use crate::support::cluster::Cluster;
 use crate::support::operation::Change;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{op, txn_request};
 use crate::support::settings::setting;
 use crate::writers::{Acknowledged, Writers, check_acknowledged, summary};
-use crate::{refusal, run};
 
 fn rounds() -> std::ops::Range<u32> {
     0..setting("STELE_IMPORT_ROUNDS", 3)
@@ -75,11 +75,12 @@ async fn after_a_kill_stele_has_the_same_data_as_etcd() {
 #[ignore = "needs real etcd: make compat"]
 async fn three_killed_members_of_etcd_agree() {
     for _ in rounds() {
-        let mut members = Server::start_cluster(&etcd(), 3).await;
+        let mut cluster = Cluster::start(&[Program::Etcd; 3], etcd()).await;
+        let members = &mut cluster.servers;
         let ids = summary(&members[0], 0).await.cluster_and_member;
-        let acknowledged = kill_under_load(&mut members).await;
-        restart_as(Program::Stele, &mut members).await;
-        check_agreement(&members, &acknowledged).await;
+        let acknowledged = kill_under_load(members).await;
+        restart_as(Program::Stele, members).await;
+        check_agreement(members, &acknowledged).await;
         assert_eq!(summary(&members[0], 0).await.cluster_and_member, ids);
     }
 }
@@ -104,7 +105,7 @@ async fn a_million_keys() {
         .argument("--quota-backend-bytes=8000000000")
         .argument(&format!("--max-txn-ops={BATCH}"));
     let mut members = [Server::start(settings).await];
-    let mut kv = members[0].clients().kv;
+    let client = members[0].client();
     for _ in 0..setting("STELE_IMPORT_KEYS", 1_000_000) / BATCH {
         let put = |_| {
             let key = format!("/registry/pods/default/{:016x}", rand::random::<u64>());
@@ -112,7 +113,7 @@ async fn a_million_keys() {
             rand::fill(&mut value[..450]);
             op(&Change::put(key, value, 0))
         };
-        kv.txn(txn_request((0..BATCH).map(put))).await.unwrap();
+        client.call(txn_request((0..BATCH).map(put))).await.unwrap();
     }
     let expected = summary(&members[0], 0).await;
     members[0].terminate().await;
@@ -122,9 +123,7 @@ async fn a_million_keys() {
     let begun = Instant::now();
     restart_as(Program::Stele, &mut members).await;
     let seconds_per_gigabyte = begun.elapsed().as_secs_f64() / gigabytes;
-    let status = format!("/proc/{}/status", members[0].process_id().unwrap());
-    let peak_kib = run(Command::new("awk").args(["/VmHWM/ { print $2 }", &status]));
-    let peak_megabytes = peak_kib.trim().parse::<u64>().unwrap() * 1024 / 1_000_000;
+    let peak_megabytes = members[0].process_status("VmHWM").unwrap() * 1024 / 1_000_000;
     println!(
         "{gigabytes:.2} GB, {seconds_per_gigabyte:.1} s per GB, {peak_megabytes} MB of memory"
     );

@@ -5,10 +5,11 @@ use std::fs;
 
 use crate::real_servers::{check_agreement, restart_as};
 use crate::refusal;
-use crate::support::keeper::Keeper;
-use crate::support::leadership::move_leader;
+use crate::support::client::Client;
+use crate::support::client::keeper::Keeper;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
-use crate::support::rpc::{Client, PATIENCE};
+use crate::support::wait::PATIENCE;
 use crate::writers::{Writers, check_acknowledged};
 
 /// Long enough for a renewal to be repeated on another member, on a busy machine.
@@ -23,27 +24,28 @@ async fn a_rolling_upgrade_loses_nothing() {
     let settings = Settings::new(old)
         .argument("--snapshot-count=100")
         .argument("--snapshot-catchup-entries=10");
-    let mut members = Server::start_cluster(&settings, 3).await;
-    let old_format = format_of(&members[0]);
-    let keepers = keep_leases_through_each(&members).await;
+    let mut cluster = Cluster::start(&[old; 3], settings).await;
+    let old_format = format_of(&cluster.servers[0]);
+    let keepers = keep_leases_through_each(&cluster.servers).await;
     let mut acknowledged = Vec::new();
     // While it is down, each member misses enough writes to need a snapshot. The last member first
     // restarts on the old release, so that the old release also receives a snapshot.
     for (number, program) in [(0, new), (1, new), (2, old), (2, new)] {
-        let writers = Writers::start(&members, 2000);
+        let writers = Writers::start(&cluster.servers, 2000);
         writers.wait_for(50).await;
-        members[number].terminate().await;
+        cluster.servers[number].terminate().await;
         writers.wait_for(400).await;
-        restart_as(program, &mut members[number..=number]).await;
+        restart_as(program, &mut cluster.servers[number..=number]).await;
         acknowledged.extend(writers.acknowledged());
         drop(writers);
-        check_forwarded_renewals(&members).await;
+        check_forwarded_renewals(&cluster).await;
     }
     for keeper in keepers {
         let kept = keeper.confirm(PATIENCE).await;
         assert_eq!(kept.lost, 0, "{kept:?}");
     }
-    check_agreement(&members, &acknowledged).await;
+    let members = &mut cluster.servers;
+    check_agreement(members, &acknowledged).await;
 
     // The way back is open only if the data format is the same.
     members[0].kill();
@@ -67,8 +69,7 @@ async fn keep_leases_through_each(members: &[Server]) -> Vec<Keeper> {
     let mut keepers = Vec::new();
     for (number, url) in urls.iter().enumerate() {
         let keeper = Keeper::start(&urls, number, TTL_SECONDS);
-        let mut client = Client::new(url);
-        client.timeout = PATIENCE;
+        let client = Client::new(url).timeout(PATIENCE);
         keeper.grant_many(&client, LEASES_PER_STREAM).await.unwrap();
         keepers.push(keeper);
     }
@@ -77,11 +78,11 @@ async fn keep_leases_through_each(members: &[Server]) -> Vec<Keeper> {
 
 /// Each member leads in turn, and every member must then answer renewals on its own stream. This
 /// covers forwarding in both directions between the releases.
-async fn check_forwarded_renewals(members: &[Server]) {
+async fn check_forwarded_renewals(cluster: &Cluster) {
+    let members = &cluster.servers;
     let programs: Vec<Program> = members.iter().map(Server::program).collect();
-    let urls: Vec<String> = members.iter().map(Server::url).collect();
-    for leader in 0..members.len() {
-        move_leader(&urls, leader).await;
+    for leader in cluster.voters() {
+        cluster.lead(leader).await;
         for (number, keeper) in keep_leases_through_each(members).await.iter().enumerate() {
             let kept = keeper.confirm(PATIENCE).await;
             assert!(

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use stele::proto::client::etcdserverpb::{HashKvRequest, RangeRequest};
@@ -10,6 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::support::process::Server;
 use crate::support::requests::{get_request, put_request};
+use crate::support::wait::{PAUSE, Wait};
 
 /// Keys with the revisions of their puts.
 pub type Acknowledged = Vec<(Bytes, i64)>;
@@ -25,17 +25,17 @@ impl Writers {
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = JoinSet::new();
         for member in members.iter().cycle().take(8) {
-            let (mut kv, acknowledged) = (member.clients().kv, acknowledged.clone());
+            let (client, acknowledged) = (member.client(), acknowledged.clone());
             tasks.spawn(async move {
                 loop {
                     let key = Bytes::from(format!("{:016x}", rand::random::<u64>()));
                     let value = key.repeat(rand::random_range(0..=max_value_bytes) / key.len());
-                    match kv.put(put_request(&key, &value.into(), 0)).await {
+                    match client.call(put_request(&key, &value.into(), 0)).await {
                         Ok(response) => {
-                            let revision = response.into_inner().header.unwrap().revision;
+                            let revision = response.header.unwrap().revision;
                             acknowledged.lock().unwrap().push((key, revision));
                         }
-                        Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                        Err(_) => tokio::time::sleep(PAUSE).await,
                     }
                 }
             });
@@ -49,10 +49,10 @@ impl Writers {
     /// Waits until this many more puts are acknowledged.
     pub async fn wait_for(&self, puts: usize) {
         let count = || self.acknowledged.lock().unwrap().len();
-        let (goal, begun) = (count() + puts, Instant::now());
+        let goal = count() + puts;
+        let wait = Wait::until("more puts are acknowledged").every_ms(2);
         while count() < goal {
-            assert!(begun.elapsed().as_secs() < 120, "writes have stopped");
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            wait.again((count(), goal)).await;
         }
     }
 
@@ -67,7 +67,7 @@ pub async fn check_acknowledged(server: &Server, acknowledged: &Acknowledged) {
         keys_only: true,
         ..get_request("\0")
     };
-    let found = server.clients().kv.range(all).await.unwrap().into_inner();
+    let found = server.client().call(all).await.unwrap();
     let found: HashMap<_, _> = found
         .kvs
         .iter()
@@ -87,12 +87,12 @@ pub struct Summary {
 
 /// Calls HashKV at `revision`. 0 selects the latest revision.
 pub async fn summary(server: &Server, revision: i64) -> Summary {
-    let mut clients = server.clients();
+    let client = server.client();
     // Do a linearizable read first, because HashKV does not wait for committed entries to be
     // applied.
-    clients.kv.range(get_request("any")).await.unwrap();
-    let response = clients.maintenance.hash_kv(HashKvRequest { revision });
-    let response = response.await.unwrap().into_inner();
+    client.call(get_request("any")).await.unwrap();
+    let response = client.call(HashKvRequest { revision });
+    let response = response.await.unwrap();
     let header = response.header.unwrap();
     Summary {
         cluster_and_member: (header.cluster_id, header.member_id),

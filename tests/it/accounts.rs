@@ -98,7 +98,9 @@ impl Session {
             });
             auth.user_change_password(request).await?.get_ref().header
         };
-        self.target.root_password = of_root.or(self.target.root_password.take());
+        if let Some(password) = of_root {
+            self.target.members.root_password = password;
+        }
         Ok(header)
     }
 

@@ -20,7 +20,7 @@ impl Session {
         words: &[Word],
         line: &Line,
     ) -> Result<Vec<String>> {
-        let mut kv = self.clients().kv;
+        let mut kv = self.client().kv();
         Ok(match verb {
             "get" => {
                 let (message, wanted) = requests::range(words)?;
@@ -56,7 +56,7 @@ impl Session {
     ) -> Result<Vec<String>> {
         let (message, wanted) = requests::range(words)?;
         let request = self.request(message);
-        let mut stream = self.clients().kv.range_stream(request).await?.into_inner();
+        let mut stream = self.client().kv().range_stream(request).await?.into_inner();
         let (mut merged, mut messages, mut lines) = (RangeResponse::default(), 0, Vec::new());
         while let Some(message) = stream.message().await.transpose() {
             let part = match message {
@@ -85,7 +85,7 @@ impl Session {
     }
 
     pub(crate) async fn lease(&mut self, verb: &str, given: &mut Arguments) -> Result<Vec<String>> {
-        let mut client = self.clients().lease;
+        let mut client = self.client().lease();
         let text = match verb {
             "grant" => {
                 let (ttl, id) = (given.need()?.number()?, given.number("id")?);
@@ -129,12 +129,12 @@ impl Session {
         verb: &str,
         given: &mut Arguments,
     ) -> Result<Vec<String>> {
-        let mut client = self.clients().maintenance;
+        let mut client = self.client().maintenance();
         let text = match verb {
             "compact" => {
                 let (revision, physical) = (given.need()?.number()?, given.flag("physical"));
                 let request = self.request(CompactionRequest { revision, physical });
-                let response = self.clients().kv.compact(request).await?;
+                let response = self.client().kv().compact(request).await?;
                 self.names.header(response.get_ref().header)
             }
             "hashkv" => {
@@ -170,7 +170,7 @@ impl Session {
         verb: &str,
         given: &mut Arguments,
     ) -> Result<Vec<String>> {
-        let mut client = self.clients().maintenance;
+        let mut client = self.client().maintenance();
         Ok(match verb {
             "status" => {
                 let response = client.status(self.request(StatusRequest {})).await?;
@@ -206,7 +206,7 @@ impl Session {
             _ => {
                 let linearizable = given.flag("linearizable");
                 let request = self.request(MemberListRequest { linearizable });
-                let response = self.clients().cluster.member_list(request).await?;
+                let response = self.client().cluster().member_list(request).await?;
                 self.names.members(response.get_ref())
             }
         })
@@ -220,7 +220,7 @@ impl Session {
             return Ok(word.number()?.cast_unsigned());
         }
         if self.names.member_id == 0 {
-            let response = self.clients().kv.range(get_request("probe")).await?;
+            let response = self.client().kv().range(get_request("probe")).await?;
             self.names.header(response.get_ref().header);
         }
         Ok(self.names.member_id)

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
 use crate::frames::{self, ACK, DATA, END_STREAM, GOAWAY, HEADERS, PING, RST_STREAM, frame};
-use crate::support::client::Clients;
+use crate::support::client::Client;
 use crate::support::ports::free_port;
 use crate::support::web::Web;
 use crate::target::Target;
@@ -99,7 +99,7 @@ async fn a_deadline_inside_a_watch_response_resets_the_stream() {
     const WATCH_A_FROM_1: &[u8] = b"\0\0\0\0\x07\x0a\x05\x0a\x01a\x18\x01";
     const CANCEL: u32 = 8;
     let mut server = Target::single(&[]).await;
-    let clients = Clients::new(server.channel());
+    let clients = Client::on(server.channel());
     clients.put("a", vec![0; 100_000]).await;
     let mut client = RawClient::connect(&server).await;
     let small_window = frames::setting(frames::INITIAL_WINDOW_SIZE, 1000);

@@ -19,8 +19,9 @@ use crate::contenders::Contenders;
 use crate::script::Line;
 use crate::show::{self, Names};
 use crate::streams::{self, AnyStream};
-use crate::support::client::Clients;
+use crate::support::client::Client;
 use crate::support::requests::get_request;
+use crate::support::wait::Wait;
 use crate::support::web::fetch;
 use crate::target::Target;
 use crate::web::WebStream;
@@ -28,9 +29,6 @@ use crate::words::{self, Arguments};
 
 /// A call that takes longer than this is an error, so that a script cannot hang.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Commands that wait for a condition poll for a minute.
-const POLLS: usize = 1200;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct Session {
     pub(crate) target: Target,
@@ -175,8 +173,8 @@ impl Session {
         }
     }
 
-    pub(crate) fn clients(&self) -> Clients {
-        Clients::new(self.channel.clone())
+    pub(crate) fn client(&self) -> Client {
+        Client::on(self.channel.clone())
     }
 
     /// Builds a request with the current token and any metadata that the script set for this call.
@@ -204,29 +202,31 @@ impl Session {
             },
             _ => get_request(given.need()?.bytes),
         };
-        for _ in 0..POLLS {
-            let response = self.clients().kv.range(self.request(get.clone())).await?;
+        let wait = Wait::until("the key has changed").every_ms(50);
+        loop {
+            let response = self.client().kv().range(self.request(get.clone())).await?;
             match (verb, response.get_ref().kvs.len()) {
                 ("await-key", 1) => return Ok(vec!["there".to_owned()]),
                 ("await-gone", 0) => return Ok(vec!["gone".to_owned()]),
-                _ => sleep(POLL_INTERVAL).await,
+                _ => {}
+            }
+            if let Err(failure) = wait.try_again(response.get_ref()).await {
+                return Ok(vec![failure]);
             }
         }
-        Ok(vec!["timed out".to_owned()])
     }
 
     async fn await_metric(&mut self, name: String, value: String) -> Result<Vec<String>> {
-        let (prefix, mut found) = (format!("{name} "), Vec::new());
-        for _ in 0..POLLS {
+        let prefix = format!("{name} ");
+        let wait = Wait::until("the metric has its value").every_ms(50);
+        loop {
             let (_, text) = fetch(&self.target.address(), "GET", "/metrics").await?;
             let lines = text.lines().filter(|line| line.starts_with(&prefix));
-            found = lines.map(str::to_owned).collect();
-            if found == [format!("{name} {value}")] {
-                break;
+            let found: Vec<String> = lines.map(str::to_owned).collect();
+            if found == [format!("{name} {value}")] || wait.try_again(()).await.is_err() {
+                return Ok(found);
             }
-            sleep(POLL_INTERVAL).await;
         }
-        Ok(found)
     }
 }
 

@@ -5,24 +5,17 @@
 //! In a cluster the script always talks to the first member. After every start, the harness moves
 //! the leadership if that member does not have the requested role.
 
-use std::time::{Duration, Instant};
-
-use anyhow::{Error, Result, bail, ensure};
-use stele::proto::client::etcdserverpb::auth_client::AuthClient;
-use stele::proto::client::etcdserverpb::{
-    AuthenticateRequest, HashKvRequest, MoveLeaderRequest, StatusRequest,
-};
+use anyhow::{Error, Result, ensure};
+use stele::proto::client::etcdserverpb::HashKvRequest;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request};
 
-use crate::show::Cluster;
-use crate::support::certified;
+use crate::show;
+use crate::support::client::certified;
+use crate::support::cluster::Cluster;
+use crate::support::cluster::leadership::Leadership;
 use crate::support::ports::{Port, free_port};
 use crate::support::process::{Program, Server, Settings};
-
-/// The time limit for a cluster to settle.
-const TIME_LIMIT: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(20);
+use crate::support::wait::Wait;
 
 /// Warnings that a busy machine can cause in any script.
 const BUSY_MACHINE: [&str; 5] = [
@@ -43,14 +36,11 @@ pub(crate) enum Role {
 
 pub(crate) struct Target {
     role: Role,
-    members: Vec<Server>,
+    pub(crate) members: Cluster,
     /// The first member serves TLS on this port if the flags include a certificate.
     tls_port: Port,
-    /// In a cluster, the members' IDs and the leader's index.
-    ids: Vec<u64>,
-    leader: usize,
-    /// The harness logs in with this password to query the members once auth is enabled.
-    pub(crate) root_password: Option<String>,
+    /// Empty for a single member.
+    leadership: Leadership,
 }
 
 impl Target {
@@ -66,25 +56,23 @@ impl Target {
         let has_tls = flags.iter().any(|flag| flag.starts_with("--cert-file="));
         settings.arguments.extend(flags);
         let tls_port = free_port();
-        let prepare = |members: &mut [Server]| {
-            if has_tls {
-                let url = members[0].url();
+        let prepare = |number, member: &mut Server| {
+            if has_tls && number == 0 {
+                let url = member.url();
                 let flag = format!("--listen-client-urls={url},https://127.0.0.1:{tls_port}");
-                members[0].settings_mut().arguments.push(flag);
+                member.settings_mut().arguments.push(flag);
             }
         };
         let names: &[&str] = match role {
             Role::Alone => &["default"],
             _ => &["default", "second", "third"],
         };
-        let members = Server::start_named(&settings, names, prepare).await;
+        let members = Cluster::start_named(names, settings, prepare).await;
         let mut target = Target {
             role,
             members: members.map_err(Error::msg)?,
             tls_port,
-            ids: Vec::new(),
-            leader: 0,
-            root_password: None,
+            leadership: Leadership::default(),
         };
         target.take_role().await?;
         Ok(target)
@@ -99,14 +87,14 @@ impl Target {
 
     pub(crate) async fn restart(&mut self, kill: bool) -> Result<()> {
         self.stop(kill).await?;
-        let started = Server::restart_all(&mut self.members).await;
+        let started = Server::restart_all(&mut self.members.servers).await;
         started.map_err(Error::msg)?;
         self.take_role().await
     }
 
     /// Stops all members together, with SIGKILL or SIGTERM.
     pub(crate) async fn stop(&mut self, kill: bool) -> Result<()> {
-        for member in &mut self.members {
+        for member in &mut self.members.servers {
             ensure!(
                 member.is_running(),
                 "a member exited\n{}",
@@ -114,39 +102,18 @@ impl Target {
             );
             member.signal(if kill { "KILL" } else { "TERM" });
         }
-        for member in &mut self.members {
+        for member in &mut self.members.servers {
             ensure!(member.wait_for_exit().await.is_some(), "SIGTERM is ignored");
         }
         Ok(())
     }
 
-    /// Builds a request for a member, with root's token if auth is enabled.
-    async fn signed<T>(&self, member: &Server, message: T) -> Result<Request<T>> {
-        let mut request = Request::new(message);
-        if let Some(password) = &self.root_password {
-            let login = AuthenticateRequest {
-                name: "root".to_owned(),
-                password: password.clone(),
-            };
-            match AuthClient::new(member.channel()).authenticate(login).await {
-                Ok(response) => {
-                    let token = response.into_inner().token.parse()?;
-                    request.metadata_mut().insert("token", token);
-                }
-                // Auth is off.
-                Err(status) if status.code() == Code::FailedPrecondition => {}
-                Err(status) => bail!("root cannot log in: {status}"),
-            }
-        }
-        Ok(request)
-    }
-
     pub(crate) fn address(&self) -> String {
-        self.members[0].address()
+        self.members.servers[0].address()
     }
 
     pub(crate) fn peer_address(&self) -> String {
-        self.members[0].peer_url().replace("http://", "")
+        self.members.servers[0].peer_address()
     }
 
     /// A new channel, which connects on first use.
@@ -163,7 +130,7 @@ impl Target {
     /// The logged warnings and errors, except those that a busy or small machine causes.
     pub(crate) fn complaints(&self) -> Result<Vec<String>> {
         let mut lines = Vec::new();
-        for member in &self.members {
+        for member in &self.members.servers {
             let log = std::fs::read_to_string(member.log_path())?;
             lines.extend(log.lines().map(str::to_owned));
         }
@@ -174,10 +141,11 @@ impl Target {
     }
 
     /// The cluster as responses should describe it. `None` for a single member.
-    pub(crate) fn cluster(&self) -> Option<Cluster> {
-        Some(Cluster {
-            leader: *self.ids.get(self.leader)?,
-            others: self.ids[1..].iter().copied().collect(),
+    pub(crate) fn cluster(&self) -> Option<show::Cluster> {
+        let Leadership { ids, leader } = &self.leadership;
+        Some(show::Cluster {
+            leader: ids[leader.as_ref()?],
+            others: ids.values().skip(1).copied().collect(),
         })
     }
 
@@ -185,7 +153,7 @@ impl Target {
     /// made the script fail, and the script is run again.
     pub(crate) async fn has_kept_role(&self) -> bool {
         self.role == Role::Alone
-            || matches!(self.ask().await, Ok((_, Some(leader))) if leader == self.leader)
+            || matches!(self.members.leadership().await, Ok(now) if now.leader == self.leadership.leader)
     }
 
     /// Moves leadership if necessary, so that the first member has the requested role.
@@ -198,56 +166,19 @@ impl Target {
 
     /// In a cluster, moves leadership to another member, but never to the first one.
     pub(crate) async fn change_leader(&mut self) -> Result<()> {
-        let target = if self.leader == 1 { 2 } else { 1 };
+        let target = if self.leadership.leader == Some(1) {
+            2
+        } else {
+            1
+        };
         self.move_leader(target, |leader| leader == target).await
     }
 
-    /// Makes `target` the leader unless `is_good` accepts the current leader. Waits until all
-    /// members agree.
     async fn move_leader(&mut self, target: usize, is_good: impl Fn(usize) -> bool) -> Result<()> {
-        if self.role == Role::Alone {
-            return Ok(());
+        if self.role != Role::Alone {
+            let moved = self.members.lead_unless(target, is_good).await;
+            self.leadership = moved.map_err(Error::msg)?;
         }
-        let started = Instant::now();
-        let mut last = String::new();
-        while started.elapsed() < TIME_LIMIT {
-            let outcome = match self.ask().await {
-                Ok((ids, Some(leader))) if is_good(leader) => {
-                    (self.ids, self.leader) = (ids, leader);
-                    return Ok(());
-                }
-                Ok((ids, Some(leader))) => self.hand_over(leader, ids[target]).await,
-                Ok((_, None)) => Ok(()),
-                Err(status) => Err(status),
-            };
-            if let Err(status) = outcome {
-                last = status.to_string();
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        bail!("member {target} does not become the leader: {last}")
-    }
-
-    /// Returns the members' IDs, and the leader's index if all members agree on it.
-    async fn ask(&self) -> Result<(Vec<u64>, Option<usize>)> {
-        let (mut ids, mut leaders) = (Vec::new(), Vec::new());
-        for member in &self.members {
-            let mut client = member.clients().maintenance;
-            let request = self.signed(member, StatusRequest {}).await?;
-            let status = client.status(request).await?.into_inner();
-            ids.push(status.header.map_or(0, |header| header.member_id));
-            leaders.push(status.leader);
-        }
-        let is_unanimous = leaders.iter().all(|leader| *leader == leaders[0]);
-        let leader = ids.iter().position(|id| *id == leaders[0]);
-        Ok((ids, leader.filter(|_| is_unanimous)))
-    }
-
-    async fn hand_over(&self, from: usize, target_id: u64) -> Result<()> {
-        let mut client = self.members[from].clients().maintenance;
-        let request = MoveLeaderRequest { target_id };
-        let request = self.signed(&self.members[from], request).await?;
-        client.move_leader(request).await?;
         Ok(())
     }
 
@@ -257,22 +188,17 @@ impl Target {
         if self.role == Role::Alone {
             return Ok(());
         }
-        let started = Instant::now();
+        let wait = Wait::until("all members have the same revision, compaction and hash");
         loop {
             let mut hashes = Vec::new();
-            for member in &self.members {
-                let mut client = member.clients().maintenance;
-                let request = self.signed(member, HashKvRequest::default()).await?;
-                let answer = client.hash_kv(request).await?.into_inner();
+            for number in self.members.voters() {
+                let answer = self.members.ask(number, HashKvRequest::default()).await?;
                 hashes.push((answer.hash_revision, answer.compact_revision, answer.hash));
             }
             if hashes.iter().all(|hash| *hash == hashes[0]) {
                 return Ok(());
             }
-            if started.elapsed() > TIME_LIMIT {
-                bail!("the members differ (revision, compacted, hash): {hashes:?}");
-            }
-            tokio::time::sleep(PAUSE).await;
+            wait.try_again(hashes).await.map_err(Error::msg)?;
         }
     }
 }

@@ -6,9 +6,9 @@ use stele::proto::client::etcdserverpb::{
     AuthUserGrantRoleRequest,
 };
 
-use crate::support::mixed::Cluster;
+use crate::support::client::{Client, PASSWORD, ROOT};
+use crate::support::cluster::Cluster;
 use crate::support::requests::get_request;
-use crate::support::rpc::{Client, PASSWORD, ROOT};
 
 /// Creates root and turns auth on.
 pub async fn enable_auth(client: &Client) {

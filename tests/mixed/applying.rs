@@ -19,21 +19,22 @@ use tonic::Code;
 use crate::accounts::{add_user, assert_tokens_are_shared, enable_auth, permission_request};
 use crate::membership::assert_writes_are_read;
 use crate::settings;
-use crate::support::mixed::{Cluster, Wait};
+use crate::support::client::{Client, Rpc};
+use crate::support::cluster::Cluster;
 use crate::support::operation::Change;
 use crate::support::process::Program::{Etcd, Stele};
 use crate::support::requests::{get_request, op, put_request, txn_request};
-use crate::support::rpc::{Client, Rpc};
+use crate::support::wait::Wait;
 
 const ETCD: usize = 0;
 const STELE: usize = 1;
 
 /// Starts the two members. Only etcd gets `flags`.
 async fn pair(flags: &[&str]) -> Cluster {
-    let cluster = Cluster::start_with(&[Etcd, Stele], settings(), |number, settings| {
+    let cluster = Cluster::start_with(&[Etcd, Stele], settings(), |number, server| {
         if number == ETCD {
             let flags = flags.iter().map(ToString::to_string);
-            settings.arguments.extend(flags);
+            server.settings_mut().arguments.extend(flags);
         }
     });
     cluster.await

@@ -11,8 +11,8 @@ use stele::proto::client::etcdserverpb::{
 use crate::accounts::{add_user, enable_auth, permission_request};
 use crate::hasty_settings;
 use crate::membership::assert_writes_are_read;
-use crate::support::agreement::{printed, run_stele};
-use crate::support::mixed::Cluster;
+use crate::support::cluster::Cluster;
+use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::Program::{self, Etcd, Stele};
 use crate::support::requests::put_request;
 

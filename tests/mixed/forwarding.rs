@@ -8,9 +8,10 @@ use stele::proto::client::etcdserverpb::{
 
 use crate::accounts::{assert_tokens_are_shared, enable_auth};
 use crate::hasty_settings;
-use crate::support::mixed::{Cluster, Wait};
+use crate::support::cluster::Cluster;
 use crate::support::process::Program::{self, Etcd, Stele};
 use crate::support::requests::put_request;
+use crate::support::wait::Wait;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
@@ -85,7 +86,7 @@ async fn assert_promotion_is_forwarded(cluster: &mut Cluster, program: Program) 
     let only_learners = "etcdserver: can only promote a learner member";
     let in_sync = format!("{only_learners} which is in sync with leader");
     assert_eq!(refusal(id).await, in_sync);
-    cluster.spawn_learner(learner, program);
+    cluster.spawn_added(learner, program);
     cluster.wait_until_serving(learner).await;
     cluster.promote(learner, 0).await;
     assert_eq!(refusal(id).await, only_learners);

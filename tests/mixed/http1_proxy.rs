@@ -15,12 +15,13 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::forwarding::assert_leases_are_forwarded;
 use crate::membership::{assert_writes_are_read, fill_log};
 use crate::replacement::has_got_snapshot;
-use crate::support::agreement::run_stele;
-use crate::support::mixed::{Cluster, Wait};
+use crate::support::cluster::Cluster;
+use crate::support::cluster::agreement::run_stele;
 use crate::support::ports::free_port;
 use crate::support::process::Program::{Etcd, Stele};
-use crate::support::process::{Server, Settings};
+use crate::support::process::Server;
 use crate::support::requests::put_request;
+use crate::support::wait::Wait;
 use crate::{hasty_settings, with_short_log};
 
 /// Starts a proxy for each member.
@@ -31,14 +32,14 @@ struct Proxies {
 }
 
 impl Proxies {
-    /// Starts a proxy at a member's `peer_url`, and makes the member listen on another port.
-    fn cover(&self, peer_url: &str, settings: &mut Settings) {
-        let listener = std::net::TcpListener::bind(peer_url.replace("http://", "")).unwrap();
+    /// Starts a proxy at a member's peer URL, and makes the member listen on another port.
+    fn cover(&self, server: &mut Server) {
+        let listener = std::net::TcpListener::bind(server.peer_address()).unwrap();
         listener.set_nonblocking(true).unwrap();
         let listener = TcpListener::from_std(listener).unwrap();
         let port = free_port();
         let flag = format!("--listen-peer-urls=http://127.0.0.1:{port}");
-        settings.arguments.push(flag);
+        server.settings_mut().arguments.push(flag);
         let is_transparent = self.is_transparent.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -46,11 +47,6 @@ impl Proxies {
                 tokio::spawn(pass_on(client, format!("127.0.0.1:{port}"), is_transparent));
             }
         });
-    }
-
-    fn cover_founder(&self, settings: &mut Settings) {
-        let membership = settings.membership.clone().unwrap();
-        self.cover(&membership.advertised_peer_url, settings);
     }
 }
 
@@ -87,7 +83,7 @@ fn grpc_connections(server: &Server) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_works_over_http1_until_http2_passes() {
     let proxies = Proxies::default();
-    let cover = |_, settings: &mut Settings| proxies.cover_founder(settings);
+    let cover = |_, server: &mut Server| proxies.cover(server);
     let mut cluster =
         Cluster::start_with(&[Stele; 2], with_short_log(hasty_settings()), cover).await;
     cluster.lead(0).await;
@@ -103,8 +99,7 @@ async fn a_cluster_works_over_http1_until_http2_passes() {
     fill_log(&cluster).await;
 
     let learner = cluster.reserve();
-    let server = &mut cluster.servers[learner];
-    proxies.cover(&server.peer_url(), server.settings_mut());
+    proxies.cover(&mut cluster.servers[learner]);
     cluster.join(learner, Stele, 1).await;
     cluster.promote(learner, 1).await;
     assert!(has_got_snapshot(&cluster, learner).await);
@@ -133,7 +128,7 @@ async fn a_cluster_works_over_http1_until_http2_passes() {
 #[ignore = "needs real etcd: make mixed"]
 async fn the_last_member_is_converted_behind_the_proxy() {
     let proxies = Proxies::default();
-    let cover = |_, settings: &mut Settings| proxies.cover_founder(settings);
+    let cover = |_, server: &mut Server| proxies.cover(server);
     let mut cluster = Cluster::start_with(&[Etcd; 2], hasty_settings(), cover).await;
     for number in 0..2 {
         assert_writes_are_read(&cluster).await;

@@ -11,13 +11,14 @@ use stele::proto::client::etcdserverpb::{
 
 use crate::load::Load;
 use crate::membership::assert_writes_are_read;
-use crate::support::agreement::printed;
-use crate::support::mixed::{Cluster, Wait};
+use crate::support::cluster::Cluster;
+use crate::support::cluster::agreement::printed;
 use crate::support::ports::free_port;
 use crate::support::process::Program::{self, Etcd, Stele};
 use crate::support::process::{Server, etcd_minor_version};
 use crate::support::requests::{delete_request, put_request};
 use crate::support::settings::setting;
+use crate::support::wait::Wait;
 use crate::{hasty_settings, settings};
 
 const MEMBERS: usize = 3;

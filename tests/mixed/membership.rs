@@ -14,7 +14,7 @@ use stele::proto::client::etcdserverpb::{
 use crate::accounts::enable_auth;
 use crate::forwarding::assert_leases_are_forwarded;
 use crate::replacement::has_got_snapshot;
-use crate::support::mixed::Cluster;
+use crate::support::cluster::Cluster;
 use crate::support::process::Program::{self, Etcd, Stele};
 use crate::support::process::Settings;
 use crate::support::requests::{get_request, put_request};
@@ -36,11 +36,10 @@ async fn a_cluster_is_founded_by_both_kinds() {
         [Stele, Stele, Etcd],
     ] {
         println!("{programs:?}");
-        let mut cluster = Cluster::start_with(&programs, settings(), |number, settings| {
+        let mut cluster = Cluster::start_with(&programs, settings(), |number, server| {
             if number > 0 {
-                settings
-                    .arguments
-                    .extend(SLOW_TO_CAMPAIGN.map(String::from));
+                let flags = SLOW_TO_CAMPAIGN.map(String::from);
+                server.settings_mut().arguments.extend(flags);
             }
         })
         .await;

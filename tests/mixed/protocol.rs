@@ -5,7 +5,7 @@ use crate::accounts::{assert_tokens_are_shared, enable_auth};
 use crate::forwarding::assert_leases_are_forwarded;
 use crate::membership::{assert_writes_are_read, fill_log};
 use crate::replacement::has_got_snapshot;
-use crate::support::mixed::Cluster;
+use crate::support::cluster::Cluster;
 use crate::support::process::Program::Stele;
 use crate::{hasty_settings, with_short_log};
 

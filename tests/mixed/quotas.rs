@@ -10,10 +10,11 @@ use crate::hasty_settings;
 use crate::in_place::start_as;
 use crate::membership::assert_writes_are_read;
 use crate::replacement::has_got_snapshot;
-use crate::support::agreement::{printed, run_stele};
-use crate::support::mixed::{Cluster, Wait};
+use crate::support::cluster::Cluster;
+use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::Program::{Etcd, Stele};
 use crate::support::requests::put_request;
+use crate::support::wait::Wait;
 
 const REFUSAL: &str = "not every member supports quotas";
 
@@ -47,7 +48,7 @@ async fn etcd_cannot_join_while_there_are_quotas() {
     run_until_it_succeeds(&cluster, SET).await;
     let learner = cluster.reserve();
     cluster.add_learner(learner, 0).await;
-    cluster.spawn_learner(learner, Etcd);
+    cluster.spawn_added(learner, Etcd);
     // Without quotas, etcd joins within a second or two.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     assert!(!cluster.serves(learner).await, "etcd has joined");

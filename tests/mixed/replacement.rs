@@ -1,7 +1,7 @@
 //! Moves a cluster from etcd to stele and back, one member at a time and under load.
 
 use crate::load::Load;
-use crate::support::mixed::Cluster;
+use crate::support::cluster::Cluster;
 use crate::support::process::Program::{self, Etcd, Stele};
 use crate::support::process::Settings;
 use crate::support::settings::{is_set, setting};

@@ -6,10 +6,10 @@ use stele::proto::client::etcdserverpb::StatusRequest;
 
 use crate::load::Load;
 use crate::load::leases::Lease;
-use crate::support::mixed::Cluster;
+use crate::support::cluster::Cluster;
 use crate::support::process::Program::{Etcd, Stele};
-use crate::support::rpc::PATIENCE;
 use crate::support::settings::setting;
+use crate::support::wait::PATIENCE;
 
 /// How long each member leads. A change of leader extends all leases, so this must be long enough
 /// for the clients' leases to expire under one leader.

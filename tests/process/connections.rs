@@ -8,10 +8,10 @@ use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 
 use crate::frames::{self, ACK, DATA, END_STREAM, GOAWAY, HEADERS, PING, frame};
-use crate::support::certified;
-use crate::support::mixed::Wait;
+use crate::support::client::certified;
 use crate::support::ports::free_port;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::wait::Wait;
 use crate::support::web::fetch;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -25,7 +25,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(30);
 #[tokio::test]
 async fn a_status_needs_no_window() {
     let server = Server::start(Settings::new(Program::Stele)).await;
-    server.clients().put("a", vec![b'v'; 100_000]).await;
+    server.client().put("a", vec![b'v'; 100_000]).await;
     let mut window = 1 << 20;
     // The second response fills its window exactly.
     for _ in 0..2 {

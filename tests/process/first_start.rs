@@ -25,7 +25,7 @@ fn shell(dir: &Path, line: &str) -> (i32, String) {
 async fn snapshot() -> Vec<u8> {
     let server = Server::start(Settings::new(Program::Stele)).await;
     let put = put_request(&"moved".into(), &"yes".into(), 0);
-    server.clients().kv.put(put).await.unwrap();
+    server.client().call(put).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let save = format!("stele snapshot save db --endpoints {}", server.url());
     assert_eq!(shell(dir.path(), &save).0, 0);

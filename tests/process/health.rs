@@ -40,7 +40,7 @@ async fn the_exit_code_follows_the_members_health() {
     );
 
     let put = put_request(&"over".into(), &"the quota".into(), 0);
-    server.clients().kv.put(put).await.unwrap_err();
+    server.client().call(put).await.unwrap_err();
     let (code, text) = check(&server, &[]);
     assert!(code == 1 && text.contains("unhealthy (503"), "{text}");
 }

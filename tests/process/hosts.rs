@@ -25,7 +25,7 @@ fn preloading(source: &str) -> (Settings, TempDir) {
 
 #[tokio::test]
 async fn the_memory_limit_holds_with_many_cores() {
-    const LIMIT_KIB: usize = 512 << 10;
+    const LIMIT_KIB: u64 = 512 << 10;
     let (settings, _dir) = preloading("tests/process/many_cores.c");
     let limit = format!("--stele-memory-bytes={}", LIMIT_KIB << 10);
     let server = Server::start(settings.argument(&limit)).await;
@@ -33,8 +33,8 @@ async fn the_memory_limit_holds_with_many_cores() {
     let request = txn_request(vec![RequestOp::default(); 700_000]);
     let mut calls = JoinSet::new();
     for _ in 0..8 {
-        let (mut kv, request) = (server.clients().kv, request.clone());
-        calls.spawn(async move { kv.txn(request).await.unwrap_err() });
+        let (client, request) = (server.client(), request.clone());
+        calls.spawn(async move { client.call(request).await.unwrap_err() });
     }
     for refusal in calls.join_all().await {
         assert!(
@@ -42,26 +42,22 @@ async fn the_memory_limit_holds_with_many_cores() {
             "{refusal}"
         );
     }
-    let status = format!("/proc/{}/status", server.process_id().unwrap());
-    let status = std::fs::read_to_string(status).unwrap();
-    let peak = status.split_once("VmHWM:").unwrap().1;
-    let peak_kib: usize = peak.split_whitespace().next().unwrap().parse().unwrap();
+    let peak_kib = server.process_status("VmHWM").unwrap();
     assert!(peak_kib < LIMIT_KIB, "the server has used {peak_kib} KiB");
 }
 
 /// Writes 8 MiB and lists them. Returns the last revision.
 async fn read_long_list(server: &Server) -> i64 {
-    let clients = server.clients();
+    let client = server.client();
     let mut revision = 0;
     for number in 0..8 {
-        revision = clients.put(format!("k{number}"), vec![0; 1 << 20]).await;
+        revision = client.put(format!("k{number}"), vec![0; 1 << 20]).await;
     }
     let everything = RangeRequest {
         range_end: "l".into(),
         ..get_request("k")
     };
-    let mut kv = clients.kv.clone().max_decoding_message_size(usize::MAX);
-    assert_eq!(kv.range(everything).await.unwrap().into_inner().count, 8);
+    assert_eq!(client.call(everything).await.unwrap().count, 8);
     revision
 }
 
@@ -86,15 +82,14 @@ async fn a_filter_that_kills_for_changing_priorities_spares_the_server() {
     let (settings, _dir) = preloading("tests/process/filter.c");
     let mut server = Server::start(settings).await;
     let revision = read_long_list(&server).await;
-    let mut clients = server.clients();
+    let client = server.client();
     let physical = true;
     let compaction = CompactionRequest { revision, physical };
-    clients.kv.compact(compaction).await.unwrap();
-    let maintenance = &mut clients.maintenance;
-    maintenance.defragment(DefragmentRequest {}).await.unwrap();
-    let mut snapshot = maintenance.snapshot(SnapshotRequest {}).await.unwrap();
-    while snapshot.get_mut().message().await.unwrap().is_some() {}
-    drop((clients, snapshot));
+    client.call(compaction).await.unwrap();
+    client.call(DefragmentRequest {}).await.unwrap();
+    let mut snapshot = client.stream(SnapshotRequest {}).await.unwrap();
+    while snapshot.message().await.unwrap().is_some() {}
+    drop((client, snapshot));
     server.signal("TERM");
     let status = server.wait_for_exit().await.expect("the server stops");
     // SIGSYS is signal 31.

@@ -5,8 +5,9 @@ use stele::proto::client::etcdserverpb::{StatusRequest, WatchCreateRequest, Watc
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Status};
 
-use crate::support::mixed::Wait;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::wait::Wait;
 
 /// Opens a watch stream that requires a leader, and waits for its first response or its error.
 async fn watch_with_leader(member: &Server, request: Option<WatchRequest>) -> Result<(), Status> {
@@ -15,7 +16,7 @@ async fn watch_with_leader(member: &Server, request: Option<WatchRequest>) -> Re
     request
         .metadata_mut()
         .insert("hasleader", "true".parse().unwrap());
-    let mut responses = member.clients().watch.watch(request).await?.into_inner();
+    let mut responses = member.client().watch().watch(request).await?.into_inner();
     responses
         .message()
         .await
@@ -24,7 +25,8 @@ async fn watch_with_leader(member: &Server, request: Option<WatchRequest>) -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_is_accepted_as_soon_as_the_leader_is_back() {
-    let mut members = Server::start_cluster(&Settings::new(Program::Stele), 2).await;
+    let mut cluster = Cluster::start(&[Program::Stele; 2], Settings::new(Program::Stele)).await;
+    let members = &mut cluster.servers;
     // This stream sends no request, so it gets no response. It ends with an error once the member
     // notices that it has no leader.
     members[1].kill();
@@ -33,16 +35,15 @@ async fn a_stream_is_accepted_as_soon_as_the_leader_is_back() {
 
     members[1].spawn();
     let wait = Wait::until("there is a leader");
-    loop {
-        let status = members[0]
-            .clients()
-            .maintenance
-            .status(StatusRequest {})
-            .await;
-        match status.unwrap().into_inner().leader {
-            0 => wait.again("no leader").await,
-            _ => break,
-        }
+    while members[0]
+        .client()
+        .call(StatusRequest {})
+        .await
+        .unwrap()
+        .leader
+        == 0
+    {
+        wait.again("no leader").await;
     }
     let request_union = Some(CreateRequest(WatchCreateRequest::default()));
     watch_with_leader(&members[0], Some(WatchRequest { request_union }))

@@ -23,9 +23,10 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::support::client::Clients;
+use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{delete_request, get_request, put_request};
+use crate::support::wait::Wait;
 use crate::support::web::fetch;
 
 const DIFFERENCES: &str = include_str!("../data/differences.tsv");
@@ -91,14 +92,14 @@ async fn compare() -> BTreeSet<String> {
     drop(etcd);
     assert!(there.len() > 500, "etcd shows {} series", there.len());
     let stele = loaded(Program::Stele).await;
-    let settling = async {
-        while !lacking(&there, &scrape(&stele).await).is_empty() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+    let wait = Wait::until("no series is lacking").within(LATENESS);
+    let wait = wait.every_ms(100);
+    loop {
+        let lacks = lacking(&there, &scrape(&stele).await);
+        if lacks.is_empty() || wait.try_again(()).await.is_err() {
+            return lacks;
         }
-    };
-    // Ignore a timeout here. The final scrape below reports any remaining differences.
-    let _ = tokio::time::timeout(LATENESS, settling).await;
-    lacking(&there, &scrape(&stele).await)
+    }
 }
 
 /// Starts a server and runs the load against it.
@@ -216,11 +217,11 @@ fn shown(name: &str, labels: &str) -> String {
 
 /// Makes each common kind of call.
 async fn load(server: &Server) -> Result<(), Status> {
-    let mut clients = server.clients();
-    keys(&mut clients).await?;
-    watches(&mut clients).await?;
-    leases(&mut clients).await?;
-    maintenance(&mut clients).await?;
+    let client = server.client();
+    keys(&client).await?;
+    watches(&client).await?;
+    leases(&client).await?;
+    maintenance(&client).await?;
     for path in ["/health", "/livez", "/readyz", "/metrics", "/version"] {
         fetch(&server.address(), "GET", path).await?;
     }
@@ -231,17 +232,16 @@ fn put(key: &str) -> PutRequest {
     put_request(&key.to_owned().into(), &"value".into(), 0)
 }
 
-async fn keys(clients: &mut Clients) -> Result<(), Status> {
-    let kv = &mut clients.kv;
+async fn keys(client: &Client) -> Result<(), Status> {
     for key in ["a", "b", "a", "a"] {
-        kv.put(put(key)).await?;
+        client.call(put(key)).await?;
     }
-    kv.range(get_request("a")).await?;
+    client.call(get_request("a")).await?;
     let serializable = RangeRequest {
         serializable: true,
         ..get_request("a")
     };
-    kv.range(serializable).await?;
+    client.call(serializable).await?;
     let is_there = Compare {
         result: CompareResult::Greater.into(),
         target: CompareTarget::Version.into(),
@@ -260,23 +260,23 @@ async fn keys(clients: &mut Clients) -> Result<(), Status> {
             success,
             failure: Vec::new(),
         };
-        kv.txn(request).await?;
+        client.call(request).await?;
     }
     let delete = delete_request(&"b".into(), &"".into());
-    kv.delete_range(delete).await?;
+    client.call(delete).await?;
     let compaction = CompactionRequest {
         revision: 4,
         physical: true,
     };
-    kv.compact(compaction).await?;
-    match kv.compact(compaction).await {
+    client.call(compaction).await?;
+    match client.call(compaction).await {
         Err(status) if status.code() == Code::OutOfRange => Ok(()),
         other => Err(Status::internal(format!("compacted twice: {other:?}"))),
     }
 }
 
 /// Runs one watch that receives an event, and another that starts at a compacted revision.
-async fn watches(clients: &mut Clients) -> Result<(), Status> {
+async fn watches(client: &Client) -> Result<(), Status> {
     let (requests, receiver) = mpsc::channel(4);
     let send = async |request: RequestUnion| {
         let request = WatchRequest {
@@ -293,10 +293,10 @@ async fn watches(clients: &mut Clients) -> Result<(), Status> {
         })
     };
     send(create(0)).await?;
-    let answers = clients.watch.watch(ReceiverStream::new(receiver)).await?;
+    let answers = client.watch().watch(ReceiverStream::new(receiver)).await?;
     let mut answers = answers.into_inner();
     until(&mut answers, |answer| answer.created).await?;
-    clients.kv.put(put("w")).await?;
+    client.call(put("w")).await?;
     until(&mut answers, |answer| !answer.events.is_empty()).await?;
     let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
     send(progress).await?;
@@ -320,44 +320,40 @@ async fn until(
     Err(Status::internal("the stream has ended"))
 }
 
-async fn leases(clients: &mut Clients) -> Result<(), Status> {
-    let (kv, lease) = (&mut clients.kv, &mut clients.lease);
+async fn leases(client: &Client) -> Result<(), Status> {
     // The first lease gets the minimum TTL and expires.
     let grant = |ttl| LeaseGrantRequest { ttl, id: 0 };
-    let expiring = lease.lease_grant(grant(1)).await?;
-    let id = lease.lease_grant(grant(60)).await?.into_inner().id;
+    let expiring = client.call(grant(1)).await?;
+    let id = client.call(grant(60)).await?.id;
     let attached = PutRequest {
-        lease: expiring.into_inner().id,
+        lease: expiring.id,
         ..put("expiring")
     };
-    kv.put(attached).await?;
-    let renewals = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
-    let mut renewed = lease.lease_keep_alive(renewals).await?.into_inner();
-    renewed.next().await.transpose()?;
+    client.call(attached).await?;
+    client.call(LeaseKeepAliveRequest { id }).await?;
     let question = LeaseTimeToLiveRequest { id, keys: true };
-    lease.lease_time_to_live(question).await?;
-    lease.lease_leases(LeaseLeasesRequest {}).await?;
-    lease.lease_revoke(LeaseRevokeRequest { id }).await?;
-    while kv.range(get_request("expiring")).await?.into_inner().count > 0 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    client.call(question).await?;
+    client.call(LeaseLeasesRequest {}).await?;
+    client.call(LeaseRevokeRequest { id }).await?;
+    let wait = Wait::until("the lease has expired").every_ms(50);
+    while let Some(pair) = client.call(get_request("expiring")).await?.kvs.pop() {
+        wait.again(pair).await;
     }
     Ok(())
 }
 
-async fn maintenance(clients: &mut Clients) -> Result<(), Status> {
-    let maintenance = &mut clients.maintenance;
-    maintenance.status(StatusRequest {}).await?;
-    maintenance.hash(HashRequest {}).await?;
+async fn maintenance(client: &Client) -> Result<(), Status> {
+    client.call(StatusRequest {}).await?;
+    client.call(HashRequest {}).await?;
     let hash = HashKvRequest { revision: 0 };
-    maintenance.hash_kv(hash).await?;
-    maintenance.alarm(AlarmRequest::default()).await?;
-    maintenance.defragment(DefragmentRequest {}).await?;
-    let snapshot = maintenance.snapshot(SnapshotRequest {}).await?;
-    let mut parts = snapshot.into_inner();
+    client.call(hash).await?;
+    client.call(AlarmRequest::default()).await?;
+    client.call(DefragmentRequest {}).await?;
+    let mut parts = client.stream(SnapshotRequest {}).await?;
     while let Some(part) = parts.next().await {
         part?;
     }
     let list = MemberListRequest { linearizable: true };
-    clients.cluster.member_list(list).await?;
+    client.call(list).await?;
     Ok(())
 }

@@ -24,7 +24,7 @@ fn stele(server: &Server, line: &str) -> Result<String, String> {
 
 async fn put(server: &Server, key: &'static str) -> tonic::Result<()> {
     let request = put_request(&key.into(), &"value".into(), 0);
-    server.clients().kv.put(request).await.map(drop)
+    server.client().call(request).await.map(drop)
 }
 
 async fn http(server: &Server, method: &str, path: &str, body: String) -> String {
@@ -57,7 +57,7 @@ async fn a_quota_refuses_only_its_prefix_and_survives_a_kill_and_a_restore() {
     assert!(refused.message().starts_with(text), "{refused}");
     put(&server, "/b/1").await.unwrap();
     let delete = delete_request(&"/a/1".into(), &"".into());
-    server.clients().kv.delete_range(delete).await.unwrap();
+    server.client().call(delete).await.unwrap();
     put(&server, "/a/3").await.unwrap();
 
     let list = "KEYS MAX KEYS BYTES MAX BYTES PREFIX\n2 2 18 B 2.0 GB /a/\n";

@@ -4,11 +4,12 @@
 use std::os::unix::fs::FileTypeExt as _;
 use std::process::Command;
 
-use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use tokio::net::UnixStream;
 
+use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::get_request;
+use crate::support::wait::Wait;
 
 /// Kubernetes' integration tests put the socket and other files into the new data directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -40,6 +41,7 @@ async fn the_client_socket_may_be_in_a_new_data_directory() {
 }
 
 async fn wait_for_answer(server: &mut Server, socket: &std::path::Path) {
+    let wait = Wait::until("the socket serves");
     loop {
         assert!(server.is_running(), "{}", server.log_tail());
         let socket = socket.to_owned();
@@ -52,11 +54,10 @@ async fn wait_for_answer(server: &mut Server, socket: &std::path::Path) {
         });
         let endpoint = tonic::transport::Endpoint::from_static("http://localhost");
         let channel = endpoint.connect_with_connector_lazy(connector);
-        let mut kv = KvClient::new(channel);
-        if kv.range(get_request("key")).await.is_ok() {
-            return;
+        match Client::on(channel).call(get_request("key")).await {
+            Ok(_) => return,
+            Err(status) => wait.again(status).await,
         }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }
 

@@ -11,10 +11,12 @@ use stele::proto::client::etcdserverpb::{DefragmentRequest, StatusRequest, Statu
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use crate::support::client::Clients;
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
 use crate::support::settings::setting;
+use crate::support::wait::Wait;
 
 const CLIENTS: u32 = 64;
 
@@ -40,10 +42,11 @@ fn subject() -> Program {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_stops_finishes_the_calls_of_its_clients() {
-    let mut members = Server::start_cluster(&Settings::new(subject()), 3).await;
+    let mut cluster = Cluster::start(&[subject(); 3], Settings::new(subject())).await;
+    let members = &mut cluster.servers;
     for turn in 0..setting("STELE_PROCESS_STOPS", 3) {
         let number = turn % members.len();
-        let outcome = stop_undisturbed(&mut members, number).await;
+        let outcome = stop_undisturbed(members, number).await;
         assert!(outcome.cut.is_empty(), "{:#?}", outcome.cut);
     }
 }
@@ -71,10 +74,11 @@ async fn stop_undisturbed(members: &mut [Server], number: usize) -> Outcome {
 
 /// Waits until the member knows a leader, and returns its status.
 async fn status(member: &Server) -> StatusResponse {
+    let wait = Wait::until("the member knows a leader");
     loop {
-        match member.clients().maintenance.status(StatusRequest {}).await {
-            Ok(response) if response.get_ref().leader != 0 => return response.into_inner(),
-            _ => tokio::time::sleep(Duration::from_millis(20)).await,
+        match member.client().call(StatusRequest {}).await {
+            Ok(status) if status.leader != 0 => return status,
+            other => wait.again(other).await,
         }
     }
 }
@@ -83,15 +87,15 @@ async fn status(member: &Server) -> StatusResponse {
 async fn stop_under_load(member: &mut Server) -> Outcome {
     let is_stopping = Arc::new(AtomicBool::new(false));
     let warm = Arc::new(Semaphore::new(0));
-    let clients: Vec<_> = (0..CLIENTS)
+    let writers: Vec<_> = (0..CLIENTS)
         .map(|number| {
-            let client = Client {
+            let writer = Writer {
                 number,
-                clients: member.clients(),
+                client: member.client(),
                 is_stopping: is_stopping.clone(),
                 warm: warm.clone(),
             };
-            tokio::spawn(client.run())
+            tokio::spawn(writer.run())
         })
         .collect();
     let all_warm = warm.acquire_many(CLIENTS).await;
@@ -101,8 +105,8 @@ async fn stop_under_load(member: &mut Server) -> Outcome {
     member.signal("TERM");
     member.stop().await;
     let mut all = Outcome::default();
-    for client in clients {
-        let outcome = client.await.expect("a client does not panic");
+    for writer in writers {
+        let outcome = writer.await.expect("a writer does not panic");
         all.answered += outcome.answered;
         all.unsent += outcome.unsent;
         all.cut.extend(outcome.cut);
@@ -111,25 +115,25 @@ async fn stop_under_load(member: &mut Server) -> Outcome {
     all
 }
 
-struct Client {
+struct Writer {
     number: u32,
-    clients: Clients,
+    client: Client,
     is_stopping: Arc<AtomicBool>,
     /// The client adds a permit to this semaphore once it has warmed up.
     warm: Arc<Semaphore>,
 }
 
-impl Client {
+impl Writer {
     /// Sends calls until one of them gets no response while the member is stopping. Failures before
     /// the stop are ignored.
-    async fn run(mut self) -> Outcome {
+    async fn run(self) -> Outcome {
         let mut outcome = Outcome::default();
         let mut answers = 0;
         loop {
             let key = format!("client{}", self.number).into();
             let request = put_request(&key, &vec![b'v'; 100].into(), 0);
             let began = Instant::now();
-            let answer = self.clients.kv.put(request).await;
+            let answer = self.client.kv().put(request).await;
             if answer.is_ok() {
                 answers += 1;
                 if answers == WARM_UP {
@@ -181,21 +185,47 @@ fn is_unsent(status: &Status) -> bool {
     UNSENT.iter().any(|text| causes.contains(text))
 }
 
-/// The process must stop RocksDB's background work before it exits.
+/// The process must stop RocksDB's background work before it exits. If the defragmentation ends
+/// before the signal arrives, the test tries again with more data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stop_ends_a_defragmentation() {
-    let mut server = Server::start(Settings::new(Program::Stele)).await;
-    for round in 0..2 {
-        let mut clients = server.clients();
-        for key in 0..100_u32 {
-            let value = vec![b'v'; 20_000 + round];
-            clients.put(format!("key{}", key % 50), value).await;
+    const MAX_MIB: usize = 512;
+    let mut server = Server::start(Settings::new(Program::Stele).log_level("info")).await;
+    let (mut mib, mut interruptions) = (16, 0);
+    while interruptions < 2 {
+        assert!(mib <= MAX_MIB, "each defragmentation ends before the stop");
+        let client = server.client();
+        for number in 0..2 * mib {
+            let mut noise = vec![0; 512 << 10];
+            rand::fill(&mut noise[..]);
+            client.put(format!("key/{}", number % mib), noise).await;
         }
-        let defragment = DefragmentRequest {};
-        clients.maintenance.defragment(defragment).await.unwrap();
-        server.stop().await;
+        let was_running = stop_while_defragmenting(&mut server).await;
         server.restart().await;
+        assert_eq!(server.client().count("key", 0).await, mib);
+        match was_running {
+            true => interruptions += 1,
+            false => mib *= 2,
+        }
     }
+}
+
+/// Starts a defragmentation and stops the server. Returns whether the log shows that the
+/// defragmentation was still running when the server began to stop.
+async fn stop_while_defragmenting(server: &mut Server) -> bool {
+    let path = server.log_path();
+    let log = || std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, "").unwrap();
+    server.client().call(DefragmentRequest {}).await.unwrap();
+    let wait = Wait::until("the defragmentation has started").every_ms(1);
+    while !log().contains("defragmentation started") {
+        wait.again(log()).await;
+    }
+    server.stop().await;
+    let log = log();
+    let (before, _) = log.split_once(r#""msg":"stopping""#).expect(&log);
+    // The second such line reports that it has finished or failed.
+    before.matches(r#""msg":"defragmentation "#).count() == 1
 }
 
 /// The default action of these signals would kill the process.
@@ -204,6 +234,6 @@ async fn user_signals_are_ignored() {
     let mut server = Server::start(Settings::new(subject())).await;
     server.signal("USR1");
     server.signal("USR2");
-    server.clients().put("key", "").await;
+    server.client().put("key", "").await;
     server.stop().await;
 }

@@ -5,7 +5,7 @@
 //! that the member saw its clock jump. Each jump causes a log line, because members ping each other
 //! and warn if their clocks differ.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,8 @@ use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::compiler::compile;
+use crate::support::process::Server;
+use crate::support::wait::Wait;
 
 /// Compiles the preload library and returns its path.
 fn library() -> &'static Path {
@@ -22,48 +24,50 @@ fn library() -> &'static Path {
 
 /// One member's clock, which persists across restarts.
 pub struct WallClock {
-    offset: File,
+    /// The file that holds the offset.
     path: PathBuf,
     log: PathBuf,
 }
 
 impl WallClock {
-    /// Creates the clock before the member starts. `log` is the member's log file.
-    pub fn create(log: PathBuf) -> io::Result<WallClock> {
-        let path = log.with_file_name("clock");
-        let offset = OpenOptions::new()
-            .create(true)
-            .truncate(true)
-            .write(true)
-            .open(&path)?;
-        let clock = WallClock { offset, path, log };
-        clock.set(0)?;
-        Ok(clock)
+    /// Gives a member its own clock. The member must not have started yet.
+    pub fn install(server: &mut Server) -> io::Result<()> {
+        let path = WallClock::of(server).path;
+        std::fs::write(&path, 0_i64.to_ne_bytes())?;
+        let variables = [("LD_PRELOAD", library()), ("STELE_TEST_CLOCK", &path)];
+        let variables = variables.map(|(name, path)| (name.into(), path.display().to_string()));
+        server.settings_mut().environment.extend(variables);
+        Ok(())
     }
 
-    /// The environment variables that activate the clock.
-    pub fn environment(&self) -> [(String, String); 2] {
-        let text = |path: &Path| path.to_str().expect("a path of our own making").to_owned();
-        [
-            ("LD_PRELOAD".to_owned(), text(library())),
-            ("STELE_TEST_CLOCK".to_owned(), text(&self.path)),
-        ]
+    pub fn of(server: &Server) -> WallClock {
+        let log = server.log_path();
+        let path = log.with_file_name("clock");
+        WallClock { path, log }
     }
 
     /// Sets the offset from the machine's clock. Writes in place, because the file is memory-mapped
     /// by the member.
-    pub fn set(&self, seconds: i64) -> io::Result<()> {
-        self.offset.write_all_at(&seconds.to_ne_bytes(), 0)
+    pub fn set(&self, seconds: i64) {
+        let file = File::options().write(true).open(&self.path);
+        let file = file.expect("the plan has clocks");
+        file.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
     }
 
-    /// The current length of the member's log.
-    pub fn log_end(&self) -> io::Result<u64> {
-        Ok(std::fs::metadata(&self.log)?.len())
+    /// Sets the offset, and waits until the member has seen the new time.
+    pub async fn jump(&self, seconds: i64) {
+        const TOLERANCE_SECONDS: u64 = 5;
+        let place = std::fs::metadata(&self.log).expect("there is a log").len();
+        self.set(seconds);
+        let wait = Wait::until("the member logs its new time");
+        while !self.is_seen(place, seconds, TOLERANCE_SECONDS).unwrap() {
+            wait.again(seconds).await;
+        }
     }
 
     /// Whether the member has logged a line whose timestamp is shifted by `seconds`, give or take
     /// `tolerance_seconds`. `place` is the byte offset in the log at which the search starts.
-    pub fn is_seen(&self, place: u64, seconds: i64, tolerance_seconds: u64) -> io::Result<bool> {
+    fn is_seen(&self, place: u64, seconds: i64, tolerance_seconds: u64) -> io::Result<bool> {
         let mut log = File::open(&self.log)?;
         log.seek(SeekFrom::Start(place))?;
         let mut text = Vec::new();

@@ -3,16 +3,21 @@
 //! Each fault ends with a repair, after which every member serves again. [`Fault::JumpClock`]
 //! changes only one member's clock ([`crate::clock`]), never the machine's.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use stele::proto::client::etcdserverpb::MoveLeaderRequest;
+use stele::proto::client::etcdserverpb::{
+    LeaseGrantRequest, LeaseTimeToLiveRequest, MoveLeaderRequest,
+};
 
-use crate::cluster::Cluster;
+use crate::clock::WallClock;
 use crate::plan::Plan;
-use crate::proxy::Mode;
+use crate::support::cluster::Cluster;
+use crate::support::process::Server;
+use crate::support::proxy::Mode;
+use crate::support::wait::Wait;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -123,7 +128,7 @@ impl Fault {
 /// Chooses the member that a fault will hit.
 pub async fn victim(fault: Fault, cluster: &Cluster, random: &mut StdRng) -> usize {
     let leader = cluster.leader().await;
-    let mut others = cluster.present();
+    let mut others = cluster.voters();
     others.retain(|number| *number != leader);
     if fault.is_of_leader() {
         leader
@@ -135,26 +140,31 @@ pub async fn victim(fault: Fault, cluster: &Cluster, random: &mut StdRng) -> usi
     }
 }
 
-/// Injects a fault and then repairs it.
-pub async fn inject(fault: Fault, victim: usize, cluster: &mut Cluster, random: &mut StdRng) {
-    let timeout = cluster.election_timeout;
+/// Injects a fault and then repairs it. `timeout` is the election timeout.
+pub async fn inject(
+    fault: Fault,
+    victim: usize,
+    cluster: &mut Cluster,
+    timeout: Duration,
+    random: &mut StdRng,
+) {
     let time = timeout.mul_f64(random.random_range(2.0..6.0));
     match fault {
         Fault::KillLeader | Fault::KillFollower => {
-            cluster.server(victim).kill();
+            cluster.servers[victim].kill();
             tokio::time::sleep(time).await;
-            cluster.spawn(victim, None);
+            cluster.servers[victim].spawn();
         }
         Fault::KillAll => cluster.restart_all().await,
         Fault::TerminateLeader => {
-            cluster.server(victim).terminate().await;
+            cluster.servers[victim].terminate().await;
             tokio::time::sleep(time).await;
-            cluster.spawn(victim, None);
+            cluster.servers[victim].spawn();
         }
         Fault::PauseLeader | Fault::PauseFollower => {
-            cluster.server(victim).pause();
+            cluster.servers[victim].pause();
             tokio::time::sleep(time).await;
-            cluster.server(victim).resume();
+            cluster.servers[victim].resume();
         }
         Fault::LoseLeader | Fault::LoseFollower => {
             links(cluster, victim, Mode::Hold, Mode::Hold, time).await;
@@ -168,10 +178,10 @@ pub async fn inject(fault: Fault, victim: usize, cluster: &mut Cluster, random: 
         Fault::DeafLeader | Fault::DeafFollower => {
             links(cluster, victim, Mode::Pass, Mode::Hold, time).await;
         }
-        Fault::Flap => flap(cluster, random).await,
+        Fault::Flap => flap(cluster, timeout, random).await,
         Fault::Delay => {
             let delay = Mode::Delay(timeout.mul_f64(random.random_range(0.02..0.15)));
-            for number in cluster.present() {
+            for number in cluster.voters() {
                 cluster.set_links(number, delay, delay);
             }
             tokio::time::sleep(time).await;
@@ -179,16 +189,16 @@ pub async fn inject(fault: Fault, victim: usize, cluster: &mut Cluster, random: 
         }
         Fault::MoveLeader => move_leader(cluster, victim).await,
         Fault::ReplaceLeader | Fault::ReplaceFollower => {
-            cluster.remove(victim).await;
+            remove(cluster, victim).await;
             tokio::time::sleep(time).await;
-            cluster.add(victim).await;
+            cluster.join_as_voter(victim, cluster.voters()[0]).await;
         }
         Fault::ShrinkAndGrow => shrink_and_grow(cluster, random, time).await,
         Fault::SlowDisk => slow_disk(cluster, victim, time).await,
-        Fault::StallDisk => stall_disk(cluster, victim, time).await,
-        Fault::JumpClock => jump_clock(cluster, victim, random, time).await,
+        Fault::StallDisk => stall_disk(cluster, victim, 4 * timeout, time).await,
+        Fault::JumpClock => jump_clock(&cluster.servers[victim], random, time).await,
     }
-    for number in cluster.present() {
+    for number in cluster.voters() {
         cluster.wait_until_ready(number).await;
     }
     cluster.assert_running();
@@ -200,9 +210,9 @@ async fn links(cluster: &Cluster, victim: usize, outgoing: Mode, incoming: Mode,
     cluster.network.heal();
 }
 
-async fn flap(cluster: &Cluster, random: &mut StdRng) {
+async fn flap(cluster: &Cluster, timeout: Duration, random: &mut StdRng) {
     const CHANGES: usize = 15;
-    let present = cluster.present();
+    let present = cluster.voters();
     for _ in 0..CHANGES {
         for from in &present {
             let mode = match random.random_range(0..4) {
@@ -215,7 +225,7 @@ async fn flap(cluster: &Cluster, random: &mut StdRng) {
                 cluster.network.set(*from, *to, mode);
             }
         }
-        let pause = cluster.election_timeout.mul_f64(random.random());
+        let pause = timeout.mul_f64(random.random());
         tokio::time::sleep(pause).await;
     }
     cluster.network.heal();
@@ -224,37 +234,42 @@ async fn flap(cluster: &Cluster, random: &mut StdRng) {
 /// Requests a leader transfer. A refusal is acceptable, because the follower may be lagging.
 async fn move_leader(cluster: &Cluster, to: usize) {
     let leader = cluster.leader().await;
-    let Some(target_id) = cluster.id_of(to, leader).await.filter(|_| to != leader) else {
+    if to == leader {
         return;
-    };
-    let request = MoveLeaderRequest { target_id };
-    if let Err(status) = cluster
-        .clients(leader)
-        .maintenance
-        .move_leader(request)
-        .await
-    {
+    }
+    let client = cluster.servers[leader].client();
+    let target_id = cluster.id(to, &client).await;
+    if let Err(status) = client.call(MoveLeaderRequest { target_id }).await {
         println!("  leadership stays: {}", status.message());
     }
 }
 
+/// Removes a member and stops it.
+async fn remove(cluster: &mut Cluster, number: usize) {
+    let other = cluster.voters().into_iter().find(|other| *other != number);
+    cluster
+        .remove(number, other.expect("there is another member"))
+        .await;
+    // Kill the process, because it exits by itself only if it has learned of its removal.
+    cluster.servers[number].kill();
+}
+
 async fn shrink_and_grow(cluster: &mut Cluster, random: &mut StdRng, time: Duration) {
     let mut removed = Vec::new();
-    while cluster.present().len() > 1 {
-        let present = cluster.present();
+    while cluster.voters().len() > 1 {
+        let present = cluster.voters();
         let number = *present.choose(random).expect("some are present");
-        cluster.remove(number).await;
+        remove(cluster, number).await;
         removed.push(number);
     }
     tokio::time::sleep(time).await;
     for number in removed {
-        cluster.add(number).await;
+        cluster.join_as_voter(number, cluster.voters()[0]).await;
     }
 }
 
 /// Makes the victim the leader, with a failpoint that stalls 1% of its log writes.
-async fn stall_disk(cluster: &mut Cluster, victim: usize, time: Duration) {
-    let stall = 4 * cluster.election_timeout;
+async fn stall_disk(cluster: &mut Cluster, victim: usize, stall: Duration, time: Duration) {
     let point = format!("raft_before_save=1%sleep({})", stall.as_millis());
     cluster.restart(victim, Some(&point)).await;
     move_leader(cluster, victim).await;
@@ -270,21 +285,49 @@ async fn slow_disk(cluster: &mut Cluster, victim: usize, time: Duration) {
     }
 }
 
-async fn jump_clock(cluster: &Cluster, victim: usize, random: &mut StdRng, time: Duration) {
+async fn jump_clock(victim: &Server, random: &mut StdRng, time: Duration) {
     const JUMPS: usize = 2;
     const SECONDS: std::ops::Range<i64> = 60..12 * 3_600;
+    let clock = WallClock::of(victim);
     for _ in 0..JUMPS {
         let ahead = random.random_range(SECONDS);
         let ahead = if random.random() { ahead } else { -ahead };
         println!("    {ahead} s ahead");
         // Grant one lease while the clock jumps, and another after the member has seen the new
         // time.
-        tokio::join!(
-            cluster.outlive_lease(victim),
-            cluster.jump_clock(victim, ahead)
-        );
-        cluster.outlive_lease(victim).await;
+        tokio::join!(outlive_lease(victim), clock.jump(ahead));
+        outlive_lease(victim).await;
         tokio::time::sleep(time).await;
     }
-    cluster.clock(victim).set(0).unwrap();
+    clock.set(0);
+}
+
+/// Grants a short lease through a member and checks that it expires, but not early.
+async fn outlive_lease(member: &Server) {
+    let wait = Wait::until("a lease is granted");
+    let (granted, lease) = loop {
+        let granted = Instant::now();
+        match member
+            .client()
+            .call(LeaseGrantRequest { ttl: 1, id: 0 })
+            .await
+        {
+            Ok(lease) => break (granted, lease),
+            Err(status) => wait.again(status).await,
+        }
+    };
+    let (wait, id, keys) = (Wait::until("the lease expires"), lease.id, false);
+    loop {
+        match member
+            .client()
+            .call(LeaseTimeToLiveRequest { id, keys })
+            .await
+        {
+            Ok(reply) if reply.ttl == -1 => break,
+            other => wait.again(other).await,
+        }
+    }
+    let (seconds, lived) = (u64::try_from(lease.ttl).unwrap(), granted.elapsed());
+    let is_in_time = lived >= Duration::from_secs(seconds);
+    assert!(is_in_time, "a lease of {seconds} s is gone after {lived:?}");
 }

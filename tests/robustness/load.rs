@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use crate::plan::Shared;
 use crate::record::{Operation, Outcome, Read, Request};
 use crate::request;
-use crate::support::client::{Clients, channel};
+use crate::support::client::Client;
 use crate::support::operation::{Change, Intent};
 use crate::support::read_back::EVERYTHING;
 use crate::support::settings::random;
@@ -26,20 +26,20 @@ use crate::support::settings::random;
 pub fn start(shared: &Arc<Shared>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for number in 0..shared.plan.clients {
-        tasks.spawn(Client::new(number, shared).run());
+        tasks.spawn(Worker::new(number, shared).run());
     }
-    tasks.spawn(probe(Client::new(tasks.len(), shared)));
-    tasks.spawn(keep_lease(Client::new(tasks.len(), shared)));
+    tasks.spawn(probe(Worker::new(tasks.len(), shared)));
+    tasks.spawn(keep_lease(Worker::new(tasks.len(), shared)));
     if shared.plan.compacts {
-        tasks.spawn(compact(Client::new(tasks.len(), shared)));
+        tasks.spawn(compact(Worker::new(tasks.len(), shared)));
     }
     tasks
 }
 
-struct Client {
+struct Worker {
     number: usize,
     shared: Arc<Shared>,
-    members: Vec<Clients>,
+    members: Vec<Client>,
     random: StdRng,
     written: u64,
     /// The client's current lease, which may have expired.
@@ -47,13 +47,13 @@ struct Client {
     granted: i64,
 }
 
-impl Client {
-    fn new(number: usize, shared: &Arc<Shared>) -> Client {
+impl Worker {
+    fn new(number: usize, shared: &Arc<Shared>) -> Worker {
         let urls = shared.urls.iter();
-        Client {
+        Worker {
             number,
             shared: shared.clone(),
-            members: urls.map(|url| Clients::new(channel(url))).collect(),
+            members: urls.map(|url| Client::new(url)).collect(),
             random: random(shared.plan.seed ^ ((number as u64) << 32)),
             written: 0,
             lease: None,
@@ -84,11 +84,11 @@ impl Client {
     /// Sends a request and records it.
     fn send(&self, member: usize, request: Request) -> impl Future<Output = Outcome> + use<> {
         let (client, shared) = (self.number, self.shared.clone());
-        let clients = self.members[member].clone();
+        let connection = self.members[member].clone();
         async move {
             let _running = shared.gate.read().await;
             let invoked = shared.start.elapsed();
-            let call = request::send(clients, &request, &shared.plan);
+            let call = request::send(&connection, &request, &shared.plan);
             let outcome = match tokio::time::timeout(shared.plan.timeout, call).await {
                 Ok(Ok(outcome)) => outcome,
                 Ok(Err(status)) if request::is_refusal(&status) => {
@@ -235,15 +235,15 @@ fn shared_key(number: usize) -> Bytes {
 }
 
 /// Sends puts at a fixed rate to each member in turn, without waiting for responses.
-async fn probe(mut client: Client) {
+async fn probe(mut worker: Worker) {
     const PERIOD: Duration = Duration::from_millis(25);
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut puts = JoinSet::new();
-    for member in (0..client.members.len()).cycle() {
+    for member in (0..worker.members.len()).cycle() {
         ticks.tick().await;
-        let put = Intent::Write(vec![Change::put("probe", client.value(), 0)]);
-        puts.spawn(client.send(member, Request::Write(put)));
+        let put = Intent::Write(vec![Change::put("probe", worker.value(), 0)]);
+        puts.spawn(worker.send(member, Request::Write(put)));
         while let Some(done) = puts.try_join_next() {
             done.expect("a put does not panic");
         }
@@ -251,36 +251,36 @@ async fn probe(mut client: Client) {
 }
 
 /// Attaches a key to a lease, and keeps renewing the lease through random members.
-async fn keep_lease(mut client: Client) {
+async fn keep_lease(mut worker: Worker) {
     const PERIOD: Duration = Duration::from_millis(300);
     loop {
-        match client.lease {
+        match worker.lease {
             None => {
-                client.take_lease().await;
-                client.put_with_lease().await;
+                worker.take_lease().await;
+                worker.put_with_lease().await;
             }
-            Some(lease) => client.renew(lease).await,
+            Some(lease) => worker.renew(lease).await,
         }
         tokio::time::sleep(PERIOD).await;
     }
 }
 
 /// Compacts at random intervals, but never past the last revision that the collector has received.
-async fn compact(mut client: Client) {
+async fn compact(mut worker: Worker) {
     loop {
-        let pause = client.random.random_range(5..300);
+        let pause = worker.random.random_range(5..300);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        let newest = client.shared.collected.load(Ordering::Relaxed);
+        let newest = worker.shared.collected.load(Ordering::Relaxed);
         if newest > 2 {
             // Sometimes compact at the newest revision, which may be a deletion.
-            let is_all = client.random.random_bool(0.3);
+            let is_all = worker.random.random_bool(0.3);
             let oldest = if is_all {
                 newest
             } else {
                 (newest - 200).max(2)
             };
-            let revision = client.random.random_range(oldest..=newest);
-            client.call(Request::Compact { revision }).await;
+            let revision = worker.random.random_range(oldest..=newest);
+            worker.call(Request::Compact { revision }).await;
         }
     }
 }

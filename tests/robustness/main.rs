@@ -1,6 +1,6 @@
 //! Checks linearizability, watches and leases on clusters of real processes under faults.
 //!
-//! A *trial* starts a cluster with etcd's flags and a [`proxy`] in front of each peer port. Clients
+//! A *trial* starts a cluster with etcd's flags and a proxy in front of each peer port. Clients
 //! ([`load`]) and watchers ([`watcher`]) use all members while faults are injected ([`fault`]).
 //! Then every response and event is compared with a single history ([`check`]). [`scenarios`]
 //! reproduces known bugs of etcd, by issue number. [`conditions`] compares stele with etcd on slow
@@ -29,14 +29,13 @@
 
 mod check;
 mod clock;
-mod cluster;
 mod compiler;
 mod conditions;
 mod crash;
 mod fault;
+mod links;
 mod load;
 mod plan;
-mod proxy;
 mod record;
 mod request;
 mod rights;

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, watch};
 
+use crate::clock::WallClock;
 use crate::record::Operation;
-use crate::support::mixed;
-use crate::support::process::Program;
+use crate::support::cluster::{self, Cluster};
+use crate::support::process::{Program, Settings};
 use crate::support::read_back::EVERYTHING;
 use crate::support::settings::{seed, setting};
 
@@ -91,6 +92,38 @@ impl Plan {
         }
     }
 
+    /// Starts the members behind proxies, and waits until each serves.
+    pub async fn start_cluster(&self) -> Cluster {
+        self.start_cluster_with(|_, settings| settings).await
+    }
+
+    /// Like [`Plan::start_cluster`], but `adapt` may change the settings of each member, by number.
+    pub async fn start_cluster_with(
+        &self,
+        mut adapt: impl FnMut(usize, Settings) -> Settings,
+    ) -> Cluster {
+        let programs = self.programs.iter().copied().cycle().take(self.members);
+        let programs: Vec<Program> = programs.collect();
+        let settings = Settings::new(programs[0])
+            .behind_proxy()
+            .argument(&format!("--heartbeat-interval={}", self.election_ms / 10))
+            .argument(&format!("--election-timeout={}", self.election_ms))
+            .argument("--watch-progress-notify-interval=200ms");
+        let arguments = self.arguments.iter().copied();
+        let settings = arguments.fold(settings, Settings::argument);
+        let started = Cluster::start_with(&programs, settings, |number, server| {
+            *server.settings_mut() = adapt(number, server.settings_mut().clone());
+            if self.has_clocks {
+                WallClock::install(server).unwrap();
+            }
+        });
+        started.await
+    }
+
+    pub fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.election_ms)
+    }
+
     pub fn has_etcd(&self) -> bool {
         self.programs.contains(&Program::Etcd)
     }
@@ -104,7 +137,7 @@ impl Plan {
 fn programs(seed: u64) -> Vec<Program> {
     const SUBJECT: &str = "STELE_ROBUSTNESS_SUBJECT";
     match setting(SUBJECT, String::new()).as_str() {
-        "mixed" => mixed::programs(seed).to_vec(),
+        "mixed" => cluster::programs(seed).to_vec(),
         _ => vec![Program::subject(SUBJECT)],
     }
 }

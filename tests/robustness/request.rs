@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use crate::plan::Plan;
 use crate::record::{Outcome, Request};
-use crate::support::client::Clients;
+use crate::support::client::Client;
 use crate::support::operation::{Change, Intent};
 use crate::support::requests::{
     delete_request, get_request, op, put_if_unchanged, put_request, txn_request,
@@ -33,21 +33,21 @@ pub fn is_refusal(status: &Status) -> bool {
     )
 }
 
-pub async fn send(mut clients: Clients, request: &Request, plan: &Plan) -> Answer {
+pub async fn send(client: &Client, request: &Request, plan: &Plan) -> Answer {
     match request {
-        Request::Write(Intent::Write(changes)) => write(clients, changes).await,
+        Request::Write(Intent::Write(changes)) => write(client, changes).await,
         Request::Write(Intent::Increment { key, seen, value }) => {
-            increment(clients, key, *seen, value).await
+            increment(client, key, *seen, value).await
         }
         &Request::Write(Intent::Grant { lease: id }) => {
             let ttl = plan.ttl_seconds;
-            let grant = clients.lease.lease_grant(LeaseGrantRequest { id, ttl });
-            let ttl_seconds = grant.await?.into_inner().ttl;
+            let grant = client.call(LeaseGrantRequest { id, ttl });
+            let ttl_seconds = grant.await?.ttl;
             Ok(Outcome::Lives { ttl_seconds })
         }
         &Request::Write(Intent::Revoke { lease: id }) => {
-            let revoke = clients.lease.lease_revoke(LeaseRevokeRequest { id });
-            let revision = revision_of(revoke.await?.into_inner().header)?;
+            let revoke = client.call(LeaseRevokeRequest { id });
+            let revision = revision_of(revoke.await?.header)?;
             Ok(Outcome::Wrote { revision })
         }
         Request::Read(read) => {
@@ -57,36 +57,34 @@ pub async fn send(mut clients: Clients, request: &Request, plan: &Plan) -> Answe
                 serializable: read.is_serializable || plan.is_sabotaged,
                 ..get_request(read.key.clone())
             };
-            let reply = clients.kv.range(request).await?.into_inner();
+            let reply = client.call(request).await?;
             let (revision, kvs) = (revision_of(reply.header)?, reply.kvs);
             Ok(Outcome::Shown { revision, kvs })
         }
         &Request::KeepAlive { lease: id } => {
-            let request = tokio_stream::once(LeaseKeepAliveRequest { id });
-            let stream = clients.lease.lease_keep_alive(request).await?;
-            let reply = stream.into_inner().message().await?;
+            let mut stream = client.stream(LeaseKeepAliveRequest { id }).await?;
+            let reply = stream.message().await?;
             let ttl_seconds = reply.ok_or(Status::unavailable("the stream ended"))?.ttl;
             Ok(Outcome::Lives { ttl_seconds })
         }
         &Request::Compact { revision } => {
             let physical = revision % 2 == 0;
             let request = CompactionRequest { revision, physical };
-            clients.kv.compact(request).await?;
+            client.call(request).await?;
             Ok(Outcome::Compacted)
         }
     }
 }
 
 /// Sends a single change as a Put or DeleteRange, and several as a Txn.
-async fn write(mut clients: Clients, changes: &[Change]) -> Answer {
+async fn write(client: &Client, changes: &[Change]) -> Answer {
     let revision = match changes {
         [Change::Put { key, value, lease }] => {
-            let reply = clients.kv.put(put_request(key, value, *lease)).await?;
-            revision_of(reply.into_inner().header)?
+            let reply = client.call(put_request(key, value, *lease)).await?;
+            revision_of(reply.header)?
         }
         [Change::Delete { key, end }] => {
-            let reply = clients.kv.delete_range(delete_request(key, end)).await?;
-            let reply = reply.into_inner();
+            let reply = client.call(delete_request(key, end)).await?;
             let revision = revision_of(reply.header)?;
             if reply.deleted == 0 {
                 return Ok(Outcome::Unchanged { revision });
@@ -95,21 +93,21 @@ async fn write(mut clients: Clients, changes: &[Change]) -> Answer {
         }
         changes => {
             let txn = txn_request(changes.iter().map(op));
-            revision_of(clients.kv.txn(txn).await?.into_inner().header)?
+            revision_of(client.call(txn).await?.header)?
         }
     };
     Ok(Outcome::Wrote { revision })
 }
 
 /// Puts the key if its mod_revision still equals `seen`, and reads it otherwise.
-async fn increment(mut clients: Clients, key: &Bytes, seen: i64, value: &Bytes) -> Answer {
+async fn increment(client: &Client, key: &Bytes, seen: i64, value: &Bytes) -> Answer {
     let txn = TxnRequest {
         failure: vec![RequestOp {
             request: Some(Op::RequestRange(get_request(key.clone()))),
         }],
         ..put_if_unchanged(key, seen, value)
     };
-    let reply = clients.kv.txn(txn).await?.into_inner();
+    let reply = client.call(txn).await?;
     let revision = revision_of(reply.header)?;
     if reply.succeeded {
         return Ok(Outcome::Wrote { revision });

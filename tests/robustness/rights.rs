@@ -14,30 +14,25 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use stele::proto::client::authpb::{Permission, permission};
-use stele::proto::client::etcdserverpb::auth_client::AuthClient;
-use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use stele::proto::client::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    AuthenticateRequest,
 };
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tokio::time::sleep;
+use tonic::{Code, Status};
 
-use crate::cluster::Cluster;
 use crate::plan::{Plan, first_seed};
-use crate::proxy::Mode;
-use crate::support::client::channel;
+use crate::support::client::{Client, PASSWORD, ROOT, Rpc, login_request};
+use crate::support::cluster::Cluster;
+use crate::support::process::Server;
+use crate::support::proxy::Mode;
 use crate::support::read_back;
 use crate::support::requests::put_request;
 use crate::support::settings::random;
+use crate::support::wait::PAUSE;
 
-const ROOT: &str = "root";
 const USERS: [&str; 3] = ["ann", "ben", "cid"];
-const PASSWORD: &str = "secret";
 
 /// The number of injected faults.
 const FAULTS: usize = 8;
@@ -45,22 +40,19 @@ const FAULTS: usize = 8;
 /// How long a client waits for an answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Delay between retries.
-const PAUSE: Duration = Duration::from_millis(20);
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make robustness` runs it"]
 async fn an_acknowledged_permission_change_applies_everywhere() {
     let mut plan = Plan::new(first_seed());
     let mut random = random(plan.seed);
     plan.arguments.push("--bcrypt-cost=4");
-    let mut cluster = Cluster::start(&plan).await;
-    let channels: Arc<[Channel]> = cluster.urls().iter().map(|url| channel(url)).collect();
-    set_up(&channels[0]).await.expect("the cluster is healthy");
+    let mut cluster = plan.start_cluster().await;
+    let clients: Arc<[Client]> = cluster.servers.iter().map(Server::client).collect();
+    set_up(&clients[0]).await.expect("the cluster is healthy");
     let is_over = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
     for name in USERS {
-        let mut session = |name| Session::new(name, &channels, random.random());
+        let mut session = |name| Session::new(name, &clients, random.random());
         let user = User {
             root: session(ROOT),
             session: session(name),
@@ -75,12 +67,12 @@ async fn an_acknowledged_permission_change_applies_everywhere() {
     is_over.store(true, Ordering::Relaxed);
     let mut seen = Seen::default();
     for one in tasks.join_all().await {
-        let one = one.unwrap_or_else(|reason| panic!("{reason}\n{}", cluster.logs()));
+        let one = one.unwrap_or_else(|reason| panic!("{reason}"));
         seen.written.extend(one.written);
         seen.refused.extend(one.refused);
     }
-    Session::new(ROOT, &channels, 0).disable().await;
-    for number in cluster.present() {
+    Session::new(ROOT, &clients, 0).disable().await;
+    for number in cluster.voters() {
         cluster.wait_until_ready(number).await;
         let values = history(&cluster, number).await;
         let (lost, leaked) = (&seen.written - &values, &seen.refused & &values);
@@ -95,14 +87,14 @@ async fn an_acknowledged_permission_change_applies_everywhere() {
 /// Kills or partitions a random member for a while. It does not single out the leader, because
 /// finding the leader needs a Status call, which requires a login.
 async fn disturb(cluster: &mut Cluster, random: &mut StdRng) {
-    let present = cluster.present();
+    let present = cluster.voters();
     let member = *present.choose(random).expect("not empty");
     let length = Duration::from_millis(random.random_range(100..2_500));
     if random.random() {
         println!("  member {member} is killed");
-        cluster.server(member).kill();
+        cluster.servers[member].kill();
         sleep(length).await;
-        cluster.spawn(member, None);
+        cluster.servers[member].spawn();
     } else {
         println!("  member {member} is cut off");
         cluster.set_links(member, Mode::Hold, Mode::Hold);
@@ -113,35 +105,37 @@ async fn disturb(cluster: &mut Cluster, random: &mut StdRng) {
 }
 
 /// Creates each user with a role of the same name, and enables auth.
-async fn set_up(member: &Channel) -> Result<(), Status> {
-    let mut auth = AuthClient::new(member.clone());
+async fn set_up(client: &Client) -> Result<(), Status> {
     for name in USERS.into_iter().chain([ROOT]) {
         let (name, password) = (name.to_owned(), PASSWORD.to_owned());
-        auth.user_add(AuthUserAddRequest {
-            name: name.clone(),
-            password,
-            ..AuthUserAddRequest::default()
-        })
-        .await?;
-        let role = name.clone();
-        auth.role_add(AuthRoleAddRequest { name: role.clone() })
+        client
+            .call(AuthUserAddRequest {
+                name: name.clone(),
+                password,
+                ..AuthUserAddRequest::default()
+            })
             .await?;
-        auth.user_grant_role(AuthUserGrantRoleRequest { user: name, role })
+        let role = name.clone();
+        client
+            .call(AuthRoleAddRequest { name: role.clone() })
+            .await?;
+        client
+            .call(AuthUserGrantRoleRequest { user: name, role })
             .await?;
     }
-    auth.auth_enable(AuthEnableRequest {}).await?;
+    client.call(AuthEnableRequest {}).await?;
     Ok(())
 }
 
 /// Returns every value in a member's history.
 async fn history(cluster: &Cluster, number: usize) -> BTreeSet<Bytes> {
-    let clients = cluster.clients(number);
+    let client = cluster.servers[number].client();
     let read = async {
-        let (revision, _) = read_back::everything(&clients, 0).await?;
-        read_back::events(&clients, 1, revision).await
+        let (revision, _) = read_back::everything(&client, 0).await?;
+        read_back::events(&client, 1, revision).await
     };
     let events = read.await;
-    let events = events.unwrap_or_else(|reason| panic!("{reason}\n{}", cluster.logs()));
+    let events = events.unwrap_or_else(|reason| panic!("{reason}"));
     let values = events.into_iter().filter_map(|event| Some(event.kv?.value));
     values.collect()
 }
@@ -149,13 +143,13 @@ async fn history(cluster: &Cluster, number: usize) -> BTreeSet<Bytes> {
 /// A client that uses random members and logs in when necessary.
 struct Session {
     name: &'static str,
-    members: Arc<[Channel]>,
+    members: Arc<[Client]>,
     random: StdRng,
-    token: Option<MetadataValue<Ascii>>,
+    token: Option<String>,
 }
 
 impl Session {
-    fn new(name: &'static str, members: &Arc<[Channel]>, seed: u64) -> Session {
+    fn new(name: &'static str, members: &Arc<[Client]>, seed: u64) -> Session {
         Session {
             name,
             members: members.clone(),
@@ -164,42 +158,24 @@ impl Session {
         }
     }
 
-    fn member(&mut self) -> Channel {
+    fn member(&mut self) -> Client {
         let member = self.members.choose(&mut self.random);
-        member.expect("not empty").clone()
+        member.expect("not empty").clone().timeout(TIMEOUT)
     }
 
-    /// Attaches the session's token to a request. Logs in first if the session has no token.
-    async fn sign<T>(&mut self, message: T) -> Request<T> {
+    /// Sends a request once, after a login if the session has no token. Returns `None` if the
+    /// outcome is unknown.
+    async fn call(&mut self, request: impl Rpc) -> Option<Result<(), Code>> {
         while self.token.is_none() {
-            let login = AuthenticateRequest {
-                name: self.name.to_owned(),
-                password: PASSWORD.to_owned(),
-            };
-            let mut auth = AuthClient::new(self.member());
-            match timeout(TIMEOUT, auth.authenticate(login)).await {
-                Ok(Ok(reply)) => {
-                    let token = reply.into_inner().token;
-                    self.token = Some(token.parse().expect("a token is text"));
-                }
-                _ => sleep(PAUSE).await,
+            match self.member().call(login_request(self.name)).await {
+                Ok(reply) => self.token = Some(reply.token),
+                Err(_) => sleep(PAUSE).await,
             }
         }
-        let mut request = Request::new(message);
-        let token = self.token.clone().expect("the loop ends with one");
-        request.metadata_mut().insert("token", token);
-        request
-    }
-
-    /// Waits for a call. Returns `None` if the outcome is unknown.
-    async fn outcome<T>(
-        &mut self,
-        call: impl Future<Output = Result<T, Status>>,
-    ) -> Option<Result<(), Code>> {
-        let status = match timeout(TIMEOUT, call).await {
-            Err(_) => return None,
-            Ok(Ok(_)) => return Some(Ok(())),
-            Ok(Err(status)) => status,
+        let mut client = self.member();
+        client.token.clone_from(&self.token);
+        let Err(status) = client.call(request).await else {
+            return Some(Ok(()));
         };
         match status.code() {
             // A restarted member has forgotten all tokens.
@@ -212,9 +188,7 @@ impl Session {
 
     async fn put(&mut self, key: &str, value: &str) -> Option<Result<(), Code>> {
         let request = put_request(&key.to_owned().into(), &value.to_owned().into(), 0);
-        let request = self.sign(request).await;
-        let mut kv = KvClient::new(self.member());
-        self.outcome(kv.put(request)).await
+        self.call(request).await
     }
 
     async fn grant(&mut self, role: &str, key: &str) -> Option<Result<(), Code>> {
@@ -226,9 +200,7 @@ impl Session {
                 range_end: Bytes::new(),
             }),
         };
-        let request = self.sign(request).await;
-        let mut auth = AuthClient::new(self.member());
-        self.outcome(auth.role_grant_permission(request)).await
+        self.call(request).await
     }
 
     async fn revoke(&mut self, role: &str, key: &str) -> Option<Result<(), Code>> {
@@ -237,18 +209,11 @@ impl Session {
             key: key.to_owned().into(),
             range_end: Bytes::new(),
         };
-        let request = self.sign(request).await;
-        let mut auth = AuthClient::new(self.member());
-        self.outcome(auth.role_revoke_permission(request)).await
+        self.call(request).await
     }
 
     async fn disable(&mut self) {
-        loop {
-            let request = self.sign(AuthDisableRequest {}).await;
-            let mut auth = AuthClient::new(self.member());
-            if self.outcome(auth.auth_disable(request)).await == Some(Ok(())) {
-                return;
-            }
+        while self.call(AuthDisableRequest {}).await != Some(Ok(())) {
             sleep(PAUSE).await;
         }
     }

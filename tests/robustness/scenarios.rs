@@ -10,20 +10,21 @@
 //!   before the compaction is recorded as finished). We kill members near these points; hitting
 //!   them would need a failpoint.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::Rng;
 use stele::proto::client::etcdserverpb::{AlarmRequest, AlarmType};
 use stele::proto::client::mvccpb::event::EventType;
 
-use crate::cluster::{Cluster, PATIENCE};
 use crate::fault::Fault;
 use crate::plan::{Plan, first_seed};
-use crate::proxy::Mode;
-use crate::support::client::Clients;
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
 use crate::support::history::revision_of;
+use crate::support::proxy::Mode;
 use crate::support::read_back;
 use crate::support::settings::random;
+use crate::support::wait::Wait;
 use crate::trial::Trial;
 
 /// These flags keep the log so short that a member needs a snapshot after even a brief absence.
@@ -109,20 +110,21 @@ async fn issue_17247_no_event_comes_twice_around_snapshots() {
 #[ignore = "slow; `make robustness` runs it"]
 async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
     let plan = Plan::new(first_seed());
-    let mut cluster = Cluster::start(&plan).await;
+    let mut cluster = plan.start_cluster().await;
     for round in 0..4 {
-        let clients = cluster.clients(round % cluster.present().len());
-        let deleted = put_and_delete(&clients, round).await;
-        clients.put("after", "value").await;
-        clients.compact(deleted).await;
+        let client = cluster.servers[round % cluster.voters().len()].client();
+        let deleted = put_and_delete(&client, round).await;
+        client.put("after", "value").await;
+        client.compact(deleted).await;
         if round % 2 == 1 {
             cluster.restart_all().await;
         }
-        for number in cluster.present() {
+        for number in cluster.voters() {
             cluster.wait_until_ready(number).await;
-            let events = read_back::events(&cluster.clients(number), deleted - 1, deleted + 1)
-                .await
-                .expect("the compacted revision can be watched");
+            let events =
+                read_back::events(&cluster.servers[number].client(), deleted - 1, deleted + 1)
+                    .await
+                    .expect("the compacted revision can be watched");
             let revisions: Vec<i64> = events.iter().map(revision_of).collect();
             assert_eq!(revisions, [deleted, deleted + 1], "at member {number}");
             assert_eq!(events[0].r#type(), EventType::Delete, "at member {number}");
@@ -137,17 +139,17 @@ async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
 async fn issue_17780_the_revision_never_falls() {
     let plan = Plan::new(first_seed());
     let mut random = random(plan.seed);
-    let mut cluster = Cluster::start(&plan).await;
+    let mut cluster = plan.start_cluster().await;
     for round in 0..8 {
-        let clients = cluster.clients(round % cluster.present().len());
-        let deleted = put_and_delete(&clients, round).await;
-        let compaction = clients.compact(deleted);
+        let client = cluster.servers[round % cluster.voters().len()].client();
+        let deleted = put_and_delete(&client, round).await;
+        let compaction = client.compact(deleted);
         let moment = Duration::from_millis(random.random_range(0..20));
         // Ignore the response. The kill may come before, during or after the compaction.
         drop(tokio::time::timeout(moment, compaction).await);
         cluster.restart_all().await;
-        for number in cluster.present() {
-            let (revision, _) = read_back::everything(&cluster.clients(number), 0)
+        for number in cluster.voters() {
+            let (revision, _) = read_back::everything(&cluster.servers[number].client(), 0)
                 .await
                 .expect("it serves");
             assert_eq!(revision, deleted, "at member {number}");
@@ -165,7 +167,7 @@ async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
     let mut trial = Trial::start(plan).await;
     for _ in 0..3 {
         let leader = trial.cluster.leader().await;
-        let behind = (leader + 1) % trial.cluster.present().len();
+        let behind = (leader + 1) % trial.cluster.voters().len();
         trial.cluster.set_links(behind, Mode::Hold, Mode::Hold);
         for _ in 0..3 {
             let ahead = trial.random.random_range(20..300);
@@ -224,9 +226,9 @@ async fn issue_15247_an_old_leader_ends_no_lease() {
     let mut trial = Trial::start(plan).await;
     let longer = Duration::from_secs(2 + trial.shared.plan.ttl_seconds as u64);
     let leader = trial.cluster.leader().await;
-    trial.cluster.server(leader).pause();
+    trial.cluster.servers[leader].pause();
     tokio::time::sleep(longer).await;
-    trial.cluster.server(leader).resume();
+    trial.cluster.servers[leader].resume();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let leader = trial.cluster.leader().await;
     trial.cluster.set_links(leader, Mode::Hold, Mode::Hold);
@@ -265,59 +267,64 @@ async fn a_member_with_different_data_is_detected() {
     // The members with correct data must be a majority.
     plan.members = plan.members.max(3);
     plan.arguments.push("--corrupt-check-time=1s");
-    let mut cluster = Cluster::start(&plan).await;
+    let mut cluster = plan.start_cluster().await;
     let odd = 0;
-    let dir = cluster.server(odd).data_dir();
+    let dir = cluster.servers[odd].data_dir();
     let saved = dir.with_extension("saved");
     // Build two clusters, one after the other. The first gets fewer puts, so a member with its data
     // looks like a lagging follower in the second.
     for puts in [5, 50] {
         // Both clusters must be in the same term, or raft would notice that their logs differ.
         while cluster.status(odd).await.map(|status| status.raft_term) != Some(2) {
-            cluster.restart_empty().await;
+            restart_empty(&mut cluster).await;
         }
-        let clients = cluster.clients(cluster.leader().await);
+        let client = cluster.servers[cluster.leader().await].client();
         for number in 0..puts {
-            clients.put(format!("{puts}/{number}"), "value").await;
+            client.put(format!("{puts}/{number}"), "value").await;
         }
-        cluster.server(odd).kill();
+        cluster.servers[odd].kill();
         if puts == 5 {
             std::fs::rename(&dir, &saved).unwrap();
             std::fs::create_dir(&dir).unwrap();
-            cluster.restart_empty().await;
+            restart_empty(&mut cluster).await;
         }
     }
     cluster.kill_all();
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&saved, &dir).unwrap();
     cluster.restart_all().await;
-    let leader = cluster.leader().await;
-    let odd_id = cluster.id_of(odd, leader).await;
-    let started = Instant::now();
+    let leader = cluster.servers[cluster.leader().await].client();
+    let odd_id = cluster.id(odd, &leader).await;
+    let wait = Wait::until("an alarm is raised").every_ms(100);
     let alarmed = loop {
-        let request = AlarmRequest::default();
-        let reply = cluster.clients(leader).maintenance.alarm(request).await;
-        if let Some(alarm) = reply.ok().and_then(|reply| reply.into_inner().alarms.pop()) {
-            break alarm;
+        match leader.call(AlarmRequest::default()).await {
+            Ok(mut reply) if !reply.alarms.is_empty() => break reply.alarms.pop().unwrap(),
+            other => wait.again(other).await,
         }
-        assert!(started.elapsed() < PATIENCE, "no alarm\n{}", cluster.logs());
-        tokio::time::sleep(Duration::from_millis(100)).await;
     };
     assert_eq!(alarmed.alarm(), AlarmType::Corrupt);
-    assert_eq!(Some(alarmed.member_id), odd_id);
-    cluster.server(odd).kill();
+    assert_eq!(alarmed.member_id, odd_id);
+    cluster.servers[odd].kill();
     let gate = "--feature-gates=InitialCorruptCheck=true".to_owned();
-    cluster.server(odd).settings_mut().arguments.push(gate);
-    cluster.spawn(odd, None);
-    let status = cluster.server(odd).wait_for_exit().await;
+    cluster.servers[odd].settings_mut().arguments.push(gate);
+    cluster.servers[odd].spawn();
+    let status = cluster.servers[odd].wait_for_exit().await;
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
 }
 
+async fn restart_empty(cluster: &mut Cluster) {
+    cluster.kill_all();
+    for server in &mut cluster.servers {
+        server.wipe().unwrap();
+    }
+    cluster.restart_all().await;
+}
+
 /// Puts some keys and deletes one. Returns the revision of the deletion.
-async fn put_and_delete(clients: &Clients, round: usize) -> i64 {
+async fn put_and_delete(client: &Client, round: usize) -> i64 {
     const KEYS: usize = 20;
     for number in 0..KEYS {
-        clients.put(format!("{round}/{number}"), "value").await;
+        client.put(format!("{round}/{number}"), "value").await;
     }
-    clients.delete(format!("{round}/0"), "").await
+    client.delete(format!("{round}/0"), "").await
 }

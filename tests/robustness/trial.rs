@@ -14,13 +14,14 @@ use tokio::task::JoinSet;
 use crate::check::dump::Dump;
 use crate::check::watches::Allowances;
 use crate::check::{collected, leases, linear, watches};
-use crate::cluster::{Cluster, PATIENCE};
 use crate::fault::{self, Fault};
 use crate::load;
 use crate::plan::{Plan, Shared};
 use crate::record::{Operation, Outcome, Request, Watch};
-use crate::support::agreement;
+use crate::support::cluster::Cluster;
+use crate::support::cluster::agreement;
 use crate::support::settings::random;
+use crate::support::wait::{PATIENCE, Wait};
 use crate::watcher::{COLLECTOR, Watcher};
 
 /// The longest write outage after a loss of the leader.
@@ -44,7 +45,7 @@ pub struct Trial {
 
 impl Trial {
     pub async fn start(plan: Plan) -> Trial {
-        Trial::on(Cluster::start(&plan).await, plan)
+        Trial::on(plan.start_cluster().await, plan)
     }
 
     /// Starts the clients and watchers. The cluster must be empty.
@@ -77,7 +78,8 @@ impl Trial {
         let victim = fault::victim(fault, &self.cluster, &mut self.random).await;
         println!("  {fault:?} of member {victim}");
         let begun = self.shared.start.elapsed();
-        fault::inject(fault, victim, &mut self.cluster, &mut self.random).await;
+        let timeout = self.shared.plan.election_timeout();
+        fault::inject(fault, victim, &mut self.cluster, timeout, &mut self.random).await;
         if fault.is_loss_of_leader() {
             self.losses
                 .push((fault, begun..=self.shared.start.elapsed()));
@@ -98,7 +100,7 @@ impl Trial {
     /// revision. The load must be suspended.
     pub async fn dump(&mut self, member: usize, after: i64) -> Result<i64, String> {
         let after = after.max(highest_compaction(&self.shared.operations.lock()));
-        let dump = Dump::read(&self.cluster.clients(member), after).await?;
+        let dump = Dump::read(&self.cluster.servers[member].client(), after).await?;
         let revision = dump.revision;
         self.dumps.push((member, dump));
         Ok(revision)
@@ -107,9 +109,12 @@ impl Trial {
     /// Ends the trial, and panics if a check fails.
     pub async fn finish(mut self) -> Vec<Recovery> {
         if let Err(reason) = self.check().await {
-            panic!("{reason}\n{:?}\n{}", self.shared.plan, self.cluster.logs());
+            panic!("{reason}\n{:?}", self.shared.plan);
         }
-        let (operations, timeout) = (self.shared.operations.lock(), self.cluster.election_timeout);
+        let (operations, timeout) = (
+            self.shared.operations.lock(),
+            self.shared.plan.election_timeout(),
+        );
         let recovery = |(fault, time)| Recovery {
             fault,
             election_timeouts: longest_gap(&operations, time).div_duration_f64(timeout),
@@ -125,7 +130,7 @@ impl Trial {
         self.load.shutdown().await;
         self.cluster.assert_running();
         let mut revision = 0;
-        for member in self.cluster.present() {
+        for member in self.cluster.voters() {
             revision = revision.max(self.dump(member, 1).await?);
         }
         compare_members(&self.cluster, revision).await?;
@@ -149,7 +154,7 @@ impl Trial {
                 .map_err(|reason| format!("member {member} at {}: {reason}", dump.revision))?;
         }
         let found = linear::check(&history, &operations, &watches::sightings(&watches))?;
-        let tolerance = shared.plan.lease_tolerance * self.cluster.election_timeout;
+        let tolerance = shared.plan.lease_tolerance * self.shared.plan.election_timeout();
         let leases = leases::check(&operations, &found, tolerance)?;
         let allowances = Allowances {
             compacted: highest_compaction(&operations),
@@ -191,18 +196,18 @@ fn highest_compaction(operations: &[Operation]) -> i64 {
 /// Checks that all members report the same member list. Their hashes must match too, once they have
 /// the same compacted revision.
 async fn compare_members(cluster: &Cluster, revision: i64) -> Result<(), String> {
-    let (present, started) = (&cluster.present(), Instant::now());
+    let present = &cluster.voters();
+    let wait = Wait::until("all members have compacted").every_ms(100);
     loop {
         let mut hashes = Vec::new();
         for number in present {
             let request = HashKvRequest { revision };
-            let mut clients = cluster.clients(*number);
+            let client = cluster.servers[*number].client();
             // Do a linearizable read first, because HashKV does not wait for committed entries to
             // be applied.
-            clients.count("k", 0).await;
-            let reply = clients.maintenance.hash_kv(request).await;
+            client.count("k", 0).await;
+            let reply = client.call(request).await;
             let reply = reply.map_err(|status| format!("hash: {status:?}"))?;
-            let reply = reply.into_inner();
             hashes.push((reply.compact_revision, reply.hash_revision, reply.hash));
         }
         let compacted: BTreeSet<i64> = hashes.iter().map(|(compacted, ..)| *compacted).collect();
@@ -214,14 +219,11 @@ async fn compare_members(cluster: &Cluster, revision: i64) -> Result<(), String>
             }
             break;
         }
-        if started.elapsed() > PATIENCE {
-            return Err(format!("compaction never ends: {hashes:?}"));
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        wait.try_again(hashes).await?;
     }
     let mut lists = Vec::new();
     for number in present {
-        lists.push(cluster.list(*number).await);
+        lists.push(cluster.members(&cluster.servers[*number].client()).await);
     }
     if lists.iter().any(|list| *list != lists[0]) || lists[0].len() != present.len() {
         return Err(format!("different member lists: {lists:?}"));

@@ -23,7 +23,7 @@ use tonic::transport::Endpoint;
 
 use crate::plan::Shared;
 use crate::record::{Content, Response, Spec, Watch};
-use crate::support::client::Clients;
+use crate::support::client::Client;
 use crate::support::read_back::EVERYTHING;
 use crate::support::settings::random;
 
@@ -144,7 +144,7 @@ impl Watcher {
         let (requests, queued) = mpsc::channel(4);
         let create = self.create_request();
         requests.try_send(create).expect("the queue is empty");
-        let mut client = self.clients(member).watch;
+        let mut client = self.client(member).watch();
         let opened = tokio::time::timeout(idle, client.watch(ReceiverStream::new(queued))).await;
         let Ok(Ok(stream)) = opened else {
             return watch;
@@ -203,14 +203,14 @@ impl Watcher {
         }
     }
 
-    fn clients(&self, member: usize) -> Clients {
+    fn client(&self, member: usize) -> Client {
         let url = &self.shared.urls[member];
         if !self.is_slow {
-            return Clients::new(crate::support::client::channel(url));
+            return Client::new(url);
         }
         const WINDOW_BYTES: u32 = 4 << 10;
         let endpoint = Endpoint::from_shared(url.clone()).expect("an address of our own making");
-        Clients::new(
+        Client::on(
             endpoint
                 .initial_stream_window_size(WINDOW_BYTES)
                 .initial_connection_window_size(WINDOW_BYTES)

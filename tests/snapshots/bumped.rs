@@ -3,6 +3,7 @@
 
 use stele::proto::client::etcdserverpb::{CompactionRequest, DeleteRangeRequest, HashKvRequest};
 
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::tools::{Tool, run};
 use crate::workload::Workload;
@@ -12,9 +13,8 @@ const BUMP: [&str; 2] = ["--bump-revision=1000000", "--mark-compacted"];
 
 /// The revision and the hash.
 async fn hash_of(server: &Server) -> (i64, u32) {
-    let mut maintenance = server.clients().maintenance;
-    let answer = maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
-    let answer = answer.unwrap().into_inner();
+    let answer = server.client().call(HashKvRequest { revision: 0 }).await;
+    let answer = answer.unwrap();
     (answer.header.unwrap().revision, answer.hash)
 }
 
@@ -50,46 +50,45 @@ async fn a_member_without_the_row_is_not_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     let files = ["at-2.db", "compacted-at-4.db"].map(|name| dir.path().join(name));
     let source = Server::start(Settings::new(Program::Stele)).await;
-    let mut clients = source.clients();
-    clients.put("kept", "").await;
+    let client = source.client();
+    client.put("kept", "").await;
     save(Tool::Stele, &source, &files[0]);
-    clients.put("gone", "").await;
+    client.put("gone", "").await;
     let deletion = DeleteRangeRequest {
         key: "gone".into(),
         ..DeleteRangeRequest::default()
     };
-    clients.kv.delete_range(deletion).await.unwrap();
+    client.call(deletion).await.unwrap();
     let compaction = CompactionRequest {
         revision: 4,
         physical: false,
     };
-    clients.kv.compact(compaction).await.unwrap();
+    client.call(compaction).await.unwrap();
     save(Tool::Stele, &source, &files[1]);
 
-    let restore = |servers: &mut [Server]| {
+    let restore = |number: usize, server: &mut Server| {
         let flags = [&["--bump-revision=2", "--mark-compacted"][..], &[]];
-        for ((server, file), flags) in servers.iter_mut().zip(&files).zip(flags) {
-            let member = server.settings_mut().membership.clone().unwrap();
-            let mut arguments = vec![
-                "snapshot".to_owned(),
-                "restore".to_owned(),
-                file.display().to_string(),
-                format!("--data-dir={}", server.data_dir().display()),
-                format!("--name={}", member.name),
-                format!("--initial-cluster={}", member.initial_cluster),
-                format!("--initial-advertise-peer-urls={}", server.peer_url()),
-            ];
-            arguments.extend(flags.iter().map(ToString::to_string));
-            run(Tool::Stele, &arguments);
-        }
+        let (file, flags) = (&files[number], flags[number]);
+        let member = server.settings_mut().membership.clone().unwrap();
+        let mut arguments = vec![
+            "snapshot".to_owned(),
+            "restore".to_owned(),
+            file.display().to_string(),
+            format!("--data-dir={}", server.data_dir().display()),
+            format!("--name={}", member.name),
+            format!("--initial-cluster={}", member.initial_cluster),
+            format!("--initial-advertise-peer-urls={}", server.peer_url()),
+        ];
+        arguments.extend(flags.iter().map(ToString::to_string));
+        run(Tool::Stele, &arguments);
     };
     let settings = Settings::new(Program::Stele).log_level("info");
     let settings = settings.argument("--feature-gates=InitialCorruptCheck=true");
-    let members = Server::start_named(&settings, &["with", "without"], restore).await;
-    let members = members.unwrap_or_else(|error| panic!("{error}"));
+    let cluster = Cluster::start_with(&[Program::Stele; 2], settings, restore).await;
+    let members = &cluster.servers;
     let (with, without) = (hash_of(&members[0]).await, hash_of(&members[1]).await);
     assert!(with.0 == without.0 && with.1 != without.1);
-    for member in &members {
+    for member in members {
         let log = std::fs::read_to_string(member.log_path()).unwrap();
         assert!(log.contains(r#""answered":1"#), "{log}");
     }

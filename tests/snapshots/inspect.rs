@@ -10,12 +10,12 @@ use crate::workload::Workload;
 /// Starts a server and fills it up to revision 6.
 async fn small() -> Server {
     let server = Server::start(Settings::new(Program::Stele)).await;
-    let clients = server.clients();
-    clients.put("fruit/apple", "red").await;
-    clients.put("fruit/apple", "green").await;
-    clients.put("fruit/plum", "blue").await;
-    clients.put("a b\n", "").await;
-    clients.delete("fruit/plum", "").await;
+    let client = server.client();
+    client.put("fruit/apple", "red").await;
+    client.put("fruit/apple", "green").await;
+    client.put("fruit/plum", "blue").await;
+    client.put("a b\n", "").await;
+    client.delete("fruit/plum", "").await;
     server
 }
 

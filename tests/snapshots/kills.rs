@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use super::{content, restore_arguments, restored, save};
-use crate::support::client::Clients;
+use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
 use crate::support::settings::setting;
@@ -23,10 +23,10 @@ const BULK_VALUE_BYTES: usize = 50_000;
 async fn filled() -> Server {
     let server = Server::start(Settings::new(Program::Stele)).await;
     Workload::new(1).run(&server).await;
-    let clients = server.clients();
+    let client = server.client();
     for number in 0..BULK_VALUES {
         let value = format!("{number:05}").repeat(BULK_VALUE_BYTES / 5);
-        clients.put(format!("bulk/{number}"), value).await;
+        client.put(format!("bulk/{number}"), value).await;
     }
     server
 }
@@ -99,11 +99,11 @@ async fn a_restore_survives_a_crash_at_each_step() {
 }
 
 /// Puts keys numbered from `first` until a put fails. Returns the number of the key that failed.
-fn write(mut clients: Clients, first: usize) -> JoinHandle<usize> {
+fn write(client: Client, first: usize) -> JoinHandle<usize> {
     tokio::spawn(async move {
         for number in first.. {
             let put = put_request(&format!("written/{number}").into(), &"it".into(), 0);
-            if clients.kv.put(put).await.is_err() {
+            if client.call(put).await.is_err() {
                 return number;
             }
         }
@@ -123,7 +123,7 @@ async fn an_interrupted_save_leaves_no_partial_file() {
 
     let mut acknowledged = 0;
     for round in 0..setting("STELE_SNAPSHOT_KILLS", 4) {
-        let writing = write(server.clients(), acknowledged);
+        let writing = write(server.client(), acknowledged);
         let file = dir.path().join(format!("{round}.db"));
         let path = file.to_str().expect("a path of our own");
         let arguments = ["snapshot", "save", path, &endpoint].map(str::to_owned);
@@ -145,7 +145,7 @@ async fn an_interrupted_save_leaves_no_partial_file() {
 
         acknowledged = writing.await.expect("the writer ends by itself");
         server.restart().await;
-        assert!(server.clients().count("written", 0).await >= acknowledged);
+        assert!(server.client().count("written", 0).await >= acknowledged);
     }
 
     // A later save must still work.

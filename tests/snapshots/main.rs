@@ -20,6 +20,7 @@ use std::path::Path;
 use stele::proto::client::etcdserverpb::{
     HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
 };
+use support::cluster::Cluster;
 use support::process::{Program, Server, Settings};
 use support::read_back;
 use support::settings::setting;
@@ -41,11 +42,11 @@ struct Content {
 }
 
 async fn content(server: &Server) -> Content {
-    let mut clients = server.clients();
-    let mut hash = async |revision| {
+    let client = server.client();
+    let hash = async |revision| {
         let request = HashKvRequest { revision };
-        let answer = clients.maintenance.hash_kv(request).await;
-        answer.expect("HashKV is answered").into_inner()
+        let answer = client.call(request).await;
+        answer.expect("HashKV is answered")
     };
     let last = hash(0).await;
     let revision = last.header.expect("a header").revision;
@@ -56,16 +57,16 @@ async fn content(server: &Server) -> Content {
         let at = first + (revision - first) * part / 5;
         hashes.push((at, hash(at).await.hash));
     }
-    let (_, keys) = read_back::everything(&clients, 0).await.unwrap();
-    let listed = clients.lease.lease_leases(LeaseLeasesRequest {}).await;
+    let (_, keys) = read_back::everything(&client, 0).await.unwrap();
+    let listed = client.call(LeaseLeasesRequest {}).await;
     let mut leases = Vec::new();
-    for lease in listed.expect("all leases").into_inner().leases {
+    for lease in listed.expect("all leases").leases {
         let request = LeaseTimeToLiveRequest {
             id: lease.id,
             keys: true,
         };
-        let lease = clients.lease.lease_time_to_live(request).await;
-        let mut lease = lease.expect("a lease that exists").into_inner();
+        let lease = client.call(request).await;
+        let mut lease = lease.expect("a lease that exists");
         lease.keys.sort();
         leases.push((lease.id, lease.granted_ttl, lease.keys));
     }
@@ -234,11 +235,12 @@ async fn a_new_cluster_begins_with_a_snapshot() {
         .variable("ETCD_START_FROM_SNAPSHOT", "yes")
         .variable("ETCD_INIT_SNAPSHOTS_DIR", &dir.path().to_string_lossy())
         .variable("ETCD_INIT_SNAPSHOT_FILENAME", "db");
-    let mut members = Server::start_cluster(&settings, 3).await;
-    for member in &members {
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    let members = &mut cluster.servers;
+    for member in &*members {
         assert_eq!(content(member).await, expected);
     }
-    members[0].clients().put("after", "kept").await;
+    members[0].client().put("after", "kept").await;
     members[0].terminate().await;
     members[0].restart().await;
     assert_eq!(content(&members[0]).await.keys, expected.keys + 1);

@@ -23,21 +23,21 @@ async fn a_state_is_restored_and_sent_without_hard_links() {
 
     let file = dir.path().join("saved.db");
     let origin = Server::start(settings.clone()).await;
-    origin.clients().put("restored", value.clone()).await;
+    origin.client().put("restored", value.clone()).await;
     save(Tool::Stele, &origin, &file);
     let mut first = Server::create(settings.clone());
     let arguments = restore_arguments(&first, &file);
     let restored = spawn(Tool::Stele, &arguments, &[("LD_PRELOAD", &library)]).wait();
     assert!(restored.expect("the restore ends").success());
     first.restart().await;
-    first.clients().put("later", value.clone()).await;
+    first.client().put("later", value.clone()).await;
 
     let mut second = Server::create(settings);
     let add = MemberAddRequest {
         peer_ur_ls: vec![second.peer_url()],
         is_learner: false,
     };
-    let added = first.clients().cluster.member_add(add).await;
+    let added = first.client().call(add).await;
     added.expect("a member is added");
     second.settings_mut().membership = Some(Membership {
         name: "second".to_owned(),
@@ -48,7 +48,7 @@ async fn a_state_is_restored_and_sent_without_hard_links() {
     second.restart().await;
     for key in ["restored", "later"] {
         let get = get_request(key);
-        let found = second.clients().kv.range(get).await.expect("a get");
-        assert_eq!(found.into_inner().kvs[0].value, value);
+        let found = second.client().call(get).await.expect("a get");
+        assert_eq!(found.kvs[0].value, value);
     }
 }

@@ -32,9 +32,9 @@ impl Workload {
     }
 
     pub(crate) async fn run(mut self, server: &Server) {
-        let mut clients = server.clients();
+        let client = server.client();
         for id in 1..=4 {
-            clients.grant(id * 1_000_003, TTL_SECONDS + id).await;
+            client.grant(id * 1_000_003, TTL_SECONDS + id).await;
         }
         self.add_accounts(server).await;
         for step in 0..STEPS {
@@ -42,10 +42,10 @@ impl Workload {
             if self.random.random_ratio(1, 10) {
                 ops.push(op(&Change::put(format!("txn/{step}"), "second", 0)));
             }
-            clients.kv.txn(txn_request(ops)).await.unwrap();
+            client.call(txn_request(ops)).await.unwrap();
             if step == STEPS / 3 || step == STEPS / 2 {
-                let revision = clients.put("compacted", "").await - self.random.random_range(0..40);
-                clients.compact(revision).await;
+                let revision = client.put("compacted", "").await - self.random.random_range(0..40);
+                client.compact(revision).await;
             }
         }
     }

@@ -6,8 +6,11 @@ use std::time::Duration;
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction::{Activate, Deactivate, Get};
 use stele::proto::client::etcdserverpb::{MemberRemoveRequest, StatusRequest};
 
-use crate::client::{Client, LARGE, NO_SPACE, SMALL, WRITE_BYTES, eventually};
+use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::wait::Wait;
 
 pub const QUOTA_BYTES: i64 = 900_000;
 
@@ -16,76 +19,79 @@ pub async fn start(mode: &str) -> (Server, Client) {
         .argument(&format!("--quota-backend-bytes={QUOTA_BYTES}"))
         .argument(&format!("--stele-compact-when-full={mode}"));
     let server = Server::start(settings).await;
-    let client = Client::of(&server);
+    let client = server.client();
     (server, client)
 }
 
 /// Gives the server time to measure its disk usage several times. Then checks that it has not
 /// cleared the alarm.
-pub async fn assert_stays_refused(client: &mut Client) {
+pub async fn assert_stays_refused(client: &Client) {
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(client.put().await.unwrap_err().message(), NO_SPACE);
+    assert_eq!(
+        client.put_bystander().await.unwrap_err().message(),
+        NO_SPACE
+    );
 }
 
-async fn wait_until_small(client: &mut Client) {
-    let is_small = async || {
-        let status = client.0.maintenance.status(StatusRequest {}).await;
-        status.unwrap().into_inner().db_size < QUOTA_BYTES / 3
-    };
-    eventually("the store has shrunk", is_small).await;
+async fn wait_until_small(client: &Client) {
+    const SMALL_BYTES: i64 = QUOTA_BYTES / 3;
+    let wait = Wait::until("the store has shrunk").every_ms(50);
+    while let size @ SMALL_BYTES.. = client.call(StatusRequest {}).await.unwrap().db_size {
+        wait.again(size).await;
+    }
 }
 
 #[tokio::test]
 async fn deleting_keys_clears_the_alarm() {
     for value_bytes in [SMALL, LARGE] {
-        let (server, mut client) = start("auto").await;
+        let (server, client) = start("auto").await;
         assert_eq!(client.fill(0.., value_bytes).await.1.message(), NO_SPACE);
-        let revision = client.delete().await;
+        let revision = client.delete_runaway().await;
         client.wait_for_room().await;
         assert!(server.log_tail().contains("keys were deleted to make room"));
         // In etcd's recovery procedure, the operator compacts next. That compaction must succeed.
-        client.compact(revision).await.unwrap();
-        wait_until_small(&mut client).await;
+        client.compact(revision).await;
+        wait_until_small(&client).await;
     }
 }
 
 #[tokio::test]
 async fn history_stays_until_a_client_compacts_and_a_restart_does_not_matter() {
     for (mode, keys) in [("auto", 1), ("never", 100)] {
-        let (mut server, mut client) = start(mode).await;
+        let (mut server, client) = start(mode).await;
         let (written, _) = client.fill((0..keys).cycle(), LARGE).await;
         let revision = match mode {
-            "never" => client.delete().await,
+            "never" => client.delete_runaway().await,
             _ => written as i64 + 1,
         };
         server.kill();
         server.restart().await;
-        let mut client = Client::of(&server);
-        assert_stays_refused(&mut client).await;
+        let client = server.client();
+        assert_stays_refused(&client).await;
         assert_eq!(client.count_at(2).await.unwrap(), 1);
-        client.compact(revision).await.unwrap();
+        client.compact(revision).await;
         client.wait_for_room().await;
     }
 }
 
 #[tokio::test]
 async fn an_operators_alarm_stays() {
-    let (_server, mut client) = start("auto").await;
+    let (_server, client) = start("auto").await;
     client.fill(repeat(0), LARGE).await;
     let member_id = client.alarm(Get, 0).await[0];
     client.alarm(Deactivate, member_id).await;
     client.alarm(Activate, member_id).await;
-    let revision = client.delete().await;
-    client.compact(revision).await.unwrap();
-    wait_until_small(&mut client).await;
-    assert_stays_refused(&mut client).await;
+    let revision = client.delete_runaway().await;
+    client.compact(revision).await;
+    wait_until_small(&client).await;
+    assert_stays_refused(&client).await;
     client.alarm(Deactivate, member_id).await;
-    client.put().await.unwrap();
+    client.put_bystander().await.unwrap();
 }
 
 #[tokio::test]
 async fn always_gives_up_old_history_and_keeps_recent_history() {
-    let (_server, mut client) = start("always").await;
+    let (_server, client) = start("always").await;
     for _ in 0..40 {
         client.wait_for_room().await;
     }
@@ -96,7 +102,7 @@ async fn always_gives_up_old_history_and_keeps_recent_history() {
 /// The files have each small value twice, in the current keys and in the history.
 #[tokio::test]
 async fn small_values_fill_the_whole_quota_with_their_exact_size() {
-    let (_server, mut client) = start("auto").await;
+    let (_server, client) = start("auto").await;
     let (written, _) = client.fill(0.., SMALL).await;
     let bytes = (written * WRITE_BYTES) as i64;
     assert!(
@@ -108,33 +114,28 @@ async fn small_values_fill_the_whole_quota_with_their_exact_size() {
 #[tokio::test]
 async fn every_member_logs_an_alarm_and_a_removed_members_alarm_goes() {
     let settings = Settings::new(Program::Stele).argument("--strict-reconfig-check=false");
-    let members = Server::start_cluster(&settings, 3).await;
-    let mut client = Client::of(&members[0]);
-    let status = members[2]
-        .clients()
-        .maintenance
-        .status(StatusRequest {})
-        .await;
-    let id = status.unwrap().into_inner().header.unwrap().member_id;
+    let cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    let members = &cluster.servers;
+    let client = members[0].client();
+    let status = members[2].client().call(StatusRequest {}).await;
+    let id = status.unwrap().header.unwrap().member_id;
     client.alarm(Activate, id).await;
-    for member in &members {
-        let has_logged = async || member.log_tail().contains("alarm raised");
-        eventually("the alarm is logged", has_logged).await;
+    for member in members {
+        let wait = Wait::until("the alarm is logged");
+        while !member.log_tail().contains("alarm raised") {
+            wait.again(member.log_tail()).await;
+        }
     }
-    assert_stays_refused(&mut client).await;
+    assert_stays_refused(&client).await;
     // The response is lost if the removed member was the leader.
-    let removal = client
-        .0
-        .cluster
-        .member_remove(MemberRemoveRequest { id })
-        .await;
+    let removal = client.call(MemberRemoveRequest { id }).await;
     println!("{removal:?}");
     client.wait_for_room().await;
 }
 
 #[tokio::test]
 async fn a_deletion_counts_even_if_its_caller_has_given_up() {
-    let (_server, mut client) = start("auto").await;
+    let (_server, client) = start("auto").await;
     client.fill(0.., LARGE).await;
     // Raise the timeout until the deletion gets through.
     let mut timeout = Duration::from_micros(100);

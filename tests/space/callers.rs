@@ -2,37 +2,36 @@
 
 use stele::proto::client::authpb::{Permission, permission};
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction::Get;
-use stele::proto::client::etcdserverpb::auth_client::AuthClient;
 use stele::proto::client::etcdserverpb::request_op::Request::RequestDeleteRange;
 use stele::proto::client::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, DeleteRangeRequest, LeaseGrantRequest,
-    RequestOp, TxnRequest,
+    AuthUserGrantRoleRequest, DeleteRangeRequest, LeaseGrantRequest, RequestOp, TxnRequest,
 };
 use stele::proto::client::space::space_client::SpaceClient;
 use stele::proto::client::space::{Quota, QuotaSetRequest};
 
 use crate::alarms::{QUOTA_BYTES, assert_stays_refused, start};
-use crate::client::{Client, LARGE, NO_SPACE, SMALL, WRITE_BYTES};
+use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
+use crate::support::client::{Client, PASSWORD};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
 
 /// Enables auth. Returns clients for root, and for a tenant who may use only `runaway/`.
 async fn root_and_tenant(server: &Server) -> [Client; 2] {
-    let mut auth = AuthClient::new(server.channel());
+    let client = server.client();
     let [root, tenant] = ["root", "tenant"].map(String::from);
     for name in [&root, &tenant] {
         let user = AuthUserAddRequest {
             name: name.clone(),
-            password: name.clone(),
+            password: PASSWORD.to_owned(),
             ..AuthUserAddRequest::default()
         };
-        auth.user_add(user).await.unwrap();
+        client.call(user).await.unwrap();
         let (user, role) = (name.clone(), name.clone());
         let name = name.clone();
-        auth.role_add(AuthRoleAddRequest { name }).await.unwrap();
+        client.call(AuthRoleAddRequest { name }).await.unwrap();
         let grant = AuthUserGrantRoleRequest { user, role };
-        auth.user_grant_role(grant).await.unwrap();
+        client.call(grant).await.unwrap();
     }
     let grant = AuthRoleGrantPermissionRequest {
         name: tenant.clone(),
@@ -42,31 +41,27 @@ async fn root_and_tenant(server: &Server) -> [Client; 2] {
             range_end: "runaway0".into(),
         }),
     };
-    auth.role_grant_permission(grant).await.unwrap();
-    auth.auth_enable(AuthEnableRequest {}).await.unwrap();
-    let mut log_in = async |name: String| {
-        let password = name.clone();
-        let login = auth.authenticate(AuthenticateRequest { name, password });
-        Client::of(server).with_token(login.await.unwrap().into_inner().token)
-    };
+    client.call(grant).await.unwrap();
+    client.call(AuthEnableRequest {}).await.unwrap();
+    let log_in = async |name: String| server.client().log_in(&name).await.unwrap();
     [log_in(root).await, log_in(tenant).await]
 }
 
 #[tokio::test]
 async fn the_deletions_of_a_user_who_may_not_compact_cost_no_history() {
     let (server, _) = start("auto").await;
-    let [mut root, mut tenant] = root_and_tenant(&server).await;
+    let [root, tenant] = root_and_tenant(&server).await;
     assert_eq!(tenant.fill(0.., LARGE).await.1.message(), NO_SPACE);
-    let revision = tenant.delete().await;
-    assert_stays_refused(&mut root).await;
+    let revision = tenant.delete_runaway().await;
+    assert_stays_refused(&root).await;
     assert_eq!(root.count_at(2).await.unwrap(), 1);
-    root.compact(revision).await.unwrap();
+    root.compact(revision).await;
     tenant.wait_for_room().await;
 }
 
 #[tokio::test]
 async fn keys_that_are_deleted_twice_count_once() {
-    let (_server, mut client) = start("auto").await;
+    let (_server, client) = start("auto").await;
     assert_eq!(client.fill(0.., SMALL).await.1.message(), NO_SPACE);
     // About 1 % of the quota.
     let request = Some(RequestDeleteRange(DeleteRangeRequest {
@@ -78,14 +73,14 @@ async fn keys_that_are_deleted_twice_count_once() {
         success: vec![RequestOp { request }; 10],
         ..TxnRequest::default()
     };
-    client.0.kv.txn(txn).await.unwrap();
-    assert_stays_refused(&mut client).await;
+    client.call(txn).await.unwrap();
+    assert_stays_refused(&client).await;
     assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
 }
 
 #[tokio::test]
 async fn a_prefix_quota_costs_no_history() {
-    let (server, mut client) = start("auto").await;
+    let (server, client) = start("auto").await;
     let quota = Some(Quota {
         prefix: "unused/".into(),
         max_keys: 1000,
@@ -100,26 +95,24 @@ async fn a_prefix_quota_costs_no_history() {
 
 #[tokio::test]
 async fn a_write_that_would_fail_anyway_raises_no_alarm() {
-    let (server, mut anybody) = start("auto").await;
-    let [mut root, mut tenant] = root_and_tenant(&server).await;
+    let (server, anybody) = start("auto").await;
+    let [root, tenant] = root_and_tenant(&server).await;
     let large = vec![0; QUOTA_BYTES as usize].into();
     let oversized = vec![0; 1_600_000].into();
     for (client, key, value) in [
-        (&mut anybody, "runaway/key", &large),
-        (&mut tenant, "foreign", &large),
-        (&mut root, "", &large),
+        (&anybody, "runaway/key", &large),
+        (&tenant, "foreign", &large),
+        (&root, "", &large),
     ] {
-        let refusal = client.try_put(put_request(&key.into(), value, 0)).await;
+        let refusal = client.call(put_request(&key.into(), value, 0)).await;
         assert_eq!(refusal.unwrap_err().message(), NO_SPACE, "{key:?}");
     }
-    let refusal = root
-        .try_put(put_request(&"key".into(), &oversized, 0))
-        .await;
+    let refusal = root.call(put_request(&"key".into(), &oversized, 0)).await;
     assert_eq!(refusal.unwrap_err().message(), NO_SPACE);
     assert_eq!(root.alarm(Get, 0).await, [0; 0]);
 
     let allowed = put_request(&"runaway/key".into(), &large, 0);
-    tenant.try_put(allowed).await.unwrap_err();
+    tenant.call(allowed).await.unwrap_err();
     assert_eq!(root.alarm(Get, 0).await.len(), 1);
 }
 
@@ -127,9 +120,9 @@ async fn a_write_that_would_fail_anyway_raises_no_alarm() {
 async fn a_grant_without_a_login_raises_no_alarm() {
     let settings = Settings::new(Program::Stele).argument("--quota-backend-bytes=10");
     let server = Server::start(settings).await;
-    let [mut root, _] = root_and_tenant(&server).await;
+    let [root, _] = root_and_tenant(&server).await;
     let grant = LeaseGrantRequest { id: 0, ttl: 60 };
-    let refusal = server.clients().lease.lease_grant(grant).await;
+    let refusal = server.client().call(grant).await;
     assert_eq!(refusal.unwrap_err().message(), NO_SPACE);
     assert_eq!(root.alarm(Get, 0).await, [0; 0]);
 }

@@ -4,22 +4,26 @@ use std::iter::repeat;
 
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 
-use crate::client::{Client, LARGE, NO_SPACE, SMALL, WRITE_BYTES, eventually};
+use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::volume::Volume;
+use crate::support::wait::Wait;
 
 #[tokio::test]
 #[ignore = "mounts a volume"]
 async fn a_member_refuses_writes_until_there_is_room_again() {
     let volume = Volume::new(100);
     let server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
-    let mut client = Client::of(&server);
+    let client = server.client();
     for (written, left_mib) in [(1, 1), (2, 0)] {
         client.write(written - 1, LARGE).await.unwrap();
         volume.fill(left_mib);
-        let has_alarm = async || !client.alarm(AlarmAction::Get, 0).await.is_empty();
-        eventually("the alarm is raised", has_alarm).await;
-        assert_eq!(client.put().await.unwrap_err().message(), NO_SPACE);
+        client.wait_for_alarm(true).await;
+        assert_eq!(
+            client.put_bystander().await.unwrap_err().message(),
+            NO_SPACE
+        );
         assert_eq!(client.count_at(0).await.unwrap(), written);
         volume.make_room();
         client.wait_for_room().await;
@@ -50,7 +54,7 @@ async fn a_failed_write_stops_the_server_as_it_stops_etcd_and_loses_nothing() {
             std::fs::write(server.log_path(), "").unwrap();
         };
         volume.fill(4);
-        let (written, _) = Client::of(&server).fill(0.., LARGE).await;
+        let (written, _) = server.client().fill(0.., LARGE).await;
         expect_stop(&mut server).await;
 
         volume.fill(0);
@@ -59,10 +63,10 @@ async fn a_failed_write_stops_the_server_as_it_stops_etcd_and_loses_nothing() {
 
         volume.make_room();
         server.restart().await;
-        let mut client = Client::of(&server);
+        let client = server.client();
         assert!(written > 0);
         assert_eq!(client.count_at(written as i64 + 1).await.unwrap(), written);
-        client.put().await.unwrap();
+        client.put_bystander().await.unwrap();
     }
 }
 
@@ -72,7 +76,7 @@ async fn a_volume_below_the_quota_keeps_all_history_until_it_is_full() {
     let volume = Volume::new(300);
     let settings = Settings::new(Program::Stele).argument(&volume.flag());
     let server = Server::start(settings.argument("--quota-backend-bytes=400000000")).await;
-    let mut client = Client::of(&server);
+    let client = server.client();
     let (written, status) = client.fill(repeat(0), LARGE).await;
     assert_eq!(status.message(), NO_SPACE);
     assert!(written * WRITE_BYTES > 150 << 20, "{written}");
@@ -88,32 +92,29 @@ async fn a_volume_below_the_quota_keeps_all_history_until_it_is_full() {
 #[ignore = "mounts volumes"]
 async fn a_leader_with_a_full_disk_hands_over_and_the_others_go_on() {
     let volumes = [(); 3].map(|()| Volume::new(300));
-    let place = |members: &mut [Server]| {
-        for (member, volume) in members.iter_mut().zip(&volumes) {
-            member.settings_mut().arguments.push(volume.flag());
-        }
+    let place = |number: usize, member: &mut Server| {
+        member.settings_mut().arguments.push(volumes[number].flag());
     };
     let settings = Settings::new(Program::Stele);
-    let mut members = Server::start_named(&settings, &[0, 1, 2], place)
-        .await
-        .unwrap();
-    let mut clients = Vec::from_iter(members.iter().map(Client::of));
+    let mut cluster = Cluster::start_with(&[Program::Stele; 3], settings, place).await;
+    let members = &mut cluster.servers;
+    let clients = Vec::from_iter(members.iter().map(Server::client));
     let mut sick = 0;
     while !clients[sick].is_leader().await {
         sick = (sick + 1) % 3;
     }
     volumes[sick].fill(10);
-    eventually("it has handed over", async || {
-        !clients[sick].is_leader().await
-    })
-    .await;
-    let healthy = &mut clients[(sick + 1) % 3];
+    let wait = Wait::until("the leader has handed over");
+    while clients[sick].is_leader().await {
+        wait.again(sick).await;
+    }
+    let healthy = &clients[(sick + 1) % 3];
     healthy.wait_for_room().await;
     for number in 0..(40 << 20) / WRITE_BYTES {
         healthy.write(number, LARGE).await.unwrap();
     }
     assert!(members[sick].wait_for_exit().await.is_some());
-    healthy.put().await.unwrap();
+    healthy.put_bystander().await.unwrap();
     assert_eq!(healthy.alarm(AlarmAction::Get, 0).await, [0; 0]);
 }
 
@@ -124,27 +125,30 @@ async fn a_store_that_takes_most_of_its_disk_is_rewritten_in_slices() {
     const GROUPS: usize = (400 << 20) / WRITE_BYTES;
     let volume = Volume::new(800);
     let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
-    let mut client = Client::of(&server);
+    let client = server.client();
     for number in 0..GROUPS {
         client.write(number, LARGE).await.unwrap();
     }
     server.stop().await;
     volume.fill(140);
     server.restart().await;
-    let mut client = Client::of(&server);
+    let client = server.client();
     for number in (0..GROUPS).step_by(2) {
         client
             .delete_prefix(&format!("runaway/{number:06}/"))
             .await
             .unwrap();
     }
-    let revision = client.put().await.unwrap();
-    client.compact(revision).await.unwrap();
-    let has_shrunk = async || {
-        client.put().await.unwrap();
-        volume.free_mib() > 300
-    };
-    eventually("the space is free", has_shrunk).await;
+    let revision = client.put_bystander().await.unwrap();
+    client.compact(revision).await;
+    let wait = Wait::until("the space is free").every_ms(50);
+    loop {
+        client.put_bystander().await.unwrap();
+        match volume.free_mib() {
+            free_mib @ ..=300 => wait.again(free_mib).await,
+            _ => break,
+        }
+    }
     assert_eq!(client.count_at(0).await.unwrap(), GROUPS / 2);
 }
 
@@ -154,16 +158,15 @@ async fn a_store_that_takes_most_of_its_disk_is_rewritten_in_slices() {
 async fn a_deletion_that_would_fill_the_disk_is_refused() {
     let volume = Volume::new(400);
     let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
-    let mut client = Client::of(&server);
+    let client = server.client();
     for number in 0..(50 << 20) / WRITE_BYTES {
         client.write(number, SMALL).await.unwrap();
     }
     server.stop().await;
     volume.fill(40);
     server.restart().await;
-    let mut client = Client::of(&server);
-    let has_alarm = async || !client.alarm(AlarmAction::Get, 0).await.is_empty();
-    eventually("the alarm is raised", has_alarm).await;
+    let client = server.client();
+    client.wait_for_alarm(true).await;
     let refusal = client.delete_prefix("runaway/").await.unwrap_err();
     assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
     client.delete_prefix("runaway/0001").await.unwrap();
@@ -179,7 +182,7 @@ async fn root_may_use_the_reserved_blocks_of_ext4() {
     let volume = Volume::with_reserved_blocks(600, 40);
     volume.fill(1);
     let server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
-    let mut client = Client::of(&server);
+    let client = server.client();
     for number in 0..(40 << 20) / WRITE_BYTES {
         client.write(number, LARGE).await.unwrap();
     }
@@ -196,12 +199,11 @@ async fn a_deletion_that_costs_the_history_drops_it_first_to_make_room() {
             .argument("--quota-backend-bytes=500000000"),
     )
     .await;
-    let mut client = Client::of(&server);
+    let client = server.client();
     let (written, status) = client.fill(0.., SMALL).await;
     assert_eq!(status.message(), NO_SPACE);
     assert!(written > 2000, "{written}");
-    let has_alarm = async || !client.alarm(AlarmAction::Get, 0).await.is_empty();
-    eventually("the alarm is raised", has_alarm).await;
+    client.wait_for_alarm(true).await;
     client.delete_prefix("runaway/000").await.unwrap();
     client.wait_for_room().await;
     client.count_at(2).await.unwrap_err();

@@ -20,10 +20,10 @@
 
 mod alarms;
 mod callers;
-mod client;
 mod full_disk;
 mod memory;
 mod random;
+mod requests;
 mod runaway;
 #[path = "../support/mod.rs"]
 mod support;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 
-use crate::client::{Client, LARGE, SMALL, WRITE_BYTES, list};
+use crate::requests::{LARGE, SMALL, WRITE_BYTES, list};
 use crate::support::process::{Server, Settings};
 
 const LIMIT_BYTES: usize = 384_000_000;
@@ -46,14 +46,14 @@ async fn four_lists_of_everything_stay_within_the_limit() {
     };
     for (value_bytes, sizes) in [(SMALL, [130, 200]), (LARGE, [130, 400])] {
         let server = Server::start(settings.clone()).await;
-        let (mut client, mut written) = (Client::of(&server), 0);
+        let (client, mut written) = (server.client(), 0);
         for megabytes in sizes {
             while written * WRITE_BYTES < megabytes * 1_000_000 {
                 client.write(written, value_bytes).await.unwrap();
                 written += 1;
             }
             let served = list_four_times(&server, written * WRITE_BYTES / value_bytes).await;
-            let peak = peak_bytes(&server);
+            let peak = (server.process_status("VmHWM").expect("the server runs") << 10) as usize;
             println!(
                 "{megabytes} MB in values of {value_bytes}: {served} served, peak {peak} bytes"
             );
@@ -68,27 +68,13 @@ async fn four_lists_of_everything_stay_within_the_limit() {
 /// Returns how many lists were served. The others must have been refused.
 async fn list_four_times(server: &Server, keys: usize) -> usize {
     let list = async |_| {
-        let outcome = server.clients().kv.range(list()).await;
+        let outcome = server.client().call(list()).await;
         match &outcome {
-            Ok(response) => assert_eq!(response.get_ref().kvs.len(), keys),
+            Ok(response) => assert_eq!(response.kvs.len(), keys),
             Err(status) if status.message() == "etcdserver: too many requests" => {}
             Err(status) => assert!(status.message().contains("bytes of memory"), "{status}"),
         }
         usize::from(outcome.is_ok())
     };
     join_all((0..4).map(list)).await.iter().sum()
-}
-
-fn peak_bytes(server: &Server) -> usize {
-    let status =
-        fs::read_to_string(format!("/proc/{}/status", server.process_id().unwrap())).unwrap();
-    let mut words = status
-        .split_whitespace()
-        .skip_while(|word| *word != "VmHWM:");
-    words
-        .nth(1)
-        .expect("the server runs")
-        .parse::<usize>()
-        .unwrap()
-        << 10
 }

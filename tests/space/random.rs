@@ -25,13 +25,14 @@ use stele::proto::client::etcdserverpb::{
 use stele::storage::keys::prefix_end;
 use tonic::{Code, Result, Status};
 
-use crate::client::{Client, NO_SPACE, eventually};
+use crate::requests::NO_SPACE;
+use crate::support::client::Client;
 use crate::support::operation::Change;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, op, put_if_unchanged, txn_request};
-use crate::support::rpc::PATIENCE;
 use crate::support::settings::{is_set, pick, random, setting};
 use crate::support::volume::Volume;
+use crate::support::wait::PATIENCE;
 
 /// The keys are in this many folders. A deletion removes a folder, or a tenth of it.
 const FOLDERS: usize = 4;
@@ -135,7 +136,7 @@ impl Member {
         let settings = Settings::new(program).argument(&volume.flag());
         let server = Server::start(settings.argument(&quota)).await;
         Member {
-            client: Client::of(&server),
+            client: server.client().timeout(PATIENCE),
             server,
             volume,
         }
@@ -145,27 +146,26 @@ impl Member {
         self.server.kill();
         self.server.spawn();
         self.server.wait_until_ready().await?;
-        self.client = Client::of(&self.server);
+        self.client = self.server.client().timeout(PATIENCE);
         Ok(())
     }
 
-    async fn txn(&mut self, request: TxnRequest) -> Result<i64> {
-        let response = patiently(self.client.0.kv.txn(request)).await?;
+    async fn txn(&self, request: TxnRequest) -> Result<i64> {
+        let response = self.client.call(request).await?;
         Ok(response.header.unwrap().revision)
     }
 
-    async fn read(&mut self, prefix: &str, revision: i64) -> Result<RangeResponse> {
+    async fn read(&self, prefix: &str, revision: i64) -> Result<RangeResponse> {
         let request = RangeRequest {
             range_end: prefix_end(prefix.as_bytes()).unwrap().into(),
             revision,
             ..get_request(prefix.to_owned())
         };
-        patiently(self.client.0.kv.range(request)).await
+        self.client.call(request).await
     }
 
-    async fn defragment(&mut self) -> Result<()> {
-        let call = self.client.0.maintenance.defragment(DefragmentRequest {});
-        patiently(call).await.map(drop)
+    async fn defragment(&self) -> Result<()> {
+        self.client.call(DefragmentRequest {}).await.map(drop)
     }
 }
 
@@ -291,7 +291,7 @@ impl Round {
             ..put_if_unchanged(&"absent".into(), 1, &Bytes::new())
         };
         let confirm = async {
-            patiently(self.etcd.client.0.maintenance.hash(HashRequest {})).await?;
+            self.etcd.client.call(HashRequest {}).await?;
             self.etcd.txn(without_effect).await.map(drop)
         };
         let confirmed = confirm.await;
@@ -317,10 +317,10 @@ impl Round {
             return Ok(());
         }
         self.first_revision = revision;
-        if let Err(status) = self.etcd.client.compact(revision).await {
+        if let Err(status) = self.etcd.client.try_compact(revision).await {
             self.revive_etcd(status).await?;
         }
-        if let Err(status) = self.stele.client.compact(revision).await {
+        if let Err(status) = self.stele.client.try_compact(revision).await {
             self.fail(&format!("a compaction fails: {status}"));
         }
         Ok(())
@@ -344,7 +344,7 @@ impl Round {
         self.compact(100).await?;
         self.defragment().await?;
         for member_id in self.etcd.client.alarm(AlarmAction::Get, 0).await {
-            let client = &mut self.etcd.client;
+            let client = &self.etcd.client;
             client.alarm(AlarmAction::Deactivate, member_id).await;
         }
         Ok(())
@@ -368,9 +368,7 @@ impl Round {
         if std::mem::take(&mut self.is_filled) {
             self.etcd.volume.make_room();
             self.stele.volume.make_room();
-            let client = &mut self.stele.client;
-            let is_clear = async || client.alarm(AlarmAction::Get, 0).await.is_empty();
-            eventually("stele's alarm is cleared", is_clear).await;
+            self.stele.client.wait_for_alarm(false).await;
         }
     }
 
@@ -419,10 +417,4 @@ impl Round {
         let (seed, log) = (self.seed, self.stele.server.log_tail());
         panic!("STELE_SPACE_SEED={seed}: {problem}\netcd has {etcd} MiB free, stele {stele}\n{log}")
     }
-}
-
-async fn patiently<T>(call: impl Future<Output = Result<tonic::Response<T>>>) -> Result<T> {
-    let response = tokio::time::timeout(PATIENCE, call).await;
-    let response = response.map_err(|_| Status::deadline_exceeded("no response"))?;
-    response.map(tonic::Response::into_inner)
 }

@@ -16,10 +16,13 @@ use stele::proto::client::space::space_client::SpaceClient;
 use stele::proto::client::space::{Quota, QuotaSetRequest};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 
-use crate::client::{Client, LARGE, NO_SPACE, WRITE_BYTES, eventually};
+use crate::requests::{LARGE, NO_SPACE, WRITE_BYTES};
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Server, Settings};
 use crate::support::settings::setting;
 use crate::support::volume::Volume;
+use crate::support::wait::Wait;
 
 const WRITES_PER_MIB: usize = (1 << 20) / WRITE_BYTES;
 
@@ -54,11 +57,8 @@ async fn run(size: u64, has_quota: bool) {
     let volumes: Vec<_> = (0..size)
         .map(|number| Volume::new(mib + number * mib / 2))
         .collect();
-    let names: Vec<_> = (0..size).collect();
-    let place = |members: &mut [Server]| {
-        for (member, volume) in members.iter_mut().zip(&volumes) {
-            member.settings_mut().arguments.push(volume.flag());
-        }
+    let place = |number: usize, member: &mut Server| {
+        member.settings_mut().arguments.push(volumes[number].flag());
     };
     let mut settings = Settings::new(crate::subject());
     if size > 1 || has_quota {
@@ -72,9 +72,10 @@ async fn run(size: u64, has_quota: bool) {
     if has_quota {
         settings = settings.argument("--stele-compact-when-full=always");
     }
-    let mut members = Server::start_named(&settings, &names, place).await.unwrap();
+    let programs = vec![settings.program; volumes.len()];
+    let mut cluster = Cluster::start_with(&programs, settings, place).await;
     // The member with the smallest disk gets no requests.
-    let largest = members.last().unwrap();
+    let largest = cluster.servers.last().unwrap();
     if has_quota {
         let quota = Some(Quota {
             prefix: "runaway/".into(),
@@ -86,10 +87,10 @@ async fn run(size: u64, has_quota: bool) {
             .await
             .unwrap();
     }
-    let mut runaway = Client::of(largest);
+    let runaway = largest.client();
     let [mut calm, mut busy, mut churning] =
         [true, has_quota, has_quota].map(|is_protected| Bystander {
-            client: Client::of(largest),
+            client: largest.client(),
             volumes: &volumes,
             is_protected,
             latencies: Vec::new(),
@@ -101,17 +102,16 @@ async fn run(size: u64, has_quota: bool) {
         calm.during(sleep(phase)).await;
         let overwrites = usize::from(has_quota) * mib as usize * WRITES_PER_MIB * 2 / 5;
         let cycle = async {
-            let groups = busy.during(fill(&mut runaway, has_quota, phase)).await?;
+            let groups = busy.during(fill(&runaway, has_quota, phase)).await?;
             churning
-                .during(overwrite_and_delete(&mut runaway, groups, overwrites))
+                .during(overwrite_and_delete(&runaway, groups, overwrites))
                 .await
         };
         let outcome = cycle.await;
-        for member in &mut members {
-            assert!(member.is_running(), "{outcome:?}\n{}", member.log_tail());
+        for member in &mut cluster.servers {
+            assert!(member.is_running(), "{outcome:?}");
         }
-        recoveries
-            .push(outcome.unwrap_or_else(|error| panic!("{error}\n{}", members[0].log_tail())));
+        recoveries.push(outcome.unwrap_or_else(|error| panic!("{error}")));
         sleep(pause).await;
     }
     let (calm_p99, busy_p99) = (calm.p99(), busy.p99());
@@ -144,7 +144,7 @@ fn pace() -> Interval {
 
 /// Creates keys until the server refuses them, then keeps trying for at least `insistence`. Returns
 /// the number of accepted writes.
-async fn fill(client: &mut Client, has_quota: bool, insistence: Duration) -> Result<usize, String> {
+async fn fill(client: &Client, has_quota: bool, insistence: Duration) -> Result<usize, String> {
     let mut pace = pace();
     let expected = if has_quota {
         "stele: prefix quota exceeded"
@@ -166,7 +166,7 @@ async fn fill(client: &mut Client, has_quota: bool, insistence: Duration) -> Res
 
 /// Returns the time from the deletion to the next successful write.
 async fn overwrite_and_delete(
-    client: &mut Client,
+    client: &Client,
     groups: usize,
     overwrites: usize,
 ) -> Result<Duration, String> {
@@ -185,13 +185,15 @@ async fn overwrite_and_delete(
         // Follow docs/disk.md. Many small values need more room than a full disk has.
         assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
         let revision = client.delete_prefix("nothing/").await.unwrap();
-        client.compact(revision).await.unwrap();
+        client.compact(revision).await;
         for thousand in 0..=groups / 1000 {
             let part = format!("runaway/{thousand:03}");
-            let is_deleted = async || client.delete_prefix(&part).await.is_ok();
-            eventually("a part is deleted", is_deleted).await;
+            let wait = Wait::until("a part is deleted").every_ms(50);
+            while let Err(status) = client.delete_prefix(&part).await {
+                wait.again(status).await;
+            }
             let revision = client.delete_prefix("nothing/").await.unwrap();
-            client.compact(revision).await.unwrap();
+            client.compact(revision).await;
         }
     }
     Ok(client.wait_for_room().await)
@@ -212,7 +214,7 @@ impl Bystander<'_> {
         let writing = async {
             while !has_ended.get() {
                 let begun = Instant::now();
-                match self.client.put().await {
+                match self.client.put_bystander().await {
                     Ok(_) => self.latencies.push(begun.elapsed()),
                     Err(status) => assert!(!self.is_protected, "the bystander got {status}"),
                 }

@@ -6,19 +6,17 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use super::certified;
-use super::client::{Clients, channel};
+use super::client::{Client, certified, channel};
 use super::ports::{Port, free_port};
+use super::proxy::{Network, Proxy};
 use super::requests::get_request;
 use super::settings::setting;
-
-/// The default time limit for a start or a graceful stop. It allows for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+use super::wait::{PATIENCE, Wait};
 
 /// How many times to try starting a server if other processes take its ports.
 const ATTEMPTS: usize = 5;
@@ -72,6 +70,7 @@ pub struct Settings {
     peer_scheme: &'static str,
     /// `None` starts a single-member cluster.
     pub membership: Option<Membership>,
+    pub(super) has_proxy: bool,
     /// The parent of the server's directory. The default is the system's temporary directory.
     parent: Option<PathBuf>,
     patience: Duration,
@@ -100,6 +99,7 @@ impl Settings {
             client_scheme: "http",
             peer_scheme: "http",
             membership: None,
+            has_proxy: false,
             parent: None,
             patience: PATIENCE,
             launcher: Vec::new(),
@@ -143,6 +143,13 @@ impl Settings {
     #[must_use]
     pub fn log_level(mut self, level: &'static str) -> Settings {
         self.log_level = level;
+        self
+    }
+
+    /// In a cluster, peers reach each member through a proxy, so that a test can disturb the links.
+    #[must_use]
+    pub fn behind_proxy(mut self) -> Settings {
+        self.has_proxy = true;
         self
     }
 
@@ -209,46 +216,24 @@ pub struct Server {
     root: TempDir,
     client_port: Port,
     peer_port: Port,
+    proxy: Option<Proxy>,
     child: Option<Child>,
 }
 
 impl Server {
     /// Starts a member on an empty directory and waits until it serves.
     pub async fn start(settings: Settings) -> Server {
-        let started = Server::start_named(&settings, &["test"], |_| {}).await;
+        let started = Server::start_together(|| vec![Server::create(settings.clone())]).await;
         started.unwrap_or_else(|error| panic!("{error}")).remove(0)
     }
 
-    /// Starts a new cluster and waits until each member serves.
-    pub async fn start_cluster(settings: &Settings, size: usize) -> Vec<Server> {
-        let names: Vec<_> = (0..size).map(|number| format!("member{number}")).collect();
-        let started = Server::start_named(settings, &names, |_| {}).await;
-        started.unwrap_or_else(|error| panic!("{error}"))
-    }
-
-    /// Starts a member for each name. `prepare` may change their settings first.
-    pub async fn start_named(
-        settings: &Settings,
-        names: &[impl ToString],
-        prepare: impl Fn(&mut [Server]),
+    /// Starts new members and waits until each serves. Creates them again if a port is taken.
+    pub(super) async fn start_together(
+        mut create: impl FnMut() -> Vec<Server>,
     ) -> Result<Vec<Server>, String> {
         let mut attempt = 1;
         loop {
-            let create = |_| Server::create(settings.clone());
-            let mut members: Vec<Server> = names.iter().map(create).collect();
-            let entries: Vec<String> = std::iter::zip(names, &members)
-                .map(|(name, member)| format!("{}={}", name.to_string(), member.peer_url()))
-                .collect();
-            for (name, member) in names.iter().zip(&mut members) {
-                let membership = Membership {
-                    name: name.to_string(),
-                    advertised_peer_url: member.peer_url(),
-                    initial_cluster: entries.join(","),
-                    is_new_cluster: true,
-                };
-                member.settings.membership.get_or_insert(membership);
-            }
-            prepare(&mut members);
+            let mut members = create();
             match Server::restart_all(&mut members).await {
                 Err(log) if is_collision(&log) && attempt < ATTEMPTS => attempt += 1,
                 outcome => return outcome.map(|()| members),
@@ -279,8 +264,19 @@ impl Server {
             root,
             client_port: free_port(),
             peer_port: free_port(),
+            proxy: None,
             child: None,
         }
+    }
+
+    /// Like [`Server::create`], for the member with this number in a cluster.
+    pub(super) fn create_in(network: &Network, number: usize, settings: Settings) -> Server {
+        let mut server = Server::create(settings);
+        if server.settings.has_proxy {
+            let proxy = Proxy::start(network, number, &server.peer_address());
+            server.proxy = Some(proxy.expect("the port is free"));
+        }
+        server
     }
 
     /// Starts the child without waiting for it.
@@ -316,8 +312,12 @@ impl Server {
             .stdout(log.try_clone().expect("a file handle can be copied"))
             .stderr(log)
             .spawn();
-        self.child =
-            Some(child.unwrap_or_else(|error| panic!("cannot run {}: {error}", program.display())));
+        let child =
+            child.unwrap_or_else(|error| panic!("cannot run {}: {error}", program.display()));
+        if let Some(proxy) = &self.proxy {
+            proxy.register(child.id());
+        }
+        self.child = Some(child);
     }
 
     /// Starts the child with a failpoint, such as `wal_sync=3*off->return`. Later starts do not get
@@ -363,7 +363,8 @@ impl Server {
 
     /// Waits until a linearizable read succeeds. The error includes the end of the log.
     pub async fn wait_until_ready(&mut self) -> Result<(), String> {
-        let started = Instant::now();
+        let patience = self.settings.patience;
+        let wait = Wait::until("it serves").within(patience).every_ms(5);
         let reason = loop {
             if let Some(status) = self.exit_status() {
                 self.child = None;
@@ -371,17 +372,16 @@ impl Server {
             }
             // Use a new connection each time, because a channel backs off after a refused
             // connection.
-            let mut kv = self.clients().kv;
-            let probe = kv.range(get_request("ready"));
-            match tokio::time::timeout(self.settings.patience, probe).await {
-                Ok(Ok(_)) => return Ok(()),
+            let client = self.client().timeout(patience);
+            match client.call(get_request("ready")).await {
+                Ok(_) => return Ok(()),
                 // With auth enabled, a ready server refuses this anonymous call.
-                Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => return Ok(()),
-                Ok(Err(status)) if started.elapsed() > self.settings.patience => {
-                    break format!("does not serve: {status}");
+                Err(status) if status.code() == tonic::Code::InvalidArgument => return Ok(()),
+                Err(status) => {
+                    if let Err(failure) = wait.try_again(status).await {
+                        break failure;
+                    }
                 }
-                Err(_) => break "does not respond".to_owned(),
-                Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
             }
         };
         let log = self.log_tail();
@@ -457,15 +457,15 @@ impl Server {
 
     /// Waits for the child to exit. Returns `None` on a timeout.
     pub async fn wait_for_exit(&mut self) -> Option<ExitStatus> {
-        let started = Instant::now();
-        while started.elapsed() < self.settings.patience {
+        let wait = Wait::until("it exits").within(self.settings.patience);
+        let wait = wait.every_ms(2);
+        loop {
             if let Some(status) = self.exit_status() {
                 self.child = None;
                 return Some(status);
             }
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            wait.try_again(()).await.ok()?;
         }
-        None
     }
 
     /// The status of a child that has ended by itself; `None` while it runs.
@@ -491,6 +491,15 @@ impl Server {
         self.child.as_ref().map(Child::id)
     }
 
+    /// A number from `/proc/PID/status`, such as `Threads` or `VmHWM`. A process that has exited has
+    /// no memory figures.
+    pub fn process_status(&self, name: &str) -> Option<u64> {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", self.process_id()?)).ok()?;
+        let (_, rest) = status.split_once(&format!("\n{name}:"))?;
+        rest.split_whitespace().next()?.parse().ok()
+    }
+
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.client_port)
     }
@@ -499,9 +508,17 @@ impl Server {
         format!("{}://{}", self.settings.client_scheme, self.address())
     }
 
+    pub fn peer_address(&self) -> String {
+        format!("127.0.0.1:{}", self.peer_port)
+    }
+
     pub fn peer_url(&self) -> String {
-        let scheme = self.settings.peer_scheme;
-        format!("{scheme}://127.0.0.1:{}", self.peer_port)
+        format!("{}://{}", self.settings.peer_scheme, self.peer_address())
+    }
+
+    /// The URL that peers connect to.
+    pub fn advertised_peer_url(&self) -> String {
+        self.proxy.as_ref().map_or(self.peer_url(), Proxy::url)
     }
 
     /// Chooses another peer port for the next start.
@@ -513,8 +530,8 @@ impl Server {
         channel(&self.url())
     }
 
-    pub fn clients(&self) -> Clients {
-        Clients::new(self.channel())
+    pub fn client(&self) -> Client {
+        Client::on(self.channel())
     }
 
     pub fn data_dir(&self) -> PathBuf {

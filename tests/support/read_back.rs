@@ -1,7 +1,6 @@
 //! Reads a server's keys, events, leases and hash, for comparison with a history.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
@@ -12,23 +11,22 @@ use stele::proto::client::etcdserverpb::{
 use stele::proto::client::mvccpb::{Event, KeyValue};
 use tonic::Status;
 
-use super::client::Clients;
+use super::client::Client;
+use super::wait::PATIENCE;
 
 /// Selects all keys when used as both `key` and `range_end`.
 pub const EVERYTHING: Bytes = Bytes::from_static(b"\0");
 
-const PATIENCE: Duration = Duration::from_secs(60);
-
 /// Returns the store's current revision and all keys at `revision` (0 for the latest).
-pub async fn everything(clients: &Clients, revision: i64) -> Result<(i64, Vec<KeyValue>), String> {
+pub async fn everything(client: &Client, revision: i64) -> Result<(i64, Vec<KeyValue>), String> {
     let request = RangeRequest {
         key: EVERYTHING,
         range_end: EVERYTHING,
         revision,
         ..RangeRequest::default()
     };
-    let reply = clients.kv.clone().range(request).await;
-    let reply = reply.map_err(failed)?.into_inner();
+    let reply = client.call(request).await;
+    let reply = reply.map_err(failed)?;
     let revision = reply.header.map_or(0, |header| header.revision);
     let (count, shown) = (reply.count, reply.kvs.len());
     if usize::try_from(count) != Ok(shown) {
@@ -38,7 +36,7 @@ pub async fn everything(clients: &Clients, revision: i64) -> Result<(i64, Vec<Ke
 }
 
 /// Returns the events with `after < revision <= up_to`, including their previous values.
-pub async fn events(clients: &Clients, after: i64, up_to: i64) -> Result<Vec<Event>, String> {
+pub async fn events(client: &Client, after: i64, up_to: i64) -> Result<Vec<Event>, String> {
     if after >= up_to {
         return Ok(Vec::new());
     }
@@ -54,9 +52,7 @@ pub async fn events(clients: &Clients, after: i64, up_to: i64) -> Result<Vec<Eve
     };
     let mut events: Vec<Event> = Vec::new();
     let read = async {
-        let mut watch = clients.watch.clone();
-        let stream = watch.watch(tokio_stream::once(request)).await;
-        let mut stream = stream.map_err(failed)?.into_inner();
+        let mut stream = client.stream(request).await.map_err(failed)?;
         loop {
             let response = stream.message().await.map_err(failed)?;
             let response = response.ok_or("the watch stream has ended")?;
@@ -75,37 +71,29 @@ pub async fn events(clients: &Clients, after: i64, up_to: i64) -> Result<Vec<Eve
     Ok(events)
 }
 
-pub async fn leases(clients: &Clients) -> Result<BTreeSet<i64>, String> {
-    let reply = clients
-        .lease
-        .clone()
-        .lease_leases(LeaseLeasesRequest {})
-        .await;
-    let reply = reply.map_err(failed)?.into_inner();
+pub async fn leases(client: &Client) -> Result<BTreeSet<i64>, String> {
+    let reply = client.call(LeaseLeasesRequest {}).await;
+    let reply = reply.map_err(failed)?;
     Ok(reply.leases.iter().map(|lease| lease.id).collect())
 }
 
 /// The keys of a lease, ascending.
-pub async fn keys_of(clients: &Clients, lease: i64) -> Result<Vec<Bytes>, String> {
+pub async fn keys_of(client: &Client, lease: i64) -> Result<Vec<Bytes>, String> {
     let request = LeaseTimeToLiveRequest {
         id: lease,
         keys: true,
     };
-    let reply = clients.lease.clone().lease_time_to_live(request).await;
-    let mut keys = reply.map_err(failed)?.into_inner().keys;
+    let reply = client.call(request).await;
+    let mut keys = reply.map_err(failed)?.keys;
     keys.sort();
     Ok(keys)
 }
 
 /// Returns the hash, its revision and the compacted revision. Restarting the server must not change
 /// these values.
-pub async fn hash(clients: &Clients) -> Result<(u32, i64, i64), String> {
-    let reply = clients
-        .maintenance
-        .clone()
-        .hash_kv(HashKvRequest { revision: 0 })
-        .await;
-    let reply = reply.map_err(failed)?.into_inner();
+pub async fn hash(client: &Client) -> Result<(u32, i64, i64), String> {
+    let reply = client.call(HashKvRequest { revision: 0 }).await;
+    let reply = reply.map_err(failed)?;
     Ok((reply.hash, reply.hash_revision, reply.compact_revision))
 }
 

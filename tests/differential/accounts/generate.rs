@@ -28,7 +28,7 @@ use super::request::AccountRequest as Account;
 use crate::generate::Generator;
 use crate::outcome::Outcome;
 use crate::request::Request;
-use crate::support::rpc::{PASSWORD, ROOT};
+use crate::support::client::{PASSWORD, ROOT};
 use crate::support::settings::pick;
 
 const USERS: [&str; 6] = [ROOT, "ann", "ben", "cid", "", "Zoë"];

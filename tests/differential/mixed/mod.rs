@@ -9,7 +9,7 @@
 //! 2. With auth on, root's changes alternate with the requests of other users ([`rights`]). Some of
 //!    those requests are sent while an alarm is active.
 //!
-//! After each batch the members are compared ([`crate::support::agreement`]), and the next member
+//! After each batch the members are compared ([`crate::support::cluster::agreement`]), and the next member
 //! becomes the leader. Four seeds in a row cover both majorities, in a new cluster and in a
 //! restored one ([`start`]).
 //!
@@ -43,10 +43,11 @@ use crate::generate::{Generator, Step, may_remake_key};
 use crate::outcome::Outcome;
 use crate::request::Request;
 use crate::run::is_lost;
-use crate::support::mixed::{Wait, programs};
+use crate::support::client::{ATTEMPT, Client, PASSWORD, ROOT};
+use crate::support::cluster::programs;
 use crate::support::process::Program;
-use crate::support::rpc::{Client, PASSWORD, ROOT};
 use crate::support::settings::{pick, random, setting};
+use crate::support::wait::Wait;
 
 const MEMBERS: usize = 3;
 
@@ -100,7 +101,7 @@ pub async fn run(seed: u64, requests: u64) {
         members: (0..MEMBERS).map(caller).collect(),
         programs,
         etcd_minor,
-        first: Client::new(&cluster.servers[0].url()),
+        first: cluster.servers[0].client().timeout(ATTEMPT),
         keys: Mutex::new(Generator::new(random(seed))),
         accounts: Mutex::new(accounts),
         sent: 0.into(),

@@ -17,8 +17,8 @@ use stele::proto::client::etcdserverpb::{
 
 use crate::accounts::AccountRequest as Account;
 use crate::request::{Damage, Request};
+use crate::support::client::PASSWORD;
 use crate::support::requests::{put_request, txn_request};
-use crate::support::rpc::PASSWORD;
 use crate::support::settings::pick;
 
 /// The users that log in. The last two are the same name in Latin-1 and in UTF-8.

@@ -6,11 +6,11 @@ use std::process::Command;
 use stele::proto::client::etcdserverpb::StatusRequest;
 
 use crate::accounts;
-use crate::support::agreement::printed;
-use crate::support::mixed::{Cluster, Wait};
+use crate::support::cluster::Cluster;
+use crate::support::cluster::agreement::printed;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
-use crate::support::rpc::Client;
+use crate::support::wait::Wait;
 use crate::support::web::fetch;
 
 /// Returns the cluster, and the minor version of its etcd members.
@@ -30,11 +30,11 @@ pub async fn start(programs: &[Program], is_restored: bool) -> (Cluster, u32) {
             origin.servers[0].stop().await;
             let database = origin.servers[0].data_dir().join("member/snap/db");
             let prepare = |_, server: &mut Server| restore(&database, server);
-            Cluster::start_prepared(programs, settings, prepare).await
+            Cluster::start_with(programs, settings, prepare).await
         }
     };
     let etcd = programs.iter().position(|it| *it == Program::Etcd);
-    let client = Client::new(&cluster.servers[etcd.expect("a member runs etcd")].url());
+    let client = cluster.servers[etcd.expect("a member runs etcd")].client();
     let version = client.must(StatusRequest {}).await.version;
     let minor = version.split('.').nth(1).and_then(|it| it.parse().ok());
     let minor = minor.expect("a version has three numbers");

@@ -9,10 +9,10 @@ use tonic::Code;
 
 use super::Shared;
 use super::session::Session;
+use crate::support::client::ROOT;
 use crate::support::history::History;
 use crate::support::operation::Change;
 use crate::support::requests::{op, put_request, txn_request};
-use crate::support::rpc::ROOT;
 
 /// The writers' user. It is not root, so every member checks its permission for each write.
 pub const WRITER: &str = "writer";

@@ -15,8 +15,8 @@ use tonic::Code;
 
 use super::Shared;
 use super::session::Session;
+use crate::support::client::ROOT;
 use crate::support::requests::{get_request, put_request};
-use crate::support::rpc::ROOT;
 
 pub const RENEWALS: &str = "lease renewals";
 pub const EXPIRIES: &str = "expired leases";

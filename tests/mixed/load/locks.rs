@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::Shared;
 use super::session::Session;
-use crate::support::rpc::ROOT;
+use crate::support::client::ROOT;
 
 pub const LOCKS: &str = "locks";
 

@@ -25,11 +25,12 @@ use tokio::task::JoinSet;
 
 use self::keys::{Acknowledged, WRITER};
 use crate::accounts::{add_user, assert_tokens_are_shared, enable_auth, permission_request};
+use crate::support::cluster::Cluster;
 use crate::support::history::History;
-use crate::support::mixed::{Cluster, Wait};
 use crate::support::read_back::EVERYTHING;
 use crate::support::requests::get_request;
 use crate::support::settings::{is_set, setting};
+use crate::support::wait::Wait;
 
 const WRITERS: usize = 8;
 const WATCHERS: usize = 3;

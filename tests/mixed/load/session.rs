@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use crate::support::rpc::{Client, PAUSE, Rpc, is_transient, login_request};
+use crate::support::client::{Client, Rpc, is_transient, login_request};
+use crate::support::wait::PAUSE;
 
 /// A proposal can be lost when the leader changes. The timeout is short, so that waiting for a lost
 /// proposal is not mistaken for an outage of the cluster.
@@ -29,11 +30,7 @@ pub struct Session {
 impl Session {
     /// `turn` selects the first member.
     pub fn new(urls: &[String], user: &str, turn: usize) -> Session {
-        let connect = |url: &String| {
-            let mut client = Client::new(url);
-            client.timeout = TIMEOUT;
-            client
-        };
+        let connect = |url: &String| Client::new(url).timeout(TIMEOUT);
         Session {
             user: user.to_owned(),
             members: urls.iter().map(connect).collect(),

@@ -18,8 +18,8 @@ use tonic::Code;
 use super::Shared;
 use super::session::Session;
 use crate::accounts::{own_role_request, permission_request, user_request};
+use crate::support::client::{ROOT, Rpc};
 use crate::support::requests::put_request;
-use crate::support::rpc::{ROOT, Rpc};
 
 pub const USERS: &str = "checked users";
 

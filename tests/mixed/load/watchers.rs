@@ -16,9 +16,9 @@ use tonic::Status;
 
 use super::Shared;
 use super::session::Session;
+use crate::support::client::{Client, ROOT};
 use crate::support::history::revision_of;
 use crate::support::read_back::EVERYTHING;
-use crate::support::rpc::{Client, ROOT};
 
 pub const RESUMPTIONS: &str = "resumed watches";
 

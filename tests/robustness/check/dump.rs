@@ -2,7 +2,7 @@
 
 use stele::proto::client::mvccpb::{Event, KeyValue};
 
-use crate::support::client::Clients;
+use crate::support::client::Client;
 use crate::support::history::{History, revision_of};
 use crate::support::read_back;
 
@@ -17,17 +17,17 @@ pub struct Dump {
 impl Dump {
     /// Reads all revisions greater than the argument `after`, which must not be a compacted
     /// revision.
-    pub async fn read(clients: &Clients, after: i64) -> Result<Dump, String> {
-        let (revision, kvs) = read_back::everything(clients, 0).await?;
+    pub async fn read(client: &Client, after: i64) -> Result<Dump, String> {
+        let (revision, kvs) = read_back::everything(client, 0).await?;
         if revision < after {
             return Err(format!("the revision fell from {after} to {revision}"));
         }
         let mut lists = vec![(revision, kvs)];
         for _ in 0..3 {
             let past = rand::random_range(after..=revision);
-            lists.push((past, read_back::everything(clients, past).await?.1));
+            lists.push((past, read_back::everything(client, past).await?.1));
         }
-        let mut events = read_back::events(clients, after, revision).await?;
+        let mut events = read_back::events(client, after, revision).await?;
         // Drop newer events, because a lease may have expired since the keys were read.
         events.retain(|event| revision_of(event) <= revision);
         Ok(Dump {

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use super::scene::{Disks, LEADER, Scene, key};
 use super::slow_disk::SlowDisk;
 use super::{slow_apply, slow_link};
-use crate::cluster::Cluster;
 use crate::compiler::compile;
-use crate::proxy::Mode;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Settings};
+use crate::support::proxy::Mode;
 use crate::support::requests::put_request;
 use crate::support::volume::Volume;
 use crate::support::web::fetch;
@@ -176,7 +176,7 @@ pub fn parse(row: &str) -> Vec<Condition> {
 
 pub fn set_latency(cluster: &Cluster, round_trip_ms: u64) {
     let one_way = Mode::Delay(Duration::from_millis(round_trip_ms) / 2);
-    for member in cluster.present() {
+    for member in cluster.voters() {
         cluster.set_links(member, one_way, one_way);
     }
 }
@@ -215,9 +215,11 @@ async fn slow_calls(scene: &Scene<'_>, calls: &str, milliseconds: u64) -> String
 
 /// Go reports how many threads may run at a time. stele starts a thread for each core.
 async fn many_cores(scene: &Scene<'_>) -> String {
-    let threads = scene.cluster.process_status(LEADER, "Threads").unwrap_or(0);
+    let threads = scene.cluster.servers[LEADER]
+        .process_status("Threads")
+        .unwrap_or(0);
     if scene.program == Program::Etcd {
-        let address = scene.cluster.address(LEADER);
+        let address = scene.cluster.servers[LEADER].address();
         let (_, metrics) = fetch(&address, "GET", "/metrics").await.unwrap();
         let line = format!("go_sched_gomaxprocs_threads {CORES}\n");
         assert!(metrics.contains(&line), "etcd does not report {line}");

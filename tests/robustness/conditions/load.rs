@@ -15,9 +15,9 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::scene::{Scene, key};
+use crate::support::client::Client;
 use crate::support::operation::Change;
 use crate::support::requests::{get_request, op, txn_request};
-use crate::support::rpc::Client;
 use crate::support::settings::random;
 
 /// The *stock* is 4 MB of keys that are written once and then only read.

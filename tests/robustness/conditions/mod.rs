@@ -34,13 +34,12 @@ use rand::seq::IndexedRandom as _;
 use self::condition::{Condition, NAMES, set_latency};
 use self::scene::{LEADER, Scale};
 use self::table::Row;
-use crate::cluster::Cluster;
 use crate::plan::Plan;
-use crate::support::keeper::Keeper;
-use crate::support::leadership::move_leader;
+use crate::support::client::Client;
+use crate::support::client::keeper::Keeper;
 use crate::support::process::Program;
-use crate::support::rpc::{Client, PATIENCE};
 use crate::support::settings::{is_set, random, seed, setting};
+use crate::support::wait::PATIENCE;
 
 const SHORT_ROWS: &str = "latency-50ms+64-cores+slow-link,slow-reads+slow-syncs,slow-apply";
 
@@ -88,15 +87,14 @@ async fn one_stream_keeps_ten_thousand_leases() {
     for (member, role) in [(LEADER, "the leader"), (LEADER + 1, "a follower")] {
         let mut plan = Plan::unannounced(0);
         (plan.members, plan.election_ms) = (3, 1_000);
-        let cluster = Cluster::start(&plan).await;
+        let cluster = plan.start_cluster().await;
         let urls = cluster.urls();
-        move_leader(&urls, LEADER).await;
+        cluster.lead(LEADER).await;
         set_latency(&cluster, 10);
         let term = run::term(&cluster).await;
 
         let keeper = Keeper::start(&urls, member, TTL_SECONDS as i64);
-        let mut client = Client::new(&urls[LEADER]);
-        client.timeout = PATIENCE;
+        let client = Client::new(&urls[LEADER]).timeout(PATIENCE);
         keeper.grant_many(&client, LEASES).await.unwrap();
         tokio::time::sleep(Duration::from_secs(2 * TTL_SECONDS)).await;
         let kept = keeper.confirm(Duration::from_secs(TTL_SECONDS)).await;

@@ -14,14 +14,13 @@ use super::condition::{self, Condition};
 use super::load;
 use super::scene::{Disks, LEADER, Scale, Scene, TIMEOUT};
 use super::table::Tally;
-use crate::cluster::Cluster;
 use crate::plan::{Plan, UNRECORDED};
 use crate::record::Outcome;
-use crate::support::keeper::Keeper;
-use crate::support::leadership::move_leader;
-use crate::support::mixed::Wait;
+use crate::support::client::Client;
+use crate::support::client::keeper::Keeper;
+use crate::support::cluster::Cluster;
 use crate::support::process::Program;
-use crate::support::rpc::Client;
+use crate::support::wait::Wait;
 use crate::trial::Trial;
 
 /// Returns `None` after a panic, so that the other rows still run.
@@ -39,7 +38,7 @@ pub async fn run(program: Program, conditions: &[Condition], scale: Scale) -> Op
 pub async fn term(cluster: &Cluster) -> u64 {
     let wait = Wait::until("a majority reports its term");
     loop {
-        let members = cluster.present().into_iter();
+        let members = cluster.voters().into_iter();
         let statuses = join_all(members.map(|member| cluster.status(member))).await;
         let terms = statuses.iter().flatten().map(|status| status.raft_term);
         let terms: Vec<u64> = terms.collect();
@@ -52,7 +51,7 @@ pub async fn term(cluster: &Cluster) -> u64 {
 
 async fn count(program: Program, conditions: &[Condition], scale: Scale) -> Tally {
     let (plan, mut disks) = (plan(program, scale), Disks::default());
-    let cluster = Cluster::start_with(&plan, |member, mut settings| {
+    let cluster = plan.start_cluster_with(|member, mut settings| {
         for condition in conditions {
             settings = condition.prepare(member, settings, &mut disks);
         }
@@ -60,15 +59,14 @@ async fn count(program: Program, conditions: &[Condition], scale: Scale) -> Tall
     });
     let cluster = cluster.await;
     let urls = cluster.urls();
-    move_leader(&urls, LEADER).await;
-    let mut client = Client::new(&urls[LEADER]);
-    client.timeout = TIMEOUT;
+    cluster.lead(LEADER).await;
+    let client = Client::new(&urls[LEADER]).timeout(TIMEOUT);
     load::write_stock(&client).await;
     let keeper = Keeper::start(&urls, LEADER, scale.ttl_seconds);
     keeper.grant_many(&client, scale.leases).await.unwrap();
     let first_term = term(&cluster).await;
 
-    let mut healthy = cluster.present();
+    let mut healthy = cluster.voters();
     healthy.retain(|member| {
         !conditions
             .iter()
@@ -125,8 +123,9 @@ async fn measure(
             tally.failed_calls.push(error.clone());
         }
     }
-    let members = trial.cluster.present().into_iter();
-    let peaks_kib = members.filter_map(|member| trial.cluster.process_status(member, "VmHWM"));
+    let members = trial.cluster.voters().into_iter();
+    let peaks_kib =
+        members.filter_map(|member| trial.cluster.servers[member].process_status("VmHWM"));
     tally.peak_mib = peaks_kib.max().unwrap_or(0) >> 10;
 }
 

@@ -9,11 +9,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::slow_disk::SlowDisk;
 use super::table::Tally;
-use crate::cluster::Cluster;
 use crate::plan::UNRECORDED;
-use crate::support::keeper::Keeper;
+use crate::support::client::keeper::Keeper;
+use crate::support::client::{Client, Rpc};
+use crate::support::cluster::Cluster;
 use crate::support::process::Program;
-use crate::support::rpc::{Client, Rpc};
 use crate::support::volume::Volume;
 
 /// The member that leads when a row begins.
@@ -64,9 +64,7 @@ impl Scene<'_> {
 
     /// A new connection to a member.
     pub fn client(&self, member: usize) -> Client {
-        let mut client = Client::new(&self.cluster.urls()[member]);
-        client.timeout = TIMEOUT;
-        client
+        Client::new(&self.cluster.urls()[member]).timeout(TIMEOUT)
     }
 
     /// Sends a request once, and counts a failure.

@@ -9,10 +9,9 @@ use stele::proto::client::etcdserverpb::RangeRequest;
 
 use super::load::{STOCK_KEYS, STOCK_VALUE_BYTES, stock_key, watch};
 use super::scene::{LEADER, Scene, TIMEOUT};
-use crate::proxy::{Mode, Network, Proxy};
-use crate::support::ports::free_port;
+use crate::support::client::Client;
+use crate::support::proxy::{Mode, Network, Proxy};
 use crate::support::requests::get_request;
-use crate::support::rpc::Client;
 
 const BYTES_PER_SECOND: u32 = 125_000;
 
@@ -25,11 +24,9 @@ pub async fn impose(scene: &Scene<'_>) -> String {
     network.register(here, std::process::id());
     network.set(here, there, Mode::Rate(BYTES_PER_SECOND));
     network.set(there, here, Mode::Rate(BYTES_PER_SECOND));
-    let target = scene.cluster.address(LEADER).parse().unwrap();
-    let proxy = Proxy::start(&network, there, free_port(), target).await;
-    let proxy = proxy.expect("the port is free");
-    let mut client = Client::new(&proxy.url());
-    client.timeout = 2 * scene.scale.duration + TIMEOUT;
+    let target = scene.cluster.servers[LEADER].address();
+    let proxy = Proxy::start(&network, there, &target).expect("the port is free");
+    let client = Client::new(&proxy.url()).timeout(2 * scene.scale.duration + TIMEOUT);
 
     let backlog_bytes = 0.75 * scene.scale.duration.as_secs_f64() * f64::from(BYTES_PER_SECOND);
     let pages = (backlog_bytes as usize).div_ceil(PAGE_KEYS * STOCK_VALUE_BYTES);

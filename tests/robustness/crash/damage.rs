@@ -71,7 +71,7 @@ async fn no_damage_loses_a_write_silently() {
             "{damage:?}\n{log}"
         );
         if outcome == Starts {
-            let (_, kvs) = read_back::everything(&server.clients(), 0).await.unwrap();
+            let (_, kvs) = read_back::everything(&server.client(), 0).await.unwrap();
             let found = kvs.iter().filter(|kv| kv.key.starts_with(b"key")).count();
             assert_eq!(found, damage.first_damaged_put(), "{damage:?}");
         }
@@ -118,10 +118,10 @@ async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
         server.settings_mut().arguments.push(no_commits);
         server.restart().await;
     }
-    let mut clients = server.clients();
+    let client = server.client();
     for number in 0..KEYS {
         let value = vec![b'v'; 3 * PAGE_BYTES as usize];
-        clients.put(key(number), value).await;
+        client.put(key(number), value).await;
     }
     if matches!(
         damage,
@@ -131,7 +131,7 @@ async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
         // the store, so they cause no flush.
         let filler = put_request(&"filler".into(), &vec![b'f'; 1 << 20].into(), 1);
         while segments(&server).len() < 2 {
-            clients.kv.put(filler.clone()).await.unwrap_err();
+            client.call(filler.clone()).await.unwrap_err();
         }
     }
     server.kill();

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::plan::{Plan, first_seed};
-use crate::support::client::Clients;
+use crate::support::client::Client;
 use crate::support::operation::Change;
 use crate::support::process::{Server, Settings};
 use crate::support::read_back;
@@ -63,12 +63,12 @@ async fn kill_during_deletions(is_by_lease: bool) {
             value_bytes,
             lease,
         };
-        let clients = server.clients();
-        let put_at = set.put(&clients).await;
-        let hash = read_back::hash(&clients).await.unwrap();
+        let client = server.client();
+        let put_at = set.put(&client).await;
+        let hash = read_back::hash(&client).await.unwrap();
         let began = Instant::now();
         let deletion = tokio::spawn(async move {
-            let answer = set.delete(&clients).await;
+            let answer = set.delete(&client).await;
             answer.map(|()| began.elapsed())
         });
         tokio::time::sleep(kill_within.mul_f64(random.random())).await;
@@ -77,22 +77,22 @@ async fn kill_during_deletions(is_by_lease: bool) {
         kill_within = answer.as_ref().copied().unwrap_or(2 * kill_within);
         server.restart().await;
 
-        let clients = server.clients();
-        let left = clients.count("key", 0).await;
+        let client = server.client();
+        let left = client.count("key", 0).await;
         assert!(
             left == 0 || (left == keys && answer.is_err()),
             "round {round}: {left} keys are left after {answer:?}"
         );
-        set.check_lease(&clients, left).await;
+        set.check_lease(&client, left).await;
         if left > 0 {
-            assert_eq!(read_back::hash(&clients).await.unwrap(), hash);
-            set.delete(&clients).await.unwrap();
-            assert_eq!(clients.count("key", 0).await, 0);
-            set.check_lease(&clients, 0).await;
+            assert_eq!(read_back::hash(&client).await.unwrap(), hash);
+            set.delete(&client).await.unwrap();
+            assert_eq!(client.count("key", 0).await, 0);
+            set.check_lease(&client, 0).await;
         }
-        assert_eq!(clients.count("key", put_at).await, keys, "round {round}");
+        assert_eq!(client.count("key", put_at).await, keys, "round {round}");
         // Compact, so that many rounds fit on the disk.
-        clients.compact(put_at + 1).await;
+        client.compact(put_at + 1).await;
         answered += i64::from(answer.is_ok());
         undone += i64::from(left > 0);
     }
@@ -101,20 +101,20 @@ async fn kill_during_deletions(is_by_lease: bool) {
 
 impl KeySet {
     /// Puts every key and returns the last revision.
-    async fn put(self, clients: &Clients) -> i64 {
+    async fn put(self, client: &Client) -> i64 {
         if self.lease != 0 {
-            clients.grant(self.lease, 24 * 3600).await;
+            client.grant(self.lease, 24 * 3600).await;
         }
         let mut puts = JoinSet::new();
         for worker in 0..WORKERS {
-            let mut clients = clients.clone();
+            let client = client.clone();
             puts.spawn(async move {
                 let mut last = 0;
                 for first in (worker * PUTS..self.keys).step_by(WORKERS * PUTS) {
                     let value = || vec![b'v'; self.value_bytes];
                     let put = |key| op(&Change::put(format!("key/{key:07}"), value(), self.lease));
                     let txn = txn_request((first..first + PUTS).map(put));
-                    let answer = clients.kv.txn(txn).await.unwrap().into_inner();
+                    let answer = client.call(txn).await.unwrap();
                     last = answer.header.unwrap().revision;
                 }
                 last
@@ -123,29 +123,29 @@ impl KeySet {
         puts.join_all().await.into_iter().max().unwrap()
     }
 
-    async fn delete(self, clients: &Clients) -> Result<(), Status> {
+    async fn delete(self, client: &Client) -> Result<(), Status> {
         if self.lease != 0 {
             let revoke = LeaseRevokeRequest { id: self.lease };
-            clients.lease.clone().lease_revoke(revoke).await?;
+            client.call(revoke).await?;
             return Ok(());
         }
         let request = delete_request(&"key/".into(), &"key0".into());
-        let answer = clients.kv.clone().delete_range(request).await?;
-        assert_eq!(answer.get_ref().deleted as usize, self.keys);
+        let answer = client.call(request).await?;
+        assert_eq!(answer.deleted as usize, self.keys);
         Ok(())
     }
 
     /// The lease must exist exactly as long as its keys do.
-    async fn check_lease(self, clients: &Clients, left: usize) {
+    async fn check_lease(self, client: &Client, left: usize) {
         if self.lease == 0 {
             return;
         }
-        let is_there = read_back::leases(clients)
+        let is_there = read_back::leases(client)
             .await
             .unwrap()
             .contains(&self.lease);
         assert_eq!(is_there, left > 0);
-        let attached = read_back::keys_of(clients, self.lease).await.unwrap();
+        let attached = read_back::keys_of(client, self.lease).await.unwrap();
         assert_eq!(attached.len(), left);
     }
 }

@@ -17,18 +17,18 @@ mod deletion;
 mod transfer;
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IteratorRandom;
 use tokio::time::sleep;
 
 use crate::check::leases;
-use crate::cluster::{Cluster, PATIENCE};
 use crate::plan::{Plan, first_seed};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
 use crate::support::settings::{random, setting};
+use crate::support::wait::Wait;
 use crate::trial::Trial;
 
 /// Number of crashes in one trial. Each trial has a new directory, which keeps the checks fast, and
@@ -92,7 +92,7 @@ async fn a_forced_new_cluster_survives_a_kill() {
     for seed in (first_seed()..).take(setting("STELE_CRASH_FORCED_ROUNDS", 2)) {
         let mut plan = plan(seed);
         plan.members = 3;
-        let mut cluster = Cluster::start(&plan).await;
+        let mut cluster = plan.start_cluster().await;
         cluster.force_new(seed as usize % 3).await;
         run(Trial::on(cluster, plan), &[Crash::Kill]).await;
     }
@@ -132,19 +132,19 @@ fn plan(seed: u64) -> Plan {
 
 /// Injects the crashes and checks the trial. Returns the number of writes up to the last crash.
 async fn run(mut trial: Trial, crashes: &[Crash]) -> usize {
-    let (shared, member) = (trial.shared.clone(), trial.cluster.present()[0]);
+    let (shared, member) = (trial.shared.clone(), trial.cluster.voters()[0]);
     let mut revision = 1;
     for &crash in crashes {
         println!("  {crash:?}");
         inject(&mut trial, member, crash).await;
         let _suspended = shared.gate.write().await;
         if let Crash::KillTwice = crash {
-            trial.cluster.spawn(member, None);
+            trial.cluster.servers[member].spawn();
             sleep(Duration::from_millis(trial.random.random_range(0..80))).await;
         }
         trial.cluster.restart(member, None).await;
         let checked = check_recovery(&mut trial, member, revision).await;
-        revision = checked.unwrap_or_else(|reason| panic!("{reason}\n{}", trial.cluster.logs()));
+        revision = checked.unwrap_or_else(|reason| panic!("{reason}"));
     }
     trial.finish().await;
     revision as usize - 1
@@ -159,18 +159,14 @@ async fn inject(trial: &mut Trial, member: usize, crash: Crash) {
         // Wait for a number of writes instead of a fixed time, so that a round covers as many
         // writes on a slow machine as on a fast one.
         let collected = || trial.shared.collected.load(Ordering::Relaxed);
-        let (goal, started) = (collected() + random.random_range(50..600), Instant::now());
+        let goal = collected() + random.random_range(50..600);
+        let wait = Wait::until("the clients have written").every_ms(5);
         while collected() < goal {
-            assert!(
-                started.elapsed() < PATIENCE,
-                "writes have stopped\n{}",
-                cluster.logs()
-            );
-            sleep(Duration::from_millis(5)).await;
+            wait.again((collected(), goal)).await;
         }
         return match crash {
-            Crash::Terminate => cluster.server(member).stop().await,
-            _ => cluster.server(member).kill(),
+            Crash::Terminate => cluster.servers[member].stop().await,
+            _ => cluster.servers[member].kill(),
         };
     };
     let passes = match random.random_bool(0.2) {
@@ -178,33 +174,36 @@ async fn inject(trial: &mut Trial, member: usize, crash: Crash) {
         false => random.random_range(PASSES_OF_A_START..200),
     };
     let suspended = trial.shared.gate.write().await;
-    cluster.server(member).stop().await;
-    cluster.spawn(member, Some(&format!("{point}={passes}*off->return")));
-    if let Err(reason) = cluster.server(member).wait_until_ready().await {
+    cluster.servers[member].stop().await;
+    cluster.servers[member].spawn_with_failpoint(&format!("{point}={passes}*off->return"));
+    if let Err(reason) = cluster.servers[member].wait_until_ready().await {
         assert!(passes < PASSES_OF_A_START, "{passes} passes: {reason}");
         return;
     }
     drop(suspended);
-    let status = cluster.server(member).wait_for_exit().await;
-    assert!(status.is_some(), "no exit at {point}\n{}", cluster.logs());
+    let status = cluster.servers[member].wait_for_exit().await;
+    assert!(status.is_some(), "no exit at {point}");
 }
 
 /// Records the revisions greater than `after`, checks the leases and the hash, and returns the last
 /// revision.
 async fn check_recovery(trial: &mut Trial, member: usize, after: i64) -> Result<i64, String> {
     let revision = trial.dump(member, after).await?;
-    let clients = trial.cluster.clients(member);
-    let listed = read_back::leases(&clients).await?;
+    let client = trial.cluster.servers[member].client();
+    let listed = read_back::leases(&client).await?;
     leases::check_list(&trial.shared.operations.lock(), &listed)?;
-    let (_, kvs) = read_back::everything(&clients, 0).await?;
+    let (_, kvs) = read_back::everything(&client, 0).await?;
     for lease in listed.into_iter().choose_multiple(&mut trial.random, 10) {
         let attached = kvs.iter().filter(|kv| kv.lease == lease);
         let expected: Vec<_> = attached.map(|kv| kv.key.clone()).collect();
-        assert_eq!(read_back::keys_of(&clients, lease).await?, expected);
+        assert_eq!(read_back::keys_of(&client, lease).await?, expected);
     }
-    let hash = read_back::hash(&clients).await?;
-    trial.cluster.server(member).stop().await;
+    let hash = read_back::hash(&client).await?;
+    trial.cluster.servers[member].stop().await;
     trial.cluster.restart(member, None).await;
-    assert_eq!(read_back::hash(&trial.cluster.clients(member)).await?, hash);
+    assert_eq!(
+        read_back::hash(&trial.cluster.servers[member].client()).await?,
+        hash
+    );
     Ok(revision)
 }

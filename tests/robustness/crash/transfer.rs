@@ -1,18 +1,18 @@
 //! Kills a member while it receives or installs a snapshot. It must catch up after a restart.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::plan::first_seed;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
 use crate::support::requests::put_request;
 use crate::support::settings::{random, setting};
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::support::wait::Wait;
 
 /// The failpoint of each round. `None` kills the receiver at a random moment of the transfer.
 const FAILPOINTS: &[Option<&str>] = &[
@@ -37,7 +37,8 @@ async fn a_member_killed_while_it_receives_a_snapshot_catches_up() {
         .log_level("info")
         .argument("--snapshot-count=5")
         .argument("--snapshot-catchup-entries=1");
-    let mut members = Server::start_cluster(&settings, 3).await;
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    let members = &mut cluster.servers;
     for (round, end) in FAILPOINTS.iter().cycle().take(rounds).enumerate() {
         members.swap(0, random.random_range(0..3));
         let [receiver, other, _] = &mut members[..] else {
@@ -45,14 +46,14 @@ async fn a_member_killed_while_it_receives_a_snapshot_catches_up() {
         };
         // Retry until a snapshot is sent. A leader keeps the log entries that a recently active
         // member needs, so the first attempt may not cause a snapshot.
-        let began = Instant::now();
+        let wait = Wait::until("a snapshot is sent");
         loop {
-            assert!(began.elapsed() < 2 * PATIENCE, "no snapshot was sent");
             receiver.terminate().await;
             write(other, &mut random).await;
             if crash_in_transfer(receiver, *end, &mut random).await {
                 break;
             }
+            wait.again((round, end)).await;
         }
         receiver.restart().await;
         // Earlier puts that got no response are ordered before this put, so they cannot change the
@@ -60,8 +61,8 @@ async fn a_member_killed_while_it_receives_a_snapshot_catches_up() {
         put(receiver, &mut random).await;
         other.wait_until_ready().await.unwrap();
         assert_eq!(
-            read_back::hash(&receiver.clients()).await.unwrap(),
-            read_back::hash(&other.clients()).await.unwrap(),
+            read_back::hash(&receiver.client()).await.unwrap(),
+            read_back::hash(&other.client()).await.unwrap(),
             "round {round}, {end:?}\n{}",
             receiver.log_tail()
         );
@@ -83,13 +84,9 @@ async fn put(server: &Server, random: &mut StdRng) {
     let mut value = vec![0; random.random_range(0..8000)];
     random.fill(&mut value[..]);
     let request = put_request(&key, &value.into(), 0);
-    let began = Instant::now();
-    while let Err(status) = server.clients().kv.put(request.clone()).await {
-        assert!(
-            began.elapsed() < PATIENCE,
-            "{status}\n{}",
-            server.log_tail()
-        );
+    let wait = Wait::until("a put succeeds");
+    while let Err(status) = server.client().call(request.clone()).await {
+        wait.again(status).await;
     }
 }
 

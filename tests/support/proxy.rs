@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::support::ports::{Port, free_port};
+use super::ports::{Port, free_port};
 
 /// How one direction of a link treats data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,29 +100,28 @@ impl Network {
 
 /// The proxy in front of one member's peer port. Dropping it closes its connections.
 pub struct Proxy {
-    address: SocketAddr,
+    pub address: SocketAddr,
+    network: Network,
+    member: usize,
     _port: Port,
     _tasks: JoinSet<()>,
 }
 
 impl Proxy {
     /// Accepts connections for `member`, which listens on `target`.
-    pub async fn start(
-        network: &Network,
-        member: usize,
-        port: Port,
-        target: SocketAddr,
-    ) -> io::Result<Proxy> {
-        let listener = TcpListener::bind(format!("127.0.0.1:{port}")).await?;
-        let address = listener.local_addr()?;
-        let network = network.clone();
+    pub fn start(network: &Network, member: usize, target: &str) -> io::Result<Proxy> {
+        let (port, target) = (free_port(), target.parse().map_err(io::Error::other)?);
+        let listener = std::net::TcpListener::bind(format!("127.0.0.1:{port}"))?;
+        listener.set_nonblocking(true)?;
+        let listener = TcpListener::from_std(listener)?;
+        let (address, links) = (listener.local_addr()?, network.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
                 // A failed accept affects only that connection.
                 if let Ok((accepted, peer)) = listener.accept().await {
-                    let network = network.clone();
+                    let network = links.clone();
                     connections.spawn(async move {
                         if let Some(caller) = network.caller(peer, address).await {
                             connect(&network, accepted, target, caller, member).await;
@@ -134,9 +133,16 @@ impl Proxy {
         });
         Ok(Proxy {
             address,
+            network: network.clone(),
+            member,
             _port: port,
             _tasks: tasks,
         })
+    }
+
+    /// Tells the network that the member has started as this process.
+    pub fn register(&self, process_id: u32) {
+        self.network.register(self.member, process_id);
     }
 
     pub fn url(&self) -> String {
@@ -271,55 +277,4 @@ fn has_socket(process_id: u32, inode: u64) -> bool {
         .filter_map(Result::ok)
         .filter_map(|entry| fs::metadata(entry.path()).ok())
         .any(|metadata| metadata.ino() == inode)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::{Read, Write};
-
-    use super::*;
-
-    /// This process plays both members. It is registered as the caller, member 0.
-    async fn pair(network: &Network) -> (Proxy, std::net::TcpListener) {
-        network.register(0, std::process::id());
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let target = listener.local_addr().unwrap();
-        let proxy = Proxy::start(network, 1, free_port(), target).await.unwrap();
-        (proxy, listener)
-    }
-
-    /// Sends a byte each way, and returns which of them arrived within a second.
-    fn exchange(caller: &mut std::net::TcpStream, called: &mut std::net::TcpStream) -> [bool; 2] {
-        let mut arrives = |from: bool| {
-            let (sender, receiver) = if from {
-                (&mut *caller, &mut *called)
-            } else {
-                (&mut *called, &mut *caller)
-            };
-            receiver
-                .set_read_timeout(Some(Duration::from_secs(1)))
-                .unwrap();
-            sender.write_all(b"x").is_ok() && receiver.read_exact(&mut [0]).is_ok()
-        };
-        [arrives(true), arrives(false)]
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn each_direction_obeys_its_own_mode() {
-        let network = Network::new();
-        let (proxy, listener) = pair(&network).await;
-        let mut caller = std::net::TcpStream::connect(proxy.address).unwrap();
-        let mut called = listener.accept().unwrap().0;
-        assert_eq!(exchange(&mut caller, &mut called), [true, true]);
-        network.set(1, 0, Mode::Hold);
-        assert_eq!(exchange(&mut caller, &mut called), [true, false]);
-        // The held byte arrives once the link is healed.
-        network.heal();
-        caller.read_exact(&mut [0]).unwrap();
-        assert_eq!(exchange(&mut caller, &mut called), [true, true]);
-        network.set(0, 1, Mode::Cut);
-        assert_eq!(called.read(&mut [0]).unwrap(), 0, "the connection is open");
-        let mut refused = std::net::TcpStream::connect(proxy.address).unwrap();
-        assert_eq!(refused.read(&mut [0]).unwrap(), 0);
-    }
 }

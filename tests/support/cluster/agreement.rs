@@ -6,9 +6,8 @@
 //! if the state did not change during the comparison.
 
 use std::process::{Command, Output};
-use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Error, Result, ensure};
 use prost::Message;
 use stele::proto::client::authpb::Permission;
 use stele::proto::client::etcdserverpb::{
@@ -16,9 +15,10 @@ use stele::proto::client::etcdserverpb::{
     AuthUserListRequest, HashKvRequest, LeaseLeasesRequest, Member, MemberListRequest,
 };
 
-use super::certified;
-use super::process::Program;
-use super::rpc::{Client, PASSWORD, PATIENCE, PAUSE, ROOT, Rpc};
+use crate::support::client::certified;
+use crate::support::client::{Client, PASSWORD, ROOT, Rpc};
+use crate::support::process::Program;
+use crate::support::wait::Wait;
 
 /// One member's state, as clients see it.
 #[derive(Debug, PartialEq)]
@@ -45,7 +45,7 @@ pub async fn compare(urls: &[String]) -> Result<()> {
         clients.push(client.with_context(|| format!("login at {url}"))?);
     }
     let has_auth = clients[0].token.is_some();
-    let started = Instant::now();
+    let wait = Wait::until("the state stops changing");
     let mut before = views(&clients).await?;
     loop {
         let verdict = match before.iter().all(|view| *view == before[0]) {
@@ -59,11 +59,8 @@ pub async fn compare(urls: &[String]) -> Result<()> {
         if after == before {
             return Err(difference);
         }
-        if started.elapsed() > PATIENCE {
-            bail!("the state keeps changing; the last comparison: {difference}");
-        }
+        wait.try_again(difference).await.map_err(Error::msg)?;
         before = after;
-        tokio::time::sleep(PAUSE).await;
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::client::{Clients, channel};
-use super::rpc::{Client, PAUSE};
+use crate::support::client::Client;
+use crate::support::wait::Wait;
 
 /// The Go client's pause before it opens a new stream.
 const RETRY: Duration = Duration::from_millis(500);
@@ -102,13 +102,12 @@ impl Keeper {
     /// Renews all leases now and waits for the responses. A lease without a response within
     /// `patience` counts as lost, because a client would have given it up.
     pub async fn confirm(&self, patience: Duration) -> Kept {
-        let (state, started) = (&self.shared.state, Instant::now());
+        let state = &self.shared.state;
         let leases = state.lock().leases.clone();
         state.lock().unconfirmed = leases;
         self.shared.hurry.notify_one();
-        while !state.lock().unconfirmed.is_empty() && started.elapsed() < patience {
-            tokio::time::sleep(PAUSE).await;
-        }
+        let wait = Wait::until("all leases are renewed").within(patience);
+        while !state.lock().unconfirmed.is_empty() && wait.try_again(()).await.is_ok() {}
         let state = state.lock();
         Kept {
             lost: state.kept.lost + state.unconfirmed.len(),
@@ -119,7 +118,7 @@ impl Keeper {
 
 /// Runs one stream until it breaks.
 async fn renew(url: &str, shared: &Arc<Shared>) -> Result<std::convert::Infallible, Status> {
-    let mut client = Clients::new(channel(url)).lease;
+    let mut client = Client::new(url).lease();
     let responses = client.lease_keep_alive(requests(shared.clone())).await?;
     let mut responses = responses.into_inner();
     while let Some(response) = responses.message().await? {
