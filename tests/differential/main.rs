@@ -9,17 +9,13 @@
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_REFERENCE_ETCD | the etcd to compare with | `etcd` in `PATH` |
-//! | STELE_ETCDUTL | restores the snapshots for mixed clusters | `etcdutl` beside that etcd |
+//! | STELE_REFERENCE_ETCD | the etcd to compare with; `etcdutl` must be beside it | `etcd` in `PATH` |
 //! | STELE_DIFF_REQUESTS | total number of requests | 20,000 |
 //! | STELE_DIFF_SEEDS | number of seeds | 5 |
 //! | STELE_DIFF_SEED | replay only this seed, with the same number of requests per seed | |
 //! | STELE_DIFF_FIRST | the first seed | from the clock |
-//! | STELE_DIFF_JOBS | seeds that run concurrently | 2 |
 //! | STELE_DIFF_MEMBERS | members in the subject's cluster; the reference has one | 1 |
-//! | STELE_DIFF_CLIENTS | concurrent clients of a mixed cluster | 24 |
 //! | STELE_DIFF_GATEWAY | use the JSON gateways of both servers | unset: gRPC |
-//! | STELE_DIFF_SUBJECT | `etcd` compares etcd with itself, to test the harness | `stele` |
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
@@ -56,7 +52,7 @@ async fn random_requests_get_the_same_answers() {
         let plan = Plan {
             seed,
             requests: chosen.requests_per_seed,
-            subject: chosen.subject,
+            subject: Program::Stele,
             members,
             speaks_json,
             sabotage_after: None,
@@ -70,7 +66,7 @@ async fn random_requests_get_the_same_answers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd; `make differential` runs it"]
 async fn random_accounts_get_the_same_answers() {
-    run_all(|chosen, seed| accounts::run(seed, chosen.requests_per_seed, chosen.subject)).await;
+    run_all(|chosen, seed| accounts::run(seed, chosen.requests_per_seed)).await;
 }
 
 /// The seeds run one after another, because one cluster keeps a small machine busy.
@@ -89,13 +85,11 @@ struct Options {
     first_seed: u64,
     seeds: u64,
     requests_per_seed: u64,
-    subject: Program,
 }
 
 impl Options {
     fn read() -> Options {
         let seeds: u64 = setting("STELE_DIFF_SEEDS", 5);
-        let subject = Program::subject("STELE_DIFF_SUBJECT");
         let is_replay = is_set("STELE_DIFF_SEED");
         Options {
             first_seed: match is_replay {
@@ -104,10 +98,12 @@ impl Options {
             },
             seeds: if is_replay { 1 } else { seeds },
             requests_per_seed: setting("STELE_DIFF_REQUESTS", 20_000_u64).div_ceil(seeds),
-            subject,
         }
     }
 }
+
+/// The number of seeds that run at a time.
+const JOBS: usize = 2;
 
 /// Runs the chosen seeds, a few at a time, and prints each result.
 async fn run_all<F>(begin: impl Fn(Options, u64) -> F)
@@ -115,13 +111,12 @@ where
     F: Future<Output = Result<String, Box<Difference>>> + Send + 'static,
 {
     let chosen = Options::read();
-    let jobs: usize = setting("STELE_DIFF_JOBS", 2);
     let started = Instant::now();
     let mut seeds = chosen.first_seed..chosen.first_seed + chosen.seeds;
     let mut failed = Vec::new();
     let mut running = JoinSet::new();
     loop {
-        while running.len() < jobs
+        while running.len() < JOBS
             && let Some(seed) = seeds.next()
         {
             println!("seed {seed}: {} requests", chosen.requests_per_seed);

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use crate::run;
 use crate::support::process::{Program, Server, Settings};
-use crate::support::settings::setting;
 use crate::writers::{Writers, check_acknowledged, summary};
 
 /// Copies a directory tree, in sorted or reverse order. Waits for more writes between listing a
@@ -38,7 +37,7 @@ async fn copy_slowly(from: &Path, to: &Path, is_reversed: bool, writers: &Writer
 /// single thread, so the clients pause while a file is copied.
 #[tokio::test]
 async fn a_slow_copy_succeeds_and_starts() {
-    for round in 0..setting("STELE_COPY_ROUNDS", 2) {
+    for round in 0..2 {
         let settings = Settings::new(Program::Stele).argument("--snapshot-count=50");
         let members = [Server::start(settings).await];
         let writers = Writers::start(&members, 4000);

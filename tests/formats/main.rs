@@ -10,8 +10,6 @@
 //! | STELE_REFERENCE_ETCD | etcd 3.4 to 3.7, see `scripts/fetch-etcd.sh` | `etcd` |
 //! | STELE_FORMER_BINARY | the release to upgrade from, see `scripts/build-former.sh` | `stele` |
 //! | STELE_IMPORT_ROUNDS | how often real etcd is killed | 3 |
-//! | STELE_IMPORT_KEYS | the size of the large import | 1,000,000 |
-//! | STELE_COPY_ROUNDS | how many running members are copied | 2 |
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 

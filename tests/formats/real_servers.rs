@@ -106,7 +106,7 @@ async fn a_million_keys() {
         .argument(&format!("--max-txn-ops={BATCH}"));
     let mut members = [Server::start(settings).await];
     let client = members[0].client();
-    for _ in 0..setting("STELE_IMPORT_KEYS", 1_000_000) / BATCH {
+    for _ in 0..1_000_000 / BATCH {
         let put = |_| {
             let key = format!("/registry/pods/default/{:016x}", rand::random::<u64>());
             let mut value = vec![0_u8; 900];

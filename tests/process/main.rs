@@ -1,10 +1,5 @@
 //! Tests the server as a process: command line, signals, sockets and metrics. `tests/it` covers the
 //! API.
-//!
-//! | variable | meaning | default |
-//! |---|---|---|
-//! | STELE_PROCESS_STOPS | graceful stops under load | 3 |
-//! | STELE_PROCESS_SUBJECT | `etcd`: stop members of real etcd, to validate the test | `stele` |
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 

@@ -162,7 +162,7 @@ fn put(random: &mut StdRng, number: u32, lease: i64) -> PutRequest {
 #[test]
 fn sizes_equal_a_full_scan() {
     let keys = setting("STELE_SIZES_KEYS", 25_000_u32);
-    let commands = setting("STELE_SIZES_COMMANDS", (keys / 100).max(10_000));
+    let commands = (keys / 100).max(10_000);
     let seed = seed("STELE_SIZES_SEED");
     println!("STELE_SIZES_SEED={seed}");
     let (random, dir) = (&mut random(seed), tempfile::tempdir().unwrap());
@@ -171,21 +171,21 @@ fn sizes_equal_a_full_scan() {
     for first in (0..keys).step_by(100) {
         member.put_all((first..first + 100).map(|number| put(random, number, 0)));
     }
-    for round in 0..setting("STELE_SIZES_ROUNDS", 3) {
+    for round in 0..3 {
         let first = member.store.revision();
         member.change_at_random(random, keys, commands);
-        if round % 3 == 1 {
+        if round == 1 {
             let revision = random.random_range(first..member.store.revision());
             let physical = false;
             member.apply(CompactionRequest { revision, physical });
             member.delete_prefix(&key(random.random_range(0..keys / 2))[..5]);
         }
         member.machine.commit().unwrap();
-        if round % 3 == 0 {
+        if round == 0 {
             member.engine.flush().unwrap();
             drop(member);
             member = Member::open(&path);
-        } else if round % 3 == 2 {
+        } else if round == 2 {
             let (copy, applied) = (dir.path().join("copy"), member.machine.applied());
             member.engine.checkpoint(&copy).unwrap();
             path = dir.path().join(round.to_string());

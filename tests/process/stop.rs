@@ -15,7 +15,6 @@ use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
-use crate::support::settings::setting;
 use crate::support::wait::Wait;
 
 const CLIENTS: u32 = 64;
@@ -36,16 +35,11 @@ struct Outcome {
     longest_wait: Duration,
 }
 
-fn subject() -> Program {
-    Program::subject("STELE_PROCESS_SUBJECT")
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_stops_finishes_the_calls_of_its_clients() {
-    let mut cluster = Cluster::start(&[subject(); 3], Settings::new(subject())).await;
+    let mut cluster = Cluster::start(&[Program::Stele; 3], Settings::new(Program::Stele)).await;
     let members = &mut cluster.servers;
-    for turn in 0..setting("STELE_PROCESS_STOPS", 3) {
-        let number = turn % members.len();
+    for number in 0..members.len() {
         let outcome = stop_undisturbed(members, number).await;
         assert!(outcome.cut.is_empty(), "{:#?}", outcome.cut);
     }
@@ -231,7 +225,7 @@ async fn stop_while_defragmenting(server: &mut Server) -> bool {
 /// The default action of these signals would kill the process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn user_signals_are_ignored() {
-    let mut server = Server::start(Settings::new(subject())).await;
+    let mut server = Server::start(Settings::new(Program::Stele)).await;
     server.signal("USR1");
     server.signal("USR2");
     server.client().put("key", "").await;

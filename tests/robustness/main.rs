@@ -15,12 +15,7 @@
 //! | STELE_ROBUSTNESS_ROUNDS | faults drawn at random | 8, short: 5 |
 //! | STELE_ROBUSTNESS_SEED | repeats the random choices, but not the timing | from the clock |
 //! | STELE_ROBUSTNESS_FAULT | inject only this [`fault::Fault`] | all |
-//! | STELE_ROBUSTNESS_LOSSES | faults in `losses_of_the_leader` | 4 |
 //! | STELE_ROBUSTNESS_SUBJECT | `etcd`: run against real etcd (`STELE_REFERENCE_ETCD`), to validate the checks; `mixed`: both kinds in one cluster, with a majority of etcd for even seeds | `stele` |
-//! | STELE_ROBUSTNESS_MEMBERS | members of a cluster | 3 |
-//! | STELE_ROBUSTNESS_CLIENTS | clients at a time | 8 |
-//! | STELE_ROBUSTNESS_PAUSE_MS | a client's mean pause between two requests | 15 |
-//! | STELE_ROBUSTNESS_ELECTION_MS | the election timeout; a heartbeat is a tenth | 500 |
 //!
 //! No timing is asserted. The write outage after each loss of the leader is printed, in election
 //! timeouts.
@@ -84,22 +79,15 @@ async fn losses_of_the_leader() {
         Fault::LoseLeader,
         Fault::CutLeader,
     ];
-    let losses = setting("STELE_ROBUSTNESS_LOSSES", KINDS.len());
-    let seeds = first_seed()..;
-    let kinds: Vec<Fault> = KINDS.into_iter().cycle().take(losses).collect();
-    let mut recoveries = Vec::new();
-    for (seed, faults) in seeds.zip(kinds.chunks(ROUNDS_PER_CLUSTER as usize)) {
-        let mut plan = Plan::new(seed);
-        plan.election_ms = setting("STELE_ROBUSTNESS_ELECTION_MS", 1_000);
-        plan.clients = setting("STELE_ROBUSTNESS_CLIENTS", 64);
-        plan.pause = Duration::from_millis(setting("STELE_ROBUSTNESS_PAUSE_MS", 100));
-        let mut trial = Trial::start(plan).await;
-        for fault in faults {
-            trial.inject(*fault).await;
-        }
-        recoveries.extend(trial.finish().await);
-        print_recoveries(&recoveries);
+    let mut plan = Plan::new(first_seed());
+    plan.election_ms = 1_000;
+    plan.clients = 64;
+    plan.pause = Duration::from_millis(100);
+    let mut trial = Trial::start(plan).await;
+    for fault in KINDS {
+        trial.inject(fault).await;
     }
+    print_recoveries(&trial.finish().await);
 }
 
 /// Tests the harness end to end: it must detect reads that skip ReadIndex.
@@ -107,8 +95,6 @@ async fn losses_of_the_leader() {
 #[ignore = "slow; `make robustness` runs it"]
 async fn stale_reads_are_found() {
     let mut plan = Plan::new(first_seed());
-    // Use at least three members, so that a majority remains when one member is partitioned.
-    plan.members = plan.members.max(3);
     plan.reads = 0.6;
     plan.is_sabotaged = true;
     let mut trial = Trial::start(plan).await;

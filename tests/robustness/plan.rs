@@ -59,7 +59,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The defaults, with the overrides from the environment.
+    /// The defaults. Prints the seed.
     pub fn new(seed: u64) -> Plan {
         println!("STELE_ROBUSTNESS_SEED={seed}");
         Plan::unannounced(seed)
@@ -70,12 +70,12 @@ impl Plan {
         Plan {
             seed,
             programs: programs(seed),
-            members: setting("STELE_ROBUSTNESS_MEMBERS", 3),
-            election_ms: setting("STELE_ROBUSTNESS_ELECTION_MS", 500),
+            members: 3,
+            election_ms: 500,
             arguments: Vec::new(),
             has_clocks: false,
-            clients: setting("STELE_ROBUSTNESS_CLIENTS", 8),
-            pause: Duration::from_millis(setting("STELE_ROBUSTNESS_PAUSE_MS", 15)),
+            clients: 8,
+            pause: Duration::from_millis(15),
             timeout: Duration::from_millis(1500),
             range_end: EVERYTHING,
             reads: 0.3,

@@ -264,8 +264,6 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
 #[ignore = "slow; `make robustness` runs it"]
 async fn a_member_with_different_data_is_detected() {
     let mut plan = Plan::new(first_seed());
-    // The members with correct data must be a majority.
-    plan.members = plan.members.max(3);
     plan.arguments.push("--corrupt-check-time=1s");
     let mut cluster = plan.start_cluster().await;
     let odd = 0;

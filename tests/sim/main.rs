@@ -17,7 +17,6 @@
 //! | STELE_SIM_SEEDS | the number of runs | 200 |
 //! | STELE_SIM_FIRST_SEED | the first run's seed | 0 |
 //! | STELE_SIM_SEED | run only this seed, and print its last steps | |
-//! | STELE_SIM_STEPS | the number of printed steps | 150 |
 //!
 //! RocksDB's files, threads and the transport are not simulated. `tests/robustness` covers them.
 

@@ -26,7 +26,6 @@ use super::host::{Host, Surroundings};
 use super::mixed::MemberList;
 use super::network::Network;
 use super::oracle::{Counts, Oracle};
-use super::support::settings::setting;
 use super::troubles::{Trouble, Troubles};
 use super::watches::Watch;
 
@@ -38,6 +37,9 @@ pub const TROUBLED: u64 = 14 * SECOND;
 
 /// Every member must serve again within this time after all faults are repaired.
 const RECOVERY: u64 = 12 * SECOND;
+
+/// How many of a run's last steps a trace keeps.
+const SHOWN_STEPS: usize = 150;
 
 pub enum Event {
     /// A member's events carry the index of its host and the value of [`Host::lives`].
@@ -81,7 +83,6 @@ pub struct World {
     events: BTreeMap<(u64, u64), Event>,
     event_count: u64,
     trace: Option<VecDeque<String>>,
-    shown_steps: usize,
     /// A hash of all events, to compare two runs.
     digest: u64,
     is_healed: bool,
@@ -204,7 +205,6 @@ impl World {
             events: BTreeMap::new(),
             event_count: 0,
             trace: is_traced.then(VecDeque::new),
-            shown_steps: setting("STELE_SIM_STEPS", 150),
             digest: 0,
             is_healed: false,
             traffic,
@@ -307,7 +307,7 @@ impl World {
 
     pub fn note(&mut self, text: impl FnOnce() -> String) {
         let Some(trace) = &mut self.trace else { return };
-        if trace.len() == self.shown_steps {
+        if trace.len() == SHOWN_STEPS {
             trace.pop_front();
         }
         let now = self.around.clock.now();

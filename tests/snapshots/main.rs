@@ -23,7 +23,6 @@ use stele::proto::client::etcdserverpb::{
 use support::cluster::Cluster;
 use support::process::{Program, Server, Settings};
 use support::read_back;
-use support::settings::setting;
 use tools::{Tool, run};
 use workload::Workload;
 
@@ -185,9 +184,7 @@ async fn round_trips(seed: u64) {
 #[ignore = "needs real etcd and its tools: make compat"]
 fn data_move_between_etcd_and_stele() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let seeds: u64 = setting("STELE_SNAPSHOT_SEEDS", 2);
-    let first: u64 = setting("STELE_SNAPSHOT_SEED", 1);
-    for seed in first..first + seeds {
+    for seed in [1, 2] {
         runtime.block_on(round_trips(seed));
     }
 }

@@ -9,12 +9,9 @@
 //! | STELE_SPACE_SUBJECT | `etcd` shows where real etcd fails | `stele` |
 //! | STELE_SPACE_MIB | the size of the smallest volume | 400 |
 //! | STELE_SPACE_SECONDS | repeat the runaway test for this long, and check its timings | 0 |
-//! | STELE_SPACE_PAUSE_SECONDS | idle time after each cycle | 0 |
 //! | STELE_SPACE_MIB_PER_SECOND | the runaway client's maximum write rate | 50 |
 //! | STELE_SPACE_VALUE_BYTES | the size of its values: a power of two, at least 512 | 65,536 |
-//! | STELE_SPACE_SEED | the first seed of the random test beside etcd; replays a failure | 1 |
-//! | STELE_SPACE_ROUNDS | how many seeds that test runs | 3, or 1 with a seed |
-//! | STELE_SPACE_STEPS | the steps of each | 60 |
+//! | STELE_SPACE_SEED | run only this seed of the random test beside etcd | 1 to 3 |
 
 #![allow(unreachable_pub, reason = "other test binaries share the files")]
 

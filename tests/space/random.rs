@@ -34,6 +34,8 @@ use crate::support::settings::{is_set, pick, random, setting};
 use crate::support::volume::Volume;
 use crate::support::wait::PATIENCE;
 
+const STEPS: usize = 60;
+
 /// The keys are in this many folders. A deletion removes a folder, or a tenth of it.
 const FOLDERS: usize = 4;
 
@@ -54,9 +56,9 @@ static SOURCES: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
 async fn stele_has_room_and_history_while_etcd_has() {
     let first = setting("STELE_SPACE_SEED", 1);
     let rounds = if is_set("STELE_SPACE_SEED") { 1 } else { 3 };
-    for seed in first..first + setting("STELE_SPACE_ROUNDS", rounds) {
+    for seed in first..first + rounds {
         let mut round = Round::start(seed).await;
-        for number in 0..setting("STELE_SPACE_STEPS", 60) {
+        for number in 0..STEPS {
             let step = Step::draw(&mut round.random);
             let (etcd, stele) = (round.etcd.volume.free_mib(), round.stele.volume.free_mib());
             println!("{number}: etcd has {etcd} MiB free, stele {stele}: {step:?}");

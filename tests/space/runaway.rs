@@ -52,8 +52,7 @@ async fn three_members_with_prefix_quota() {
 
 async fn run(size: u64, has_quota: bool) {
     let mib = setting("STELE_SPACE_MIB", 400);
-    let [length, pause] = ["STELE_SPACE_SECONDS", "STELE_SPACE_PAUSE_SECONDS"]
-        .map(|name| Duration::from_secs(setting(name, 0)));
+    let length = Duration::from_secs(setting("STELE_SPACE_SECONDS", 0));
     let volumes: Vec<_> = (0..size)
         .map(|number| Volume::new(mib + number * mib / 2))
         .collect();
@@ -112,7 +111,6 @@ async fn run(size: u64, has_quota: bool) {
             assert!(member.is_running(), "{outcome:?}");
         }
         recoveries.push(outcome.unwrap_or_else(|error| panic!("{error}")));
-        sleep(pause).await;
     }
     let (calm_p99, busy_p99) = (calm.p99(), busy.p99());
     let slowest = *recoveries.iter().max().unwrap();

@@ -34,9 +34,9 @@ const RESTARTS: u32 = 1_500;
 pub const FLAGS: [&str; 2] = ["--bcrypt-cost=4", "--auth-token-ttl=1000000"];
 
 /// Runs a seed, and repeats it if etcd may be at fault (see [`crate::doubt`]).
-pub async fn run(seed: u64, requests: u64, subject: Program) -> Result<String, Box<Difference>> {
+pub async fn run(seed: u64, requests: u64) -> Result<String, Box<Difference>> {
     certain(
-        |doubt| run_once(seed, requests, subject, doubt),
+        |doubt| run_once(seed, requests, doubt),
         |difference| difference.cause.clone(),
         |difference| difference.announce_repetition(),
     )
@@ -46,12 +46,11 @@ pub async fn run(seed: u64, requests: u64, subject: Program) -> Result<String, B
 async fn run_once(
     seed: u64,
     requests: u64,
-    subject: Program,
     doubt: Option<Doubt>,
 ) -> Result<(String, bool), Box<Difference>> {
     let ledger = Ledger::new(doubt);
     let start = |program| Side::start(program, 1, false, &FLAGS);
-    let (mut reference, mut subject) = tokio::join!(start(Program::Etcd), start(subject));
+    let (mut reference, mut subject) = tokio::join!(start(Program::Etcd), start(Program::Stele));
     let mut random = random(seed);
     let keys = Generator::new(crate::support::settings::random(seed));
     let mut accounts = Accounts::new(crate::support::settings::random(seed + 1), keys);

@@ -46,10 +46,11 @@ use crate::run::is_lost;
 use crate::support::client::{ATTEMPT, Client, PASSWORD, ROOT};
 use crate::support::cluster::programs;
 use crate::support::process::Program;
-use crate::support::settings::{pick, random, setting};
+use crate::support::settings::{pick, random};
 use crate::support::wait::Wait;
 
 const MEMBERS: usize = 3;
+const CLIENTS: usize = 24;
 
 /// The maximum number of requests between two comparisons of the members. With more, compactions
 /// and deletions could erase a difference before it is seen.
@@ -117,7 +118,7 @@ pub async fn run(seed: u64, requests: u64) {
         let end = batch_end - requests / batches / 2;
         let mut running = JoinSet::new();
         running.spawn(clients.clone().use_accounts(end));
-        for _ in 1..setting("STELE_DIFF_CLIENTS", 24) {
+        for _ in 1..CLIENTS {
             running.spawn(clients.clone().use_keys(end));
         }
         running.join_all().await;

@@ -1,6 +1,6 @@
 //! Starts a mixed cluster, either empty or from a snapshot that etcdutl has restored.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use stele::proto::client::etcdserverpb::StatusRequest;
@@ -54,8 +54,7 @@ pub async fn start(programs: &[Program], is_restored: bool) -> (Cluster, u32) {
 
 /// Fills a member's data directory. A member that runs stele imports it.
 fn restore(database: &Path, server: &mut Server) {
-    let beside_etcd = || Program::Etcd.path().with_file_name("etcdutl");
-    let etcdutl = std::env::var_os("STELE_ETCDUTL").map_or_else(beside_etcd, PathBuf::from);
+    let etcdutl = Program::Etcd.path().with_file_name("etcdutl");
     let member = server.settings_mut().membership.clone();
     let member = member.expect("the member has a name");
     let output = Command::new(&etcdutl)

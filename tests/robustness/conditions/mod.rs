@@ -14,7 +14,6 @@
 //! | STELE_CONDITIONS_PAIRS | the number of random pairs | 3 |
 //! | STELE_CONDITIONS_SEED | repeats the pairs and the clients' choices, but not the timing | from the clock |
 //! | STELE_CONDITIONS_SECONDS | how long a row lasts on each server. The slow client's backlog grows with it | 12, short: 11 |
-//! | STELE_CONDITIONS_LEASES | the leases on one stream | 2,000 |
 //! | STELE_CONDITIONS_SHORT | three fixed rows, with a long TTL and a long election timeout | off |
 //! | STELE_ROBUSTNESS_SUBJECT | `etcd` runs the test of 10,000 leases on etcd, which keeps them only through the leader | `stele` |
 
@@ -55,7 +54,7 @@ async fn side_by_side() {
     let scale = Scale {
         seed,
         duration: Duration::from_secs(setting("STELE_CONDITIONS_SECONDS", seconds)),
-        leases: setting("STELE_CONDITIONS_LEASES", 2_000),
+        leases: 2_000,
         ttl_seconds,
         election_ms,
     };

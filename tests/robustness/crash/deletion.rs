@@ -17,18 +17,20 @@ use crate::support::operation::Change;
 use crate::support::process::{Server, Settings};
 use crate::support::read_back;
 use crate::support::requests::{delete_request, op, txn_request};
-use crate::support::settings::{random, setting};
+use crate::support::settings::random;
 
 /// Puts per transaction.
 const PUTS: usize = 100;
 const WORKERS: usize = 8;
+const ROUNDS: i64 = 3;
+
+/// Too many for the server to stage their deletion in memory. A multiple of [`PUTS`].
+const KEYS: usize = 40_000;
+const VALUE_BYTES: usize = 100;
 
 /// The keys of one round.
 #[derive(Clone, Copy)]
 struct KeySet {
-    /// A multiple of [`PUTS`].
-    keys: usize,
-    value_bytes: usize,
     /// The lease to which all keys are attached. Revoking it deletes them. If this is 0, a
     /// DeleteRange deletes the keys instead.
     lease: i64,
@@ -45,10 +47,6 @@ async fn revoking_a_lease_with_many_keys_is_atomic() {
 }
 
 async fn kill_during_deletions(is_by_lease: bool) {
-    let rounds = setting("STELE_CRASH_DELETIONS", 3_i64);
-    // By default, the deletion is too large for the server to stage in memory.
-    let keys = setting("STELE_CRASH_DELETED_KEYS", 40_000_usize).next_multiple_of(PUTS);
-    let value_bytes = setting("STELE_CRASH_DELETED_BYTES", 100);
     let plan = Plan::new(first_seed());
     let mut random = random(plan.seed);
     let settings = Settings::new(plan.programs[0]).argument("--quota-backend-bytes=-1");
@@ -56,13 +54,9 @@ async fn kill_during_deletions(is_by_lease: bool) {
     // The current estimate of a deletion's duration.
     let mut kill_within = Duration::from_millis(100);
     let (mut answered, mut undone) = (0, 0);
-    for round in 1..=rounds {
+    for round in 1..=ROUNDS {
         let lease = if is_by_lease { round } else { 0 };
-        let set = KeySet {
-            keys,
-            value_bytes,
-            lease,
-        };
+        let set = KeySet { lease };
         let client = server.client();
         let put_at = set.put(&client).await;
         let hash = read_back::hash(&client).await.unwrap();
@@ -80,7 +74,7 @@ async fn kill_during_deletions(is_by_lease: bool) {
         let client = server.client();
         let left = client.count("key", 0).await;
         assert!(
-            left == 0 || (left == keys && answer.is_err()),
+            left == 0 || (left == KEYS && answer.is_err()),
             "round {round}: {left} keys are left after {answer:?}"
         );
         set.check_lease(&client, left).await;
@@ -90,13 +84,13 @@ async fn kill_during_deletions(is_by_lease: bool) {
             assert_eq!(client.count("key", 0).await, 0);
             set.check_lease(&client, 0).await;
         }
-        assert_eq!(client.count("key", put_at).await, keys, "round {round}");
+        assert_eq!(client.count("key", put_at).await, KEYS, "round {round}");
         // Compact, so that many rounds fit on the disk.
         client.compact(put_at + 1).await;
         answered += i64::from(answer.is_ok());
         undone += i64::from(left > 0);
     }
-    println!("{rounds} deletions of {keys} keys: {answered} answered, {undone} not begun");
+    println!("{ROUNDS} deletions of {KEYS} keys: {answered} answered, {undone} not begun");
 }
 
 impl KeySet {
@@ -110,8 +104,8 @@ impl KeySet {
             let client = client.clone();
             puts.spawn(async move {
                 let mut last = 0;
-                for first in (worker * PUTS..self.keys).step_by(WORKERS * PUTS) {
-                    let value = || vec![b'v'; self.value_bytes];
+                for first in (worker * PUTS..KEYS).step_by(WORKERS * PUTS) {
+                    let value = || vec![b'v'; VALUE_BYTES];
                     let put = |key| op(&Change::put(format!("key/{key:07}"), value(), self.lease));
                     let txn = txn_request((first..first + PUTS).map(put));
                     let answer = client.call(txn).await.unwrap();
@@ -131,7 +125,7 @@ impl KeySet {
         }
         let request = delete_request(&"key/".into(), &"key0".into());
         let answer = client.call(request).await?;
-        assert_eq!(answer.deleted as usize, self.keys);
+        assert_eq!(answer.deleted as usize, KEYS);
         Ok(())
     }
 

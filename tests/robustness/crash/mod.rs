@@ -6,11 +6,8 @@
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | STELE_CRASH_ROUNDS | crashes at random moments | 24 |
-//! | STELE_CRASH_FAILPOINT_ROUNDS | crashes at each failpoint | 2 |
 //! | STELE_CRASH_FORCED_ROUNDS | kills after `--force-new-cluster` | 2 |
 //! | STELE_CRASH_TRANSFER_ROUNDS | kills during a snapshot [`transfer`] | 5 |
-//! | STELE_CRASH_DELETIONS | kills during a large [`deletion`] | 3 |
-//! | STELE_CRASH_DELETED_KEYS, STELE_CRASH_DELETED_BYTES | that deletion's keys, and the size of each value | 40000, 100 |
 
 mod damage;
 mod deletion;
@@ -75,7 +72,7 @@ async fn nothing_is_lost_between_log_and_reply() {
         "wal_write",
         "wal_sync",
     ];
-    let (rounds, mut writes) = (setting("STELE_CRASH_FAILPOINT_ROUNDS", 2), 0);
+    let (rounds, mut writes) = (2, 0);
     for (seed, point) in (first_seed()..).zip(POINTS) {
         let mut plan = plan(seed);
         plan.programs = vec![Program::Stele];
