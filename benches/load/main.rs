@@ -17,35 +17,19 @@
 // This binary has no public interface, so `pub` only exports items to its other files.
 #![allow(unreachable_pub)]
 
-mod accounts;
 mod apart;
 mod awake;
-mod catch_up;
-mod compaction;
-mod crowd;
-mod deletion;
-mod elections;
-mod fairness;
-mod floods;
 #[path = "../../tests/support/frames.rs"]
 #[allow(dead_code, reason = "tests share the file")]
 mod frames;
-mod history;
 mod keys;
-mod large_calls;
 mod lean;
-mod leases;
 mod limit;
-mod lists;
 mod load;
 mod measure;
 mod options;
-mod points;
-mod rejoin;
 mod report;
-mod restarts;
 mod rounds;
-mod saving;
 mod scenarios;
 mod sizes;
 #[path = "../../tests/support/mod.rs"]
@@ -53,8 +37,8 @@ mod support;
 mod target;
 mod tls;
 mod usage;
-mod watches;
 mod wire;
+mod workloads;
 
 use std::process::ExitCode;
 

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::apart;
-use crate::elections;
 use crate::keys::KeySpace;
 use crate::load;
 use crate::measure::{Sample, Timing};
 use crate::options::Options;
-use crate::points::VALUE_BYTES;
 use crate::scenarios::{Headline, Scenario, Step, Suite};
 use crate::target::{Kind, Target};
 use crate::tls::TlsPort;
+use crate::workloads::elections;
+use crate::workloads::points::VALUE_BYTES;
 
 /// Long enough for connections, caches and the allocator to settle.
 const WARM_UP: Duration = Duration::from_millis(500);

@@ -63,7 +63,7 @@ pub struct Target {
     pub loaded_revision: i64,
     /// The leases for the keep-alive scenarios.
     pub leases: Vec<i64>,
-    /// Whether [`crate::accounts`] has created its users and roles.
+    /// Whether [`crate::workloads::accounts`] has created its users and roles.
     pub has_accounts: bool,
     /// The token that clients send while auth is on.
     pub token: Option<String>,

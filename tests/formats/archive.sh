@@ -18,10 +18,10 @@ release() {
     fi
 }
 
-# archive NAME FILE...: packs the files into NAME.tar.gz. Leaves out preallocated space. Also leaves
-# out RocksDB's text logs, because they contain details of the machine.
+# archive NAME FILE...: packs the files into archives/NAME.tar.gz. Leaves out preallocated space.
+# Also leaves out RocksDB's text logs, because they contain details of the machine.
 archive() {
     find . -name '*.wal' -exec truncate --size '<256K' {} +
-    tar --create --gzip --file "$here/$1.tar.gz" --exclude 'LOG*' --exclude '*.tmp' \
+    tar --create --gzip --file "$here/archives/$1.tar.gz" --exclude 'LOG*' --exclude '*.tmp' \
         --sort name --owner 0 --group 0 --numeric-owner "${@:2}"
 }

@@ -1,7 +1,7 @@
 //! stele must open data directories in each of its own formats and in etcd's, in place and without
 //! losing data.
 //!
-//! Each `.tar.gz` archive in this folder holds a directory written by a real release, and that
+//! Each `.tar.gz` file in `archives` holds a directory written by a real release, and that
 //! release's responses to queries about the data. `make.sh` and `make-cluster.sh` create the
 //! archives. Each new format needs new archives.
 //!
@@ -124,7 +124,7 @@ fn unpack(archive: &str) -> Server {
 }
 
 fn extract(archive: &str, into: &Path) {
-    let archive = format!("tests/formats/{archive}.tar.gz");
+    let archive = format!("tests/formats/archives/{archive}.tar.gz");
     run(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(into));
 }
 

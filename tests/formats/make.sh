@@ -4,7 +4,7 @@
 #
 #   tests/formats/make.sh BINARY [PORT]
 #
-# Writes format-N.tar.gz or etcd-3.N.tar.gz beside this script. Needs etcdctl, and the ports PORT
+# Writes format-N.tar.gz or etcd-3.N.tar.gz in archives/. Needs etcdctl, and the ports PORT
 # and PORT + 1 must be free. Format 1 was made by commit 8693963, format 2 by a4abc92.
 set -euo pipefail
 # shellcheck source=tests/formats/archive.sh

@@ -4,21 +4,17 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
-mod accounts;
 mod alone;
-mod calls;
 mod certainty;
+mod commands;
 mod compat;
-mod contenders;
 mod coverage;
 #[path = "../support/frames.rs"]
 #[allow(dead_code, reason = "other test binaries share the file")]
 mod frames;
-mod gather;
 mod open_methods;
 mod promotion;
 mod protocols;
-mod requests;
 mod run;
 mod script;
 mod session;
@@ -28,12 +24,10 @@ mod slow_readers;
 mod socket;
 #[path = "../support/statements.rs"]
 mod statements;
-mod streams;
 #[path = "../support/mod.rs"]
 mod support;
 mod target;
 mod watch_rights;
-mod web;
 mod words;
 
 use std::process::Command;

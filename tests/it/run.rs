@@ -24,19 +24,19 @@ const TIME_LIMIT: Duration = Duration::from_secs(240);
 /// How many servers run at a time. A starting server mostly waits, so several can share a CPU.
 const SERVERS_AT_A_TIME: usize = 6;
 
-/// Selects scripts by `STELE_SCRIPTS`, a pattern for `area/name` with the wildcard `*`. The
-/// default is all scripts.
+/// Selects scripts by `STELE_SCRIPTS`, a pattern for a script's [`name`] or its path, with the
+/// wildcard `*`. The default is all scripts.
 pub(crate) fn chosen_scripts() -> Vec<PathBuf> {
     let pattern = std::env::var("STELE_SCRIPTS").unwrap_or_else(|_| "*".to_owned());
     let mut scripts: Vec<PathBuf> = all_scripts();
-    scripts.retain(|path| matches(&pattern, &name(path)));
+    scripts.retain(|path| matches(&pattern, &name(path)) || matches(&pattern, &relative(path)));
     assert!(!scripts.is_empty(), "no script is called {pattern}");
     scripts
 }
 
 pub(crate) fn all_scripts() -> Vec<PathBuf> {
     let areas = files(&root()).into_iter().filter(|path| path.is_dir());
-    let mut scripts: Vec<PathBuf> = areas.flat_map(|area| files(&area)).collect();
+    let mut scripts: Vec<PathBuf> = areas.flat_map(scripts_below).collect();
     scripts.sort();
     scripts
 }
@@ -53,9 +53,24 @@ fn files(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-fn name(path: &Path) -> String {
+fn scripts_below(path: PathBuf) -> Vec<PathBuf> {
+    match path.is_dir() {
+        true => files(&path).into_iter().flat_map(scripts_below).collect(),
+        false => vec![path],
+    }
+}
+
+fn relative(path: &Path) -> String {
     let relative = path.strip_prefix(root()).expect("a path below the root");
     relative.display().to_string()
+}
+
+/// A script's area and file name, such as `watch/prev_kv`. The folders inside an area do not count,
+/// so a script keeps its name when it moves between them.
+fn name(path: &Path) -> String {
+    let relative = relative(path);
+    let parts: Vec<&str> = relative.split('/').collect();
+    format!("{}/{}", parts[0], parts[parts.len() - 1])
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
@@ -75,16 +90,16 @@ pub(crate) fn run_all(program: Program, role: Role, record: bool) {
     let turns = Arc::new(Semaphore::new(SERVERS_AT_A_TIME));
     let mut running = JoinSet::new();
     for path in chosen_scripts() {
-        let (turns, name) = (turns.clone(), name(&path));
-        if alone::is_exempt(&name, program, role) {
+        let (turns, shown) = (turns.clone(), relative(&path));
+        if alone::is_exempt(&name(&path), program, role) {
             continue;
         }
         let run = async move {
             let _turn = turns.acquire().await;
             let attempt = || run_file(program, role, &path, record);
-            let announce = |failure: &Failure| announce(&name, failure);
+            let announce = |failure: &Failure| announce(&shown, failure);
             let outcome = certain(program == Program::Etcd, attempt, announce).await;
-            outcome.err().map(|failure| format!("{name}\n{failure}\n"))
+            outcome.err().map(|failure| format!("{shown}\n{failure}\n"))
         };
         running.spawn_on(run, runtime.handle());
     }

@@ -14,17 +14,17 @@ use tonic::metadata::{Ascii, MetadataKey, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::accounts::Tokens;
-use crate::contenders::Contenders;
+use crate::commands::accounts::Tokens;
+use crate::commands::contenders::Contenders;
+use crate::commands::streams::{self, AnyStream};
+use crate::commands::web::WebStream;
 use crate::script::Line;
 use crate::show::{self, Names};
-use crate::streams::{self, AnyStream};
 use crate::support::client::Client;
 use crate::support::requests::get_request;
 use crate::support::wait::Wait;
 use crate::support::web::fetch;
 use crate::target::Target;
-use crate::web::WebStream;
 use crate::words::{self, Arguments};
 
 /// A call that takes longer than this is an error, so that a script cannot hang.

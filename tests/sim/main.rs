@@ -9,8 +9,8 @@
 //! fault, and a client with many leases must get each renewal answered in time ([`holder`]).
 //!
 //! [`oracle`] checks each response against the order of revisions. Planted faults
-//! ([`Fault`]) test the checks. [`cases`] and [`lease_cases`] play fixed sequences of events, and
-//! [`log`] tests the raft log alone.
+//! ([`Fault`]) test the checks. [`cases`] plays fixed sequences of events, and [`log`] tests the
+//! raft log alone.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
@@ -31,7 +31,6 @@ mod edge;
 mod ending;
 mod holder;
 mod host;
-mod lease_cases;
 mod log;
 mod mixed;
 mod network;
@@ -151,10 +150,16 @@ fn no_seed_violates_anything() {
     );
 }
 
+/// A crash is the hardest thing to repeat, because what survives it must not depend on RocksDB's
+/// threads. The last seed is a run without crashes, in which many leases are renewed.
 #[test]
 fn a_seed_repeats_exactly() {
-    for seed in [0, 1, 2, 3, 10113] {
-        let digest = run_seed(seed, None, false).digest;
+    let crashes: fn(Counts) -> bool = |counts| counts.crashes > 0;
+    let renews: fn(Counts) -> bool = |counts| counts.crashes == 0 && counts.renewals > 100;
+    let crashing = [0, 1, 2, 3].map(|seed| (seed, crashes));
+    for (seed, is_reached) in crashing.into_iter().chain([(10113, renews)]) {
+        let Outcome { digest, counts, .. } = run_seed(seed, None, false);
+        assert!(is_reached(counts), "replace seed {seed}: {counts:?}");
         assert_eq!(run_seed(seed, None, false).digest, digest, "seed {seed}");
     }
 }

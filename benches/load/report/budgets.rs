@@ -6,11 +6,11 @@
 
 use serde::Serialize;
 
-use crate::accounts::{P99_CHANGE, RATE_CHANGE};
-use crate::large_calls::IS_LEASE_KEPT;
 use crate::measure::Sample;
 use crate::rounds::Row;
 use crate::target::Kind;
+use crate::workloads::accounts::{P99_CHANGE, RATE_CHANGE};
+use crate::workloads::large_calls::IS_LEASE_KEPT;
 
 use super::table::{bytes, time};
 

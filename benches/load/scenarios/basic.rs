@@ -1,13 +1,13 @@
 //! Scenarios for single keys, large values, deletions, watches, leases and users.
 
 use super::{Headline, Step, Suite, Work, load, scenario};
-use crate::deletion::{By, Deletion};
 use crate::keys::short;
-use crate::leases::LeaseWork;
-use crate::lists::List;
-use crate::points::Point;
 use crate::sizes::Sizes;
-use crate::watches::Fan;
+use crate::workloads::deletion::{By, Deletion};
+use crate::workloads::leases::LeaseWork;
+use crate::workloads::lists::List;
+use crate::workloads::points::Point;
+use crate::workloads::watches::Fan;
 
 pub fn points(sizes: Sizes) -> Suite {
     let get = |is_serializable| Point::Get { is_serializable };

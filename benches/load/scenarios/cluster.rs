@@ -4,8 +4,8 @@
 use super::basic::deletions;
 use super::{Suite, Work, load, load_large, scenario};
 use crate::keys::short;
-use crate::points::Point;
 use crate::sizes::Sizes;
+use crate::workloads::points::Point;
 
 pub fn suite(sizes: Sizes) -> Suite {
     let get = |is_serializable| Point::Get { is_serializable };

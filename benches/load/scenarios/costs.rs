@@ -2,12 +2,12 @@
 //! large calls that compete with another client's puts.
 
 use super::{Headline, Step, Suite, Work, load, scenario};
-use crate::floods::FLOODS;
-use crate::history::Scan;
 use crate::keys::short;
-use crate::large_calls::{CALLERS, LargeCall};
-use crate::lists::List;
 use crate::sizes::Sizes;
+use crate::workloads::floods::FLOODS;
+use crate::workloads::history::Scan;
+use crate::workloads::large_calls::{CALLERS, LargeCall};
+use crate::workloads::lists::List;
 
 fn put_beside(name: &str, call: LargeCall) -> Step {
     let name = format!("slowest-put-beside-{CALLERS}-{name}/1");

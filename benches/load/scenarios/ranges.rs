@@ -2,12 +2,12 @@
 //! Other scenarios that reuse these data sets are here too.
 
 use super::{Step, Suite, Work, load, load_large, scenario};
-use crate::fairness::Neighbour;
 use crate::keys::short;
-use crate::lists::List;
-use crate::points::Point;
-use crate::restarts::Stop;
 use crate::sizes::Sizes;
+use crate::workloads::fairness::Neighbour;
+use crate::workloads::lists::List;
+use crate::workloads::points::Point;
+use crate::workloads::restarts::Stop;
 
 /// Lists a small data set while its history grows, then watches and compacts that history.
 pub fn small(sizes: Sizes) -> Suite {

@@ -10,9 +10,9 @@ use stele::proto::etcdserverpb::RangeRequest;
 use tokio::task::JoinSet;
 
 use crate::measure::{Sample, Timing, repeat};
-use crate::points::{self, Point, VALUE_BYTES, clients};
 use crate::target::{Kind, Target};
 use crate::usage::Processes;
+use crate::workloads::points::{self, Point, VALUE_BYTES, clients};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Stop {

@@ -18,10 +18,10 @@ use tokio::task::JoinSet;
 
 use crate::keys::{KeySpace, random_value};
 use crate::measure::{Sample, Timing, closed_loop};
-use crate::points::{Point, VALUE_BYTES, clients};
 use crate::support::client::channel;
 use crate::target::{Target, connections};
 use crate::wire::Wire;
+use crate::workloads::points::{Point, VALUE_BYTES, clients};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Neighbour {

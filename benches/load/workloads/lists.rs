@@ -9,12 +9,12 @@ use rand::{Rng as _, SeedableRng as _};
 use stele::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use stele::proto::space::UsageRequest;
 
-use crate::history;
 use crate::keys::{KeySpace, random_value};
 use crate::load::{BATCH, all_of};
 use crate::measure::{Client, Sample, Timing, closed_loop, repeat};
 use crate::target::{Kind, Target};
 use crate::wire::{Wire, is_record, next, revision};
+use crate::workloads::history;
 
 /// The limit of a paged list. Kubernetes uses the same page size.
 pub const PAGE: usize = 500;

@@ -7,10 +7,10 @@ use stele::proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeRe
 use tokio::time::sleep;
 
 use crate::keys::KeySpace;
-use crate::leases;
 use crate::load::{self, DataSet};
 use crate::measure::{Interval, Sample, latencies, record};
 use crate::target::Target;
+use crate::workloads::leases;
 
 const PREFIX: &str = "/registry/events/default/";
 

@@ -7,11 +7,12 @@ use stele::proto::client::etcdserverpb::{
     MemberListRequest, MoveLeaderRequest, RangeResponse, StatusRequest,
 };
 
+use crate::commands::requests;
 use crate::script::Line;
 use crate::session::Session;
+use crate::show;
 use crate::support::requests::get_request;
 use crate::words::{Arguments, Word, choice};
-use crate::{requests, show};
 
 impl Session {
     pub(crate) async fn key_value(

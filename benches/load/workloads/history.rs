@@ -8,9 +8,9 @@ use stele::proto::etcdserverpb::{
 use tokio::task::JoinSet;
 
 use crate::measure::{Client, Sample, repeat};
-use crate::saving;
 use crate::target::Target;
 use crate::wire::{Wire, decode_record, revision};
+use crate::workloads::saving;
 
 /// This key is not part of the data set.
 const HOT_KEY: Bytes = Bytes::from_static(b"/registry/leases/hot");

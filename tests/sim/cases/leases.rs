@@ -8,10 +8,10 @@ use stele::machine::command::{LeaseCheckpoint, LeaseCheckpoints, Request};
 use stele::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use stele::rpc::renew_as_leader;
 
-use super::cases::{Call, PATIENCE, SEEDS, led, life};
-use super::clock::SECOND;
-use super::idle_runtime;
-use super::world::World;
+use super::{Call, PATIENCE, SEEDS, led, life};
+use crate::clock::SECOND;
+use crate::idle_runtime;
+use crate::world::World;
 
 const LEASE: i64 = 7;
 

@@ -11,12 +11,13 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use crate::awake::Awake;
-use crate::fairness::on_own_thread;
 use crate::frames::{self, END_STREAM, frame, headers};
+use crate::lean;
 use crate::measure::{Sample, Timing};
-use crate::points::{self, Point};
 use crate::target::Target;
-use crate::{accounts, lean};
+use crate::workloads::accounts;
+use crate::workloads::fairness::on_own_thread;
+use crate::workloads::points::{self, Point};
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 

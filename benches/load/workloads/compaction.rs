@@ -7,8 +7,8 @@ use tokio::time::sleep;
 
 use crate::load::BATCH;
 use crate::measure::{Running, Sample, Timing};
-use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
+use crate::workloads::points::{Point, VALUE_BYTES, clients};
 
 /// stele deletes the compacted files up to two seconds after the call, and the deletion delays
 /// syncs. A shorter interval would include that delay in some runs only.

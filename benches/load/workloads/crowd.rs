@@ -20,14 +20,14 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::{Service as _, ServiceExt as _};
 
-use crate::fairness::{PUT, on_own_thread};
-use crate::leases::grant;
 use crate::load::{self, DataSet};
 use crate::measure::{Latencies, Sample, Timing, closed_loop, join, latencies, record};
-use crate::points::clients;
 use crate::support::client::channel;
 use crate::target::Target;
 use crate::wire::Wire;
+use crate::workloads::fairness::{PUT, on_own_thread};
+use crate::workloads::leases::grant;
+use crate::workloads::points::clients;
 
 const VALUE_BYTES: usize = 4 << 10;
 

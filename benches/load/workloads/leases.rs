@@ -20,9 +20,9 @@ use tokio::time::{sleep_until, timeout};
 use crate::keys::random_value;
 use crate::load::{BATCH, all_of};
 use crate::measure::{Client, Interval, Sample, Timing, closed_loop, latencies, record};
-use crate::points::VALUE_BYTES;
 use crate::target::Target;
 use crate::wire::{OpenStream, WatchStream, Wire};
+use crate::workloads::points::VALUE_BYTES;
 
 #[derive(Clone, Copy, Debug)]
 pub enum LeaseWork {

@@ -19,9 +19,9 @@ use tokio::time::sleep;
 
 use crate::keys::{KeySpace, random_value};
 use crate::measure::{Interval, Latencies, Sample, Timing, join, latencies, record};
-use crate::points::VALUE_BYTES;
 use crate::target::Target;
 use crate::wire::{WatchStream, Wire, put_record};
+use crate::workloads::points::VALUE_BYTES;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Fan {

@@ -23,8 +23,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::gather::EventSummary;
-use crate::requests;
+use crate::commands::gather::EventSummary;
+use crate::commands::requests;
 use crate::show::{self, Names};
 use crate::words::{Arguments, Word};
 

@@ -7,9 +7,9 @@ use stele::proto::etcdserverpb::WatchCreateRequest;
 
 use crate::load::BATCH;
 use crate::measure::{Running, Sample};
-use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 use crate::wire::put_record;
+use crate::workloads::points::{Point, VALUE_BYTES, clients};
 
 /// The watcher reads the latest `events` changes of the store. [`crate::load`] must have written
 /// these changes, because the start revision is computed from its batch size.

@@ -13,11 +13,11 @@ use stele::proto::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthenticateRequest, AuthenticateResponse,
 };
 
-use crate::fairness::{self, Neighbour};
 use crate::measure::{Sample, Timing};
-use crate::points::{self, Point};
 use crate::target::Target;
 use crate::wire::Wire;
+use crate::workloads::fairness::{self, Neighbour};
+use crate::workloads::points::{self, Point};
 
 const ROOT: &str = "root";
 const USER: &str = "user";

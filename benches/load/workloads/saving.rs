@@ -5,9 +5,9 @@
 use tokio::time::sleep;
 
 use crate::measure::{Running, Sample, Timing};
-use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 use crate::wire::Wire;
+use crate::workloads::points::{Point, VALUE_BYTES, clients};
 
 pub async fn run(target: &Target, writers: usize, timing: Timing) -> Sample {
     let put = Point::Put {

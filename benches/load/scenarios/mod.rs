@@ -12,27 +12,27 @@ mod ranges;
 
 use serde::Serialize;
 
-use crate::accounts;
-use crate::catch_up;
-use crate::compaction;
-use crate::crowd;
-use crate::deletion::{self, Deletion};
-use crate::elections;
-use crate::fairness::{self, Neighbour};
-use crate::floods::{self, Flood};
-use crate::history::{self, Scan};
-use crate::large_calls::{self, LargeCall};
-use crate::leases::{self, LeaseWork};
-use crate::lists::{self, List};
 use crate::measure::{Sample, Timing};
 use crate::options::{Mode, Options};
-use crate::points::{self, Point, VALUE_BYTES};
-use crate::rejoin;
-use crate::restarts::{self, Stop};
-use crate::saving;
 use crate::sizes::Sizes;
 use crate::target::{Kind, Target};
-use crate::watches::{self, Fan};
+use crate::workloads::accounts;
+use crate::workloads::catch_up;
+use crate::workloads::compaction;
+use crate::workloads::crowd;
+use crate::workloads::deletion::{self, Deletion};
+use crate::workloads::elections;
+use crate::workloads::fairness::{self, Neighbour};
+use crate::workloads::floods::{self, Flood};
+use crate::workloads::history::{self, Scan};
+use crate::workloads::large_calls::{self, LargeCall};
+use crate::workloads::leases::{self, LeaseWork};
+use crate::workloads::lists::{self, List};
+use crate::workloads::points::{self, Point, VALUE_BYTES};
+use crate::workloads::rejoin;
+use crate::workloads::restarts::{self, Stop};
+use crate::workloads::saving;
+use crate::workloads::watches::{self, Fan};
 
 /// The steps that run on one set of servers with one data set.
 pub struct Suite {

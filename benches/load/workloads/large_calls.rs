@@ -14,7 +14,6 @@ use stele::proto::etcdserverpb::{
     RequestOp, TxnRequest,
 };
 
-use crate::fairness::{PUT, on_own_thread};
 use crate::keys::KeySpace;
 use crate::load::{self, DataSet};
 use crate::measure::{Client as _, Interval, Sample, latencies, record};
@@ -22,7 +21,8 @@ use crate::support::client::channel;
 use crate::support::web::Web;
 use crate::target::Target;
 use crate::wire::Wire;
-use crate::{history, leases, points};
+use crate::workloads::fairness::{PUT, on_own_thread};
+use crate::workloads::{history, leases, points};
 
 pub const CALLERS: usize = 4;
 /// The name of a result that is 1 if the lease has survived, and 0 otherwise.

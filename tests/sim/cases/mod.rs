@@ -2,6 +2,8 @@
 //!
 //! The seed still decides which member leads, and how long each message and sync takes.
 
+mod leases;
+
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 

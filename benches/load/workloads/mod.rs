@@ -1,0 +1,20 @@
+//! The measurements, a file for each kind of load. [`crate::scenarios`] chooses their sizes and
+//! their order.
+
+pub mod accounts;
+pub mod catch_up;
+pub mod compaction;
+pub mod crowd;
+pub mod deletion;
+pub mod elections;
+pub mod fairness;
+pub mod floods;
+pub mod history;
+pub mod large_calls;
+pub mod leases;
+pub mod lists;
+pub mod points;
+pub mod rejoin;
+pub mod restarts;
+pub mod saving;
+pub mod watches;
