@@ -172,6 +172,6 @@ async fn backups_that_were_written_for_etcd_work_or_cause_a_warning() {
     let wait = Wait::until("the server warns");
     while !server.log_tail().contains(WARNING) {
         fs::read(server.data_dir().join("member/snap/db")).unwrap();
-        wait.again(()).await;
+        wait.again(server.log_tail()).await;
     }
 }

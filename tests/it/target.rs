@@ -152,8 +152,9 @@ impl Target {
     /// Whether all members still report the expected leader. If not, an unplanned election may have
     /// made the script fail, and the script is run again.
     pub(crate) async fn has_kept_role(&self) -> bool {
+        let expected = self.leadership.leader;
         self.role == Role::Alone
-            || matches!(self.members.leadership().await, Ok(now) if now.leader == self.leadership.leader)
+            || matches!(self.members.leadership().await, Ok(now) if now.leader == expected)
     }
 
     /// Moves leadership if necessary, so that the first member has the requested role.

@@ -113,12 +113,8 @@ async fn a_cluster_works_over_http1_until_http2_passes() {
 
     proxies.is_transparent.store(true, Ordering::Relaxed);
     let wait = Wait::until("all members use gRPC");
-    while cluster
-        .servers
-        .iter()
-        .any(|each| grpc_connections(each) < 2)
-    {
-        wait.again(()).await;
+    while let Some(fewest @ ..2) = cluster.servers.iter().map(grpc_connections).min() {
+        wait.again(fewest).await;
     }
     assert_writes_are_read(&cluster).await;
     cluster.assert_agreement().await;

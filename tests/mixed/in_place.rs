@@ -134,7 +134,7 @@ async fn a_converted_member_does_not_get_a_transaction_that_would_crash_it() {
     let wait = Wait::until("etcd has heard from the leader");
     let has_leader = |log: String| log.contains("elected leader");
     while !has_leader(fs::read_to_string(server.log_path()).unwrap()) && server.is_running() {
-        wait.again(()).await;
+        wait.again(server.log_tail()).await;
     }
     // The leader now has several heartbeats in which it could send the entry.
     tokio::time::sleep(Duration::from_secs(1)).await;

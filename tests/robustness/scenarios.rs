@@ -121,10 +121,9 @@ async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
         }
         for number in cluster.voters() {
             cluster.wait_until_ready(number).await;
-            let events =
-                read_back::events(&cluster.servers[number].client(), deleted - 1, deleted + 1)
-                    .await
-                    .expect("the compacted revision can be watched");
+            let client = cluster.servers[number].client();
+            let events = read_back::events(&client, deleted - 1, deleted + 1).await;
+            let events = events.expect("the compacted revision can be watched");
             let revisions: Vec<i64> = events.iter().map(revision_of).collect();
             assert_eq!(revisions, [deleted, deleted + 1], "at member {number}");
             assert_eq!(events[0].r#type(), EventType::Delete, "at member {number}");

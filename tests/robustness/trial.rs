@@ -111,10 +111,8 @@ impl Trial {
         if let Err(reason) = self.check().await {
             panic!("{reason}\n{:?}", self.shared.plan);
         }
-        let (operations, timeout) = (
-            self.shared.operations.lock(),
-            self.shared.plan.election_timeout(),
-        );
+        let operations = self.shared.operations.lock();
+        let timeout = self.shared.plan.election_timeout();
         let recovery = |(fault, time)| Recovery {
             fault,
             election_timeouts: longest_gap(&operations, time).div_duration_f64(timeout),
@@ -154,7 +152,7 @@ impl Trial {
                 .map_err(|reason| format!("member {member} at {}: {reason}", dump.revision))?;
         }
         let found = linear::check(&history, &operations, &watches::sightings(&watches))?;
-        let tolerance = shared.plan.lease_tolerance * self.shared.plan.election_timeout();
+        let tolerance = shared.plan.lease_tolerance * shared.plan.election_timeout();
         let leases = leases::check(&operations, &found, tolerance)?;
         let allowances = Allowances {
             compacted: highest_compaction(&operations),

@@ -491,8 +491,8 @@ impl Server {
         self.child.as_ref().map(Child::id)
     }
 
-    /// A number from `/proc/PID/status`, such as `Threads` or `VmHWM`. A process that has exited has
-    /// no memory figures.
+    /// A number from `/proc/PID/status`, such as `Threads` or `VmHWM`. A process that has exited
+    /// has no memory figures.
     pub fn process_status(&self, name: &str) -> Option<u64> {
         let status =
             std::fs::read_to_string(format!("/proc/{}/status", self.process_id()?)).ok()?;

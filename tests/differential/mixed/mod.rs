@@ -9,7 +9,7 @@
 //! 2. With auth on, root's changes alternate with the requests of other users ([`rights`]). Some of
 //!    those requests are sent while an alarm is active.
 //!
-//! After each batch the members are compared ([`crate::support::cluster::agreement`]), and the next member
+//! After each batch the members are compared ([`Cluster::assert_agreement`]), and the next member
 //! becomes the leader. Four seeds in a row cover both majorities, in a new cluster and in a
 //! restored one ([`start`]).
 //!

@@ -151,7 +151,8 @@ impl Load {
         let wait = Wait::until("the writers have written");
         while self.shared.acknowledged.lock().len() < enough {
             self.assert_no_client_failed();
-            wait.again(()).await;
+            let acknowledged = self.shared.acknowledged.lock().len();
+            wait.again((acknowledged, enough)).await;
         }
     }
 

@@ -198,9 +198,7 @@ async fn check_recovery(trial: &mut Trial, member: usize, after: i64) -> Result<
     let hash = read_back::hash(&client).await?;
     trial.cluster.servers[member].stop().await;
     trial.cluster.restart(member, None).await;
-    assert_eq!(
-        read_back::hash(&trial.cluster.servers[member].client()).await?,
-        hash
-    );
+    let client = trial.cluster.servers[member].client();
+    assert_eq!(read_back::hash(&client).await?, hash);
     Ok(revision)
 }
