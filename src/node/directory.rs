@@ -28,7 +28,7 @@ pub(super) fn open(
         let wal_dir = dir.wal_dir(config.wal_dir.as_deref());
         let first = wal::first_index(&wal_dir).map_err(consensus::ConsensusStartError::from)?;
         state.roll_back(|earlier| {
-            let (applied, _) = mvcc::applied_in(earlier)?;
+            let applied = mvcc::applied_in(earlier)?.index;
             let is_in_log = first.is_some_and(|first| first <= applied);
             Ok(is_in_log && Identity::load(earlier)?.is_some())
         })?;

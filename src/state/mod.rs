@@ -11,9 +11,12 @@
 //!                            │
 //!                         storage  RocksDB and the data directory, below all three
 //! ```
+//!
+//! [`log_id`] names the entry of the raft log up to which a state is applied.
 
 pub mod auth;
 pub mod lease;
+pub mod log_id;
 pub mod machine;
 pub mod mvcc;
 pub mod storage;

@@ -37,8 +37,9 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // The lowest layer handles only bytes, so it may not import `proto` (see `NO_PROTO`).
     ("bolt", &[]),
     ("storage", &[]),
-    ("wal", &["storage"]),
-    ("mvcc", &["storage"]),
+    ("log_id", &[]),
+    ("wal", &["log_id", "storage"]),
+    ("mvcc", &["log_id", "storage"]),
     ("lease", &["storage"]),
     ("auth", &["storage"]),
     (
@@ -54,6 +55,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "auth::TreeOrder",
             "auth::table",
             "lease::table",
+            "log_id",
             "mvcc",
             "storage",
         ],
@@ -61,7 +63,15 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // Conversions from and to etcd's files.
     (
         "snapshot",
-        &["auth", "bolt", "lease::table", "machine", "mvcc", "storage"],
+        &[
+            "auth",
+            "bolt",
+            "lease::table",
+            "log_id",
+            "machine",
+            "mvcc",
+            "storage",
+        ],
     ),
     (
         "entries",
@@ -69,20 +79,26 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     (
         "import",
-        &["entries", "machine", "snapshot", "storage", "wal"],
+        &["entries", "log_id", "machine", "snapshot", "storage", "wal"],
     ),
     (
         "export",
-        &["entries", "machine", "mvcc", "snapshot", "storage", "wal"],
+        &[
+            "entries", "log_id", "machine", "mvcc", "snapshot", "storage", "wal",
+        ],
     ),
     ("watch", &["mvcc"]),
-    ("consensus", &["entries", "machine", "storage", "wal"]),
+    (
+        "consensus",
+        &["entries", "log_id", "machine", "storage", "wal"],
+    ),
     // `peers` needs `snapshot` for peers that run etcd.
     (
         "peers",
         &[
             "consensus",
             "entries",
+            "log_id",
             "machine",
             "mvcc::Store",
             "net",

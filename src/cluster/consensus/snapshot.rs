@@ -27,6 +27,6 @@ pub trait SnapshotInstaller: Send {
     /// because the log is discarded next. May block. Nothing is staged or applied during the call.
     ///
     /// A crash at any point must leave either the old state or the new one. On success,
-    /// `machine.applied()` returns the snapshot's index and term.
+    /// `machine.last_applied()` returns the snapshot's last entry.
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError>;
 }

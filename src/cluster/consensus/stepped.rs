@@ -29,7 +29,7 @@ impl Stepped {
         parts: MemberParts,
         configure: impl FnOnce(&mut raft::Config),
     ) -> Result<(Consensus, Stepped), ConsensusStartError> {
-        let mut config = settings.raft_config(parts.machine.applied().0);
+        let mut config = settings.raft_config(parts.machine.last_applied().index);
         configure(&mut config);
         let mut member = assemble(settings, config, parts)?;
         member.drive.begin();

@@ -69,7 +69,8 @@ pub(super) fn check_state(
     if state.removed.contains(&member_id) {
         return Err(Unfit::Removed(member_id));
     }
-    if state.applied.0 == 0 || state.members.iter().all(|member| member.id != member_id) {
+    if state.last_applied().index == 0 || state.members.iter().all(|member| member.id != member_id)
+    {
         return Err(Unfit::Joining);
     }
     if let Some(quota) = state.quotas.first() {

@@ -29,6 +29,7 @@ use crate::formats::snapshot::{
 use crate::formats::wal::{self, Entry, HardState, Wal, WalError, WalSettings};
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::proto::peer::{RaftConfState, RaftSnapshot, RaftSnapshotMetadata};
+use crate::state::log_id::LogId;
 use crate::state::machine::Contents;
 use crate::state::machine::members::Identity;
 use crate::state::machine::version::Version;
@@ -131,7 +132,8 @@ fn build(
     let store = Store::open_read_only(engine)?;
     let contents = Contents::read(&store.changes()?)?;
     fitness::check_state(identity.member_id, &contents, release)?;
-    let (hard_state, entries) = read_log(files.old_wal_dir(), identity, contents.applied)?;
+    let applied = contents.last_applied();
+    let (hard_state, entries) = read_log(files.old_wal_dir(), identity, applied)?;
     fitness::check_entries(&contents, &entries)?;
 
     files.prepare()?;
@@ -141,7 +143,7 @@ fn build(
     check_database(&store, &database)?;
 
     let metadata = snapshot_metadata(&contents);
-    let snap = files.new_snap_dir().join(snap_file::name(contents.applied));
+    let snap = files.new_snap_dir().join(snap_file::name(applied));
     let bytes = snap_file::encode(&RaftSnapshot {
         data: state.v2_store().into(),
         metadata: Some(metadata.clone()),
@@ -176,29 +178,25 @@ fn build(
 fn read_log(
     dir: &Path,
     identity: Identity,
-    applied: (u64, u64),
+    applied: LogId,
 ) -> Result<(HardState, Vec<Entry>), ExportError> {
-    let (index, term) = applied;
+    let index = applied.index;
     let log = Wal::open(&WalSettings::on_disk(dir), identity.member_id, index, 0)?;
     let log = log.ok_or_else(|| ExportError::NoLog(dir.to_owned()))?;
-    let mut hard_state = log.hard_state();
-    let entries = match log.term(index) == Some(term) {
+    let hard_state = log.hard_state_after(applied);
+    let hard_state = hard_state.ok_or(ExportError::OtherHistory(index))?;
+    let entries = match log.contains(applied) {
         true => log.read(index + 1, log.last_index() + 1, u64::MAX)?,
-        // The state is ahead of the log, as after a crash while a snapshot was installed.
-        false if index > hard_state.commit => Vec::new(),
-        false => return Err(ExportError::OtherHistory(index)),
+        false => Vec::new(),
     };
-    hard_state.commit = hard_state.commit.max(index);
-    if hard_state.term < term {
-        (hard_state.term, hard_state.vote) = (term, 0);
-    }
     Ok((hard_state, entries))
 }
 
 fn snapshot_metadata(contents: &Contents) -> RaftSnapshotMetadata {
+    let LogId { index, term } = contents.last_applied();
     RaftSnapshotMetadata {
-        index: contents.applied.0,
-        term: contents.applied.1,
+        index,
+        term,
         conf_state: Some(RaftConfState {
             voters: contents.conf.voters.clone(),
             learners: contents.conf.learners.clone(),

@@ -35,6 +35,7 @@ use crate::formats::entries::{EntryDecoder, EntryError};
 use crate::formats::snapshot::{self, FileError, RestoreError};
 use crate::formats::wal::{self, Entry, EntryType, WalError};
 use crate::proto::etcdserverpb::Member;
+use crate::state::log_id::LogId;
 use crate::state::machine::members::Identity;
 use crate::state::machine::{ApplyFault, Body, Command, Machine};
 use crate::state::storage::data_dir::{LockedDir, Replacement};
@@ -190,7 +191,7 @@ impl<'d> Import<'d> {
             cluster_id: source.identity.cluster_id,
             is_stele: true,
         };
-        wal::create(files.new_wal_dir(), metadata, base, &tail.hard_state, rest)?;
+        wal::create_on_disk(files.new_wal_dir(), metadata, base, &tail.hard_state, rest)?;
         info!(
             keys = loaded.map(|loaded| loaded.keys),
             revision = loaded.map(|loaded| loaded.revision),
@@ -207,19 +208,19 @@ impl<'d> Import<'d> {
         Ok(self.files.commit(self.settings.keeps_etcd_files)?)
     }
 
-    /// Adds the members to the state and applies `entries`. Returns the state's index and term.
+    /// Adds the members to the state and applies `entries`. Returns the last applied entry.
     fn write_cluster(
         &self,
         source: &EtcdData,
         entries: &[Entry],
         engine: &Arc<Engine>,
-    ) -> Result<(u64, u64), ImportError> {
+    ) -> Result<LogId, ImportError> {
         let mut cluster = source.cluster.clone();
         let id = source.identity.member_id;
         let mut is_removed = cluster.removed.contains(&id);
         let mut is_listed = cluster.members.iter().any(|each| each.id == id);
         if source.member_changes.is_empty() {
-            cluster.applied = source.tail.base;
+            cluster.applied = source.tail.base.into();
         }
         cluster.write(engine, Some(source.identity))?;
         // Open the machine only if there are entries to apply, because opening it counts all keys.
@@ -232,20 +233,20 @@ impl<'d> Import<'d> {
                     None => machine.skip(entry.index, entry.term),
                 }
             }
-            let (index, term) = source.tail.base;
-            if machine.applied().0 < index {
+            let LogId { index, term } = source.tail.base;
+            if machine.last_applied().index < index {
                 machine.skip(index, term);
             }
             machine.commit()?;
             let published = machine.published();
             is_removed = published.is_removed(id);
             is_listed = published.members().iter().any(|each| each.id == id);
-            cluster.applied = machine.applied();
+            cluster.applied = machine.last_applied().into();
         }
         match (is_removed, is_listed) {
             (true, _) if !self.is_forced_new => Err(ImportError::Removed(id)),
             (false, false) => Err(ImportError::Joining(id)),
-            _ => Ok(cluster.applied),
+            _ => Ok(cluster.last_applied()),
         }
     }
 }
@@ -277,7 +278,7 @@ fn check_membership(
 ) -> Result<(), ImportError> {
     let id = source.identity.member_id;
     let is_removed = source.cluster.removed.contains(&id);
-    let has_data = source.tail.base.0 > 0 || !source.tail.entries.is_empty();
+    let has_data = source.tail.base.index > 0 || !source.tail.entries.is_empty();
     match forced_urls {
         None if is_removed => Err(ImportError::Removed(id)),
         _ if is_removed || mentioned.iter().any(|each| each.id == id) => Ok(()),

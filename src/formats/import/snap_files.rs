@@ -21,13 +21,18 @@ pub(super) fn newest(dir: &Path, index: u64) -> Result<ImportedCluster, ImportEr
     let mut files = Vec::new();
     for entry in entries {
         let path = entry.map_err(|error| unfit(dir, error))?.path();
-        let applied = snap_file::index_and_term(&path).filter(|applied| applied.0 <= index);
+        let applied = snap_file::last_entry(&path).filter(|applied| applied.index <= index);
         files.extend(applied.map(|applied| (applied, path)));
     }
     files.sort();
     for (applied, path) in files.into_iter().rev() {
         match parse(&fs::read(&path).map_err(|error| unfit(&path, error))?) {
-            Ok(cluster) => return Ok(ImportedCluster { applied, ..cluster }),
+            Ok(cluster) => {
+                return Ok(ImportedCluster {
+                    applied: applied.into(),
+                    ..cluster
+                });
+            }
             Err(error) => warn!(file = %path.display(), %error, "skipped a damaged snapshot file"),
         }
     }

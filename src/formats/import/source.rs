@@ -9,6 +9,7 @@ use super::{ImportError, snap_files, unfit};
 use crate::formats::entries::is_about_members;
 use crate::formats::snapshot::{ClusterRows, FileError, SnapshotFile};
 use crate::formats::wal::{self, Entry, HardState};
+use crate::state::log_id::LogId;
 use crate::state::machine::ImportedCluster;
 use crate::state::machine::members::Identity;
 use crate::state::storage::data_dir::Replacement;
@@ -30,8 +31,8 @@ pub(super) struct EtcdData {
 /// The entries of etcd's log that have not been applied to its database.
 #[derive(Debug)]
 pub(super) struct Tail {
-    /// The index and term of the last entry that was applied to the database.
-    pub(super) base: (u64, u64),
+    /// The last entry that was applied to the database.
+    pub(super) base: LogId,
     pub(super) entries: Vec<Entry>,
     pub(super) hard_state: HardState,
 }
@@ -65,15 +66,15 @@ impl EtcdData {
             Some(opened) => read_database(&path, opened).map(|(file, rows)| (Some(file), rows))?,
             None => (None, ClusterRows::default()),
         };
-        let mut contents = log.read(rows.cluster.applied.0)?;
+        let mut contents = log.read(rows.cluster.last_applied().index)?;
         // When etcd receives a snapshot, it first records it in the log and then renames the
         // received database into place. If etcd stopped in between, read the received file.
-        if let Some(&(index, _)) = contents.snapshots.last() {
+        if let Some(LogId { index, .. }) = contents.snapshot_ids().last() {
             let received = snap_dir.join(format!("{index:016x}.snap.db"));
-            if index > rows.cluster.applied.0 && received.exists() {
+            if index > rows.cluster.last_applied().index && received.exists() {
                 let read = read_database(&received, SnapshotFile::open(&received, false))?;
                 (database, rows) = (Some(read.0), read.1);
-                contents = log.read(rows.cluster.applied.0)?;
+                contents = log.read(rows.cluster.last_applied().index)?;
             }
         }
         if database.is_none() && !has_every_write(&contents) {
@@ -107,26 +108,23 @@ const NO_DATABASE: &str = "etcd's database member/snap/db is missing or empty, a
 /// entry 1: the keys of a restored cluster are only in the database.
 fn has_every_write(log: &wal::LogContents) -> bool {
     log.entries.first().is_some_and(|first| first.index == 1)
-        && log.snapshots.iter().all(|(index, _)| *index == 0)
+        && log.snapshot_ids().all(|id| id.index == 0)
 }
 
 /// The database's applied index, and its term or 0.
-pub(super) fn applied_in(
-    rows: &ClusterRows,
-    log: &wal::LogContents,
-    is_forced_new: bool,
-) -> (u64, u64) {
-    let (index, term) = rows.cluster.applied;
+pub(super) fn applied_in(rows: &ClusterRows, log: &wal::LogContents, is_forced_new: bool) -> LogId {
+    let LogId { index, term } = rows.cluster.last_applied();
     // etcd 3.4 never writes the term, so the row is left from a restored snapshot.
     let is_3_4 = rows
         .cluster
         .version
         .is_some_and(|at| at.release() == (3, 4));
-    match if is_3_4 { 0 } else { term } {
+    let term = match if is_3_4 { 0 } else { term } {
         // `etcdctl backup` of 3.4 drops entries and renumbers the rest, so its log ends early.
-        0 if is_forced_new && index > 0 && log.entries.is_empty() => (index, log.hard_state.term),
-        term => (index, term),
-    }
+        0 if is_forced_new && index > 0 && log.entries.is_empty() => log.hard_state.term,
+        term => term,
+    };
+    LogId { index, term }
 }
 
 /// Whether etcd 3.6 or later has run on the database. Earlier releases may leave removed members in
@@ -134,12 +132,12 @@ pub(super) fn applied_in(
 ///
 /// The storage version alone does not tell, because their restore keeps that row and the members of
 /// the snapshot. A restored member is in term 1 until it has run.
-pub(super) fn has_reliable_members(rows: &ClusterRows, (_, term): (u64, u64)) -> bool {
+pub(super) fn has_reliable_members(rows: &ClusterRows, applied: LogId) -> bool {
     let is_recent = rows
         .cluster
         .version
         .is_some_and(|at| at.release() >= (3, 6));
-    rows.storage_version.is_some() && is_recent && term > 1
+    rows.storage_version.is_some() && is_recent && applied.term > 1
 }
 
 /// Returns the members of the newest `*.snap` file, and the entries that bring them up to `base`.
@@ -148,19 +146,17 @@ fn rebuild_members(
     stored: ImportedCluster,
     snap_dir: &Path,
     log: &wal::WalReader,
-    base: (u64, u64),
+    base: LogId,
 ) -> Result<(ImportedCluster, Vec<Entry>), ImportError> {
-    let earlier = snap_files::newest(snap_dir, base.0)?;
-    let range = earlier.applied.0 + 1..=base.0;
+    let earlier = snap_files::newest(snap_dir, base.index)?;
+    let range = earlier.last_applied().index + 1..=base.index;
     let mut entries = log.read_with(*range.start(), is_about_members)?.entries;
     // The snapshot file has the keys up to here, and reading it gives the same warning.
     if entries.iter().any(sets_v2_key) {
         warn!("the keys of etcd's v2 API are not imported");
     }
     entries.retain(|entry| range.contains(&entry.index));
-    let last = entries
-        .last()
-        .map_or(earlier.applied, |last| (last.index, last.term));
+    let last = entries.last().map_or(earlier.last_applied(), LogId::from);
     if entries.len() != range.count() || last != base {
         warn!(
             "etcd's log is incomplete, so the members come from its database; check `etcdctl member list`"
@@ -194,7 +190,9 @@ fn sets_v2_key(entry: &Entry) -> bool {
 }
 
 fn is_unused((database, rows): &(SnapshotFile, ClusterRows)) -> bool {
-    database.changes() == 0 && rows.cluster.applied.0 == 0 && rows.cluster.members.is_empty()
+    database.changes() == 0
+        && rows.cluster.last_applied().index == 0
+        && rows.cluster.members.is_empty()
 }
 
 fn read_database(
@@ -216,20 +214,19 @@ impl Tail {
     /// Collects the entries after the database's applied index. `stored_term` is the database's
     /// applied term, which is 0 before etcd 3.5.
     pub(super) fn after(
-        (index, stored_term): (u64, u64),
+        LogId {
+            index,
+            term: stored_term,
+        }: LogId,
         log: wal::LogContents,
     ) -> Result<Tail, String> {
-        let wal::LogContents {
-            mut entries,
-            mut hard_state,
-            snapshots,
-        } = log;
-        let logged = entries.iter().map(|entry| (entry.index, entry.term));
-        let logged = logged.chain(snapshots).chain([(0, 0)]);
+        let logged = log.entries.iter().map(LogId::from);
+        let logged = logged.chain(log.snapshot_ids()).chain([LogId::default()]);
         let logged_term = logged
-            .filter(|each| each.0 == index)
-            .map(|each| each.1)
+            .filter(|id| id.index == index)
+            .map(|id| id.term)
             .max();
+        let (mut entries, mut hard_state) = (log.entries, log.hard_state);
         entries.retain(|entry| entry.index > index);
         let term = match logged_term {
             Some(term) if index <= hard_state.commit || term >= stored_term => term,
@@ -256,11 +253,10 @@ impl Tail {
         if entries.first().is_some_and(|first| first.term < term) {
             entries.clear();
         }
-        let last = entries
-            .last()
-            .map_or((index, term), |last| (last.index, last.term));
+        let base = LogId { index, term };
+        let last = entries.last().map_or(base, LogId::from);
         let has_gap = entries.first().is_some_and(|next| next.index != index + 1);
-        if has_gap || hard_state.commit > last.0 {
+        if has_gap || hard_state.commit > last.index {
             return Err(format!(
                 "entries are missing between the database (index {index}) and the commit index {}; \
                  restore a snapshot, or remove this member and add it again",
@@ -270,11 +266,11 @@ impl Tail {
         hard_state.commit = hard_state.commit.max(index);
         // If the saved term is behind the last entry's term, raise it. This member cannot have
         // voted in that newer term, because etcd persists a vote before sending it.
-        if hard_state.term < last.1 {
-            (hard_state.term, hard_state.vote) = (last.1, 0);
+        if hard_state.term < last.term {
+            (hard_state.term, hard_state.vote) = (last.term, 0);
         }
         Ok(Tail {
-            base: (index, term),
+            base,
             entries,
             hard_state,
         })

@@ -26,8 +26,8 @@ fn log(commit: u64) -> wal::LogContents {
     }
 }
 
-fn tail(database: (u64, u64), commit: u64) -> Result<Tail, String> {
-    Tail::after(database, log(commit))
+fn tail(database: impl Into<LogId>, commit: u64) -> Result<Tail, String> {
+    Tail::after(database.into(), log(commit))
 }
 
 #[test]
@@ -40,11 +40,12 @@ fn the_tail_continues_the_database() {
         ("a short log", (10, 2), 2, 0, (2, 9, 10)),
         ("a deposed leader's entries", (7, 3), 3, 0, (3, 0, 7)),
     ] {
+        let database = LogId::from(database);
         let tail = tail(database, 6).unwrap();
         let HardState {
             term, vote, commit, ..
         } = tail.hard_state;
-        assert_eq!(tail.base, (database.0, base_term), "{case}");
+        assert_eq!(tail.base, (database.index, base_term).into(), "{case}");
         assert_eq!(tail.entries.len(), entries, "{case}");
         assert_eq!((term, vote, commit), term_vote_commit, "{case}");
     }
@@ -56,8 +57,8 @@ fn entries_that_a_snapshot_has_replaced_are_dropped() {
         snapshots: vec![(6, 3)],
         ..log(6)
     };
-    let tail = Tail::after((6, 3), log).unwrap();
-    assert_eq!((tail.base, tail.entries.len()), ((6, 3), 0));
+    let tail = Tail::after((6, 3).into(), log).unwrap();
+    assert_eq!((tail.base, tail.entries.len()), ((6, 3).into(), 0));
 }
 
 #[test]
@@ -86,11 +87,11 @@ fn rows_that_a_restore_has_left_are_not_trusted() {
         (None, 2, false),
         (Some("3.7.0"), 1, false),
     ] {
-        let found = source::has_reliable_members(&rows(cluster_version), (7, term));
+        let found = source::has_reliable_members(&rows(cluster_version), LogId { index: 7, term });
         assert_eq!(found, is_reliable, "{cluster_version:?} {term}");
     }
     // With the stale term, entry 8 would count as a deposed leader's, and would be dropped.
     let applied = source::applied_in(&rows(Some("3.4.0")), &log(6), false);
     let tail = tail(applied, 6).unwrap();
-    assert_eq!((tail.base, tail.entries.len()), ((7, 2), 1));
+    assert_eq!((tail.base, tail.entries.len()), ((7, 2).into(), 1));
 }

@@ -4,6 +4,7 @@
 use super::file::{FileError, RowResult, SnapshotFile, visit_rows};
 use super::schema::{self, CLUSTER, MEMBERS, MEMBERS_REMOVED, META};
 use crate::proto::JsonMember;
+use crate::state::log_id::LogId;
 use crate::state::machine::ImportedCluster;
 use crate::state::machine::version::Version;
 
@@ -44,8 +45,22 @@ impl ClusterRows {
         let cluster = &mut self.cluster;
         let number = || value.try_into().map(u64::from_be_bytes);
         match (bucket, key) {
-            (META, schema::APPLIED_INDEX) => cluster.applied.0 = number()?,
-            (META, schema::APPLIED_TERM) => cluster.applied.1 = number()?,
+            (META, schema::APPLIED_INDEX) => {
+                let index = number()?;
+                cluster.applied = LogId {
+                    index,
+                    ..cluster.last_applied()
+                }
+                .into();
+            }
+            (META, schema::APPLIED_TERM) => {
+                let term = number()?;
+                cluster.applied = LogId {
+                    term,
+                    ..cluster.last_applied()
+                }
+                .into();
+            }
             (META, schema::STORAGE_VERSION_NAME) => {
                 self.storage_version = Some(parse_version(str::from_utf8(value)?)?);
             }

@@ -97,9 +97,9 @@ pub fn load_from_peer(
     let mut cluster = rows.cluster;
     // An etcd that has just restarted may announce an index that its database has already passed.
     // Refuse such a snapshot, or the entries between the two indexes would be applied twice.
-    if cluster.applied.0 > announced.applied.0 {
-        let (found, announced) = (cluster.applied.0, announced.applied.0);
-        let problem = format!("it is at entry {found}, but entry {announced} was announced");
+    let (found, expected) = (cluster.last_applied().index, announced.last_applied().index);
+    if found > expected {
+        let problem = format!("it is at entry {found}, but entry {expected} was announced");
         return Err(PeerSnapshotError::Unfit(problem));
     }
     cluster.applied = announced.applied;

@@ -6,6 +6,7 @@
 use super::schema::{self, JsonConfState, Lease};
 use crate::formats::bolt::{BoltWriter, Layout};
 use crate::proto::JsonMember;
+use crate::state::log_id::LogId;
 use crate::state::machine::Contents;
 use crate::state::machine::version::Version;
 use crate::state::mvcc::{ChangeKey, Changes, ReadError};
@@ -152,7 +153,7 @@ pub(super) fn small_buckets(
     if let Some(text) = version.and_then(storage_version) {
         put(schema::META, schema::STORAGE_VERSION_NAME, text.as_bytes());
     }
-    let (index, term) = contents.applied;
+    let LogId { index, term } = contents.last_applied();
     put(schema::META, schema::APPLIED_INDEX, &index.to_be_bytes());
     put(schema::META, schema::APPLIED_TERM, &term.to_be_bytes());
     if changes.compacted_revision() >= 0 {

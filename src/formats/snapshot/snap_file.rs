@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::proto::peer::RaftSnapshot;
+use crate::state::log_id::LogId;
 
 /// `snappb.Snapshot`.
 #[derive(Message)]
@@ -17,17 +18,20 @@ struct SnapFile {
     snapshot: Bytes,
 }
 
-/// The name of the file for a snapshot with this index and term.
-pub(crate) fn name((index, term): (u64, u64)) -> String {
+/// The name of the file for a snapshot that ends at this entry.
+pub(crate) fn name(LogId { index, term }: LogId) -> String {
     format!("{term:016x}-{index:016x}.snap")
 }
 
 /// The inverse of [`name`]. `None` for any other file.
-pub(crate) fn index_and_term(path: &Path) -> Option<(u64, u64)> {
+pub(crate) fn last_entry(path: &Path) -> Option<LogId> {
     let name = path.file_name()?.to_str()?.strip_suffix(".snap")?;
     let (term, index) = name.split_once('-')?;
     let number = |text| u64::from_str_radix(text, 16).ok();
-    number(index).zip(number(term))
+    Some(LogId {
+        index: number(index)?,
+        term: number(term)?,
+    })
 }
 
 pub(crate) fn decode(file: &[u8]) -> Result<RaftSnapshot, Box<dyn Error>> {

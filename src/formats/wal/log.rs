@@ -17,8 +17,9 @@ use super::scan::CRC_MISMATCH;
 use super::segment::{self, Segment, SegmentId};
 use super::writer::{SegmentWriter, WalSettings};
 use crate::proto::peer::RaftSnapshotMetadata;
+use crate::state::log_id::LogId;
 
-/// Calls [`Wal::create`] on a real disk, and closes the new log.
+#[doc(hidden)]
 pub fn create(
     dir: &Path,
     metadata: Metadata,
@@ -26,17 +27,22 @@ pub fn create(
     hard_state: &HardState,
     entries: &[Entry],
 ) -> Result<(), WalError> {
-    Wal::create(
-        &WalSettings::on_disk(dir),
-        metadata,
-        base,
-        hard_state,
-        entries,
-    )
-    .map(drop)
+    create_on_disk(dir, metadata, base.into(), hard_state, entries)
 }
 
-/// Like [`create`], but the log begins with the record of a snapshot as etcd writes it.
+/// Calls [`Wal::create_after`] on a real disk, and closes the new log.
+pub fn create_on_disk(
+    dir: &Path,
+    metadata: Metadata,
+    base: LogId,
+    hard_state: &HardState,
+    entries: &[Entry],
+) -> Result<(), WalError> {
+    let settings = WalSettings::on_disk(dir);
+    Wal::create_after(&settings, metadata, base, hard_state, entries).map(drop)
+}
+
+/// Like [`create_on_disk`], but the log begins with the record of a snapshot as etcd writes it.
 pub(crate) fn create_for_etcd(
     dir: &Path,
     metadata: Metadata,
@@ -46,7 +52,10 @@ pub(crate) fn create_for_etcd(
 ) -> Result<(), WalError> {
     let settings = WalSettings::on_disk(dir);
     let mut writer = SegmentWriter::begin(settings, metadata, SegmentId::default(), 0)?;
-    let base = (snapshot.index, snapshot.term);
+    let base = LogId {
+        index: snapshot.index,
+        term: snapshot.term,
+    };
     writer.encoder().snapshot(base, snapshot.conf_state.clone());
     writer.write(entries, hard_state)
 }
@@ -73,12 +82,12 @@ struct Durable {
 }
 
 impl Wal {
-    /// Atomically creates a log in a directory that does not contain one yet. `base` is the index
-    /// and term of the entry before the first one.
-    pub fn create(
+    /// Atomically creates a log in a directory that does not contain one yet. `base` is the entry
+    /// before the first one.
+    pub fn create_after(
         settings: &WalSettings,
         metadata: Metadata,
-        base: (u64, u64),
+        base: LogId,
         hard_state: &HardState,
         entries: &[Entry],
     ) -> Result<Wal, WalError> {
@@ -140,8 +149,8 @@ impl Wal {
         self.durable.lock().hard_state.clone()
     }
 
-    /// The index and term of the entry before the first one.
-    pub fn base(&self) -> (u64, u64) {
+    /// The entry before the first one.
+    pub fn base_id(&self) -> LogId {
         self.durable.lock().index.base()
     }
 
@@ -154,11 +163,33 @@ impl Wal {
         self.durable.lock().index.term(index)
     }
 
-    /// Persists entries and a hard state, atomically. With a `snapshot`, given as index
-    /// and term, the log first drops all entries and takes the snapshot as its base.
-    pub fn write(
+    /// Whether `id` is an entry of this log, or its base.
+    pub(crate) fn contains(&self, id: LogId) -> bool {
+        self.term(id.index) == Some(id.term)
+    }
+
+    /// The hard state with which a member continues if its store has applied the entry `applied`.
+    /// The store may be ahead of the log, as after a crash while a snapshot was installed.
+    ///
+    /// `None` if the log has committed another entry at that index: the log and the store then do
+    /// not belong together.
+    pub(crate) fn hard_state_after(&self, applied: LogId) -> Option<HardState> {
+        let mut hard_state = self.hard_state();
+        if applied.index <= hard_state.commit && !self.contains(applied) {
+            return None;
+        }
+        hard_state.commit = hard_state.commit.max(applied.index);
+        if hard_state.term < applied.term {
+            (hard_state.term, hard_state.vote) = (applied.term, 0);
+        }
+        Some(hard_state)
+    }
+
+    /// Persists entries and a hard state, atomically. With a `snapshot`, the log first drops all
+    /// entries and takes the snapshot's last entry as its base.
+    pub fn persist(
         &self,
-        snapshot: Option<(u64, u64)>,
+        snapshot: Option<LogId>,
         entries: &[Entry],
         hard_state: Option<HardState>,
     ) -> Result<(), WalError> {
@@ -166,7 +197,7 @@ impl Wal {
         let mut writer = slot.take().ok_or(WalError::FailedBefore)?;
         let hard_state = hard_state.unwrap_or_else(|| self.hard_state());
         if snapshot.is_some() || writer.is_full() {
-            let first_index = snapshot.map_or_else(|| self.last_index() + 1, |(index, _)| index);
+            let first_index = snapshot.map_or_else(|| self.last_index() + 1, |id| id.index);
             let mut next = writer.begin_next(first_index)?;
             match snapshot {
                 Some(snapshot) => next.encoder().snapshot(snapshot, None),
@@ -228,7 +259,7 @@ impl Wal {
     /// Like [`Wal::purge`], but keeps the newest `spared` of those segments.
     pub(crate) fn purge_all_but(&self, spared: usize) -> Result<(), WalError> {
         let mut durable = self.durable.lock();
-        let unneeded = segment::first_needed(&durable.ids, durable.index.base().0).unwrap_or(0);
+        let unneeded = segment::first_needed(&durable.ids, durable.index.base().index).unwrap_or(0);
         let purged: Vec<_> = durable
             .ids
             .drain(..unneeded.saturating_sub(spared))
@@ -271,8 +302,37 @@ impl Wal {
     }
 }
 
+/// The released signatures, in which a place in the log is the pair `(index, term)`.
+impl Wal {
+    #[doc(hidden)]
+    pub fn create(
+        settings: &WalSettings,
+        metadata: Metadata,
+        base: (u64, u64),
+        hard_state: &HardState,
+        entries: &[Entry],
+    ) -> Result<Wal, WalError> {
+        Wal::create_after(settings, metadata, base.into(), hard_state, entries)
+    }
+
+    #[doc(hidden)]
+    pub fn base(&self) -> (u64, u64) {
+        self.base_id().into()
+    }
+
+    #[doc(hidden)]
+    pub fn write(
+        &self,
+        snapshot: Option<(u64, u64)>,
+        entries: &[Entry],
+        hard_state: Option<HardState>,
+    ) -> Result<(), WalError> {
+        self.persist(snapshot.map(LogId::from), entries, hard_state)
+    }
+}
+
 fn index_written(index: &mut Index, entries: &[Entry], writer: &SegmentWriter) {
     for (entry, location) in entries.iter().zip(&writer.locations) {
-        index.insert((entry.index, entry.term), *location);
+        index.insert(entry.into(), *location);
     }
 }

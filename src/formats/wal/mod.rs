@@ -48,8 +48,30 @@ mod writer;
 pub use disk::{Directory, DiskDirectory, SegmentFile};
 pub use error::WalError;
 pub(crate) use log::create_for_etcd;
-pub use log::{Wal, create};
+pub use log::{Wal, create, create_on_disk};
 pub use raft::eraftpb::{Entry, EntryType, HardState};
 pub use reader::{LogContents, WalReader, first_index, metadata};
 pub use record::Metadata;
 pub use writer::WalSettings;
+
+use raft::eraftpb::SnapshotMetadata;
+
+use crate::state::log_id::LogId;
+
+impl From<&Entry> for LogId {
+    fn from(entry: &Entry) -> LogId {
+        LogId {
+            index: entry.index,
+            term: entry.term,
+        }
+    }
+}
+
+impl From<&SnapshotMetadata> for LogId {
+    fn from(snapshot: &SnapshotMetadata) -> LogId {
+        LogId {
+            index: snapshot.index,
+            term: snapshot.term,
+        }
+    }
+}

@@ -25,6 +25,7 @@ use protobuf::Message;
 use raft::eraftpb::{ConfState, SnapshotMetadata};
 
 use crate::formats::wal::{Directory, Entry, HardState, Metadata, Wal, WalError, WalSettings};
+use crate::state::log_id::LogId;
 
 const APPENDED: &str = ".raftlog";
 const REWRITTEN: &str = ".rewrite";
@@ -76,18 +77,18 @@ impl<'a> OldFiles<'a> {
         if owner != member_id {
             return Err(WalError::OtherMember { owner, member_id });
         }
-        if old.base.0 > applied {
+        if old.base.index > applied {
             return Err(self.missing(applied + 1));
         }
         let last = old.entries.last_key_value().map_or(0, |(index, _)| *index);
-        let indexes = old.base.0 + 1..=last.max(old.hard_state.commit);
+        let indexes = old.base.index + 1..=last.max(old.hard_state.commit);
         let take = |index| {
             old.entries
                 .remove(&index)
                 .ok_or_else(|| self.missing(index))
         };
         let entries: Vec<_> = indexes.map(take).collect::<Result<_, _>>()?;
-        let log = Wal::create(settings, metadata, old.base, &old.hard_state, &entries)?;
+        let log = Wal::create_after(settings, metadata, old.base, &old.hard_state, &entries)?;
         tracing::info!(
             entries = entries.len(),
             "converted the raft log to etcd's format"
@@ -170,7 +171,7 @@ enum BatchItem {
     Compact(u64),
     HardState(HardState),
     Owner(u64),
-    Base((u64, u64)),
+    Base(LogId),
     /// The batch is one of several that copy all rewritten entries to a new file.
     PartialCopy,
 }
@@ -179,7 +180,7 @@ enum BatchItem {
 struct OldLog {
     owner: Option<u64>,
     hard_state: HardState,
-    base: (u64, u64),
+    base: LogId,
     entries: BTreeMap<u64, Entry>,
 }
 
@@ -275,7 +276,7 @@ fn read_items(input: &mut &[u8], entries: &Bytes) -> Option<Vec<BatchItem>> {
                 }
                 (b"truncated", value) => {
                     let base: SnapshotMetadata = parse(value)?;
-                    BatchItem::Base((base.index, base.term))
+                    BatchItem::Base(LogId::from(&base))
                 }
                 (b"__\x01", _) => BatchItem::PartialCopy,
                 // Skip the `installing` key: the store shows whether a snapshot was installed.

@@ -10,6 +10,7 @@ use super::error::WalError;
 use super::record::{Metadata, Record};
 use super::scan::{self, ENTRY_GAP, Remainder};
 use super::segment::{self, Segment, SegmentId};
+use crate::state::log_id::LogId;
 
 /// The metadata of the log in `dir`; `None` if there is no log.
 ///
@@ -95,16 +96,23 @@ impl WalReader {
             tracing::warn!(%file, offset, "ignored an incomplete write at the end of the raft log");
         }
         let commit = contents.hard_state.commit;
-        contents.snapshots.retain(|(index, _)| *index <= commit);
+        contents
+            .snapshots
+            .retain(|&id| LogId::from(id).index <= commit);
         Ok(contents)
     }
 }
 
 impl LogContents {
+    /// [`Self::snapshots`] with named fields.
+    pub fn snapshot_ids(&self) -> impl DoubleEndedIterator<Item = LogId> {
+        self.snapshots.iter().copied().map(LogId::from)
+    }
+
     fn add(&mut self, record: Record, from: u64) -> Result<(), &'static str> {
         match record {
             Record::State(state) => self.hard_state = state,
-            Record::Snapshot(snapshot) => self.snapshots.push(snapshot),
+            Record::Snapshot(snapshot) => self.snapshots.push(snapshot.into()),
             Record::Entry(entry) => {
                 while self
                     .entries
@@ -116,11 +124,7 @@ impl LogContents {
                     .last()
                     .is_some_and(|last| last.index + 1 < entry.index)
                 {
-                    if !self
-                        .snapshots
-                        .iter()
-                        .any(|(index, _)| *index == entry.index - 1)
-                    {
+                    if !self.snapshot_ids().any(|id| id.index == entry.index - 1) {
                         return Err(ENTRY_GAP);
                     }
                     self.entries.clear();

@@ -16,6 +16,7 @@ use prost::encoding::{self, WireType, encode_key, encode_varint, uint64};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use crate::proto::peer::RaftConfState;
+use crate::state::log_id::LogId;
 
 pub(super) const LENGTH_BYTES: usize = 8;
 const MAX_CRC_BYTES: usize = 5;
@@ -34,8 +35,8 @@ pub(super) enum Record {
     Metadata(Metadata),
     Entry(Entry),
     State(HardState),
-    /// The index and term of a snapshot.
-    Snapshot((u64, u64)),
+    /// The last entry of a snapshot.
+    Snapshot(LogId),
 }
 
 /// Identifies the member and the cluster that a log belongs to.
@@ -165,7 +166,10 @@ impl Envelope {
             }
             SNAPSHOT => {
                 let stored = StoredSnapshot::decode(self.data).ok()?;
-                Record::Snapshot((stored.index, stored.term))
+                Record::Snapshot(LogId {
+                    index: stored.index,
+                    term: stored.term,
+                })
             }
             _ => return None,
         })
@@ -217,7 +221,11 @@ impl Encoder {
         self.message(STATE, &StoredState { term, vote, commit });
     }
 
-    pub(super) fn snapshot(&mut self, (index, term): (u64, u64), members: Option<RaftConfState>) {
+    pub(super) fn snapshot(
+        &mut self,
+        LogId { index, term }: LogId,
+        members: Option<RaftConfState>,
+    ) {
         self.message(
             SNAPSHOT,
             &StoredSnapshot {

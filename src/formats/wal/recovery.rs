@@ -13,6 +13,7 @@ use super::record::{LENGTH_BYTES, Record};
 use super::scan::{self, ENTRY_GAP, MALFORMED, Remainder};
 use super::segment::{self, Segment, SegmentId};
 use super::writer::{SegmentWriter, WalSettings};
+use crate::state::log_id::LogId;
 
 /// Startup reads up to this many segments (32 MB in all) that the member itself does not need, so
 /// that it can send their entries to lagging peers.
@@ -57,7 +58,7 @@ pub(super) fn recover(
         return Err(last.damaged(scanned.end, "the segment's first write is incomplete"));
     };
     let mut index = replay.index.unwrap_or_default();
-    if index.base().0 > applied {
+    if index.base().index > applied {
         return Err(WalError::MissingEntry {
             dir: dir.path().to_owned(),
             index: applied + 1,
@@ -120,15 +121,15 @@ struct Replay {
     /// The location and checksum of the last state record. `None` if that record is part of a
     /// segment's header, because such a record does not mark the end of a write.
     last_state: Option<(Location, u32)>,
-    /// The index, term and location of each entry after the last state record.
-    pending: Vec<((u64, u64), Location)>,
+    /// The id and location of each entry after the last state record.
+    pending: Vec<(LogId, Location)>,
 }
 
 impl Replay {
     fn add(&mut self, record: Record, location: Location, crc: u32) -> Result<(), &'static str> {
         let is_header = self.sequence.replace(location.sequence) != Some(location.sequence);
         match record {
-            Record::Entry(entry) => self.pending.push(((entry.index, entry.term), location)),
+            Record::Entry(entry) => self.pending.push((LogId::from(&entry), location)),
             Record::Snapshot(base) => self.index = Some(Index::after(base)),
             Record::State(state) => {
                 // No checksum covers the record type, so one flipped bit can turn an entry record
@@ -149,8 +150,8 @@ impl Replay {
     fn index_pending(&mut self) -> Result<(), &'static str> {
         for (entry, location) in self.pending.drain(..) {
             match &mut self.index {
-                Some(index) if entry.0 > index.last_index() + 1 => return Err(ENTRY_GAP),
-                Some(index) if entry.0 > index.base().0 => index.insert(entry, location),
+                Some(index) if entry.index > index.last_index() + 1 => return Err(ENTRY_GAP),
+                Some(index) if entry.index > index.base().index => index.insert(entry, location),
                 // The scan began in the middle of the log, so the lowest entry found becomes the
                 // base: the entry just before the first indexed one.
                 _ => self.index = Some(Index::after(entry)),

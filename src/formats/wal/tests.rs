@@ -97,7 +97,7 @@ impl Fixture {
 }
 
 fn read_all(wal: &Wal) -> Vec<Entry> {
-    wal.read(wal.base().0 + 1, wal.last_index() + 1, u64::MAX)
+    wal.read(wal.base_id().index + 1, wal.last_index() + 1, u64::MAX)
         .unwrap()
 }
 

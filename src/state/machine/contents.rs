@@ -8,6 +8,7 @@ use crate::proto::etcdserverpb::{AlarmMember, Member};
 use crate::proto::space::Quota;
 use crate::state::auth::table::Accounts;
 use crate::state::lease::table::LeaseTime;
+use crate::state::log_id::LogId;
 use crate::state::mvcc::{Changes, applied_in, quotas_in};
 use crate::state::storage::StorageError;
 
@@ -36,6 +37,11 @@ pub struct Contents {
 }
 
 impl Contents {
+    /// [`Self::applied`] with named fields.
+    pub fn last_applied(&self) -> LogId {
+        self.applied.into()
+    }
+
     /// Reads everything into memory. Only the lease list can be large: 1 MB per 10,000 leases.
     pub fn read(changes: &Changes) -> Result<Contents, StorageError> {
         let state = changes.snapshot();
@@ -43,7 +49,7 @@ impl Contents {
         let mut leases: Vec<LeaseTime> = LeaseTable::open_without_keys(state)?.leases().collect();
         leases.sort_unstable();
         Ok(Contents {
-            applied: applied_in(state)?,
+            applied: applied_in(state)?.into(),
             members: members.list(),
             conf: members.conf(),
             removed: members.removed(),

@@ -5,6 +5,7 @@ use prost::Message as _;
 use super::members::{self, Identity};
 use super::version::{self, Version};
 use crate::proto::etcdserverpb::Member;
+use crate::state::log_id::LogId;
 use crate::state::storage::{Batch, Column, Engine, StorageError};
 
 /// The state of an etcd cluster after it has applied a given raft entry.
@@ -21,6 +22,11 @@ pub struct ImportedCluster {
 }
 
 impl ImportedCluster {
+    /// [`Self::applied`] with named fields.
+    pub fn last_applied(&self) -> LogId {
+        self.applied.into()
+    }
+
     /// Writes the cluster into a state that has no members yet. Pass no `identity` when building a
     /// raft snapshot, because the member that installs the snapshot adds its own identity.
     pub fn write(&self, engine: &Engine, identity: Option<Identity>) -> Result<(), StorageError> {
@@ -28,7 +34,8 @@ impl ImportedCluster {
         if let Some(identity) = identity {
             identity.put(&mut batch);
         }
-        crate::state::mvcc::put_applied(&mut batch, self.applied.0, self.applied.1);
+        let LogId { index, term } = self.last_applied();
+        crate::state::mvcc::put_applied(&mut batch, index, term);
         let mut put = |key: &[u8], value: &[u8]| batch.put(Column::Meta, key, value);
         for member in self
             .members

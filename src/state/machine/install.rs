@@ -10,6 +10,7 @@ use super::alarms::Alarms;
 use super::members::{Conf, Identity, Members};
 use super::version::Versions;
 use super::{AuthTable, LeaseTable, Machine, Reloaded};
+use crate::state::log_id::LogId;
 use crate::state::mvcc;
 use crate::state::storage::{Batch, Column, Engine, StorageError};
 
@@ -22,25 +23,32 @@ pub struct Description {
     pub conf: Conf,
 }
 
+impl Description {
+    /// [`Self::applied`] with named fields.
+    pub fn last_applied(&self) -> LogId {
+        self.applied.into()
+    }
+}
+
 /// Reads the metadata of a copy made by [`Engine::checkpoint`], without modifying it.
 pub fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError> {
     let checkpoint = engine.open_checkpoint(dir)?;
     Ok(Description {
-        applied: mvcc::applied_in(&checkpoint)?,
+        applied: mvcc::applied_in(&checkpoint)?.into(),
         conf: Members::open(&checkpoint)?.conf(),
     })
 }
 
 impl Machine {
-    /// Durably replaces the state with the snapshot in `dir`. `applied` is the index and term of
-    /// the snapshot's last entry. The machine must have no uncommitted changes. The effects that
-    /// its next commit returns include the replacement.
+    /// Durably replaces the state with the snapshot in `dir`. `applied` is the snapshot's last
+    /// entry. The machine must have no uncommitted changes. The effects that its next commit
+    /// returns include the replacement.
     ///
     /// # Errors
     /// Nothing changes if the snapshot is unreadable, does not match `applied`, or is not newer
     /// than the current state. After any other failure the machine must not be used again. When the
     /// member restarts, it finds either the old state or the new one.
-    pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
+    pub fn install_snapshot(&mut self, dir: &Path, applied: LogId) -> Result<(), StorageError> {
         assert!(
             self.effects.events.is_empty(),
             "an install must follow a commit"
@@ -49,10 +57,10 @@ impl Machine {
         let next = engine.open_next(dir)?;
         let state = next.generation().as_ref();
         let found = mvcc::applied_in(state)?;
-        if found != applied || found.0 <= self.applied.0 {
+        if found != applied || found.index <= self.applied.index {
             let problem = format!(
-                "the snapshot ends at entry {found:?}, but its sender announced {applied:?}, and \
-                 this member has applied {:?}",
+                "the snapshot ends at {found}, but its sender announced {applied}, and this \
+                 member has applied {}",
                 self.applied
             );
             return Err(StorageError::corrupt(Column::Meta, b"applied", problem));
@@ -79,13 +87,18 @@ impl Machine {
         self.versions.show(before.cluster);
         self.published.set_alarms(self.alarms.list());
         self.publish_members();
-        self.applied = self.writer.applied();
+        self.applied = self.writer.last_applied();
         self.effects.members_changed = true;
         self.effects.reloaded = Some(Reloaded {
             revision: self.writer.revision(),
             leases: self.leases.leases().collect(),
         });
         Ok(())
+    }
+
+    #[doc(hidden)]
+    pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
+        self.install_snapshot(dir, applied.into())
     }
 }
 

@@ -15,6 +15,7 @@ use super::command::{Header, MemberChange, MemberChangeKind as Kind, Publish};
 use super::version::{ETCD_FORMAT, Version};
 use super::{CommandError, Machine, is_etcd_format, rows};
 use crate::proto::etcdserverpb::Member;
+use crate::state::log_id::LogId;
 use crate::state::mvcc::Writer;
 use crate::state::storage::{Batch, Column, Engine, Lookup, MetaRows as _, StorageError};
 
@@ -57,8 +58,11 @@ pub enum Start {
     Joining,
 }
 
-/// Index and term of a new cluster's first state.
-pub const FIRST_APPLIED: (u64, u64) = (1, 1);
+/// The entry that counts as applied in a new cluster's first state.
+pub const FIRST_ENTRY: LogId = LogId { index: 1, term: 1 };
+
+#[doc(hidden)]
+pub const FIRST_APPLIED: (u64, u64) = (FIRST_ENTRY.index, FIRST_ENTRY.term);
 
 impl Identity {
     /// The identity stored in `engine`, or `None` before bootstrap.
@@ -86,7 +90,7 @@ impl Identity {
             batch.put(Column::Meta, &row_key(member.id), &member.encode_to_vec());
         }
         if start == Start::NewCluster {
-            let (index, term) = FIRST_APPLIED;
+            let LogId { index, term } = FIRST_ENTRY;
             crate::state::mvcc::put_applied(&mut batch, index, term);
         }
         engine.write(batch)?;
@@ -238,7 +242,7 @@ impl Machine {
         header: Option<&Header>,
         change: &MemberChange,
     ) -> Result<Vec<Member>, CommandError> {
-        if self.applied.0 == 0 && is_etcd_format(header) {
+        if self.applied.index == 0 && is_etcd_format(header) {
             // This member is replaying etcd's log, whose first entries add the founders to an empty
             // list. So drop the members that were stored only for reaching the leader. The log adds
             // them again.

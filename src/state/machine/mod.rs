@@ -50,6 +50,7 @@ use crate::state::auth::TokenChange;
 use crate::state::auth::table::AuthTable;
 pub use crate::state::lease::table::LeaseChange;
 use crate::state::lease::table::{Checkpoint, GrantedLease, LeaseTable, LeaseTime};
+use crate::state::log_id::LogId;
 use crate::state::mvcc::{self, Reads as _, RevisionEvents};
 use crate::state::storage::{Engine, StorageError};
 use alarms::Alarms;
@@ -119,8 +120,8 @@ pub struct Machine {
     published: Arc<Published>,
     /// The effects accumulated since [`Machine::commit`] last returned.
     effects: Effects,
-    /// Index and term of the last applied entry, even if its changes are still staged.
-    applied: (u64, u64),
+    /// The last applied entry, even if its changes are still staged.
+    applied: LogId,
 }
 
 impl Machine {
@@ -133,7 +134,7 @@ impl Machine {
             versions: Versions::open(&*engine)?,
             auth: AuthTable::open(&*engine)?,
             leases: LeaseTable::open(&*engine)?,
-            applied: writer.applied(),
+            applied: writer.last_applied(),
             published: Arc::default(),
             effects: Effects::default(),
             engine,
@@ -147,9 +148,14 @@ impl Machine {
         Ok((machine, store))
     }
 
-    /// Index and term of the last entry applied.
-    pub fn applied(&self) -> (u64, u64) {
+    /// The last applied entry, even if its changes are still staged.
+    pub fn last_applied(&self) -> LogId {
         self.applied
+    }
+
+    #[doc(hidden)]
+    pub fn applied(&self) -> (u64, u64) {
+        self.last_applied().into()
     }
 
     /// Alarms, members and permissions, readable from any thread.
@@ -165,7 +171,7 @@ impl Machine {
     /// The voters and learners, including staged changes. Empty on a joining member until it has
     /// received a snapshot or the log, so that it cannot start an election before then.
     pub fn conf(&self) -> Conf {
-        if self.applied.0 == 0 {
+        if self.applied.index == 0 {
             return Conf::default();
         }
         self.members.conf()
@@ -180,11 +186,11 @@ impl Machine {
     /// new leader appends.
     pub fn skip(&mut self, index: u64, term: u64) {
         assert!(
-            index > self.applied.0 && term >= self.applied.1,
-            "entry {index} of term {term} applied after {:?}",
+            index > self.applied.index && term >= self.applied.term,
+            "entry {index} of term {term} applied after {}",
             self.applied
         );
-        self.applied = (index, term);
+        self.applied = LogId { index, term };
     }
 
     /// Applies one committed entry. The reply must not be sent before
@@ -218,7 +224,7 @@ impl Machine {
         self.publish_permissions();
         self.publish_alarms();
         self.effects.revision = self.writer.revision();
-        self.effects.applied_index = self.applied.0;
+        self.effects.applied_index = self.applied.index;
         Ok(std::mem::take(&mut self.effects))
     }
 
@@ -299,7 +305,7 @@ impl Machine {
     /// Writes the staged changes and keeps their effects for [`Machine::commit`]. Compactions and
     /// reads at old revisions call this first, because they cannot see staged changes.
     fn commit_staged(&mut self) -> Result<(), StorageError> {
-        let (index, term) = self.applied;
+        let LogId { index, term } = self.applied;
         let events = self.writer.commit(index, term)?;
         self.effects.events.extend(events);
         Ok(())

@@ -69,7 +69,7 @@ impl Fixture {
             header: None,
             body: Some(request.into()),
         };
-        let (index, _) = self.machine.applied();
+        let index = self.machine.last_applied().index;
         let reply = self.machine.apply(index + 1, self.term, &command);
         Ok(R::unwrap_reply(reply.unwrap()?).unwrap())
     }
@@ -448,12 +448,12 @@ fn an_entry_of_a_later_release_is_not_applied() {
         (None, UnknownCommand::Body),
         (Some(change.into()), UnknownCommand::MemberChange(77)),
     ];
-    let applied = fixture.machine.applied();
+    let applied = fixture.machine.last_applied();
     for (body, expected) in commands {
         let command = Command { header: None, body };
-        let fault = fixture.machine.apply(applied.0 + 1, 1, &command);
+        let fault = fixture.machine.apply(applied.index + 1, 1, &command);
         assert_eq!(fault.unwrap_err(), ApplyFault::Unknown(expected));
-        assert_eq!(fixture.machine.applied(), applied);
+        assert_eq!(fixture.machine.last_applied(), applied);
     }
 }
 

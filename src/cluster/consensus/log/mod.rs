@@ -16,45 +16,46 @@ use crate::formats::entries::adding_founder;
 use crate::formats::wal::raft_engine::OldFiles;
 use crate::formats::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
 use crate::proto::etcdserverpb::Member;
-use crate::state::machine::members::FIRST_APPLIED;
+use crate::state::log_id::LogId;
+use crate::state::machine::members::FIRST_ENTRY;
 
-/// Opens, converts or creates a member's log. `applied` is the index and term of the last entry
-/// that the store has applied, and `members` is the store's member list, sorted by id. See
-/// [`Wal::open`] for `history_entries`.
+/// Opens, converts or creates a member's log. `applied` is the last entry that the store has
+/// applied, and `members` is the store's member list, sorted by id. See [`Wal::open`] for
+/// `history_entries`.
 pub(super) fn open(
     settings: &WalSettings,
     owner: Metadata,
-    applied: (u64, u64),
+    applied: LogId,
     members: &[Member],
     history_entries: u64,
 ) -> Result<Wal, ConsensusStartError> {
     let old_files = OldFiles::find(&*settings.dir)?;
-    let log = match Wal::open(settings, owner.member_id, applied.0, history_entries)? {
+    let log = match Wal::open(settings, owner.member_id, applied.index, history_entries)? {
         Some(log) => log,
-        None => match old_files.convert(settings, owner, applied.0)? {
+        None => match old_files.convert(settings, owner, applied.index)? {
             Some(log) => log,
             None => create(settings, owner, applied, members)?,
         },
     };
-    if log.term(applied.0) != Some(applied.1) {
+    if !log.contains(applied) {
         restart_after(&log, applied)?;
     }
     old_files.remove()?;
     // A member that joins later needs a snapshot, because the cluster's initial state may contain
     // data that is not in the log, for example after a restore. Every member trims its first entry,
     // so any leader has to send a snapshot.
-    log.trim(FIRST_APPLIED.0.min(applied.0));
+    log.trim(FIRST_ENTRY.index.min(applied.index));
     Ok(log)
 }
 
 fn create(
     settings: &WalSettings,
     owner: Metadata,
-    applied: (u64, u64),
+    applied: LogId,
     members: &[Member],
 ) -> Result<Wal, WalError> {
-    let (index, term) = applied;
-    if index > FIRST_APPLIED.0 {
+    let LogId { index, term } = applied;
+    if index > FIRST_ENTRY.index {
         return Err(WalError::NoLog(settings.dir.path().to_owned()));
     }
     // A founding member starts in term 1, so that its first election results in term 2, as in etcd
@@ -73,27 +74,21 @@ fn create(
         ..adding_founder(founder)
     };
     let entries: Vec<Entry> = (1..).zip(founders).map(adding).collect();
-    Wal::create(settings, owner, (0, 0), &hard_state, &entries)
+    Wal::create_after(settings, owner, LogId::default(), &hard_state, &entries)
 }
 
 /// Empties a log that lacks the last applied entry.
-fn restart_after(log: &Wal, applied: (u64, u64)) -> Result<(), ConsensusStartError> {
-    let (index, term) = applied;
-    let mut hard_state = log.hard_state();
-    if index <= hard_state.commit {
-        return Err(ConsensusStartError::OtherHistory { index });
-    }
+fn restart_after(log: &Wal, applied: LogId) -> Result<(), ConsensusStartError> {
+    let index = applied.index;
+    let hard_state = log.hard_state_after(applied);
+    let hard_state = hard_state.ok_or(ConsensusStartError::OtherHistory { index })?;
     tracing::warn!(
         applied = index,
         "last-index" = log.last_index(),
         "the store is ahead of the raft log, which restarts after it; the member stopped \
          while it installed a snapshot, or was copied while it ran, or its log lost its end"
     );
-    if hard_state.term < term {
-        (hard_state.term, hard_state.vote) = (term, 0);
-    }
-    hard_state.commit = index;
-    Ok(log.write(Some(applied), &[], Some(hard_state))?)
+    Ok(log.persist(Some(applied), &[], Some(hard_state))?)
 }
 
 /// The state with which raft starts.
@@ -104,7 +99,7 @@ pub(super) fn recovered(log: &Wal, applied_index: u64) -> Recovered {
     hard_state.commit = hard_state.commit.max(applied_index);
     Recovered {
         hard_state,
-        truncated: log.base(),
+        truncated: log.base_id().into(),
         last_index: log.last_index(),
     }
 }

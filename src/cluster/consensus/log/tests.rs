@@ -25,15 +25,15 @@ fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {
     indexes.map(entry).collect()
 }
 
-fn open_at(dir: &TempDir, applied: (u64, u64)) -> Result<Wal, ConsensusStartError> {
+fn open_at(dir: &TempDir, applied: impl Into<LogId>) -> Result<Wal, ConsensusStartError> {
     let settings = WalSettings::on_disk(dir.path());
-    open(&settings, OWNER, applied, &[Member::default()], 0)
+    open(&settings, OWNER, applied.into(), &[Member::default()], 0)
 }
 
 /// A log with the entries 2 to 10 of term 2, committed up to 4, and a vote in term 3.
 fn ten_entries() -> (TempDir, Wal) {
     let dir = tempfile::tempdir().unwrap();
-    let log = open_at(&dir, FIRST_APPLIED).unwrap();
+    let log = open_at(&dir, FIRST_ENTRY).unwrap();
     log.write(None, &entries(2..11, 2), Some(state(3, 9, 4)))
         .unwrap();
     (dir, log)
@@ -54,7 +54,7 @@ fn the_log_restarts_only_if_it_lacks_the_last_applied_entry() {
         };
         for _ in 0..2 {
             let log = open_at(&dir, applied).unwrap();
-            assert_eq!(recovered(&log, applied.0), expected);
+            assert_eq!(recovered(&log, LogId::from(applied).index), expected);
         }
     }
 }
@@ -73,9 +73,9 @@ fn a_store_that_contradicts_a_committed_entry_is_refused() {
 fn raft_sees_unwritten_entries_in_place_of_stored_ones() {
     let (_dir, log) = ten_entries();
     let (start, log) = (recovered(&log, 1), Arc::new(log));
-    let mut view = LogView::new(log, start, Default::default(), Box::new(NoSnapshots));
+    let mut view = LogView::new(log, start, 0, Default::default(), Box::new(NoSnapshots));
     view.append(&entries(6..9, 3));
-    view.truncate((2, 2));
+    view.truncate(LogId { index: 2, term: 2 });
     assert_eq!((view.first_index(), view.last_index()), (Ok(3), Ok(8)));
     assert_eq!(
         [1, 2, 5, 6, 9].map(|index| view.term(index).ok()),
@@ -96,10 +96,13 @@ fn raft_sees_unwritten_entries_in_place_of_stored_ones() {
     }
 }
 
-/// The index and term before the first entry of the log in `tests/data/raft-engine`, which
+/// The entry before the first entry of the log in `tests/data/raft-engine`, which
 /// raft-engine 0.4.2 wrote with files of 1 KB. That log was cleared once, and has rewritten
 /// entries, replaced entries and a recycled last file.
-const OLD_BASE: (u64, u64) = (300, 3);
+const OLD_BASE: LogId = LogId {
+    index: 300,
+    term: 3,
+};
 
 /// Copies the log in `tests/data/raft-engine`. Returns the paths of its `.raftlog` files in order.
 fn copy_old_log(to: &TempDir) -> Vec<PathBuf> {
@@ -182,7 +185,7 @@ fn a_new_log_begins_with_etcds_entry_for_each_founder() {
         founder(0xbf19_ae44_19db_00dc, "TestMixed-test-2", 20013),
     ];
     let settings = WalSettings::on_disk(dir.path());
-    let log = open(&settings, OWNER, FIRST_APPLIED, &founders, 0).unwrap();
+    let log = open(&settings, OWNER, FIRST_ENTRY, &founders, 0).unwrap();
     assert_eq!((log.last_index(), log.term(2)), (2, Some(1)));
     assert_eq!(log.hard_state().commit, 1);
     let expected = b"\x10\x00\x18\xdc\x81\xec\xce\xc1\xc8\xeb\x8c\xbf\x01\x22\x5c\

@@ -10,6 +10,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage};
 
 use crate::cluster::consensus::snapshot::SnapshotSource;
+use crate::state::log_id::LogId;
 
 /// Reads persisted entries.
 pub trait StoredLog {
@@ -34,9 +35,10 @@ pub(in crate::cluster::consensus) struct LogView<L> {
     log: L,
     source: Box<dyn SnapshotSource>,
     start: RaftState,
-    /// The applied index, and the members at that index.
-    applied: (u64, ConfState),
-    truncated: (u64, u64),
+    applied_index: u64,
+    /// The members at `applied_index`.
+    conf: ConfState,
+    truncated: LogId,
     last_index: u64,
     recent: VecDeque<Entry>,
     /// Raft's recent requests for snapshots. Each is the receiver's id and, if a snapshot was
@@ -48,15 +50,17 @@ impl<L: StoredLog> LogView<L> {
     pub(in crate::cluster::consensus) fn new(
         log: L,
         recovered: Recovered,
-        applied: (u64, ConfState),
+        applied_index: u64,
+        conf: ConfState,
         source: Box<dyn SnapshotSource>,
     ) -> LogView<L> {
         LogView {
             log,
             source,
-            start: RaftState::new(recovered.hard_state, applied.1.clone()),
-            applied,
-            truncated: recovered.truncated,
+            start: RaftState::new(recovered.hard_state, conf.clone()),
+            applied_index,
+            conf,
+            truncated: recovered.truncated.into(),
             last_index: recovered.last_index,
             recent: VecDeque::new(),
             asked: RefCell::default(),
@@ -68,28 +72,28 @@ impl<L: StoredLog> LogView<L> {
     }
 
     pub(in crate::cluster::consensus) fn applied_index(&self) -> u64 {
-        self.applied.0
+        self.applied_index
     }
 
     pub(in crate::cluster::consensus) fn truncated_index(&self) -> u64 {
-        self.truncated.0
+        self.truncated.index
     }
 
     /// Raises the applied index. Ignores a lower one, which can arrive during a snapshot install.
     pub(in crate::cluster::consensus) fn set_applied(&mut self, index: u64) {
-        self.applied.0 = self.applied.0.max(index);
+        self.applied_index = self.applied_index.max(index);
     }
 
     /// Sets the member list after a membership change has been applied.
     pub(in crate::cluster::consensus) fn set_conf(&mut self, conf: ConfState) {
-        self.applied.1 = conf;
+        self.conf = conf;
     }
 
     /// Appends entries that are about to be written. A new leader's entries may replace the tail.
     pub(in crate::cluster::consensus) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
-            first.index > self.truncated.0 && first.index <= self.last_index + 1,
+            first.index > self.truncated.index && first.index <= self.last_index + 1,
             "entry {} does not follow {}",
             first.index,
             self.last_index
@@ -110,11 +114,15 @@ impl<L: StoredLog> LogView<L> {
         }
     }
 
-    /// Hides the entries up to the given index and term from raft.
-    pub(in crate::cluster::consensus) fn truncate(&mut self, truncated: (u64, u64)) {
-        if truncated.0 > self.truncated.0 {
+    /// Hides the entries up to and including `truncated` from raft.
+    pub(in crate::cluster::consensus) fn truncate(&mut self, truncated: LogId) {
+        if truncated.index > self.truncated.index {
             self.truncated = truncated;
-            while self.recent.front().is_some_and(|e| e.index <= truncated.0) {
+            while self
+                .recent
+                .front()
+                .is_some_and(|e| e.index <= truncated.index)
+            {
                 self.recent.pop_front();
             }
         }
@@ -122,10 +130,11 @@ impl<L: StoredLog> LogView<L> {
 
     /// Replaces all entries by a snapshot.
     pub(in crate::cluster::consensus) fn restore(&mut self, snapshot: &SnapshotMetadata) {
-        self.truncated = (snapshot.index, snapshot.term);
+        self.truncated = snapshot.into();
         self.last_index = snapshot.index;
         self.recent.clear();
-        self.applied = (snapshot.index, snapshot.get_conf_state().clone());
+        self.applied_index = snapshot.index;
+        self.conf = snapshot.get_conf_state().clone();
     }
 
     fn recent_start(&self) -> u64 {
@@ -146,7 +155,7 @@ impl<L: StoredLog> Storage for LogView<L> {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.truncated.0 {
+        if low <= self.truncated.index {
             return Err(raft::StorageError::Compacted.into());
         }
         assert!(
@@ -177,10 +186,10 @@ impl<L: StoredLog> Storage for LogView<L> {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.truncated.0 {
-            return Ok(self.truncated.1);
+        if index == self.truncated.index {
+            return Ok(self.truncated.term);
         }
-        if index < self.truncated.0 {
+        if index < self.truncated.index {
             return Err(raft::StorageError::Compacted.into());
         }
         if index > self.last_index {
@@ -193,7 +202,7 @@ impl<L: StoredLog> Storage for LogView<L> {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.truncated.0 + 1)
+        Ok(self.truncated.index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -202,14 +211,13 @@ impl<L: StoredLog> Storage for LogView<L> {
 
     /// Offers a snapshot for a peer that needs trimmed entries.
     fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        let (index, conf) = &self.applied;
         let mut current = SnapshotMetadata {
-            index: *index,
-            term: self.term(*index)?,
+            index: self.applied_index,
+            term: self.term(self.applied_index)?,
             ..SnapshotMetadata::default()
         };
-        current.set_conf_state(conf.clone());
-        let offer = self.source.offer(to, &current, self.truncated.0);
+        current.set_conf_state(self.conf.clone());
+        let offer = self.source.offer(to, &current, self.truncated.index);
         let offered = offer.as_ref().map(|offer| offer.get_metadata().index);
         self.asked.borrow_mut().push((to, offered));
         offer.ok_or_else(|| raft::StorageError::SnapshotTemporarilyUnavailable.into())

@@ -52,8 +52,9 @@ use rustc_hash::FxHashMap;
 
 use super::snapshot::SnapshotSource;
 use crate::formats::entries::proposal_id;
+use crate::state::log_id::LogId;
 use crate::state::machine::Conf;
-use crate::state::machine::members::FIRST_APPLIED;
+use crate::state::machine::members::FIRST_ENTRY;
 pub(super) use log_view::LogView;
 pub use log_view::{Recovered, StoredLog};
 pub use members::conf_state;
@@ -62,7 +63,7 @@ pub use output::{ApplyWork, ReadyOutput, Role};
 use reads::{ForwardedReads, ReadRounds};
 use transfers::Transfers;
 pub use writes::LogWrite;
-use writes::WriteNumbers;
+use writes::{Vote, WriteNumbers};
 
 /// How many times in a row trimming may be postponed for a lagging peer. A trim is due every 32 MB
 /// or 32,768 entries.
@@ -156,8 +157,7 @@ pub struct Replica<L: StoredLog, W, R> {
     /// A changed hard state that needs no sync of its own. It is persisted with a later write.
     unwritten_hard_state: Option<HardState>,
     writes: WriteNumbers,
-    /// The current term and vote.
-    vote: (u64, u64),
+    vote: Vote,
     /// The tick since which this member has been waiting for a log write to finish. It is reset
     /// each time a write finishes, and is `None` if no write is pending.
     waiting_since: Option<u64>,
@@ -175,12 +175,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub fn new(start: ReplicaStart<L>) -> Result<Replica<L, W, R>, raft::Error> {
         let ReplicaStart { config, conf, .. } = start;
         let id = config.id;
-        let applied = (config.applied, conf_state(&conf));
-        let hard_state = &start.recovered.hard_state;
-        let vote = (hard_state.term, hard_state.vote);
+        let vote = Vote::of(&start.recovered.hard_state);
         // The entries from before the start are unknown.
         let last_conf_index = start.recovered.last_index;
-        let view = LogView::new(start.log, start.recovered, applied, start.source);
+        let view = LogView::new(
+            start.log,
+            start.recovered,
+            config.applied,
+            conf_state(&conf),
+            start.source,
+        );
         let mut node = RawNode::new(&config, view, &start.logger)?;
         if start.advance_election && config.pre_vote {
             // Start the first election early, like etcd's `advanceTicks`. Pre-vote keeps this from
@@ -277,9 +281,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             // snapshot. A joining etcd cannot replay stele's log, because etcd would apply writes
             // that a quota has refused.
             if view.truncated_index() == 0
-                && let Ok(term) = raft::Storage::term(view, FIRST_APPLIED.0)
+                && let Ok(term) = raft::Storage::term(view, FIRST_ENTRY.index)
             {
-                view.truncate((FIRST_APPLIED.0, term));
+                view.truncate(LogId {
+                    term,
+                    ..FIRST_ENTRY
+                });
             }
         }
     }
@@ -317,9 +324,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         is_read_slow
     }
 
-    /// Trims raft's view of the log after the store was flushed up to `applied`. Returns the index
-    /// and term of the last trimmed entry, or `None` if nothing can be trimmed yet.
-    pub fn trim(&mut self, applied: u64) -> Option<(u64, u64)> {
+    /// Trims raft's view of the log after the store was flushed up to `applied`. Returns the last
+    /// trimmed entry, or `None` if nothing can be trimmed yet.
+    pub fn trim_log(&mut self, applied: u64) -> Option<LogId> {
         // Never trim past raft's own applied index, because raft reads the entries after that index
         // before it starts an election.
         self.applied(applied);
@@ -344,8 +351,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         self.postponed_trims = 0;
         let term = raft::Storage::term(view, index).ok()?;
-        view.truncate((index, term));
-        Some((index, term))
+        view.truncate(LogId { index, term });
+        Some(LogId { index, term })
+    }
+
+    #[doc(hidden)]
+    pub fn trim(&mut self, applied: u64) -> Option<(u64, u64)> {
+        self.trim_log(applied).map(Into::into)
     }
 
     pub fn is_leader(&self) -> bool {

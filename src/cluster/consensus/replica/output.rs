@@ -5,8 +5,9 @@ use raft::{Ready, StateRole};
 
 use super::members::PendingConf;
 use super::reads::ForwardedReads;
-use super::writes::LogWrite;
+use super::writes::{LogWrite, Vote};
 use super::{Cancellable, Replica, StoredLog, is_conf_change, proposal_id};
+use crate::state::log_id::LogId;
 
 /// The work that follows from one `Ready`.
 pub struct ReadyOutput<W, R> {
@@ -149,7 +150,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if let Some(hard_state) = ready.hs() {
             output.committed = Some(hard_state.commit);
             self.unwritten_hard_state = Some(hard_state.clone());
-            let vote = (hard_state.term, hard_state.vote);
+            let vote = Vote::of(hard_state);
             if vote != self.vote {
                 (self.vote, self.writes.vote) = (vote, self.writes.ready);
             }
@@ -170,7 +171,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             false => write.messages.append(&mut ready.take_messages()),
         }
         if !ready.snapshot().is_empty() {
-            write.snapshot = Some(self.begin_install(ready.snapshot()));
+            write.snapshot = Some(self.begin_install(ready.snapshot()).into());
             output.apply.snapshot = Some(ready.snapshot().clone());
         }
         self.node.mut_store().append(&write.entries);
@@ -201,15 +202,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         output
     }
 
-    /// Marks a snapshot as being installed, and returns its index and term.
-    fn begin_install(&mut self, snapshot: &Snapshot) -> (u64, u64) {
+    /// Marks a snapshot as being installed, and returns its last entry.
+    fn begin_install(&mut self, snapshot: &Snapshot) -> LogId {
         let metadata = snapshot.get_metadata();
         self.node.mut_store().restore(metadata);
         self.installing = Some(self.writes.ready);
         // The snapshot includes all earlier membership changes.
         self.pending_confs.clear();
         self.last_sent_to_apply = metadata.index;
-        (metadata.index, metadata.term)
+        metadata.into()
     }
 
     fn take_role(&mut self, ready: &Ready, output: &mut ReadyOutput<W, R>) {

@@ -57,8 +57,10 @@ struct Round<R> {
     /// round, because all these requests were sent after the readers arrived.
     first_request: u64,
     asked_at_tick: u64,
-    /// The leader and the term when the round's first request was sent.
-    asked: (u64, u64),
+    /// The leader to which the round's first request was sent.
+    leader: u64,
+    /// The term in which that request was sent.
+    term: u64,
 }
 
 impl<R> ReadRounds<R> {
@@ -98,7 +100,8 @@ impl<R> ReadRounds<R> {
             readers: std::mem::take(&mut self.waiting),
             first_request: self.last_request,
             asked_at_tick: tick,
-            asked: (leader, term),
+            leader,
+            term,
         });
         context
     }
@@ -147,7 +150,7 @@ impl<R> ReadRounds<R> {
     pub(super) fn leader_changed(&mut self, leader: u64, term: u64) -> Vec<R> {
         let ended = self
             .round
-            .take_if(|round| leader != 0 && round.asked != (leader, term));
+            .take_if(|round| leader != 0 && (round.leader != leader || round.term != term));
         ended.map_or_else(Vec::new, |round| round.readers)
     }
 

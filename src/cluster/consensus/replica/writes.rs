@@ -30,6 +30,23 @@ impl LogWrite {
     }
 }
 
+/// A member's term, and the candidate that it has voted for in that term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Vote {
+    term: u64,
+    /// 0 if the member has not voted.
+    candidate: u64,
+}
+
+impl Vote {
+    pub(super) fn of(hard_state: &HardState) -> Vote {
+        Vote {
+            term: hard_state.term,
+            candidate: hard_state.vote,
+        }
+    }
+}
+
 /// How far the log is behind raft. Raft numbers each `Ready`, and only some of them need
 /// a write:
 ///

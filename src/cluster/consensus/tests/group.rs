@@ -90,7 +90,7 @@ impl SnapshotInstaller for Arc<Network> {
         let index = usize::from_be_bytes(snapshot.data.as_ref().try_into().unwrap());
         let dir = self.snapshots.lock()[index].path().join("state");
         let metadata = snapshot.get_metadata();
-        machine.install(&dir, (metadata.index, metadata.term))?;
+        machine.install_snapshot(&dir, metadata.into())?;
         self.installs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -502,7 +502,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
     cluster[leader].put("big", &value).await;
     // The leader postpones trimming for a while, because the member may only be slow.
     let deadline = Instant::now() + Duration::from_secs(60);
-    while cluster[leader].threads().log.base().0 < 16 {
+    while cluster[leader].threads().log.base_id().index < 16 {
         assert!(Instant::now() < deadline, "never trimmed");
         cluster[leader].put_many("more/", 32, 32).await;
     }

@@ -51,7 +51,7 @@ async fn new_member() -> Member {
 impl Member {
     /// Waits until a flush has trimmed the log up to `index`.
     async fn trimmed(&self, index: u64) {
-        until("a trim", || self.threads().log.base().0 >= index).await;
+        until("a trim", || self.threads().log.base_id().index >= index).await;
     }
 
     fn events_seen(&self) -> usize {
@@ -395,15 +395,15 @@ fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
         follower.persist();
         follower.stepped.apply();
     }
-    let applied = follower.stepped.machine().applied();
-    assert!(applied.0 > 2);
+    let applied = follower.stepped.machine().last_applied();
+    assert!(applied.index > 2);
     for index in 10..400 {
         follower.follow(index, Bytes::new());
     }
-    follower.stepped.flushed(applied.0);
+    follower.stepped.flushed(applied.index);
     follower.stepped.drive();
     follower.stepped.tick();
-    assert_eq!(follower.log.base(), applied);
+    assert_eq!(follower.log.base_id(), applied);
     assert!(follower.persist());
     assert!((200..399).contains(&follower.log.last_index()));
 }
@@ -427,7 +427,7 @@ fn a_full_apply_queue_leaves_committed_entries_in_the_log() {
         while follower.stepped.has_apply_work() {
             follower.stepped.apply();
         }
-        follower.stepped.machine().applied().0
+        follower.stepped.machine().last_applied().index
     };
     assert_eq!(apply_queued(&mut follower), 1 + QUEUED);
     follower.stepped.drive();
@@ -443,7 +443,7 @@ fn many_small_batches_do_not_fill_the_apply_queue() {
         assert!(follower.persist(), "entry {index} is appended");
     }
     follower.stepped.apply();
-    assert_eq!(follower.stepped.machine().applied().0, 998);
+    assert_eq!(follower.stepped.machine().last_applied().index, 998);
 }
 
 #[test]

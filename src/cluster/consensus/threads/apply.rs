@@ -32,8 +32,9 @@ use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::SnapshotInstaller;
 use crate::formats::entries::{EntryDecoder, EntryError};
 use crate::metrics;
+use crate::state::log_id::LogId;
 use crate::state::machine::command::{Body, Command};
-use crate::state::machine::members::FIRST_APPLIED;
+use crate::state::machine::members::FIRST_ENTRY;
 use crate::state::machine::{ApplyFault, Conf, Effects, Machine};
 use crate::state::storage::StorageError;
 
@@ -63,11 +64,8 @@ pub(super) enum ApplyFailure {
     Decode { index: u64, source: EntryError },
     #[error("putting a received state in place: {0}")]
     Install(#[source] StorageError),
-    #[error("a received state is of {found:?}, not of {expected:?}")]
-    WrongSnapshot {
-        found: (u64, u64),
-        expected: (u64, u64),
-    },
+    #[error("the installed snapshot ends at {found}, but {expected} was announced")]
+    WrongSnapshot { found: LogId, expected: LogId },
 }
 
 pub(super) struct Applier {
@@ -116,7 +114,7 @@ impl Applier {
     ) -> Applier {
         // A new member flushes after its first entry. The store then shows that a log has existed.
         // Otherwise the next startup could not tell a lost log from a log that was never created.
-        let is_new = machine.applied() == FIRST_APPLIED;
+        let is_new = machine.last_applied() == FIRST_ENTRY;
         Applier {
             machine,
             on_effects,
@@ -224,19 +222,18 @@ impl Applier {
         let installed = self.installer.install(&mut self.machine, snapshot);
         metrics::SERVER_SNAPSHOT_APPLY_IN_PROGRESS_TOTAL.set(0);
         installed.map_err(ApplyFailure::Install)?;
-        let metadata = snapshot.get_metadata();
-        let expected = (metadata.index, metadata.term);
-        let found = self.machine.applied();
+        let expected = LogId::from(snapshot.get_metadata());
+        let found = self.machine.last_applied();
         if found != expected {
             return Err(ApplyFailure::WrongSnapshot { found, expected });
         }
         tracing::info!(
-            index = found.0,
-            term = found.1,
+            index = found.index,
+            term = found.term,
             "took over the state of another member"
         );
         self.has_background_work = true;
-        self.opened_term = self.opened_term.max(found.1);
+        self.opened_term = self.opened_term.max(found.term);
         self.has_opened_term = true;
         self.notify(DriveEvent::MembersChanged);
         self.notify(DriveEvent::SnapshotInstalled);
@@ -303,7 +300,7 @@ impl Applier {
         fail_point!("apply_after_commit", |_| std::process::abort());
         (self.on_effects)(&effects);
         self.has_background_work |= self.machine.can_merge();
-        let applied = self.machine.applied();
+        let applied = self.machine.last_applied();
         if self.has_opened_term || !self.confs.is_empty() {
             // Update the shared membership before raft or a caller learns of a second member,
             // because reads skip the read index while this member counts as alone.
@@ -311,8 +308,8 @@ impl Applier {
                 .membership
                 .set(&self.machine.conf(), self.opened_term);
         }
-        self.shared.raft.set_applied_index(applied.0);
-        self.shared.lease_entries.applied(applied.0);
+        self.shared.raft.set_applied_index(applied.index);
+        self.shared.lease_entries.applied(applied.index);
         if std::mem::take(&mut self.has_opened_term) {
             self.shared.term_opened(self.opened_term);
         }
@@ -326,11 +323,11 @@ impl Applier {
         self.permits = None;
         fail_point!("before_reply", |_| std::process::abort());
         self.send_replies();
-        self.readers.release(applied.0);
+        self.readers.release(applied.index);
         if self.is_removed {
             self.shared.membership.set_removed();
         }
-        self.flush_if_due(applied.0)
+        self.flush_if_due(applied.index)
     }
 
     /// Sends the replies. Several replies are handed to one task on the callers' runtime. If this

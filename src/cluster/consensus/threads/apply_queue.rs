@@ -103,7 +103,7 @@ impl ApplyLoop {
         if let Err(failure) = outcome {
             applier.fail(failure);
         }
-        applier.machine().applied().0
+        applier.machine().last_applied().index
     }
 
     fn apply_all(&self) -> Result<(), ApplyFailure> {

@@ -77,7 +77,14 @@ pub fn open_log(
             .catch_up_entries
             .unwrap_or(settings.entries_per_flush),
     };
-    log::open(wal, owner, machine.applied(), &members, history_entries).map(Arc::new)
+    log::open(
+        wal,
+        owner,
+        machine.last_applied(),
+        &members,
+        history_entries,
+    )
+    .map(Arc::new)
 }
 
 /// Connects the parts of a member. Nothing runs yet.
@@ -94,7 +101,7 @@ pub(in crate::cluster::consensus) fn assemble(
         on_effects,
         first_id,
     } = parts;
-    let applied = machine.applied().0;
+    let applied = machine.last_applied().index;
     let recovered = log::recovered(&log, applied);
     let term = recovered.hard_state.term;
     let conf = initial_conf(settings, &mut machine, &log)?;
@@ -192,7 +199,7 @@ fn initial_conf(
     machine: &mut Machine,
     log: &Wal,
 ) -> Result<Conf, ConsensusStartError> {
-    if settings.is_forced_new && machine.applied().0 > 0 {
+    if settings.is_forced_new && machine.last_applied().index > 0 {
         machine.force_alone(settings.member_id, log.hard_state().term)?;
         tracing::warn!("this member is now a cluster of its own");
     }

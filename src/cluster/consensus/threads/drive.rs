@@ -196,8 +196,8 @@ impl Drive {
                 self.queue_write(write.expect("each snapshot comes with a write"));
             }
             DriveEvent::Flushed { applied, pending } => {
-                if let Some((index, _)) = replica.trim(applied) {
-                    self.parts.log_writer.log.trim(index);
+                if let Some(trimmed) = replica.trim_log(applied) {
+                    self.parts.log_writer.log.trim(trimmed.index);
                 }
                 drop(pending);
             }

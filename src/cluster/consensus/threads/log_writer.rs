@@ -18,6 +18,7 @@ use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::formats::wal::Wal;
 use crate::metrics;
+use crate::state::log_id::LogId;
 
 /// etcd's threshold for "slow fdatasync" (`warnSyncDuration`).
 const SLOW_SYNC: Duration = Duration::from_secs(1);
@@ -65,10 +66,11 @@ impl LogWriter {
             hard_state,
             messages,
         } = write;
+        let snapshot = snapshot.map(LogId::from);
         let began = Instant::now();
         fail_point!("raft_before_save", |_| std::process::abort());
         if snapshot.is_some() || !entries.is_empty() || hard_state.is_some() {
-            if let Err(error) = self.log.write(snapshot, &entries, hard_state) {
+            if let Err(error) = self.log.persist(snapshot, &entries, hard_state) {
                 self.shared.lifecycle.fail(error);
                 return None;
             }

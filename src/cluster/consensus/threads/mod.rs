@@ -74,7 +74,7 @@ pub fn start(
         ..WalSettings::on_disk(&settings.raft_dir)
     };
     let log = open_log(&settings, &wal, &machine, &engine)?;
-    let config = settings.raft_config(machine.applied().0);
+    let config = settings.raft_config(machine.last_applied().index);
     let parts = MemberParts {
         machine,
         log: log.clone(),

@@ -14,6 +14,7 @@ use super::{TransferKey, remove_dir};
 use crate::cluster::consensus::replica::conf_state;
 use crate::metrics;
 use crate::proto::peer::SnapshotFile;
+use crate::state::log_id::LogId;
 use crate::state::machine::{self, Description};
 use crate::state::storage::{Engine, StorageError};
 
@@ -59,7 +60,7 @@ impl StateCheckpoint {
             made_at: Instant::now(),
             files: Vec::new(),
             description: Description {
-                applied: (0, 0),
+                applied: LogId::default().into(),
                 conf: machine::Conf::default(),
             },
             dir: dir.clone(),
@@ -73,7 +74,7 @@ impl StateCheckpoint {
     }
 
     pub(super) fn index(&self) -> u64 {
-        self.description.applied.0
+        self.description.last_applied().index
     }
 
     /// Whether the checkpoint's membership includes `id`.
@@ -90,7 +91,10 @@ impl StateCheckpoint {
     pub(super) fn snapshot(&self) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = self.description.applied;
+        LogId {
+            index: metadata.index,
+            term: metadata.term,
+        } = self.description.last_applied();
         metadata.set_conf_state(conf_state(&self.description.conf));
         snapshot.data = self.key.to_bytes().into();
         snapshot

@@ -21,10 +21,11 @@ use tonic::Status;
 use super::error::{ReceiveError, SendError};
 use super::receiving::{self, ReceivedDir, blocking};
 use super::throttle::TransferThrottle;
-use super::{ANSWER_LIMIT, CHUNK_BYTES, STALL_LIMIT};
+use super::{ANSWER_LIMIT, CHUNK_BYTES, STALL_LIMIT, Sent};
 use crate::cluster::consensus::replica::conf_state;
 use crate::cluster::peers::transport::{BodyReader, EtcdLink, wire};
 use crate::formats::snapshot::{PeerSnapshot, PeerSnapshotError, SaveError, load_from_peer};
+use crate::state::log_id::LogId;
 use crate::state::machine::{Conf, Description};
 use crate::state::mvcc::Store;
 use crate::state::storage::{Engine, Settings};
@@ -36,24 +37,24 @@ const CHUNKS_AHEAD: usize = 4;
 /// reads nothing back and the member's own store is open at the same time.
 const LOADING_CACHE_BYTES: usize = 32 << 20;
 
-/// Sends the store as it is now, which may be newer than the snapshot in raft's `message`. Returns
-/// the snapshot's index and size.
+/// Sends the store as it is now, which may be newer than the snapshot in raft's `message`.
 pub(super) async fn send(
     link: &EtcdLink,
     mut message: Message,
     store: Store,
     engine: Arc<Engine>,
-) -> Result<(u64, u64), SendError> {
+) -> Result<Sent, SendError> {
     let capture = move || PeerSnapshot::of(store.changes().map_err(PeerSnapshotError::from)?);
     let snapshot = spawn_blocking(capture).await??;
-    let Description { applied, conf } = snapshot.description();
+    let description = snapshot.description();
+    let (LogId { index, term }, conf) = (description.last_applied(), description.conf);
     let has_receiver = conf.voters.contains(&message.to) || conf.learners.contains(&message.to);
-    if applied.1 > message.term || !has_receiver {
+    if term > message.term || !has_receiver {
         return Err(SendError::Outdated);
     }
     message.mut_snapshot().data = snapshot.v2_store().into();
     let metadata = message.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = applied;
+    (metadata.index, metadata.term) = (index, term);
     metadata.set_conf_state(conf_state(&conf));
 
     let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
@@ -72,12 +73,12 @@ pub(super) async fn send(
         biased;
         sent = &mut sending => {
             sent?;
-            return Ok((applied.0, producing.await??));
+            return Ok(Sent { index, bytes: producing.await?? });
         }
         produced = &mut producing => produced??,
     };
     tokio::select! {
-        sent = sending => Ok(sent.map(|()| (applied.0, bytes))?),
+        sent = sending => Ok(sent.map(|()| Sent { index, bytes })?),
         () = sleep(ANSWER_LIMIT) => Err(SendError::Stalled),
     }
 }
@@ -188,7 +189,7 @@ pub(super) async fn receive(
     blocking(move || {
         let metadata = snapshot.get_metadata();
         let announced = Description {
-            applied: (metadata.index, metadata.term),
+            applied: LogId::from(metadata).into(),
             conf: Conf {
                 voters: metadata.get_conf_state().voters.clone(),
                 learners: metadata.get_conf_state().learners.clone(),

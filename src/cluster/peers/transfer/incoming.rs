@@ -215,8 +215,7 @@ impl SnapshotInstaller for IncomingSnapshots {
         // directory in `data`.
         let dir = Path::new(OsStr::from_bytes(&snapshot.data));
         assert_eq!(dir.parent(), Some(&*self.dir));
-        let metadata = snapshot.get_metadata();
-        machine.install(dir, (metadata.index, metadata.term))
+        machine.install_snapshot(dir, snapshot.get_metadata().into())
     }
 }
 

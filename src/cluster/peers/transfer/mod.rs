@@ -106,6 +106,13 @@ impl TransferKey {
     }
 }
 
+/// A snapshot that its receiver has confirmed.
+struct Sent {
+    /// The index of its last entry.
+    index: u64,
+    bytes: u64,
+}
+
 type Calling = Pin<Box<dyn Future<Output = Result<SnapshotReplies, Status>> + Send>>;
 
 /// Opens `Snapshot` calls. Tests implement it without a network.

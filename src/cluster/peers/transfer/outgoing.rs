@@ -24,7 +24,7 @@ use super::checkpoint::StateCheckpoint;
 use super::database;
 use super::error::SendError;
 use super::throttle::TransferThrottle;
-use super::{CHUNK_BYTES, STALL_LIMIT, SnapshotCalls, TransferKey, TransferSettings};
+use super::{CHUNK_BYTES, STALL_LIMIT, Sent, SnapshotCalls, TransferKey, TransferSettings};
 use crate::cluster::consensus::PeerInbox;
 use crate::cluster::consensus::SnapshotSource;
 use crate::cluster::peers::transport::{Peers, SnapshotOutbox, SnapshotReplies, wire};
@@ -159,7 +159,7 @@ impl OutgoingSnapshots {
         in_flight.dec();
         let receiver = &label[0];
         match &sent {
-            Ok((index, bytes)) => {
+            Ok(Sent { index, bytes }) => {
                 metrics::NETWORK_SNAPSHOT_SEND_SUCCESS
                     .with_label_values(&label)
                     .inc();
@@ -187,12 +187,7 @@ impl OutgoingSnapshots {
         }
     }
 
-    /// Returns the snapshot's index and size.
-    async fn try_deliver(
-        &self,
-        mut message: Message,
-        key: TransferKey,
-    ) -> Result<(u64, u64), SendError> {
+    async fn try_deliver(&self, mut message: Message, key: TransferKey) -> Result<Sent, SendError> {
         let calls = self.inner.calls.get().ok_or(SendError::NotConnected)?;
         if let Some(link) = calls.etcd_link(message.to) {
             let (store, engine) = (self.inner.store.clone(), self.inner.engine.clone());
@@ -212,7 +207,10 @@ impl OutgoingSnapshots {
             data_format: FORMAT_VERSION,
         };
         transfer.run(header, &**calls).await?;
-        Ok((checkpoint.index(), checkpoint.bytes()))
+        Ok(Sent {
+            index: checkpoint.index(),
+            bytes: checkpoint.bytes(),
+        })
     }
 
     /// The checkpoint that a `MsgSnapshot` refers to.

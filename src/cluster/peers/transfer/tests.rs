@@ -64,7 +64,7 @@ impl Member {
     }
 
     fn apply(&mut self, body: Body) {
-        let (index, _) = self.machine.applied();
+        let index = self.machine.last_applied().index;
         let command = Command {
             body: Some(body),
             ..Command::default()

@@ -106,7 +106,7 @@ impl Fixture {
 
     fn apply(&mut self, entry: Entry) -> Result<Reply, CommandError> {
         let command = decode(entry).unwrap().unwrap();
-        let index = self.machine.applied().0 + 1;
+        let index = self.machine.last_applied().index + 1;
         self.machine.apply(index, TERM, &command).unwrap()
     }
 }
@@ -459,7 +459,7 @@ fn only_what_etcd_checks_needs_a_user() {
 #[test]
 fn a_token_has_the_index_before_its_entry() {
     let mut fixture = Fixture::mixed().with_auth();
-    let before = fixture.machine.applied().0;
+    let before = fixture.machine.last_applied().index;
     let login = InternalLogin {
         name: auth::ROOT.to_owned(),
         simple_token: "secret".to_owned(),

@@ -1,5 +1,6 @@
 //! The rows of the `Meta` column that belong to the key space.
 
+use crate::state::log_id::LogId;
 use crate::state::storage::{Batch, Column, Lookup, StorageError};
 
 /// Index and term (u64, u64) of the last raft entry in the state.
@@ -23,10 +24,13 @@ pub fn put_applied(batch: &mut Batch, index: u64, term: u64) {
     batch.put(Column::Meta, APPLIED, &applied.to_be_bytes());
 }
 
-/// The index and term of the last applied entry; zeros on a new store.
-pub(crate) fn applied_in(state: &impl Lookup) -> Result<(u64, u64), StorageError> {
+/// The last applied entry; zeros on a new store.
+pub(crate) fn applied_in(state: &impl Lookup) -> Result<LogId, StorageError> {
     let applied = read_array(state, APPLIED, "not sixteen bytes")?.map_or(0, u128::from_be_bytes);
-    Ok(((applied >> 64) as u64, applied as u64))
+    Ok(LogId {
+        index: (applied >> 64) as u64,
+        term: applied as u64,
+    })
 }
 
 fn read_array<const N: usize>(

@@ -8,6 +8,7 @@ use super::quotas::{self, QuotaError, Quotas};
 use super::staged::Staged;
 use super::sweep;
 use crate::proto::space::Quota;
+use crate::state::log_id::LogId;
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::compaction::Compaction;
 use crate::state::mvcc::indexes::counts::CountIndex;
@@ -30,7 +31,7 @@ pub struct Writer {
     shared: Arc<Shared>,
     /// A copy of the state that was last published.
     committed: Committed,
-    applied: (u64, u64),
+    applied: LogId,
     counts: CountIndex,
     history: HistoryIndex,
     /// The quotas and their usage, including the effects of staged commands.
@@ -99,8 +100,8 @@ impl Writer {
         let (theirs, ours) = (loaded.revision(), self.revision());
         if theirs < ours || loaded.applied < self.applied {
             let problem = format!(
-                "the snapshot ends at revision {theirs} and entry {:?}, before this member's \
-                 revision {ours} and entry {:?}",
+                "the snapshot ends at revision {theirs} and {}, before this member's revision \
+                 {ours} and {}",
                 loaded.applied, self.applied
             );
             return Err(StorageError::corrupt(
@@ -132,9 +133,14 @@ impl Writer {
         self.compacted_revision
     }
 
-    /// The raft index and term of the last commit; zeros on a new store.
-    pub fn applied(&self) -> (u64, u64) {
+    /// The last raft entry of the last commit; zeros on a new store.
+    pub fn last_applied(&self) -> LogId {
         self.applied
+    }
+
+    #[doc(hidden)]
+    pub fn applied(&self) -> (u64, u64) {
+        self.last_applied().into()
     }
 
     /// Starts a command.
@@ -236,7 +242,10 @@ impl Writer {
     /// Writes everything staged, with the index and term of the last applied entry, and
     /// returns the new events. After an error the writer must not be used again.
     pub fn commit(&mut self, index: u64, term: u64) -> Result<Vec<RevisionEvents>, StorageError> {
-        assert!(index >= self.applied.0, "the applied index never goes back");
+        assert!(
+            index >= self.applied.index,
+            "the applied index never goes back"
+        );
         if let Some(error) = self.pending.failed_roll_back.take() {
             return Err(error);
         }
@@ -257,7 +266,7 @@ impl Writer {
         pending.update_cache(&self.committed.key_cache, revision);
         self.shared.engine.write(batch)?;
 
-        self.applied = (index, term);
+        self.applied = LogId { index, term };
         self.committed.revision = revision;
         let compacted = self.compacted_revision;
         let has_compacted = self.committed.compacted_revision != compacted;
