@@ -6,15 +6,6 @@ use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Message, MessageType}
 use super::{Cancellable, Replica, StoredLog};
 use crate::state::machine::Conf;
 
-/// A committed membership change that raft has not applied yet.
-pub(super) struct PendingConf {
-    pub(super) index: u64,
-    /// The number of the log write that persists a commit index of at least `index`.
-    pub(super) write: u64,
-    /// The new member list. `None` until the machine has applied the change.
-    pub(super) decided: Option<Conf>,
-}
-
 /// A removed leader's heartbeats for the remaining voters. They carry the commit index.
 pub(super) struct Farewell {
     heartbeats: Vec<Message>,
@@ -24,10 +15,7 @@ pub(super) struct Farewell {
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Records the member list that the machine has after applying the change at `index`.
     pub fn conf_applied(&mut self, index: u64, conf: Conf) {
-        let pending = self.pending_confs.iter_mut();
-        for pending in pending.filter(|pending| pending.index == index) {
-            pending.decided = Some(conf.clone());
-        }
+        self.applying.decide(index, conf);
         self.apply_confs();
     }
 
@@ -60,15 +48,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         voters.contains(self.id) && voters.ids().len() == 1
     }
 
-    /// Passes membership changes to raft. A change is passed once the machine has applied it and a
-    /// commit index that covers it is durable.
+    /// Passes the membership changes that are due to raft.
     pub(super) fn apply_confs(&mut self) {
-        while let Some(pending) = self.pending_confs.front()
-            && pending.write <= self.writes.persisted
-            && let Some(conf) = &pending.decided
-        {
-            let (index, conf) = (pending.index, conf.clone());
-            self.pending_confs.pop_front();
+        while let Some((index, conf)) = self.applying.take_due_conf(self.writes.persisted()) {
             self.set_members(&conf);
             self.applied(index);
         }
@@ -153,7 +135,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(super) fn may_campaign(&self) -> bool {
         let is_log_durable =
             self.is_persisted() && self.node.raft.raft_log.unstable_entries().is_empty();
-        !self.is_installing() && (is_log_durable || !self.is_sole_voter())
+        !self.writes.is_installing() && (is_log_durable || !self.is_sole_voter())
     }
 
     /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, depending on its rank by
@@ -179,13 +161,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// down if that fails. Otherwise it would lead forever, because sending heartbeats needs no
     /// disk.
     pub(super) fn step_down_if_stalled(&mut self) {
-        let Some(since) = self.waiting_since else {
+        let Some(stalled) = self.writes.stalled_ticks(self.tick) else {
             return;
         };
         if !self.is_leader() || self.is_sole_voter() {
             return;
         }
-        let stalled = self.tick - since;
         if stalled == self.election_ticks {
             tracing::warn!("the log has not been written for an election timeout, handing over");
             self.step_aside();

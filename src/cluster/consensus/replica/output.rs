@@ -3,10 +3,9 @@
 use raft::eraftpb::{Entry, Message, MessageType, Snapshot};
 use raft::{Ready, StateRole};
 
-use super::members::PendingConf;
 use super::reads::ForwardedReads;
-use super::writes::{LogWrite, Vote};
-use super::{Cancellable, Replica, StoredLog, is_conf_change, proposal_id};
+use super::writes::LogWrite;
+use super::{Cancellable, Replica, StoredLog, is_conf_change};
 use crate::state::log_id::LogId;
 
 /// The work that follows from one `Ready`.
@@ -75,7 +74,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// While `is_held` is true, the output contains no committed entries. They stay in the log. If
     /// one of them may be a membership change, this member starts no election.
     pub fn hold_committed(&mut self, is_held: bool) {
-        self.holds_committed = is_held;
+        self.applying.hold(is_held);
     }
 
     /// Returns the next output, if there is one.
@@ -91,16 +90,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     fn next_output(&mut self) -> Option<ReadyOutput<W, R>> {
-        if self.is_installing() {
+        if self.writes.is_installing() {
             let messages = std::mem::take(&mut self.urgent);
             return (!messages.is_empty()).then(|| ReadyOutput::sending(messages));
         }
         let log = &mut self.node.raft.raft_log;
         let (persisted, committed) = (log.persisted, log.committed);
-        if self.holds_committed {
+        if self.applying.is_held() {
             // Raft 0.7 cannot be told to keep committed entries, but it hands out only persisted
             // ones. So hide the held entries' persistence while raft builds its `Ready`.
-            log.persisted = persisted.min(self.last_sent_to_apply);
+            log.persisted = persisted.min(self.applying.sent());
             self.node.mut_store().forget_to(committed.min(persisted));
         }
         let ready = self.has_output().then(|| self.node.ready());
@@ -110,8 +109,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Whether [`Replica::take_output`] would return something if no entries were held.
     pub fn has_output(&self) -> bool {
-        let has_more = || self.node.has_ready() || !self.deposed.is_empty();
-        !self.urgent.is_empty() || (!self.is_installing() && has_more())
+        let has_more = || self.node.has_ready() || self.proposals.has_deposed();
+        !self.urgent.is_empty() || (!self.writes.is_installing() && has_more())
     }
 
     /// During a snapshot install, sends the latest heartbeat response although raft's other output
@@ -127,34 +126,26 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Records that the log write with this number is durable, along with all earlier writes.
     pub fn persisted(&mut self, number: u64) {
-        self.writes.persisted = number;
-        self.waiting_since = (!self.is_persisted()).then_some(self.tick);
+        self.writes.finish(number, self.tick);
         self.node.on_persist_ready(self.writes.durable_ready());
         self.apply_confs();
-        if self.installing.take_if(|write| *write <= number).is_some() {
+        if self.writes.finish_install() {
             // Advance raft's applied index, or it would read entries that the snapshot replaced.
             self.applied(self.node.store().applied_index());
         }
     }
 
     fn take_ready(&mut self, mut ready: Ready) -> ReadyOutput<W, R> {
-        self.writes.ready = ready.number();
+        self.writes.begin(&ready);
         let mut output = ReadyOutput::sending(std::mem::take(&mut self.urgent));
-        output.deposed = std::mem::take(&mut self.deposed);
+        output.deposed = self.proposals.take_deposed();
         self.take_role(&ready, &mut output);
         for state in ready.take_read_states() {
             if let Some(readers) = self.reads.answered(&state.request_ctx) {
                 output.apply.reads.push((state.index, readers));
             }
         }
-        if let Some(hard_state) = ready.hs() {
-            output.committed = Some(hard_state.commit);
-            self.unwritten_hard_state = Some(hard_state.clone());
-            let vote = Vote::of(hard_state);
-            if vote != self.vote {
-                (self.vote, self.writes.vote) = (vote, self.writes.ready);
-            }
-        }
+        output.committed = ready.hs().map(|hard_state| hard_state.commit);
         let committed = ready.take_committed_entries();
         let mut write = LogWrite {
             number: ready.number(),
@@ -175,21 +166,18 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             output.apply.snapshot = Some(ready.snapshot().clone());
         }
         self.node.mut_store().append(&write.entries);
-        if let Some(change) = write.entries.iter().rfind(|entry| is_conf_change(entry)) {
-            self.last_conf_index = self.last_conf_index.max(change.index);
-        }
+        self.applying.appended(&write.entries);
 
         // A new commit index needs a write of its own only if it covers a membership change.
         let must_sync = ready.must_sync()
-            || (self.unwritten_hard_state.is_some() && committed.iter().any(is_conf_change));
+            || (self.writes.has_unwritten_hard_state() && committed.iter().any(is_conf_change));
         if must_sync {
-            write.hard_state = self.unwritten_hard_state.take();
+            write.hard_state = self.writes.take_hard_state();
         }
         // `write.messages` must also wait for earlier writes. If such a write is pending, issue an
         // empty write to carry the messages.
         if must_sync || (!write.messages.is_empty() && !self.is_persisted()) {
-            self.waiting_since.get_or_insert(self.tick);
-            self.writes.issued = write.number;
+            self.writes.issue(self.tick);
             output.write = Some(write);
         } else {
             output.messages.append(&mut write.messages);
@@ -202,14 +190,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         output
     }
 
-    /// Marks a snapshot as being installed, and returns its last entry.
+    /// Replaces raft's view of the log by a snapshot, and returns the snapshot's last entry.
     fn begin_install(&mut self, snapshot: &Snapshot) -> LogId {
         let metadata = snapshot.get_metadata();
         self.node.mut_store().restore(metadata);
-        self.installing = Some(self.writes.ready);
-        // The snapshot includes all earlier membership changes.
-        self.pending_confs.clear();
-        self.last_sent_to_apply = metadata.index;
+        self.applying.send_snapshot(metadata.index);
         metadata.into()
     }
 
@@ -230,26 +215,17 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
+    /// Passes committed entries on to the machine, each with its caller.
     fn with_waiters(&mut self, committed: Vec<Entry>) -> Vec<(Entry, Option<W>)> {
         let Some(last) = committed.last() else {
             return Vec::new();
         };
-        let last_index = last.index;
-        let with_waiters = committed.into_iter().map(|entry| {
-            if is_conf_change(&entry) {
-                self.pending_confs.push_back(PendingConf {
-                    index: entry.index,
-                    write: self.writes.issued,
-                    decided: None,
-                });
-            }
-            let id = (!self.waiters.is_empty()).then(|| proposal_id(&entry));
-            let waiter = id.flatten().and_then(|id| self.waiters.remove(&id));
-            (entry, waiter.map(|(_, waiter)| waiter))
-        });
-        let with_waiters = with_waiters.collect();
-        self.last_sent_to_apply = last_index;
-        self.node.mut_store().forget_to(last_index);
-        with_waiters
+        self.applying.send(&committed, self.writes.issued());
+        self.node.mut_store().forget_to(last.index);
+        let with_waiter = |entry| {
+            let waiter = self.proposals.take_waiter(&entry);
+            (entry, waiter)
+        };
+        committed.into_iter().map(with_waiter).collect()
     }
 }

@@ -41,6 +41,8 @@ pub(super) struct ReadRounds<R> {
     member_id: u64,
     /// Identifies this run of the member. It is different after each restart.
     run: u64,
+    /// Ticks after which a read index request is repeated. At least 1.
+    retry_ticks: u64,
     /// The sequence number of the last read index request.
     last_request: u64,
     /// The readers that wait for the next round to begin.
@@ -64,10 +66,11 @@ struct Round<R> {
 }
 
 impl<R> ReadRounds<R> {
-    pub(super) fn new(member_id: u64, run: u64) -> ReadRounds<R> {
+    pub(super) fn new(member_id: u64, run: u64, retry_ticks: u64) -> ReadRounds<R> {
         ReadRounds {
             member_id,
             run,
+            retry_ticks: retry_ticks.max(1),
             last_request: 0,
             waiting: Vec::new(),
             round: None,
@@ -107,16 +110,15 @@ impl<R> ReadRounds<R> {
     }
 
     /// Drops readers that have given up. Returns the context for a new request if the round
-    /// has waited for `after_ticks`.
+    /// has waited for `retry_ticks`.
     pub(super) fn retry(
         &mut self,
         tick: u64,
-        after_ticks: u64,
         has_given_up: impl Fn(&R) -> bool,
     ) -> Option<Vec<u8>> {
         self.waiting.retain(|reader| !has_given_up(reader));
         let round = self.round.as_mut()?;
-        if tick < round.asked_at_tick + after_ticks {
+        if tick < round.asked_at_tick + self.retry_ticks {
             return None;
         }
         round.readers.retain(|reader| !has_given_up(reader));
@@ -128,14 +130,14 @@ impl<R> ReadRounds<R> {
         Some(self.next_context())
     }
 
-    /// Counts a tick. Returns true every `after_ticks` while readers wait for a round to begin.
-    pub(super) fn is_stalled(&mut self, after_ticks: u64) -> bool {
+    /// Counts a tick. Returns true every `retry_ticks` while readers wait for a round to begin.
+    pub(super) fn is_stalled(&mut self) -> bool {
         if !self.is_due() {
             self.stalled_ticks = 0;
             return false;
         }
         self.stalled_ticks += 1;
-        self.stalled_ticks.is_multiple_of(after_ticks)
+        self.stalled_ticks.is_multiple_of(self.retry_ticks)
     }
 
     /// Ends the round if this context belongs to it, and returns its readers.

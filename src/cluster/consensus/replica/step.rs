@@ -4,16 +4,13 @@
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{GetEntriesContext, SnapshotStatus};
 
+use super::held::Arrival;
 use super::{Cancellable, Replica, StoredLog, is_conf_change};
-use crate::formats::entries::{EntryDecoder, EntryError, proposal_id};
+use crate::formats::entries::{EntryDecoder, EntryError};
 
 /// Size limit for the commands forwarded to the leader in one message. Raft's append messages have
 /// the same limit.
 const MAX_FORWARD_BYTES: usize = 1 << 20;
-
-/// Limits on held messages: a few full batches per peer. Further messages are dropped.
-const MAX_HELD_MESSAGES: usize = 256;
-const MAX_HELD_BYTES: usize = 16 << 20;
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Handles a message from a peer.
@@ -31,9 +28,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             // Raft would panic on a request without a context.
             MessageType::MsgReadIndex if message.entries.is_empty() => {}
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTimeoutNow => {
-                self.step_or_hold(self.tick, message);
+                let tick = self.tick;
+                self.step_or_hold(Arrival { tick, message });
             }
-            MessageType::MsgSnapshot if self.is_installing() => {}
+            MessageType::MsgSnapshot if self.writes.is_installing() => {}
             MessageType::MsgAppendResponse if message.reject => self.step_rejection(message),
             _ => self.step_raft(message),
         }
@@ -41,7 +39,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Gives raft the queued messages, proposals and reads that it can take now.
     pub fn feed_raft(&mut self) {
-        if !self.is_installing() {
+        if !self.writes.is_installing() {
             self.release_held();
             self.propose_queued();
             self.propose_as_leader();
@@ -105,21 +103,18 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Gives raft a message, or holds it if raft would drop it now.
-    fn step_or_hold(&mut self, came_at: u64, mut message: Message) {
-        if !self.must_hold(&message) {
-            if self.is_leader() && message.msg_type == MessageType::MsgReadIndex {
-                self.forwarded_reads.make_unique(&mut message);
-            }
-            match self.is_leader() && has_conf_change(&message) {
-                true => self.append_conf_change(message.entries.into_vec()),
-                false => self.step_raft(message),
-            }
+    fn step_or_hold(&mut self, arrival: Arrival) {
+        if self.must_hold(&arrival.message) {
+            self.held.hold(arrival);
             return;
         }
-        let bytes: usize = message.entries.iter().map(|e| e.data.len()).sum();
-        if self.held.len() < MAX_HELD_MESSAGES && self.held_bytes + bytes <= MAX_HELD_BYTES {
-            self.held_bytes += bytes;
-            self.held.push_back((came_at, message));
+        let mut message = arrival.message;
+        if self.is_leader() && message.msg_type == MessageType::MsgReadIndex {
+            self.forwarded_reads.make_unique(&mut message);
+        }
+        match self.is_leader() && has_conf_change(&message) {
+            true => self.append_conf_change(message.entries.into_vec()),
+            false => self.step_raft(message),
         }
     }
 
@@ -135,10 +130,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
             MessageType::MsgTimeoutNow => {
                 // Delay the election: newly committed entries may contain a membership change.
-                let has_news = raft.raft_log.committed > self.last_sent_to_apply;
+                let has_news = raft.raft_log.committed > self.applying.sent();
                 has_news
                     || !self.may_campaign()
-                    || !self.pending_confs.is_empty()
+                    || self.applying.first_pending_conf().is_some()
                     || self.has_uncommitted_conf_change()
             }
             _ => false,
@@ -160,26 +155,21 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if self.held.is_empty() {
             return;
         }
-        self.held_bytes = 0;
-        for (came_at, message) in std::mem::take(&mut self.held) {
-            // Drop a message that was held for more than two election timeouts. By then its caller
-            // has given up, or its sender knows of a newer leader.
-            if self.tick <= came_at + 2 * self.election_ticks {
-                self.step_or_hold(came_at, message);
-            }
+        for arrival in self.held.release(self.tick, self.election_ticks) {
+            self.step_or_hold(arrival);
         }
     }
 
     /// Gives raft all queued commands at once.
     fn propose_queued(&mut self) {
-        if self.queued.is_empty() && self.queued_confs.is_empty() {
+        if !self.proposals.has_queued() {
             return;
         }
         let raft = &self.node.raft;
         if raft.leader_id == 0 || raft.lead_transferee.is_some() {
             return;
         }
-        let entries = std::mem::take(&mut self.queued);
+        let entries = self.proposals.take_commands();
         if self.is_leader() {
             self.step_proposal(entries);
         } else {
@@ -195,7 +185,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             }
         }
         while !(self.is_leader() && self.node.raft.has_pending_conf())
-            && let Some(entry) = self.queued_confs.pop_front()
+            && let Some(entry) = self.proposals.next_conf_change()
         {
             match self.is_leader() {
                 true => self.append_conf_change(vec![entry]),
@@ -206,21 +196,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Appends the commands that are bound to this leader's term, and fails those of other terms.
     fn propose_as_leader(&mut self) {
-        let raft = &self.node.raft;
-        if self.queued_as_leader.is_empty() || raft.lead_transferee.is_some() {
-            return;
+        if self.node.raft.lead_transferee.is_none() {
+            let entries = self.proposals.take_bound(self.led_term());
+            self.step_proposal(entries);
         }
-        let led_term = self.is_leader().then_some(raft.term);
-        let mut entries = Vec::new();
-        for (term, entry) in std::mem::take(&mut self.queued_as_leader) {
-            if led_term == Some(term) {
-                entries.push(entry);
-            } else {
-                let waiter = proposal_id(&entry).and_then(|id| self.waiters.remove(&id));
-                self.deposed.extend(waiter.map(|(_, waiter)| waiter));
-            }
-        }
-        self.step_proposal(entries);
     }
 
     /// Appends one membership change on the leader, which must have no other one pending. This

@@ -2,6 +2,7 @@
 //! writes become durable.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::MessageType::*;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 
+use super::trimming::MAX_POSTPONED_TRIMS;
 use super::*;
 use crate::cluster::consensus::tests::fixture::{AppliedSnapshot, member_of, message, with_entry};
 use crate::formats::entries;
@@ -773,14 +775,14 @@ fn a_joining_member_stays_quiet_and_installs_a_snapshot() {
     joining.replica.step(snapshot(4, &conf(&[1, 2, 3], &[4])));
     assert_eq!(joining.carry_out(), [], "sent before the install");
     assert_eq!(joining.applied, 50);
-    assert!(joining.replica.is_installing());
+    assert!(joining.replica.writes.is_installing());
     // Ticks during the install cause no output.
     for _ in 0..3 * ELECTION_TICKS {
         joining.replica.tick(50);
     }
     assert!(joining.next_output().is_none());
     let sent = joining.sync();
-    assert!(!joining.replica.is_installing());
+    assert!(!joining.replica.writes.is_installing());
     let answer = sent.iter().find(|sent| sent.msg_type == MsgAppendResponse);
     assert_eq!(answer.unwrap().index, 50);
     assert_eq!(joining.replica.node.raft.raft_log.applied, 50);
@@ -803,7 +805,7 @@ fn a_stale_applied_index_is_ignored_during_an_install() {
     follower.is_disk_fast = false;
     follower.replica.step(snapshot(2, &conf(&[1, 2], &[])));
     follower.carry_out();
-    assert!(follower.replica.is_installing());
+    assert!(follower.replica.writes.is_installing());
     follower.replica.tick(before);
     follower.sync();
     assert_eq!(follower.replica.node.raft.raft_log.applied, 50);
@@ -869,7 +871,7 @@ fn a_sole_voter_tells_its_learner_nothing_before_its_vote_is_durable() {
 #[test]
 fn trimming_keeps_the_configured_catch_up_entries() {
     let mut group = Group::led(2);
-    group.at(1).replica.catch_up_entries = Some(5);
+    group.at(1).replica.trimming = Trimming::new(Some(5));
     let applied = group.write(20);
     group.tick(1);
     let truncated = group.at(1).replica.trim(applied);
@@ -941,7 +943,7 @@ fn the_log_is_kept_for_a_snapshot_in_transit() {
 fn a_follower_that_installs_a_snapshot_counts_for_the_quorum() {
     let mut group = Group::led(3);
     group.cut = vec![3];
-    group.at(1).replica.catch_up_entries = Some(0);
+    group.at(1).replica.trimming = Trimming::new(Some(0));
     for id in 0..3 * ELECTION_TICKS as u64 {
         group.at(1).propose(id, "x");
         group.tick(1);
@@ -958,7 +960,7 @@ fn a_follower_that_installs_a_snapshot_counts_for_the_quorum() {
         group.tick(1);
         group.tick(3);
     }
-    assert!(group.at(3).replica.is_installing());
+    assert!(group.at(3).replica.writes.is_installing());
     let progress = group.at(1).replica.progress(3).expect("it still leads");
     assert!(
         progress.matched < applied,

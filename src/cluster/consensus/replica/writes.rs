@@ -1,5 +1,6 @@
 //! Writes to the raft log, and which of them are durable.
 
+use raft::Ready;
 use raft::eraftpb::{Entry, HardState, Message};
 
 /// The data that raft needs to persist in one atomic write.
@@ -32,14 +33,14 @@ impl LogWrite {
 
 /// A member's term, and the candidate that it has voted for in that term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Vote {
+struct Vote {
     term: u64,
     /// 0 if the member has not voted.
     candidate: u64,
 }
 
 impl Vote {
-    pub(super) fn of(hard_state: &HardState) -> Vote {
+    fn of(hard_state: &HardState) -> Vote {
         Vote {
             term: hard_state.term,
             candidate: hard_state.vote,
@@ -57,26 +58,110 @@ impl Vote {
 ///             persisted    vote  issued   ready
 /// ```
 ///
-/// `persisted <= issued <= ready`, and `vote <= issued`.
-#[derive(Default)]
-pub(super) struct WriteNumbers {
+/// Invariants:
+///
+/// - `persisted <= issued <= ready`, and none of them falls.
+/// - `vote_write <= issued`, except while a `Ready` is being taken.
+/// - `waiting_since` is set exactly while `persisted < issued`.
+pub(super) struct Writes {
     /// The last `Ready` taken from raft.
-    pub(super) ready: u64,
+    ready: u64,
     /// The last write that was handed out to be persisted.
-    pub(super) issued: u64,
+    issued: u64,
     /// The last write that is durable.
-    pub(super) persisted: u64,
-    /// The write that contains the current term and vote.
-    pub(super) vote: u64,
+    persisted: u64,
+    /// The term and the vote as of `ready`.
+    vote: Vote,
+    /// The write that contains `vote`.
+    vote_write: u64,
+    /// A changed hard state that needs no sync of its own. It is persisted with a later write.
+    unwritten_hard_state: Option<HardState>,
+    /// The tick since which no write has finished, although one is pending.
+    waiting_since: Option<u64>,
+    /// The write that belongs to the snapshot being installed, if any.
+    installing: Option<u64>,
 }
 
-impl WriteNumbers {
+impl Writes {
+    /// `hard_state` is the one with which raft starts.
+    pub(super) fn new(hard_state: &HardState) -> Writes {
+        Writes {
+            ready: 0,
+            issued: 0,
+            persisted: 0,
+            vote: Vote::of(hard_state),
+            vote_write: 0,
+            unwritten_hard_state: None,
+            waiting_since: None,
+            installing: None,
+        }
+    }
+
+    /// Records the next `Ready`. The calls that follow refer to it.
+    pub(super) fn begin(&mut self, ready: &Ready) {
+        self.ready = ready.number();
+        if let Some(hard_state) = ready.hs() {
+            self.unwritten_hard_state = Some(hard_state.clone());
+            let vote = Vote::of(hard_state);
+            if vote != self.vote {
+                (self.vote, self.vote_write) = (vote, self.ready);
+            }
+        }
+        if !ready.snapshot().is_empty() {
+            self.installing = Some(self.ready);
+        }
+    }
+
+    pub(super) fn has_unwritten_hard_state(&self) -> bool {
+        self.unwritten_hard_state.is_some()
+    }
+
+    /// Takes the hard state for a write that is synced.
+    pub(super) fn take_hard_state(&mut self) -> Option<HardState> {
+        self.unwritten_hard_state.take()
+    }
+
+    /// Records that the write of the last `Ready` is handed out.
+    pub(super) fn issue(&mut self, tick: u64) {
+        self.waiting_since.get_or_insert(tick);
+        self.issued = self.ready;
+    }
+
+    /// Records that the write with this number is durable, along with all earlier writes.
+    pub(super) fn finish(&mut self, number: u64, tick: u64) {
+        self.persisted = number;
+        self.waiting_since = (!self.are_all_persisted()).then_some(tick);
+    }
+
+    /// Ends the install of a snapshot if its write is durable. Returns whether it has ended now.
+    pub(super) fn finish_install(&mut self) -> bool {
+        let finished = self.installing.take_if(|write| *write <= self.persisted);
+        finished.is_some()
+    }
+
+    pub(super) fn issued(&self) -> u64 {
+        self.issued
+    }
+
+    pub(super) fn persisted(&self) -> u64 {
+        self.persisted
+    }
+
     pub(super) fn are_all_persisted(&self) -> bool {
         self.persisted == self.issued
     }
 
     pub(super) fn is_vote_persisted(&self) -> bool {
-        self.persisted >= self.vote
+        self.persisted >= self.vote_write
+    }
+
+    pub(super) fn is_installing(&self) -> bool {
+        self.installing.is_some()
+    }
+
+    /// For how many ticks no write has finished. `None` if no write is pending.
+    pub(super) fn stalled_ticks(&self, tick: u64) -> Option<u64> {
+        self.waiting_since.map(|since| tick - since)
     }
 
     /// The last `Ready` that raft may treat as durable.

@@ -1,0 +1,119 @@
+//! Decides how far the log is trimmed after a flush of the store.
+//!
+//! The store no longer needs the flushed entries, but peers may. The log keeps:
+//!
+//! - some entries for any peer that falls slightly behind;
+//! - the entries that a responsive peer lacks, but only for a while;
+//! - the entries after a snapshot in transit, for as long as it takes (see `transfers`).
+
+use super::{Cancellable, Replica, StoredLog};
+use crate::state::log_id::LogId;
+
+/// How many times in a row trimming may be postponed for a lagging peer. A trim is due every 32 MB
+/// or 32,768 entries.
+pub(super) const MAX_POSTPONED_TRIMS: u32 = 16;
+
+/// Invariant: the log is never trimmed past an entry that the store has not flushed.
+pub(super) struct Trimming {
+    /// See [`ReplicaStart::catch_up_entries`](super::ReplicaStart::catch_up_entries).
+    catch_up_entries: Option<u64>,
+    /// The applied index at the last flush of the store.
+    last_flushed: u64,
+    /// How many trims in a row were postponed. Waiting for a snapshot in transit does not count.
+    postponed: u32,
+}
+
+/// The indexes that limit a trim. Each is the last entry that may go.
+struct Limits {
+    flushed: u64,
+    /// `None` if this member has no peers.
+    peers: Option<u64>,
+    receivers: u64,
+}
+
+impl Trimming {
+    pub(super) fn new(catch_up_entries: Option<u64>) -> Trimming {
+        Trimming {
+            catch_up_entries,
+            last_flushed: 0,
+            postponed: 0,
+        }
+    }
+
+    /// The index up to which a log that is trimmed up to `trimmed` is trimmed now, if any.
+    fn decide(&mut self, trimmed: u64, limits: &Limits) -> Option<u64> {
+        let mut index = limits.flushed;
+        if let Some(needed_by_peers) = limits.peers {
+            // Keep some entries that the store already contains, so that a slightly lagging peer
+            // can catch up without a snapshot.
+            let previous_flush = std::mem::replace(&mut self.last_flushed, limits.flushed);
+            let wanted = self.catch_up_entries;
+            index = wanted.map_or(previous_flush, |entries| index.saturating_sub(entries));
+            if self.postponed < MAX_POSTPONED_TRIMS {
+                index = index.min(needed_by_peers);
+            }
+        }
+        self.postponed += u32::from(index <= trimmed);
+        let index = index.min(limits.receivers);
+        if index <= trimmed {
+            return None;
+        }
+        self.postponed = 0;
+        Some(index)
+    }
+}
+
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
+    /// Trims raft's view of the log after the store was flushed up to `applied`. Returns the last
+    /// trimmed entry, or `None` if nothing can be trimmed yet.
+    pub fn trim_log(&mut self, applied: u64) -> Option<LogId> {
+        self.applied(applied);
+        let limits = Limits {
+            // Never trim past raft's own applied index, because raft reads the entries after that
+            // index before it starts an election.
+            flushed: applied.min(self.node.raft.raft_log.applied),
+            peers: (!self.is_alone()).then(|| self.needed_by_peers()),
+            receivers: self.needed_by_receivers(),
+        };
+        let view = self.node.mut_store();
+        let index = self.trimming.decide(view.truncated_index(), &limits)?;
+        let term = raft::Storage::term(view, index).ok()?;
+        view.truncate(LogId { index, term });
+        Some(LogId { index, term })
+    }
+
+    #[doc(hidden)]
+    pub fn trim(&mut self, applied: u64) -> Option<(u64, u64)> {
+        self.trim_log(applied).map(Into::into)
+    }
+
+    /// The highest index that every responsive peer has, or will have from a snapshot in transit.
+    fn needed_by_peers(&self) -> u64 {
+        if !self.is_leader() {
+            return u64::MAX;
+        }
+        let all = self.node.raft.prs().iter();
+        let others =
+            all.filter(|&(&id, _)| id != self.id && self.has_heard(id, 2 * self.election_ticks));
+        let needed = others.map(|(_, progress)| progress.matched.max(progress.pending_snapshot));
+        needed.min().unwrap_or(u64::MAX)
+    }
+
+    /// Entries after the returned index must be kept for the peers that are receiving a snapshot.
+    fn needed_by_receivers(&mut self) -> u64 {
+        self.note_transfers();
+        let progress = self.node.raft.prs();
+        let matched = |id| progress.get(id).map(|progress| progress.matched);
+        self.transfers
+            .needed(self.tick, self.election_ticks, matched)
+    }
+
+    /// Records raft's requests for snapshots.
+    pub(super) fn note_transfers(&mut self) {
+        let view = self.node.mut_store();
+        let applied = view.applied_index();
+        for (receiver, offered) in view.take_asked() {
+            self.transfers.asked(receiver, offered, applied, self.tick);
+        }
+    }
+}
