@@ -4,13 +4,13 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use raft::eraftpb::Snapshot;
 use thiserror::Error;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::{TransferKey, remove_dir};
+use super::remove_dir;
 use crate::cluster::consensus::replica::conf_state;
 use crate::metrics;
 use crate::proto::peer::SnapshotFile;
@@ -28,14 +28,14 @@ pub(super) enum CheckpointError {
 
 /// Dropping the checkpoint removes its files.
 pub(super) struct StateCheckpoint {
-    pub(super) key: TransferKey,
+    /// Unique among this process's checkpoints.
+    pub(super) number: u64,
     pub(super) made_at: Instant,
     pub(super) files: Vec<SnapshotFile>,
     description: Description,
     dir: PathBuf,
-    /// Each checkpoint holds a clone of this `Arc`, so its reference count shows how many
-    /// checkpoints are on disk.
-    _count: Arc<()>,
+    /// Counts toward the limit on checkpoints on disk, until the files are removed.
+    _permit: OwnedSemaphorePermit,
 }
 
 impl StateCheckpoint {
@@ -43,11 +43,11 @@ impl StateCheckpoint {
     pub(super) fn make(
         engine: &Engine,
         parent: &Path,
-        key: TransferKey,
-        count: &Arc<()>,
+        number: u64,
+        permit: OwnedSemaphorePermit,
     ) -> Result<StateCheckpoint, CheckpointError> {
         let began = Instant::now();
-        let dir = parent.join(key.number.to_string());
+        let dir = parent.join(number.to_string());
         let io_error = |path: &Path| {
             let path = path.to_path_buf();
             move |source| CheckpointError::Io { path, source }
@@ -56,7 +56,7 @@ impl StateCheckpoint {
         remove_dir(&dir).map_err(io_error(&dir))?;
         // Build the struct first, so that its `Drop` removes the directory if a later step fails.
         let mut made = StateCheckpoint {
-            key,
+            number,
             made_at: Instant::now(),
             files: Vec::new(),
             description: Description {
@@ -64,7 +64,7 @@ impl StateCheckpoint {
                 conf: machine::Conf::default(),
             },
             dir: dir.clone(),
-            _count: count.clone(),
+            _permit: permit,
         };
         engine.checkpoint(&dir)?;
         made.description = machine::describe(engine, &dir)?;
@@ -96,8 +96,13 @@ impl StateCheckpoint {
             term: metadata.term,
         } = self.description.last_applied();
         metadata.set_conf_state(conf_state(&self.description.conf));
-        snapshot.data = self.key.to_bytes().into();
+        snapshot.data = self.number.to_be_bytes().to_vec().into();
         snapshot
+    }
+
+    /// Whether `snapshot` came from [`StateCheckpoint::snapshot`] of this checkpoint.
+    pub(super) fn is_described_by(&self, snapshot: &Snapshot) -> bool {
+        *snapshot.data == self.number.to_be_bytes()
     }
 
     /// Reads exactly `len` bytes at `offset`. The files of a checkpoint never change.

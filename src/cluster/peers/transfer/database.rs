@@ -21,7 +21,7 @@ use tonic::Status;
 use super::error::{ReceiveError, SendError};
 use super::receiving::{self, ReceivedDir, blocking};
 use super::throttle::TransferThrottle;
-use super::{ANSWER_LIMIT, CHUNK_BYTES, STALL_LIMIT, Sent};
+use super::{ANSWER_LIMIT, CHUNK_BYTES, CHUNKS_AHEAD, STALL_LIMIT, Sent};
 use crate::cluster::consensus::replica::conf_state;
 use crate::cluster::peers::transport::{BodyReader, EtcdLink, wire};
 use crate::formats::snapshot::{PeerSnapshot, PeerSnapshotError, SaveError, load_from_peer};
@@ -29,9 +29,6 @@ use crate::state::log_id::LogId;
 use crate::state::machine::{Conf, Description};
 use crate::state::mvcc::Store;
 use crate::state::storage::{Engine, Settings};
-
-/// Number of chunks that are produced ahead of the connection.
-const CHUNKS_AHEAD: usize = 4;
 
 /// The cache of the engine that a received database is loaded into. It is small, because loading
 /// reads nothing back and the member's own store is open at the same time.

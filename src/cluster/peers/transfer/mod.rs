@@ -30,9 +30,12 @@
 //! Transfers do not survive a restart: the directories of incoming and outgoing snapshots are
 //! removed at startup.
 
+mod attempts;
+mod cache;
 mod checkpoint;
 mod database;
 mod error;
+mod files;
 mod incoming;
 mod outgoing;
 mod receiving;
@@ -67,6 +70,9 @@ pub use outgoing::OutgoingSnapshots;
 /// File bytes per message: small enough to buffer a few, large enough to make overhead negligible.
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// The number of chunks that a sender prepares ahead of the connection.
+const CHUNKS_AHEAD: usize = 4;
+
 /// A call without progress for this long counts as broken, at both ends. The limit is longer than
 /// the receiver's disk needs to sync a file.
 const STALL_LIMIT: Duration = Duration::from_secs(20);
@@ -84,7 +90,7 @@ pub struct TransferSettings {
     pub member_id: u64,
 }
 
-/// Identifies a checkpoint on the sender, or a transfer on the wire.
+/// Identifies a transfer on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TransferKey {
     from: u64,
