@@ -71,6 +71,12 @@ pub struct Wal {
 }
 
 /// The log as of the last completed write.
+///
+/// Invariants, checked before each write:
+///
+/// - The term and the commit index never fall, and a vote does not change within its term.
+/// - The entries have no gap, and reach at least to the commit index.
+/// - A committed entry is never replaced, except by a snapshot that includes it.
 struct Durable {
     index: Index,
     hard_state: HardState,
@@ -187,6 +193,10 @@ impl Wal {
 
     /// Persists entries and a hard state, atomically. With a `snapshot`, the log first drops all
     /// entries and takes the snapshot's last entry as its base.
+    ///
+    /// # Panics
+    /// If the write lowers the term, or begins after a gap or at a committed entry. Nothing is
+    /// written then.
     pub fn persist(
         &self,
         snapshot: Option<LogId>,
@@ -196,6 +206,9 @@ impl Wal {
         let mut slot = self.writer.lock();
         let mut writer = slot.take().ok_or(WalError::FailedBefore)?;
         let hard_state = hard_state.unwrap_or_else(|| self.hard_state());
+        self.durable
+            .lock()
+            .check_write(snapshot, entries, &hard_state);
         if snapshot.is_some() || writer.is_full() {
             let first_index = snapshot.map_or_else(|| self.last_index() + 1, |id| id.index);
             let mut next = writer.begin_next(first_index)?;
@@ -211,6 +224,7 @@ impl Wal {
 
         let mut durable = self.durable.lock();
         if durable.last.id != writer.segment.id {
+            debug_assert_eq!(writer.segment.id.sequence, durable.last.id.sequence + 1);
             durable.ids.push(writer.segment.id);
             durable.last = writer.segment.clone();
         }
@@ -331,7 +345,43 @@ impl Wal {
     }
 }
 
+impl Durable {
+    /// Asserts that a write keeps the invariants. After a write that breaks one of the first three
+    /// checks, the log could not be opened again, or would have lost committed entries.
+    fn check_write(&self, snapshot: Option<LogId>, entries: &[Entry], next: &HardState) {
+        let now = &self.hard_state;
+        assert!(
+            next.term >= now.term,
+            "the term falls from {} to {}",
+            now.term,
+            next.term
+        );
+        let (mut committed, mut last) = (now.commit, self.index.last_index());
+        if let Some(snapshot) = snapshot {
+            assert!(
+                snapshot.index >= committed,
+                "a snapshot at {snapshot} drops entries that are committed up to {committed}"
+            );
+            (committed, last) = (snapshot.index, snapshot.index);
+        }
+        let follows = |entry: &Entry, last: u64| (committed + 1..=last + 1).contains(&entry.index);
+        if let Some(first) = entries.first() {
+            assert!(
+                follows(first, last),
+                "entry {} does not fit a log that is committed up to {committed} and ends at {last}",
+                first.index
+            );
+        }
+        // Merged writes may replace their own entries, so an index may fall within a write.
+        debug_assert!(entries.is_sorted_by(|previous, entry| follows(entry, previous.index)));
+        debug_assert!(next.term > now.term || now.vote == 0 || next.vote == now.vote);
+        let last = entries.last().map_or(last, |entry| entry.index);
+        debug_assert!((now.commit..=last).contains(&next.commit));
+    }
+}
+
 fn index_written(index: &mut Index, entries: &[Entry], writer: &SegmentWriter) {
+    debug_assert_eq!(entries.len(), writer.locations.len());
     for (entry, location) in entries.iter().zip(&writer.locations) {
         index.insert(entry.into(), *location);
     }

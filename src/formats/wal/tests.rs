@@ -355,3 +355,23 @@ fn damage_after_the_start_is_found_by_a_read() {
         "{error}"
     );
 }
+
+#[test]
+fn a_write_that_would_damage_the_log_is_not_made() {
+    let at = |index| Some(LogId { index, term: 3 });
+    for (case, snapshot, written, term) in [
+        ("a lower term", None, entries(11..12, 1), 1),
+        ("a gap", None, entries(12..13, 3), 3),
+        ("a committed entry", None, entries(5..12, 3), 3),
+        ("an old snapshot", at(4), entries(5..6, 3), 3),
+        ("a gap after a snapshot", at(20), entries(22..23, 3), 3),
+    ] {
+        let (fixture, wal) = Fixture::with_entries(10);
+        wal.persist(None, &[], Some(state(2, 1, 5))).unwrap();
+        let write = move || wal.persist(snapshot, &written, Some(state(term, 1, 5)));
+        assert!(std::thread::spawn(write).join().is_err(), "{case}");
+        let wal = fixture.open(0).unwrap();
+        assert_eq!(read_all(&wal), entries(1..11, 2), "{case}");
+        assert_eq!(wal.hard_state(), state(2, 1, 5), "{case}");
+    }
+}

@@ -188,6 +188,7 @@ impl SegmentWriter {
         if self.offset >= self.zeroed && self.offset - start <= SMALL_WRITE_BYTES {
             self.write_zeros()?;
         }
+        debug_assert!(self.offset < self.file_size, "the segment ends in zeros");
         Ok(())
     }
 

@@ -81,8 +81,10 @@ impl Applying {
     /// Records that the machine gets these entries. `write` is the number of the last log write.
     pub(super) fn send(&mut self, committed: &[Entry], write: u64) {
         for entry in committed {
+            assert_eq!(entry.index, self.sent + 1, "entries are applied in order");
             self.sent = entry.index;
             if is_conf_change(entry) {
+                debug_assert!(entry.index <= self.last_conf_index);
                 self.pending_confs.push_back(PendingConf {
                     index: entry.index,
                     write,
@@ -94,6 +96,11 @@ impl Applying {
 
     /// Records that the machine gets a snapshot, which includes all earlier membership changes.
     pub(super) fn send_snapshot(&mut self, index: u64) {
+        assert!(
+            index >= self.sent,
+            "a snapshot at {index} would undo the entries up to {}",
+            self.sent
+        );
         self.pending_confs.clear();
         self.sent = index;
     }

@@ -98,6 +98,12 @@ impl<L: StoredLog> LogView<L> {
             first.index,
             self.last_index
         );
+        debug_assert!(
+            (first.index..)
+                .zip(entries)
+                .all(|(index, entry)| entry.index == index),
+            "appended entries are contiguous"
+        );
         while self.recent.back().is_some_and(|e| e.index >= first.index) {
             self.recent.pop_back();
         }
@@ -139,7 +145,10 @@ impl<L: StoredLog> LogView<L> {
 
     fn recent_start(&self) -> u64 {
         let first = self.recent.front();
-        first.map_or(self.last_index + 1, |entry| entry.index)
+        let start = first.map_or(self.last_index + 1, |entry| entry.index);
+        debug_assert_eq!(start + self.recent.len() as u64, self.last_index + 1);
+        debug_assert!(start > self.truncated.index);
+        start
     }
 }
 

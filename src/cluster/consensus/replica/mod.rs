@@ -13,6 +13,7 @@
 //!   index with [`Replica::tick`], and the result of a membership change with
 //!   [`Replica::conf_applied`].
 //! - `ReplicaStart::run` must have a new value after each restart.
+//! - The entries of a peer's append are consecutive. The transport refuses other appends.
 //!
 //! This module adds the following to raft 0.7:
 //!
@@ -113,6 +114,8 @@ pub struct Progress {
 }
 
 /// One member's raft node, and the rules described in the [module documentation](self).
+///
+/// Invariant: `trimmed <= applied <= sent to the machine <= committed <= last`.
 pub struct Replica<L: StoredLog, W, R> {
     node: RawNode<LogView<L>>,
     id: u64,
@@ -266,6 +269,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.step_down_if_stalled();
         self.send_farewell();
         self.note_transfers();
+        self.check_indexes();
         is_read_slow
     }
 
@@ -285,6 +289,26 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Whether all writes are durable.
     pub fn is_persisted(&self) -> bool {
         self.writes.are_all_persisted()
+    }
+
+    /// Asserts the order of the places in the log, in builds with debug assertions.
+    fn check_indexes(&self) {
+        let (view, log) = (self.node.store(), &self.node.raft.raft_log);
+        let indexes = || {
+            let (trimmed, applied) = (view.truncated_index(), view.applied_index());
+            [
+                trimmed,
+                applied,
+                self.applying.sent(),
+                log.committed,
+                log.last_index(),
+            ]
+        };
+        debug_assert!(
+            indexes().is_sorted(),
+            "trimmed <= applied <= sent <= committed <= last does not hold for {:?}",
+            indexes()
+        );
     }
 
     /// The current term, if this member leads it.

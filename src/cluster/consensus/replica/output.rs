@@ -187,6 +187,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.node.on_persist_ready(self.writes.durable_ready());
         }
         output.apply.entries = self.with_waiters(committed);
+        self.check_indexes();
         output
     }
 

@@ -27,6 +27,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         match message.get_msg_type() {
             // Raft would panic on a request without a context.
             MessageType::MsgReadIndex if message.entries.is_empty() => {}
+            // No leader sends these without a term. Raft skips its term check for term 0, and a
+            // candidate would go back to that term.
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
+                if message.term == 0 => {}
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTimeoutNow => {
                 let tick = self.tick;
                 self.step_or_hold(Arrival { tick, message });

@@ -1049,3 +1049,32 @@ fn an_old_heartbeat_response_does_not_confirm_a_repeated_read_request() {
     assert_eq!(step(&second), responses);
     assert_eq!(step(&message(MsgReadIndex, 2, 1, 0)), []);
 }
+
+#[test]
+fn a_message_without_a_term_does_not_lower_a_candidates_term() {
+    let all = conf(&[1, 2, 3], &[]);
+    let append = message(MsgAppend, 1, 3, 1);
+    for mut message in [append, message(MsgHeartbeat, 1, 3, 0), snapshot(3, &all)] {
+        let mut group = Group::led(3);
+        let candidate = group.at(3);
+        candidate.replica.node.campaign().unwrap();
+        message.term = 0;
+        candidate.replica.step(message);
+        candidate.carry_out();
+        assert_eq!(candidate.replica.role().term, 2);
+    }
+}
+
+#[test]
+#[should_panic(expected = "is reported as durable")]
+fn a_write_that_was_not_issued_cannot_become_durable() {
+    member(1, &conf(&[1, 2], &[])).replica.persisted(1);
+}
+
+#[test]
+#[should_panic(expected = "must not follow")]
+fn a_second_vote_in_one_term_is_not_written() {
+    let mut group = Group::led(3);
+    group.at(2).replica.node.raft.vote = 3;
+    group.at(2).carry_out();
+}

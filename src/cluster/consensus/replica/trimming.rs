@@ -58,6 +58,7 @@ impl Trimming {
         if index <= trimmed {
             return None;
         }
+        debug_assert!(index <= limits.flushed);
         self.postponed = 0;
         Some(index)
     }
@@ -79,6 +80,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let index = self.trimming.decide(view.truncated_index(), &limits)?;
         let term = raft::Storage::term(view, index).ok()?;
         view.truncate(LogId { index, term });
+        self.check_indexes();
         Some(LogId { index, term })
     }
 

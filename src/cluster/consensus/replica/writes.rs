@@ -46,6 +46,12 @@ impl Vote {
             candidate: hard_state.vote,
         }
     }
+
+    /// A term never falls, and a member votes at most once in each term.
+    fn may_become(self, next: Vote) -> bool {
+        let keeps_vote = self.candidate == 0 || self.candidate == next.candidate;
+        next.term > self.term || (next.term == self.term && keeps_vote)
+    }
 }
 
 /// How far the log is behind raft. Raft numbers each `Ready`, and only some of them need
@@ -63,6 +69,9 @@ impl Vote {
 /// - `persisted <= issued <= ready`, and none of them falls.
 /// - `vote_write <= issued`, except while a `Ready` is being taken.
 /// - `waiting_since` is set exactly while `persisted < issued`.
+/// - The term and the commit index never fall, and a vote does not change within its term.
+/// - No write replaces a committed entry.
+/// - No `Ready` is taken while a snapshot is being installed.
 pub(super) struct Writes {
     /// The last `Ready` taken from raft.
     ready: u64,
@@ -74,6 +83,8 @@ pub(super) struct Writes {
     vote: Vote,
     /// The write that contains `vote`.
     vote_write: u64,
+    /// The commit index as of `ready`.
+    committed: u64,
     /// A changed hard state that needs no sync of its own. It is persisted with a later write.
     unwritten_hard_state: Option<HardState>,
     /// The tick since which no write has finished, although one is pending.
@@ -91,6 +102,7 @@ impl Writes {
             persisted: 0,
             vote: Vote::of(hard_state),
             vote_write: 0,
+            committed: hard_state.commit,
             unwritten_hard_state: None,
             waiting_since: None,
             installing: None,
@@ -99,11 +111,27 @@ impl Writes {
 
     /// Records the next `Ready`. The calls that follow refer to it.
     pub(super) fn begin(&mut self, ready: &Ready) {
+        debug_assert!(ready.number() > self.ready && !self.is_installing());
+        debug_assert!(self.vote_write <= self.issued, "a new vote is written");
+        if let Some(first) = ready.entries().first() {
+            let (index, committed) = (first.index, self.committed);
+            assert!(
+                index > committed,
+                "entry {index} would replace entries that are committed up to {committed}"
+            );
+        }
         self.ready = ready.number();
         if let Some(hard_state) = ready.hs() {
+            debug_assert!(hard_state.commit >= self.committed);
+            self.committed = hard_state.commit;
             self.unwritten_hard_state = Some(hard_state.clone());
             let vote = Vote::of(hard_state);
             if vote != self.vote {
+                assert!(
+                    self.vote.may_become(vote),
+                    "{vote:?} must not follow {:?}",
+                    self.vote
+                );
                 (self.vote, self.vote_write) = (vote, self.ready);
             }
         }
@@ -123,12 +151,18 @@ impl Writes {
 
     /// Records that the write of the last `Ready` is handed out.
     pub(super) fn issue(&mut self, tick: u64) {
+        debug_assert!(self.ready > self.issued, "a `Ready` has at most one write");
         self.waiting_since.get_or_insert(tick);
         self.issued = self.ready;
     }
 
     /// Records that the write with this number is durable, along with all earlier writes.
     pub(super) fn finish(&mut self, number: u64, tick: u64) {
+        let (persisted, issued) = (self.persisted, self.issued);
+        assert!(
+            (persisted..=issued).contains(&number),
+            "write {number} is reported as durable, but {persisted} is durable and {issued} is the last"
+        );
         self.persisted = number;
         self.waiting_since = (!self.are_all_persisted()).then_some(tick);
     }
@@ -161,6 +195,7 @@ impl Writes {
 
     /// For how many ticks no write has finished. `None` if no write is pending.
     pub(super) fn stalled_ticks(&self, tick: u64) -> Option<u64> {
+        debug_assert_eq!(self.waiting_since.is_none(), self.are_all_persisted());
         self.waiting_since.map(|since| tick - since)
     }
 
