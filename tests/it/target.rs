@@ -21,7 +21,7 @@ use crate::support::wait::Wait;
 const BUSY_MACHINE: [&str; 5] = [
     "the disk cannot hold twice the quota",
     "slow fdatasync",
-    "heartbeats leave late",
+    "the leader sent its heartbeats late",
     "the log has not been written for an election timeout",
     "the log is still not written",
 ];

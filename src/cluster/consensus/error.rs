@@ -13,11 +13,14 @@ pub enum ConsensusStartError {
     Log(#[from] WalError),
     #[error(transparent)]
     Storage(#[from] StorageError),
-    #[error("starting raft: {0}")]
+    #[error("cannot start raft: {0}")]
     Raft(#[from] raft::Error),
-    #[error("starting a thread: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(#[from] std::io::Error),
-    #[error("entry {index} of the raft log is not the one the store has applied last")]
+    #[error(
+        "the raft log and the store disagree on committed entry {index}; check --wal-dir, or \
+         remove this member and add it again with empty directories"
+    )]
     OtherHistory { index: u64 },
 }
 

@@ -31,7 +31,7 @@ pub enum WalError {
     MissingEntry { dir: PathBuf, index: u64 },
     #[error("{0} contains no raft log; check --wal-dir, or {WAY_OUT}")]
     NoLog(PathBuf),
-    #[error("the raft log belongs to member {owner:x}, not to {member_id:x}")]
+    #[error("the raft log belongs to member {owner:x}, not to {member_id:x}; check --wal-dir")]
     OtherMember { owner: u64, member_id: u64 },
     #[error(
         "etcd wrote the raft log in {0}; pass the --data-dir that belongs to it, or another \

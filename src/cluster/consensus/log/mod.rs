@@ -85,8 +85,8 @@ fn restart_after(log: &Wal, applied: LogId) -> Result<(), ConsensusStartError> {
     tracing::warn!(
         applied = index,
         "last-index" = log.last_index(),
-        "the store is ahead of the raft log, which restarts after it; the member stopped \
-         while it installed a snapshot, or was copied while it ran, or its log lost its end"
+        "the store is ahead of the raft log, so the log restarts at the applied index; possible \
+         causes: a crash during a snapshot install, a copy of a running member, a truncated log"
     );
     Ok(log.persist(Some(applied), &[], Some(hard_state))?)
 }

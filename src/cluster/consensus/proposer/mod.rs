@@ -385,7 +385,7 @@ impl Consensus {
     /// If this member leads, tries once to transfer the leadership to a responsive voter.
     pub fn step_aside(&self) {
         if let Err(error) = self.send(DriveEvent::StepAside) {
-            tracing::warn!(%error, "leadership was not handed over");
+            tracing::warn!(%error, "leadership transfer failed");
         }
     }
 

@@ -96,7 +96,7 @@ pub fn inbox() -> (PeerInbox, Events) {
 
 /// The message was dropped: the inbox is full, or the loop has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("too many messages of peers wait")]
+#[error("raft's queue of peer messages is full")]
 pub struct Full;
 
 /// Accepts messages from peers. It is created before [`start`](crate::cluster::consensus::start) is called,

@@ -168,10 +168,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             return;
         }
         if stalled == self.election_ticks {
-            tracing::warn!("the log has not been written for an election timeout, handing over");
+            tracing::warn!(
+                "the log has not been written for an election timeout (slow disk); transferring the leadership"
+            );
             self.step_aside();
         } else if stalled >= 2 * self.election_ticks {
-            tracing::warn!("the log is still not written, stepping down");
+            tracing::warn!("the log is still not written (slow disk); stepping down as leader");
             self.step_down();
         }
     }

@@ -21,7 +21,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.heard.insert(message.from, self.tick);
         if let Err(reason) = check_changes(&message) {
             let from = format_args!("{:x}", message.from);
-            tracing::warn!(from, %reason, "dropped a proposal of another member");
+            tracing::warn!(from, %reason, "dropped an invalid membership change from a peer");
             return;
         }
         match message.get_msg_type() {
@@ -71,7 +71,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     fn step_raft(&mut self, message: Message) {
         // Raft refuses stale messages and those of unknown peers.
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(%error, "raft has not taken a message");
+            tracing::debug!(%error, "raft refused a message");
         }
     }
 
@@ -228,7 +228,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         message.set_entries(entries.into());
         if let Err(error) = self.node.raft.step(message) {
             // The callers of the dropped proposals will time out.
-            tracing::warn!(%error, "raft has dropped proposals");
+            tracing::warn!(%error, "raft dropped proposals");
         }
     }
 

@@ -55,7 +55,7 @@ impl Lifecycle {
     /// Stops the member, and logs the first failure.
     pub(in crate::cluster::consensus) fn fail(&self, failure: impl std::fmt::Display) {
         if self.enter(Stage::Failed) {
-            tracing::error!(%failure, "no more writes are accepted, this member must stop");
+            tracing::error!(%failure, "fatal error; this member accepts no more writes and stops");
         }
     }
 

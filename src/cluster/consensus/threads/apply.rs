@@ -56,13 +56,13 @@ pub(super) type ApplyBatch = ApplyWork<Waiter, Reader>;
 /// An error that stops the member.
 #[derive(Debug, Error)]
 pub(super) enum ApplyFailure {
-    #[error("storing applied changes: {0}")]
+    #[error("cannot write applied entries to the store: {0}")]
     Storage(#[from] StorageError),
-    #[error("entry {index} of the log cannot be applied: {source}")]
+    #[error("cannot apply raft entry {index}: {source}")]
     Apply { index: u64, source: ApplyFault },
-    #[error("entry {index} of the log cannot be read: {source}")]
+    #[error("cannot decode raft entry {index}: {source}")]
     Decode { index: u64, source: EntryError },
-    #[error("putting a received state in place: {0}")]
+    #[error("cannot install a snapshot: {0}")]
     Install(#[source] StorageError),
     #[error("the installed snapshot ends at {found}, but {expected} was announced")]
     WrongSnapshot { found: LogId, expected: LogId },
@@ -230,7 +230,7 @@ impl Applier {
         tracing::info!(
             index = found.index,
             term = found.term,
-            "took over the state of another member"
+            "installed a snapshot"
         );
         self.has_background_work = true;
         self.opened_term = self.opened_term.max(found.term);

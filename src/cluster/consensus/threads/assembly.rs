@@ -201,7 +201,7 @@ fn initial_conf(
 ) -> Result<Conf, ConsensusStartError> {
     if settings.is_forced_new && machine.last_applied().index > 0 {
         machine.force_alone(settings.member_id, log.hard_state().term)?;
-        tracing::warn!("this member is now a cluster of its own");
+        tracing::warn!("--force-new-cluster: removed all other members from the cluster");
     }
     let mut conf = machine.conf();
     if conf.voters.is_empty() && log.last_index() > 0 && machine.published().members().len() <= 1 {

@@ -145,7 +145,7 @@ impl Drive {
             self.parts
                 .shared
                 .lifecycle
-                .fail(format_args!("campaigning: {error}"));
+                .fail(format_args!("cannot start an election: {error}"));
         }
     }
 
@@ -378,7 +378,7 @@ impl Drive {
         let followers = replica.followers();
         if is_late && followers > 0 {
             metrics::SERVER_HEARTBEAT_SEND_FAILURES_TOTAL.inc_by(followers as u64);
-            tracing::warn!("heartbeats leave late: the machine is overloaded");
+            tracing::warn!("the leader sent its heartbeats late; the host is overloaded");
         }
         if !replica.is_in_contact(CONTACT_TICKS) {
             shared.raft.set_out_of_contact();

@@ -149,7 +149,7 @@ impl Threads {
         join(self.log_writer.take());
         if let Err(failure) = self.flush(applied) {
             // The next startup applies the entries from the log again.
-            tracing::warn!(%failure, "the store was not flushed at the end");
+            tracing::warn!(%failure, "cannot flush the store at shutdown; the next start replays the raft log");
         }
     }
 

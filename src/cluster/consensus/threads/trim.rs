@@ -35,7 +35,7 @@ const LONGEST_PAUSE: u64 = 4;
 
 #[derive(Debug, Error)]
 enum TrimFailure {
-    #[error("flushing the store: {0}")]
+    #[error("cannot flush the store: {0}")]
     Flush(#[from] StorageError),
     #[error(transparent)]
     Log(#[from] WalError),

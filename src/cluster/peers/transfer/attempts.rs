@@ -130,13 +130,13 @@ async fn recorded(to: u64, sending: impl Future<Output = Result<Sent, SendError>
             metrics::NETWORK_SNAPSHOT_SEND_TOTAL_DURATION_SECONDS
                 .with_label_values(&label)
                 .observe(spent.as_secs_f64());
-            tracing::info!(receiver, index, bytes, ?spent, "sent the state to a member");
+            tracing::info!(receiver, index, bytes, ?spent, "sent a snapshot");
         }
         Err(error) => {
             metrics::NETWORK_SNAPSHOT_SEND_FAILURES
                 .with_label_values(&label)
                 .inc();
-            tracing::warn!(receiver, %error, "the state was not sent to a member");
+            tracing::warn!(receiver, %error, "failed to send a snapshot");
         }
     }
     sent.is_ok()

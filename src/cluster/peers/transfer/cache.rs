@@ -128,7 +128,7 @@ impl CheckpointCache {
         let latest = match tokio::task::spawn_blocking(make).await {
             Ok(Ok(checkpoint)) => Latest::Ready(Arc::new(checkpoint)),
             Ok(Err(error)) => {
-                tracing::error!(%error, "no checkpoint of the state was made");
+                tracing::error!(%error, "cannot create a checkpoint to send as a snapshot");
                 Latest::Failed { at: Instant::now() }
             }
             // The task has panicked, and the panic hook has reported it.

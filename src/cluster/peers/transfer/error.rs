@@ -14,15 +14,15 @@ use crate::state::storage::data_dir::FORMAT_VERSION;
 /// Why a snapshot was not delivered.
 #[derive(Debug, Error)]
 pub(super) enum SendError {
-    #[error("this member stops")]
+    #[error("this member is shutting down")]
     Closing,
-    #[error("there is no way to other members yet")]
+    #[error("the peer transport has not started yet")]
     NotConnected,
-    #[error("the checkpoint that raft was told of is gone")]
+    #[error("the snapshot's checkpoint was replaced or has expired")]
     Gone,
     #[error("the leader or the members have changed since raft asked for a snapshot")]
     Outdated,
-    #[error("reading the checkpoint: {0}")]
+    #[error("cannot read the checkpoint: {0}")]
     Read(#[from] io::Error),
     #[error(transparent)]
     Database(#[from] PeerSnapshotError),
@@ -31,9 +31,9 @@ pub(super) enum SendError {
     /// The receiver refused the snapshot, or the connection broke.
     #[error("{0}")]
     Call(#[from] Status),
-    #[error("no answer within {} s", STALL_LIMIT.as_secs())]
+    #[error("the receiver did not respond within {} s", STALL_LIMIT.as_secs())]
     Stalled,
-    #[error("the receiver has ended the call")]
+    #[error("the receiver ended the call before the snapshot was complete")]
     Ended,
     #[error(transparent)]
     Panicked(#[from] JoinError),
@@ -43,34 +43,34 @@ pub(super) enum SendError {
 pub(super) enum ReceiveError {
     #[error("{0}")]
     Header(&'static str),
-    #[error("file {0} of the state has no plain name")]
+    #[error("invalid file name in the snapshot: {0}")]
     Name(String),
     #[error(
-        "the state is in data format {0}, but the receiver reads formats up to {FORMAT_VERSION}; \
+        "the snapshot is in data format {0}, but the receiver reads formats up to {FORMAT_VERSION}; \
          upgrade the receiver to the release of the leader"
     )]
     Format(u32),
-    #[error("nothing arrived for {} s", STALL_LIMIT.as_secs())]
+    #[error("no snapshot data received for {} s", STALL_LIMIT.as_secs())]
     Stalled,
-    #[error("another state is being received")]
+    #[error("another snapshot is being received")]
     Busy,
-    #[error("a later leader is sending its state")]
+    #[error("cancelled by a snapshot from a newer leader")]
     TakenOver,
-    #[error("chunk at {offset} of file {file}: {problem}")]
+    #[error("bad snapshot chunk at offset {offset} of file {file}: {problem}")]
     Chunk {
         file: u32,
         offset: u64,
         problem: &'static str,
     },
-    #[error("the call ended before everything was there")]
+    #[error("the sender ended the call before the snapshot was complete")]
     Short,
-    #[error("no room on the disk for the state")]
+    #[error("no space left on the receiver's disk for the snapshot")]
     NoSpace,
-    #[error("writing the state: {0}")]
+    #[error("cannot write the snapshot: {0}")]
     Write(io::Error),
     #[error(transparent)]
     Database(#[from] PeerSnapshotError),
-    #[error("raft has no room for a message")]
+    #[error("the receiver's queue of raft messages is full")]
     InboxFull,
     #[error("{0}")]
     Call(Status),

@@ -107,7 +107,7 @@ async fn read(
     let reading = tokio::task::spawn_blocking(move || {
         let data = checkpoint.read(file, offset, len)?;
         Ok(SnapshotChunk {
-            file: u32::try_from(file).expect("a state has fewer files"),
+            file: u32::try_from(file).expect("a snapshot has fewer than 2^32 files"),
             offset,
             crc32c: crc32c::crc32c(&data),
             data: data.into(),

@@ -50,7 +50,7 @@ const MAX_FILES: usize = 1 << 20;
 const INBOX_RETRY: Duration = Duration::from_millis(100);
 const INBOX_RETRIES: usize = 50;
 
-const NO_SNAPSHOT: &str = "the message of raft is about no state";
+const NO_SNAPSHOT: &str = "the raft message has no snapshot";
 
 type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
@@ -124,7 +124,9 @@ impl IncomingSnapshots {
             let part = ended.run_until_cancelled(next(parts)).await;
             let chunk = match part.ok_or(ReceiveError::TakenOver)?? {
                 Some(Part::Chunk(chunk)) => chunk,
-                Some(Part::Header(_)) => return Err(ReceiveError::Header("a second header")),
+                Some(Part::Header(_)) => {
+                    return Err(ReceiveError::Header("the call has a second header"));
+                }
                 None => return Err(ReceiveError::Short),
             };
             state = blocking(move || state.store(&chunk).map(|()| state)).await?;
@@ -241,13 +243,13 @@ async fn recorded(
                 .with_label_values(&label)
                 .observe(spent.as_secs_f64());
             metrics::SNAP_DB_SAVE_TOTAL_DURATION_SECONDS.observe(spent.as_secs_f64());
-            tracing::info!(sender, ?spent, "received the state of a member");
+            tracing::info!(sender, ?spent, "received a snapshot");
         }
         Err(error) => {
             metrics::NETWORK_SNAPSHOT_RECEIVE_FAILURES
                 .with_label_values(&label)
                 .inc();
-            tracing::warn!(sender, %error, "the state of a member was not received");
+            tracing::warn!(sender, %error, "failed to receive a snapshot");
         }
     }
     taken
@@ -260,25 +262,25 @@ fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveEr
     }
     let require = |holds: bool, problem| holds.then_some(()).ok_or(ReceiveError::Header(problem));
     let message = header.message.clone();
-    let message = message.ok_or(ReceiveError::Header("there is no message of raft"))?;
-    let message = wire::from_wire(message)
-        .map_err(|_| ReceiveError::Header("the message of raft is none"))?;
+    let message = message.ok_or(ReceiveError::Header("the header has no raft message"))?;
+    let message =
+        wire::from_wire(message).map_err(|_| ReceiveError::Header("invalid raft message"))?;
     let snapshot = message.get_snapshot();
     require(is_snapshot(&message), NO_SNAPSHOT)?;
     let has_key = message.from == key.from && TransferKey::from_bytes(&snapshot.data) == Some(key);
-    require(has_key, "the message of raft is about another state")?;
+    require(has_key, "the raft message belongs to another transfer")?;
     let has_valid_count = (1..=MAX_FILES).contains(&header.files.len());
-    require(has_valid_count, "no state has so many files")?;
+    require(has_valid_count, "the snapshot has no files, or too many")?;
     let mut names: Vec<&str> = header.files.iter().map(|file| &*file.name).collect();
     if let Some(name) = names.iter().find(|name| !is_plain(name)) {
         return Err(ReceiveError::Name(name.escape_default().to_string()));
     }
     names.sort_unstable();
     let are_unique = names.windows(2).all(|pair| pair[0] != pair[1]);
-    require(are_unique, "two files of the state have one name")?;
+    require(are_unique, "the snapshot has a duplicate file name")?;
     let mut bytes = header.files.iter().map(|file| file.bytes);
     let total = bytes.try_fold(0_u64, u64::checked_add);
-    require(total.is_some(), "the sizes of the files make no sense")?;
+    require(total.is_some(), "the snapshot's total size overflows")?;
     Ok(message)
 }
 
@@ -303,6 +305,8 @@ async fn next(parts: &mut SnapshotParts) -> Result<Option<Part>, ReceiveError> {
         None => Ok(None),
         Some(Err(status)) => Err(ReceiveError::Call(status)),
         Some(Ok(SnapshotPart { part: Some(part) })) => Ok(Some(part)),
-        Some(Ok(SnapshotPart { part: None })) => Err(ReceiveError::Header("an empty part")),
+        Some(Ok(SnapshotPart { part: None })) => {
+            Err(ReceiveError::Header("the call has an empty message"))
+        }
     }
 }

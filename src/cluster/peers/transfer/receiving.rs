@@ -62,17 +62,17 @@ impl PartialSnapshot {
             problem,
         };
         if chunk.file as usize != self.file || chunk.offset != self.offset {
-            return Err(wrong("it does not follow the one before"));
+            return Err(wrong("out of order"));
         }
         let len = chunk.data.len();
         if len == 0 || len > CHUNK_BYTES {
-            return Err(wrong("its size is not one that members send"));
+            return Err(wrong("invalid size"));
         }
         if len as u64 > self.files[self.file].bytes - self.offset {
-            return Err(wrong("it reaches beyond the end of the file"));
+            return Err(wrong("past the end of the file"));
         }
         if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-            return Err(wrong("its checksum is wrong"));
+            return Err(wrong("checksum mismatch"));
         }
         let path = self.dir.path.join(&self.files[self.file].name);
         let file = match &mut self.open {
@@ -144,7 +144,7 @@ impl Drop for ReceivedDir {
         self.runtime.spawn_blocking(move || {
             if let Err(error) = remove_dir(&path) {
                 let path = path.display();
-                tracing::warn!(%path, %error, "an unused state stays on disk until the next start");
+                tracing::warn!(%path, %error, "cannot remove an unused snapshot; the next start removes it");
             }
         });
     }
