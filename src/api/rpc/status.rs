@@ -5,6 +5,9 @@
 //! requests" has the code Unknown (LIM-7), and an empty operation in a transaction is "key not
 //! found" (TXN-25).
 
+use std::error::Error as _;
+use std::sync::Arc;
+
 use tonic::{Code, Status};
 
 use crate::cluster::consensus::ProposeError;
@@ -16,10 +19,19 @@ use crate::state::machine::command::ApplyError;
 use crate::state::mvcc::{QuotaError, ReadError};
 use crate::state::storage::StorageError;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 pub struct Refusal {
     pub code: Code,
     pub text: &'static str,
+}
+
+impl Refusal {
+    /// The refusal from which this member made `status`. It is for a service that calls the methods
+    /// of another one. A status that came over the network has none.
+    pub(super) fn behind(status: &Status) -> Option<Refusal> {
+        status.source()?.downcast_ref().copied()
+    }
 }
 
 macro_rules! refusals {
@@ -150,7 +162,9 @@ pub(super) fn refuse_if(condition: bool, refusal: Refusal) -> Result<(), Refusal
 
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Status {
-        Status::new(refusal.code, refusal.text)
+        let mut status = Status::new(refusal.code, refusal.text);
+        status.set_source(Arc::new(refusal));
+        status
     }
 }
 

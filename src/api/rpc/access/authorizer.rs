@@ -9,15 +9,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::Result;
+use tonic::{Result, Status};
 
 use super::caller::Caller;
 use crate::api::rpc::status::{self, Refusal};
 use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
-use crate::cluster::consensus::Consensus;
+use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::state::auth::{AuthInfo, Check, Denied, Permissions, Tokens, no_leases};
-use crate::state::machine::Published;
 use crate::state::machine::command::{Origin, Request};
+use crate::state::machine::{CommandError, Published};
 
 /// The permission that a method needs while authentication is on. `Anybody`, `User` and `Root` are
 /// decided before the method runs.
@@ -125,10 +125,11 @@ impl Authorizer {
         caller: &Caller,
         kind: RequestKind,
         request: R,
-    ) -> Result<R::Reply> {
+    ) -> Result<R::Reply, WriteRefusal> {
         let timer = Timer::request(kind);
-        let origin = self.origin(caller).await?;
-        let reply = self.consensus.propose(origin, request).await?;
+        let origin = self.origin(caller).await.map_err(WriteRefusal::Token)?;
+        let proposal = self.consensus.propose(origin, request);
+        let reply = proposal.await.map_err(WriteRefusal::Proposal)?;
         CallStep::Applied.done();
         timer.succeed();
         Ok(reply)
@@ -161,6 +162,31 @@ impl Authorizer {
     pub(in crate::api::rpc) async fn catch_up(&self) -> bool {
         let barrier = tokio::time::timeout(CATCH_UP, self.consensus.read_barrier());
         matches!(barrier.await, Ok(Ok(())))
+    }
+}
+
+/// The step of [`Authorizer::propose`] that failed.
+pub(crate) enum WriteRefusal {
+    Token(Refusal),
+    Proposal(ProposeError),
+}
+
+impl WriteRefusal {
+    /// The state machine's reason, if it has rejected the command.
+    pub(crate) fn rejection(&self) -> Option<&CommandError> {
+        match self {
+            WriteRefusal::Proposal(ProposeError::Rejected(error)) => Some(error),
+            _ => None,
+        }
+    }
+}
+
+impl From<WriteRefusal> for Status {
+    fn from(refusal: WriteRefusal) -> Status {
+        match refusal {
+            WriteRefusal::Token(refusal) => refusal.into(),
+            WriteRefusal::Proposal(error) => error.into(),
+        }
     }
 }
 

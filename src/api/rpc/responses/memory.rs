@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{AcquireError, Semaphore};
-use tonic::Result;
+use tonic::{Result, Status};
 
 use super::list::ListResponse;
 use super::reservation::{LARGE_BYTES, Reservation, take_up_to};
@@ -31,6 +31,22 @@ struct Portion {
     turns: Semaphore,
     free: Arc<Semaphore>,
     permits: usize,
+}
+
+/// Why a read has no response.
+pub(crate) enum HoldError {
+    /// The wait for a turn or for memory was too long.
+    Busy,
+    Read(Status),
+}
+
+impl From<HoldError> for Status {
+    fn from(error: HoldError) -> Status {
+        match error {
+            HoldError::Busy => status::TOO_MANY_REQUESTS.into(),
+            HoldError::Read(status) => status,
+        }
+    }
 }
 
 impl MemoryBudget {
@@ -69,18 +85,15 @@ impl MemoryBudget {
     }
 
     /// Runs `reading` once there is memory for about `expected_bytes`.
-    ///
-    /// # Errors
-    /// `TOO_MANY_REQUESTS` if the wait is too long.
     pub(crate) async fn hold<M>(
         &self,
         expected_bytes: usize,
         reading: impl Future<Output = Result<ListResponse<M>>>,
-    ) -> Result<ListResponse<M>> {
+    ) -> Result<ListResponse<M>, HoldError> {
         let (portion, _) = self.portion(expected_bytes);
         let _turn = self.in_time(portion.turns.acquire()).await?;
         let memory = self.reserve(expected_bytes).await?;
-        let mut response = reading.await?;
+        let mut response = reading.await.map_err(HoldError::Read)?;
         response.memory = memory;
         if !self.fit(&mut response) {
             response.memory = self.reserve(response.bytes).await?;
@@ -93,11 +106,11 @@ impl MemoryBudget {
     pub(crate) async fn hold_or_repeat<M, Reading>(
         &self,
         read: impl Fn() -> Reading,
-    ) -> Result<ListResponse<M>>
+    ) -> Result<ListResponse<M>, HoldError>
     where
         Reading: Future<Output = Result<ListResponse<M>>>,
     {
-        match self.try_hold(read().await?) {
+        match self.try_hold(read().await.map_err(HoldError::Read)?) {
             Ok(response) => Ok(response),
             Err(bytes) => Box::pin(self.hold(bytes, read())).await,
         }
@@ -125,7 +138,7 @@ impl MemoryBudget {
         response.memory.0.is_some()
     }
 
-    async fn reserve(&self, bytes: usize) -> Result<Reservation> {
+    async fn reserve(&self, bytes: usize) -> Result<Reservation, HoldError> {
         let (portion, permits) = self.portion(bytes);
         let waiting = portion.free.clone().acquire_many_owned(permits as u32);
         Ok(Reservation(Some(self.in_time(waiting).await?)))
@@ -147,10 +160,10 @@ impl MemoryBudget {
     async fn in_time<T>(
         &self,
         waiting: impl Future<Output = Result<T, AcquireError>>,
-    ) -> Result<T> {
+    ) -> Result<T, HoldError> {
         match tokio::time::timeout(self.max_wait, waiting).await {
             Ok(permit) => Ok(permit.expect("the semaphores are never closed")),
-            Err(_) => Err(status::TOO_MANY_REQUESTS.into()),
+            Err(_) => Err(HoldError::Busy),
         }
     }
 }
@@ -178,9 +191,8 @@ mod tests {
             Ok(response(mib))
         };
         let outcome = budget.hold(expected_mib * MIB, reading).await;
-        let check =
-            |error: tonic::Status| assert_eq!(error.message(), status::TOO_MANY_REQUESTS.text);
-        Some(outcome.map_err(check).ok()?.memory)
+        let check = |error: Status| assert_eq!(error.message(), status::TOO_MANY_REQUESTS.text);
+        Some(outcome.map_err(Status::from).map_err(check).ok()?.memory)
     }
 
     #[tokio::test]

@@ -143,7 +143,7 @@ impl KvReader {
             }
         }
         let reading = self.long_range(request, MAX_MESSAGE_BYTES);
-        self.memory.hold(expected_bytes, reading).await
+        Ok(self.memory.hold(expected_bytes, reading).await?)
     }
 
     /// Reads a range, but leaves its large values to be read later. Stops at `max_bytes`, or when
@@ -203,7 +203,7 @@ impl KvReader {
                 false => spawn_on(&self.long_reads, read).await,
             }
         };
-        self.memory.hold(expected_bytes, reading).await
+        Ok(self.memory.hold(expected_bytes, reading).await?)
     }
 
     /// The error for a read that was aborted as too large. `bytes` is the size it had reached.

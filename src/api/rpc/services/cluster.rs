@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use sha1::{Digest as _, Sha1};
-use tonic::{Result, Status};
+use tonic::{Code, Result, Status};
 
 use crate::api::rpc::RpcSettings;
 use crate::api::rpc::access::authorizer::{Authorizer, Right};
@@ -139,19 +139,21 @@ impl ClusterService {
             let outcome = if consensus.is_leader {
                 self.promote_as_leader(id).await
             } else if consensus.leader == 0 {
-                Err(status::NO_LEADER.into())
+                Err(ProposeError::NoLeader.into())
             } else {
                 let call = self.peers.member_promote(consensus.leader, id, token);
-                let outcome = tokio::time::timeout_at(deadline, call).await;
-                outcome.unwrap_or_else(|_| Err(status::TIMEOUT.into()))
+                match tokio::time::timeout_at(deadline, call).await {
+                    Ok(outcome) => outcome.map_err(PromoteError::of_forwarded),
+                    Err(_) => Err(ProposeError::Timeout.into()),
+                }
             };
             let is_over = tokio::time::Instant::now() + RETRY >= deadline;
             match outcome {
-                Err(error) if is_transient(&error) && !is_over => tokio::time::sleep(RETRY).await,
-                Err(error) if is_transient(&error) && self.consensus.status().leader != 0 => {
+                Err(PromoteError::Transient(_)) if !is_over => tokio::time::sleep(RETRY).await,
+                Err(PromoteError::Transient(_)) if self.consensus.status().leader != 0 => {
                     return Err(status::TIMEOUT.into());
                 }
-                outcome => return outcome,
+                outcome => return Ok(outcome?),
             }
         }
     }
@@ -163,22 +165,24 @@ impl ClusterService {
     }
 
     /// The leader's part of [`ClusterService::promote`]. Also serves forwarded requests.
-    pub(super) async fn promote_as_leader(&self, id: u64) -> Result<Vec<Member>> {
+    pub(super) async fn promote_as_leader(&self, id: u64) -> Result<Vec<Member>, PromoteError> {
         let outcome = self.promote_ready(id).await;
         // Losing leadership does not count as a failure: the caller retries on the new leader.
         if let Err(refusal) = &outcome
             && self.consensus.status().is_leader
         {
             metrics::SERVER_LEARNER_PROMOTE_FAILURES
-                .with_label_values(&[refusal.message()])
+                .with_label_values(&[refusal.text()])
                 .inc();
         }
         outcome
     }
 
-    async fn promote_ready(&self, id: u64) -> Result<Vec<Member>> {
+    async fn promote_ready(&self, id: u64) -> Result<Vec<Member>, PromoteError> {
         self.consensus.read_barrier().await?;
-        refuse_if(!self.consensus.status().is_leader, status::NOT_LEADER)?;
+        if !self.consensus.status().is_leader {
+            return Err(ProposeError::NotLeader.into());
+        }
         let known = self.published.members();
         let member = known.iter().find(|member| member.id == id);
         let member = member.ok_or(status::MEMBER_NOT_FOUND)?;
@@ -197,7 +201,7 @@ impl ClusterService {
     /// Promotes a learner automatically, under stricter rules than for a client's request. The
     /// learner must be healthy, and the healthy voters alone must be a quorum of the enlarged
     /// cluster. A cluster with one voter is exempt from the quorum rule, which it can never meet.
-    pub(super) async fn promote_unasked(&self, id: u64) -> Result<Vec<Member>> {
+    pub(super) async fn promote_unasked(&self, id: u64) -> Result<Vec<Member>, PromoteError> {
         refuse_if(!self.is_connected(id), status::UNHEALTHY)?;
         self.check_health_for_growth()?;
         self.promote_ready(id).await
@@ -238,13 +242,18 @@ impl ClusterService {
         refuse_if(loses_quorum, status::UNHEALTHY)
     }
 
-    async fn change(&self, origin: Origin, kind: Change, member: Member) -> Result<Vec<Member>> {
+    async fn change(
+        &self,
+        origin: Origin,
+        kind: Change,
+        member: Member,
+    ) -> Result<Vec<Member>, ProposeError> {
         let change = MemberChange {
             kind: kind as i32,
             member: Some(member),
             max_learners: self.settings.max_learners,
         };
-        Ok(self.consensus.propose(origin, change).await?)
+        self.consensus.propose(origin, change).await
     }
 
     fn is_learner(&self, id: u64) -> bool {
@@ -272,11 +281,53 @@ impl ClusterService {
     }
 }
 
-/// Whether a retry may succeed: the leader was unknown, had changed or was unreachable.
-fn is_transient(error: &Status) -> bool {
-    let is_ours = error.message().starts_with("etcdserver: ");
-    [status::NOT_LEADER.text, status::NO_LEADER.text].contains(&error.message())
-        || (error.code() == tonic::Code::Unavailable && !is_ours)
+/// Why a learner was not promoted, with the status for the client.
+pub(super) enum PromoteError {
+    /// A retry may succeed: the leader was unknown, had changed or was unreachable.
+    Transient(Status),
+    Final(Status),
+}
+
+impl PromoteError {
+    /// Classifies the failure of a call to the leader. Only the text can tell: "not leader" has the
+    /// same code as the final refusals, and a broken connection the same as the leader's timeout.
+    fn of_forwarded(error: Status) -> PromoteError {
+        let text = error.message();
+        let is_unreachable = error.code() == Code::Unavailable && !text.starts_with("etcdserver: ");
+        if is_unreachable || [status::NOT_LEADER.text, status::NO_LEADER.text].contains(&text) {
+            return PromoteError::Transient(error);
+        }
+        PromoteError::Final(error)
+    }
+
+    pub(super) fn text(&self) -> &str {
+        let (PromoteError::Transient(status) | PromoteError::Final(status)) = self;
+        status.message()
+    }
+}
+
+impl From<ProposeError> for PromoteError {
+    fn from(error: ProposeError) -> PromoteError {
+        match error {
+            ProposeError::NotLeader | ProposeError::NoLeader => {
+                PromoteError::Transient(error.into())
+            }
+            _ => PromoteError::Final(error.into()),
+        }
+    }
+}
+
+impl From<Refusal> for PromoteError {
+    fn from(refusal: Refusal) -> PromoteError {
+        PromoteError::Final(refusal.into())
+    }
+}
+
+impl From<PromoteError> for Status {
+    fn from(error: PromoteError) -> Status {
+        let (PromoteError::Transient(status) | PromoteError::Final(status)) = error;
+        status
+    }
 }
 
 fn with_id(id: u64) -> Member {

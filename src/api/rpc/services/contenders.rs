@@ -257,7 +257,7 @@ impl Contenders {
 /// etcd, the text is kept and the code becomes `Unknown` (LCK-5). The shutdown error keeps its
 /// code, so that clients retry on another member.
 pub(crate) fn outer(error: Status) -> Status {
-    if error.message() == status::STOPPED.text {
+    if Refusal::behind(&error) == Some(status::STOPPED) {
         return error;
     }
     Status::unknown(error.message())
@@ -371,6 +371,20 @@ fn decode(record: Bytes) -> Result<KeyValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::consensus::ProposeError;
+
+    /// Covers LCK-5.
+    #[test]
+    fn only_the_shutdown_error_keeps_its_code() {
+        let outer_of = |error: ProposeError| {
+            let status = outer(error.into());
+            (status.code(), status.message().to_owned())
+        };
+        let stopped = (Code::Unavailable, status::STOPPED.text.to_owned());
+        assert_eq!(outer_of(ProposeError::Stopped), stopped);
+        let timeout = (Code::Unknown, status::TIMEOUT.text.to_owned());
+        assert_eq!(outer_of(ProposeError::Timeout), timeout);
+    }
 
     /// Covers LCK-1.
     #[test]

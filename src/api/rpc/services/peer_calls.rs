@@ -27,8 +27,8 @@ impl LocalPeerCalls {
     /// promoted. Called by a background task on the leader.
     pub async fn promote_learner(&self, id: u64) -> bool {
         let promoted = self.cluster.promote_unasked(id).await;
-        if let Err(reason) = &promoted {
-            tracing::debug!(%reason, "a learner stays one for now");
+        if let Err(error) = &promoted {
+            tracing::debug!(reason = error.text(), "cannot promote the learner yet");
         }
         promoted.is_ok()
     }
@@ -41,18 +41,18 @@ impl PeerCalls for LocalPeerCalls {
     }
 
     async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>> {
-        self.times.renew_as_leader(ids).await
+        Ok(self.times.renew_as_leader(ids).await?)
     }
 
     async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse> {
-        self.times.time_to_live_as_leader(request).await
+        Ok(self.times.time_to_live_as_leader(request).await?)
     }
 
     async fn member_promote(&self, id: u64) -> Result<Vec<Member>> {
-        self.cluster.promote_as_leader(id).await
+        Ok(self.cluster.promote_as_leader(id).await?)
     }
 
     async fn require_root(&self, token: Option<&[u8]>) -> Result<()> {

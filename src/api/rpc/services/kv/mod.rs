@@ -28,7 +28,7 @@ use crate::proto::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
 use crate::state::auth::Check;
-use crate::state::machine::txn;
+use crate::state::machine::{CommandError, txn};
 
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
 
@@ -223,8 +223,9 @@ impl KvService {
         let mut reply = match self.authorizer.propose(&caller, kind, message).await {
             // A member may already have compacted this revision automatically to free space. Report
             // success, so that an operator's recovery script does not fail.
-            Err(error)
-                if error.message() == status::COMPACTED.text && self.limit.may_have_compacted() =>
+            Err(refusal)
+                if refusal.rejection() == Some(&CommandError::Compacted)
+                    && self.limit.may_have_compacted() =>
             {
                 CompactionResponse {
                     header: self.reader.header.current(),

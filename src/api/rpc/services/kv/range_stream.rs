@@ -15,6 +15,7 @@ use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::responses::blocking::{run_blocking, spawn_on};
 use crate::api::rpc::responses::deferred::MAX_VIEW_WAIT;
 use crate::api::rpc::responses::list::ListResponse;
+use crate::api::rpc::responses::memory::HoldError;
 use crate::api::rpc::responses::metered::stop_if;
 use crate::api::rpc::responses::reader::KvReader;
 use crate::api::rpc::responses::reservation::Reservation;
@@ -120,13 +121,13 @@ impl RangeCursor {
     async fn resume(&mut self) -> Result<Chunk> {
         loop {
             match self.wait_and_read().await {
-                Err(error) if error.message() == status::TOO_MANY_REQUESTS.text => self.view = None,
-                outcome => return outcome,
+                Err(HoldError::Busy) => self.view = None,
+                outcome => return Ok(outcome?),
             }
         }
     }
 
-    async fn wait_and_read(&self) -> Result<Chunk> {
+    async fn wait_and_read(&self) -> Result<Chunk, HoldError> {
         let read = || async {
             let cursor = self.clone();
             match self.sent_keys {

@@ -204,7 +204,7 @@ impl LeaseService {
         if let Some(principal) = principal {
             principal.confirm_unchanged()?;
         }
-        answer
+        Ok(answer?)
     }
 
     pub(crate) async fn lease_leases(
@@ -215,7 +215,7 @@ impl LeaseService {
             let (service, principal) = (self.clone(), self.recognise(&call.caller).await?);
             in_turn(&self.list_turns, move || service.list(&principal)).await
         };
-        self.memory.hold_or_repeat(list).await
+        Ok(self.memory.hold_or_repeat(list).await?)
     }
 
     fn list(&self, principal: &Principal) -> Result<ListResponse<LeaseLeasesResponse>> {

@@ -35,6 +35,22 @@ pub(crate) struct LeaseTimes {
     pub(crate) key_turns: Arc<Semaphore>,
 }
 
+/// Why this member has not answered as the leader.
+pub(crate) enum LeaderError {
+    /// It could not confirm its leadership.
+    NotLeader,
+    Read(Status),
+}
+
+impl From<LeaderError> for Status {
+    fn from(error: LeaderError) -> Status {
+        match error {
+            LeaderError::NotLeader => status::NOT_LEADER.into(),
+            LeaderError::Read(status) => status,
+        }
+    }
+}
+
 impl LeaseTimes {
     /// Renews leases. Returns the TTL of each, or 0 if it does not exist (LEA-18).
     pub(crate) async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>> {
@@ -59,11 +75,15 @@ impl LeaseTimes {
     }
 
     /// Retries until the current leader responds or the request times out (LEA-23, LEA-24a).
-    async fn ask_leader<T, Here: Future<Output = Result<T>>, There: Future<Output = Result<T>>>(
+    async fn ask_leader<T, Here, There>(
         &self,
         here: impl Fn() -> Here,
         there: impl Fn(u64) -> There,
-    ) -> Result<T> {
+    ) -> Result<T>
+    where
+        Here: Future<Output = Result<T, LeaderError>>,
+        There: Future<Output = Result<T>>,
+    {
         let deadline = Instant::now() + self.request_timeout;
         loop {
             let consensus = self.consensus.status();
@@ -71,8 +91,8 @@ impl LeaseTimes {
                 // The attempt evaluates to `None` if the request should be retried.
                 if consensus.is_leader {
                     return match here().await {
-                        Err(error) if error.message() == status::NOT_LEADER.text => None,
-                        outcome => Some(outcome),
+                        Err(LeaderError::NotLeader) => None,
+                        outcome => Some(outcome.map_err(Status::from)),
                     };
                 }
                 match there(NonZero::new(consensus.leader)?.get()).await {
@@ -107,9 +127,9 @@ impl LeaseTimes {
         }
     }
 
-    /// Renews leases for a local or forwarded request. Fails with `NOT_LEADER` unless this member
-    /// is the leader for the whole call.
-    pub(crate) async fn renew_as_leader(&self, ids: &[i64]) -> Result<Vec<i64>> {
+    /// Renews leases for a local or forwarded request. Fails unless this member is the leader for
+    /// the whole call.
+    pub(crate) async fn renew_as_leader(&self, ids: &[i64]) -> Result<Vec<i64>, LeaderError> {
         let now = std::time::Instant::now;
         let patience = || tokio::time::sleep(APPLY_PATIENCE);
         let renewing = renew_as_leader(&self.consensus, &self.lessor, now, patience, ids);
@@ -120,7 +140,7 @@ impl LeaseTimes {
     pub(crate) async fn time_to_live_as_leader(
         &self,
         request: LeaseTimeToLiveRequest,
-    ) -> Result<LeaseTimeToLiveResponse> {
+    ) -> Result<LeaseTimeToLiveResponse, LeaderError> {
         let LeaseTimeToLiveRequest { id, keys } = request;
         let consensus = &self.consensus;
         let term = leading_term(consensus).map_err(not_leader)?;
@@ -140,16 +160,17 @@ impl LeaseTimes {
             if keys {
                 let engine = self.engine.clone();
                 let read = move || Ok(table::attached_keys(&engine, id)?);
-                response.keys = in_turn(&self.key_turns, read).await?;
+                let reading = in_turn(&self.key_turns, read);
+                response.keys = reading.await.map_err(LeaderError::Read)?;
             }
         }
         Ok(response)
     }
 }
 
-/// Turns any failure to confirm this member's leadership into `NOT_LEADER`.
-fn not_leader(_: ProposeError) -> Status {
-    status::NOT_LEADER.into()
+/// Any failure to confirm this member's leadership counts as its loss.
+fn not_leader(_: ProposeError) -> LeaderError {
+    LeaderError::NotLeader
 }
 
 /// Whether the call failed because the response exceeds the receiver's or the sender's size limit.

@@ -7,10 +7,33 @@ use crate::proto::etcdserverpb::{
     HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member, ResponseHeader,
 };
 
-/// etcd's texts for a refused promotion. Both come with the same HTTP status.
-pub(super) const NOT_LEARNER: &str = "can only promote a learner member";
-pub(super) const LEARNER_NOT_READY: &str =
-    "can only promote a learner member which is in sync with leader";
+/// The refusals of a promotion that etcd's protocol sends with the HTTP status 412.
+#[derive(Clone, Copy)]
+pub(super) enum PromotionRefusal {
+    NotLearner,
+    NotReady,
+}
+
+impl PromotionRefusal {
+    /// Recognises a refusal in an HTTP body or in a gRPC status. Only the text can tell them apart,
+    /// because both refusals have the same HTTP status and the same gRPC code.
+    pub(super) fn from_text(text: &str) -> Option<PromotionRefusal> {
+        // The longer text comes first, because it contains the shorter one.
+        [PromotionRefusal::NotReady, PromotionRefusal::NotLearner]
+            .into_iter()
+            .find(|refusal| text.contains(refusal.text()))
+    }
+
+    /// etcd's text, without the name of its Go package.
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            PromotionRefusal::NotLearner => "can only promote a learner member",
+            PromotionRefusal::NotReady => {
+                "can only promote a learner member which is in sync with leader"
+            }
+        }
+    }
+}
 
 /// `leasepb.LeaseInternalRequest`.
 #[derive(prost::Message)]

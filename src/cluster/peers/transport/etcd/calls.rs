@@ -18,8 +18,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call_encoding::{
-    HashJson, LEARNER_NOT_READY, NOT_LEARNER, ProbeJson, RevisionJson, TimeToLiveAnswer,
-    TimeToLiveQuestion, VersionJson, members_from_json, to_json,
+    HashJson, ProbeJson, PromotionRefusal, RevisionJson, TimeToLiveAnswer, TimeToLiveQuestion,
+    VersionJson, members_from_json, to_json,
 };
 use super::link::{full, refusal_text};
 use super::{EtcdLink, codec, header, is_forced};
@@ -98,14 +98,14 @@ impl EtcdLink {
             request.headers_mut().insert(AUTHORIZATION, token);
         }
         let response = self.call_in_turn(request).await?;
-        let text = String::from_utf8_lossy(response.body());
-        let refused = |reason| Status::failed_precondition(format!("etcdserver: {reason}"));
         match response.status() {
             StatusCode::NOT_FOUND => Err(Status::not_found("etcdserver: member not found")),
-            StatusCode::PRECONDITION_FAILED if text.contains(LEARNER_NOT_READY) => {
-                Err(refused(LEARNER_NOT_READY))
+            StatusCode::PRECONDITION_FAILED => {
+                let refusal =
+                    PromotionRefusal::from_text(&String::from_utf8_lossy(response.body()));
+                let reason = refusal.unwrap_or(PromotionRefusal::NotLearner).text();
+                Err(Status::failed_precondition(format!("etcdserver: {reason}")))
             }
-            StatusCode::PRECONDITION_FAILED => Err(refused(NOT_LEARNER)),
             _ => members_from_json(&accepted(response)?).map_err(unreadable),
         }
     }

@@ -18,8 +18,8 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use super::call_encoding::{
-    HashJson, LEARNER_NOT_READY, NOT_LEARNER, ProbeJson, RevisionJson, TimeToLiveAnswer,
-    TimeToLiveQuestion, to_json,
+    HashJson, ProbeJson, PromotionRefusal, RevisionJson, TimeToLiveAnswer, TimeToLiveQuestion,
+    to_json,
 };
 use super::link::full;
 use super::releases::TooOld;
@@ -283,18 +283,18 @@ async fn promote(peers: &PeerService, headers: &HeaderMap, id: &str) -> Served {
             let members: Vec<JsonMember> = members.iter().map(JsonMember::from).collect();
             Ok(ok(JSON, to_json(&members)))
         }
-        Err(status) => Err(match status.message() {
-            _ if status.code() == Code::NotFound => {
-                refused(StatusCode::NOT_FOUND, "membership: ID not found")
+        Err(status) if status.code() == Code::NotFound => {
+            Err(refused(StatusCode::NOT_FOUND, "membership: ID not found"))
+        }
+        Err(status) => Err(match PromotionRefusal::from_text(status.message()) {
+            Some(PromotionRefusal::NotReady) => {
+                refused(StatusCode::PRECONDITION_FAILED, status.message())
             }
-            text if text.ends_with(LEARNER_NOT_READY) => {
-                refused(StatusCode::PRECONDITION_FAILED, text)
-            }
-            text if text.ends_with(NOT_LEARNER) => refused(
+            Some(refusal @ PromotionRefusal::NotLearner) => refused(
                 StatusCode::PRECONDITION_FAILED,
-                format!("membership: {NOT_LEARNER}"),
+                format!("membership: {}", refusal.text()),
             ),
-            text => refused(StatusCode::INTERNAL_SERVER_ERROR, text),
+            None => refused(StatusCode::INTERNAL_SERVER_ERROR, status.message()),
         }),
     }
 }
