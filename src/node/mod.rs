@@ -348,7 +348,7 @@ impl Node {
             .iter()
             .filter(|each| each.id != self.member_id && !each.is_learner);
         let connected =
-            others.filter_map(|each| Some((self.peers.is_connected(each.id)?, each.id)));
+            others.filter_map(|each| Some((self.peers.connected_for(each.id)?, each.id)));
         let Some((_, to)) = connected.max() else {
             return;
         };

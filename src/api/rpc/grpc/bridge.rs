@@ -188,7 +188,7 @@ impl CallIo for Buffers {
         *self.head.get_or_insert_default().headers_mut() = header_map(fields);
     }
 
-    fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>) {
+    fn limit_sending(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>) {
         self.second_copy = memory.duplicate();
         let held = ResponseMemory::new(memory.clone(), deadline);
         let head = self.head.get_or_insert_default();

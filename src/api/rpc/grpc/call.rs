@@ -170,7 +170,7 @@ impl ActiveCall {
                             transport.begin(&[("content-type", &self.content_type)]);
                             self.memory = streaming.memory.take().map(Arc::new);
                             if let Some(memory) = &self.memory {
-                                transport.expire(memory, self.deadline);
+                                transport.limit_sending(memory, self.deadline);
                             }
                             CallStage::Sending(streaming)
                         }

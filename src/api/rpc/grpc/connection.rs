@@ -145,7 +145,7 @@ impl CallIo for Stream<'_> {
         self.send_headers(200, fields.iter().copied());
     }
 
-    fn expire(&mut self, _: &Arc<Reservation>, deadline: Option<Instant>) {
+    fn limit_sending(&mut self, _: &Arc<Reservation>, deadline: Option<Instant>) {
         self.set_stall_limit(STALL_LIMIT);
         if let Some(deadline) = deadline {
             self.set_deadline(deadline);

@@ -236,7 +236,7 @@ impl ClusterService {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED);
         }
         // Removing a member that is already down cannot break the quorum.
-        let is_up = id == self.header.member_id || self.peers.is_connected(id).is_some();
+        let is_up = id == self.header.member_id || self.peers.connected_for(id).is_some();
         let rest: Vec<Member> = voters.into_iter().filter(|each| each.id != id).collect();
         let loses_quorum = is_up && self.connected(&rest) < quorum(rest.len());
         refuse_if(loses_quorum, status::UNHEALTHY)
@@ -276,8 +276,8 @@ impl ClusterService {
 
     /// Whether the peer has been connected for at least `HEALTH_INTERVAL`.
     fn is_connected(&self, id: u64) -> bool {
-        let since = self.peers.is_connected(id);
-        since.is_some_and(|since| since >= HEALTH_INTERVAL)
+        let connected_for = self.peers.connected_for(id);
+        connected_for.is_some_and(|duration| duration >= HEALTH_INTERVAL)
     }
 }
 

@@ -152,9 +152,15 @@ impl Peers {
     }
 
     /// How long the peer has been connected, or `None` if it is disconnected.
-    pub fn is_connected(&self, id: u64) -> Option<Duration> {
+    pub fn connected_for(&self, id: u64) -> Option<Duration> {
         let since = self.group.remote(id)?.connected_since()?;
         Some(since.elapsed())
+    }
+
+    /// The released name of [`Peers::connected_for`].
+    #[doc(hidden)]
+    pub fn is_connected(&self, id: u64) -> Option<Duration> {
+        self.connected_for(id)
     }
 
     /// The last measured round-trip time.

@@ -252,7 +252,7 @@ impl Endpoint {
 
     /// Whether the peer is reachable over its connection or ours.
     fn has_route(&self, id: u64) -> bool {
-        self.transport.peers().is_connected(id).is_some()
+        self.transport.peers().connected_for(id).is_some()
     }
 }
 
