@@ -7,21 +7,12 @@ use std::sync::{Arc, LazyLock};
 use prost::{Message, Name};
 use tonic::Result;
 
-use super::access::audit::Auditor;
-use super::access::authorizer::{Authorizer, Right};
-use super::access::caller::{Call, Caller};
+use super::access::{Auditor, Authorizer, Call, Caller, Right};
 use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Leadership, Method, RawMessage};
-use super::services::auth::AuthService;
-use super::services::cluster::ClusterService;
-use super::services::console::ConsoleService;
-use super::services::contenders::Contenders;
-use super::services::health::HealthService;
-use super::services::kv::KvService;
-use super::services::lease::LeaseService;
-use super::services::maintenance::MaintenanceService;
-use super::services::reflection::ReflectionService;
-use super::services::space::SpaceService;
-use super::services::watch::WatchService;
+use super::services::{
+    AuthService, ClusterService, ConsoleService, Contenders, HealthService, KvService,
+    LeaseService, MaintenanceService, ReflectionService, SpaceService, WatchService,
+};
 use crate::api::traces::Tracer;
 use crate::cluster::consensus::Consensus;
 use crate::proto::with_methods;

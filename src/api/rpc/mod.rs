@@ -46,36 +46,22 @@ use crate::state::machine::Published;
 use crate::state::mvcc::Store;
 use crate::state::storage::Engine;
 use crate::state::watch::Hub;
-use access::audit::Auditor;
-pub use access::authorizer::{Authorizer, Principal};
-pub use access::caller::{Call, Caller};
-pub use access::guarded_read::{ReadRefusal, ReadRequest, guarded_read};
-use access::guarded_watch::Watches;
-pub use access::guarded_watch::end_denied;
+use access::{Auditor, Watches};
+pub use access::{
+    Authorizer, Call, Caller, Principal, ReadRefusal, ReadRequest, end_denied, guarded_read,
+};
 use api::Api;
 use grpc::Leadership;
 pub use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
-pub use responses::blocking::{max_readers, max_turns};
-use responses::memory::MemoryBudget;
-use responses::reader::KvReader;
-use services::auth::AuthService;
-use services::cluster::ClusterService;
-use services::console::ConsoleService;
-use services::contenders::Contenders;
-use services::health::HealthService;
-use services::kv::KvService;
-use services::lease::LeaseService;
-pub use services::lease::keep_alive::renew_in_order;
-pub use services::lease::renewal::renew_as_leader;
-use services::lease::time::LeaseTimes;
-use services::maintenance::MaintenanceService;
-use services::maintenance::hashing::Hashing;
-use services::maintenance::snapshot::Snapshots;
-pub use services::peer_calls::LocalPeerCalls;
-use services::reflection::ReflectionService;
-use services::space::SpaceService;
-use services::watch::WatchService;
+use responses::{KvReader, MemoryBudget};
+pub use responses::{max_readers, max_turns};
+use services::{
+    AuthService, ClusterService, ConsoleService, Contenders, Hashing, HealthService, KvService,
+    LeaseService, LeaseTimes, MaintenanceService, ReflectionService, Snapshots, SpaceService,
+    WatchService,
+};
+pub use services::{LocalPeerCalls, renew_as_leader, renew_in_order};
 
 /// The etcd version that we report. Clients enable features based on it (CLI-5, CLI-18).
 pub const SERVER_VERSION: &str = "3.7.4";
@@ -158,9 +144,7 @@ pub fn services_within(
         // Registers the histogram, so that it appears before the first call.
         method.seconds();
     }
-    tokio::spawn(access::guarded_watch::cancel_suspended(Arc::downgrade(
-        &handles.hub,
-    )));
+    tokio::spawn(access::cancel_suspended(Arc::downgrade(&handles.hub)));
     let turns = max_turns(memory_bytes);
     let api = Arc::new(handles.api(turns));
     let for_peers = LocalPeerCalls {

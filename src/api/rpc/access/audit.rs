@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::authorizer::Authorizer;
 use super::caller::Caller;
-use crate::api::rpc::services::contenders;
+use crate::api::rpc::services::contender_range;
 use crate::api::rpc::status::code_name;
 use crate::logging::{AuditClass, AuditLog, timestamp};
 use crate::proto::authpb::Permission;
@@ -167,7 +167,7 @@ impl Line {
 
     /// The keys of a lock or an election begin with `name/`.
     fn uses_keys_below(&mut self, access: &'static str, name: &Bytes) {
-        let (key, range_end) = contenders::range(name);
+        let (key, range_end) = contender_range(name);
         self.uses(access, &key, &range_end);
     }
 

@@ -3,8 +3,16 @@
 //! `authorizer` identifies a `caller` and checks its permissions. `guarded_read` and
 //! `guarded_watch` repeat that check while a read or a watch runs. `audit` logs the outcome.
 
-pub(super) mod audit;
-pub(super) mod authorizer;
-pub(super) mod caller;
-pub(super) mod guarded_read;
-pub(super) mod guarded_watch;
+mod audit;
+mod authorizer;
+mod caller;
+mod guarded_read;
+mod guarded_watch;
+
+pub(super) use audit::Auditor;
+pub(super) use authorizer::Right;
+pub use authorizer::{Authorizer, Principal};
+pub use caller::{Call, Caller};
+pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
+pub use guarded_watch::end_denied;
+pub(super) use guarded_watch::{Watches, cancel_suspended, end_status, reason};

@@ -23,7 +23,7 @@ use super::metadata::CallMetadata;
 use super::record::Tally;
 use super::{BoxFuture, GrpcServices};
 use crate::api::rpc::api::Api;
-use crate::api::rpc::responses::reservation::Reservation;
+use crate::api::rpc::responses::Reservation;
 use crate::net::{CallTimeout, ResponseMemory};
 
 impl tower::Service<Request<Body>> for GrpcServices {

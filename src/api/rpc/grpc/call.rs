@@ -17,9 +17,9 @@ use super::message::{self, MessageReader};
 use super::metadata::CallMetadata;
 use super::record::{CallRecord, Tally};
 use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming};
-use crate::api::rpc::access::caller::Caller;
+use crate::api::rpc::access::Caller;
 use crate::api::rpc::api::{Api, RunMethod};
-use crate::api::rpc::responses::reservation::Reservation;
+use crate::api::rpc::responses::Reservation;
 use crate::api::rpc::status::{self, Refusal};
 use crate::net::ClientInfo;
 

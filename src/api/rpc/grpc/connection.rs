@@ -17,7 +17,7 @@ use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
 use crate::api::rpc::api::Api;
-use crate::api::rpc::responses::reservation::Reservation;
+use crate::api::rpc::responses::Reservation;
 use crate::cluster::consensus::ProposalBatch;
 use crate::net::ClientInfo;
 use crate::net::h2::{End, ErrorCode, Head, RequestBudget, STALL_LIMIT, Service, Stream};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::api::rpc::responses::reservation::Reservation;
+use crate::api::rpc::responses::Reservation;
 
 pub(super) type Headers<'a> = [(&'static str, &'a [u8])];
 

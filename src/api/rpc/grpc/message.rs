@@ -17,7 +17,7 @@ use tonic::{Result, Status};
 use super::io::CallIo;
 use super::record::Tally;
 use super::{Cardinality, Method};
-use crate::api::rpc::responses::blocking::in_turn;
+use crate::api::rpc::responses::in_turn;
 use crate::api::rpc::status;
 use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};
 use crate::proto::cost::is_quick_to_decode;

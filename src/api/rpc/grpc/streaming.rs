@@ -20,7 +20,7 @@ use super::io::CallIo;
 use super::message::{MessageReader, encode, prefix};
 use super::record::Tally;
 use super::{BoxFuture, RawMessage};
-use crate::api::rpc::responses::reservation::Reservation;
+use crate::api::rpc::responses::Reservation;
 
 /// Small messages that are ready together are sent together, up to this size.
 const GATHER_BYTES: usize = 32 << 10;

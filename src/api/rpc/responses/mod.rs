@@ -4,11 +4,21 @@
 //! `blocking` runs long work. A `list` is encoded from `fields` as the client reads it, and
 //! `deferred` fetches large values only then. Each response holds a `reservation` of `memory`.
 
-pub(super) mod blocking;
-pub(super) mod deferred;
-pub(super) mod fields;
-pub(super) mod list;
-pub(super) mod memory;
-pub(super) mod metered;
-pub(super) mod reader;
-pub(super) mod reservation;
+mod blocking;
+mod deferred;
+mod fields;
+mod list;
+mod memory;
+mod metered;
+mod reader;
+mod reservation;
+
+pub(super) use blocking::{in_turn, run_blocking, spawn_on};
+pub use blocking::{max_readers, max_turns};
+pub(super) use deferred::MAX_VIEW_WAIT;
+pub(super) use fields::field_bytes;
+pub(super) use list::{ListResponse, visit_records};
+pub(super) use memory::{HoldError, MemoryBudget};
+pub(super) use metered::stop_if;
+pub(super) use reader::KvReader;
+pub(super) use reservation::Reservation;

@@ -12,8 +12,7 @@ use bytes::Bytes;
 use tonic::Result;
 use zeroize::Zeroizing;
 
-use crate::api::rpc::access::authorizer::{Authorizer, Principal, Right};
-use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::{Authorizer, Call, Caller, Principal, Right};
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::status::{self, refuse_if};
 use crate::cluster::consensus::{Consensus, ProposeError};

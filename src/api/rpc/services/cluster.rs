@@ -11,8 +11,7 @@ use sha1::{Digest as _, Sha1};
 use tonic::{Code, Result, Status};
 
 use crate::api::rpc::RpcSettings;
-use crate::api::rpc::access::authorizer::{Authorizer, Right};
-use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::{Authorizer, Call, Caller, Right};
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::status::{self, Refusal, refuse_if};
 use crate::cluster::consensus::{Consensus, ProposeError};

@@ -20,8 +20,7 @@ use tonic::{Code, Result, Status};
 
 use super::kv::KvService;
 use super::lease::LeaseService;
-use crate::api::rpc::access::caller::{Call, Caller};
-use crate::api::rpc::access::guarded_watch::Watches;
+use crate::api::rpc::access::{Call, Caller, Watches};
 use crate::api::rpc::status::{self, Refusal};
 use crate::cluster::consensus::Consensus;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tonic::{Code, Result};
 
 use super::contenders::{Contenders, RETRY, delete, if_created_at, outer, put, range};
-use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::{Call, Caller};
 use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::status::{self, refuse_if};
 use crate::proto::etcdserverpb::ResponseHeader;

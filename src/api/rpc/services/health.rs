@@ -4,7 +4,7 @@
 use tokio_util::sync::CancellationToken;
 use tonic::{Result, Status};
 
-use crate::api::rpc::access::caller::Call;
+use crate::api::rpc::access::Call;
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::status;
 use crate::proto::health::health_check_response::ServingStatus;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tonic::Result;
 
 use super::contenders::{Contenders, delete, outer};
-use crate::api::rpc::access::caller::Call;
+use crate::api::rpc::access::Call;
 use crate::api::rpc::status;
 use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 

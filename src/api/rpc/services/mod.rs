@@ -3,17 +3,37 @@
 //! A method validates its request, authorizes the caller, calls a lower layer and wraps the result.
 //! `contenders` is the queue behind both `lock` and `election`. `peer_calls` answers other members.
 
-pub(super) mod auth;
-pub(super) mod cluster;
-pub(super) mod console;
-pub(super) mod contenders;
+mod auth;
+mod cluster;
+mod console;
+mod contenders;
 mod election;
-pub(super) mod health;
-pub(super) mod kv;
-pub(super) mod lease;
+mod health;
+mod kv;
+mod lease;
 mod lock;
-pub(super) mod maintenance;
-pub(super) mod peer_calls;
-pub(super) mod reflection;
-pub(super) mod space;
-pub(super) mod watch;
+mod maintenance;
+mod peer_calls;
+mod reflection;
+mod space;
+mod watch;
+
+pub(super) use auth::AuthService;
+pub(super) use cluster::ClusterService;
+pub(super) use console::ConsoleService;
+pub(super) use contenders::{Contenders, range as contender_range};
+pub(super) use health::HealthService;
+pub(super) use kv::KvService;
+pub(super) use lease::LeaseService;
+pub use lease::keep_alive::renew_in_order;
+pub use lease::renewal::renew_as_leader;
+#[cfg(test)]
+pub(super) use lease::time::APPLY_PATIENCE;
+pub(super) use lease::time::LeaseTimes;
+pub(super) use maintenance::MaintenanceService;
+pub(super) use maintenance::hashing::Hashing;
+pub(super) use maintenance::snapshot::Snapshots;
+pub use peer_calls::LocalPeerCalls;
+pub(super) use reflection::ReflectionService;
+pub(super) use space::SpaceService;
+pub(super) use watch::WatchService;

@@ -12,9 +12,9 @@ use tonic_reflection::server::Builder;
 use tower::util::BoxCloneSyncService;
 use tower::{Service, ServiceExt as _};
 
-use crate::api::rpc::access::caller::Call;
+use crate::api::rpc::access::Call;
 use crate::api::rpc::grpc::{self, Pipe, Streaming};
-use crate::api::rpc::responses::blocking::run_blocking;
+use crate::api::rpc::responses::run_blocking;
 use crate::proto;
 
 #[derive(Clone)]

@@ -10,13 +10,10 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use tonic::{Result, Status};
 
-use crate::api::rpc::access::audit::Auditor;
-use crate::api::rpc::access::caller::{Call, Caller};
-use crate::api::rpc::access::guarded_watch::{Watches, end_status, reason};
+use crate::api::rpc::access::{Auditor, Call, Caller, Watches, end_status, reason};
 use crate::api::rpc::grpc::{IntoReply, Pipe, Streaming};
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::responses::fields::field_bytes;
-use crate::api::rpc::responses::list::{ListResponse, visit_records};
+use crate::api::rpc::responses::{ListResponse, field_bytes, visit_records};
 use crate::metrics;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};

@@ -1,7 +1,7 @@
 //! Keep-alives and remaining times, at moments that a script cannot choose.
 
 use super::*;
-use crate::api::rpc::services::lease::time::APPLY_PATIENCE;
+use crate::api::rpc::services::APPLY_PATIENCE;
 use crate::state::lease::lessor::Renewal;
 
 /// LEA-23.

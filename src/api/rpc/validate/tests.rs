@@ -7,7 +7,11 @@ use crate::api::rpc::quota::txn_cost;
 use crate::state::machine::{Body, Command};
 
 fn put(key: &'static str) -> Op {
-    crate::api::rpc::services::contenders::put(&key.into(), "v".into(), 0)
+    Op::RequestPut(PutRequest {
+        key: key.into(),
+        value: "v".into(),
+        ..PutRequest::default()
+    })
 }
 
 fn del(key: &'static str, range_end: &'static str) -> Op {

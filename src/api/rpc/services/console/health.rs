@@ -8,8 +8,7 @@ use tokio::time::timeout;
 use tonic::{Code, Result};
 
 use super::ConsoleService;
-use crate::api::rpc::access::authorizer::Right;
-use crate::api::rpc::access::caller::Call;
+use crate::api::rpc::access::{Call, Right};
 use crate::proto::console::{HealthRequest, HealthResponse, MemberHealth};
 use crate::proto::etcdserverpb::Member;
 

@@ -5,7 +5,7 @@ use prost::Message as _;
 use tonic::{Result, Status};
 
 use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS, READ_BYTES};
-use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::{Call, Caller};
 use crate::api::rpc::status;
 use crate::api::undo::{Repair, Undo, UndoTarget};
 use crate::proto::console::{

@@ -11,10 +11,8 @@ use futures_util::future::try_join_all;
 use tonic::Result;
 
 use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS};
-use crate::api::rpc::access::authorizer::{Principal, Right};
-use crate::api::rpc::access::caller::Call;
-use crate::api::rpc::responses::blocking::in_turn;
-use crate::api::rpc::responses::metered::stop_if;
+use crate::api::rpc::access::{Call, Principal, Right};
+use crate::api::rpc::responses::{in_turn, stop_if};
 use crate::api::rpc::services::contenders;
 use crate::proto::console::{LeasesRequest, LeasesResponse, LocksRequest, LocksResponse};
 use crate::proto::etcdserverpb::{

@@ -7,7 +7,7 @@ use memchr::memmem::Finder;
 use tonic::Result;
 
 use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS, READ_BYTES};
-use crate::api::rpc::access::caller::Call;
+use crate::api::rpc::access::Call;
 use crate::proto::console::{SearchRequest, SearchResponse};
 use crate::state::mvcc::{Reads as _, View};
 

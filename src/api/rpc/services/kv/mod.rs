@@ -10,14 +10,10 @@ use std::time::Duration;
 use prost::Message as _;
 use tonic::Result;
 
-use crate::api::rpc::access::authorizer::Authorizer;
-use crate::api::rpc::access::caller::{Call, Caller};
-use crate::api::rpc::access::guarded_read::guarded_read;
+use crate::api::rpc::access::{Authorizer, Call, Caller, guarded_read};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::quota;
-use crate::api::rpc::responses::blocking::run_blocking;
-use crate::api::rpc::responses::list::ListResponse;
-use crate::api::rpc::responses::reader::KvReader;
+use crate::api::rpc::responses::{KvReader, ListResponse, run_blocking};
 use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::api::rpc::{status, validate};
 use crate::cluster::consensus::Consensus;

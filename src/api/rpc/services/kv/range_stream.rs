@@ -10,15 +10,11 @@ use std::sync::Arc;
 use prost::Message as _;
 use tonic::Result;
 
-use crate::api::rpc::access::authorizer::Principal;
+use crate::api::rpc::access::Principal;
 use crate::api::rpc::grpc::{Pipe, Streaming};
-use crate::api::rpc::responses::blocking::{run_blocking, spawn_on};
-use crate::api::rpc::responses::deferred::MAX_VIEW_WAIT;
-use crate::api::rpc::responses::list::ListResponse;
-use crate::api::rpc::responses::memory::HoldError;
-use crate::api::rpc::responses::metered::stop_if;
-use crate::api::rpc::responses::reader::KvReader;
-use crate::api::rpc::responses::reservation::Reservation;
+use crate::api::rpc::responses::{
+    HoldError, KvReader, ListResponse, MAX_VIEW_WAIT, Reservation, run_blocking, spawn_on, stop_if,
+};
 use crate::api::rpc::status;
 use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};

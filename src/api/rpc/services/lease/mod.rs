@@ -14,14 +14,11 @@ use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Result, Status};
 
-use crate::api::rpc::access::authorizer::{Authorizer, Principal, Right};
-use crate::api::rpc::access::caller::{Call, Caller};
+use crate::api::rpc::access::{Authorizer, Call, Caller, Principal, Right};
 use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::quota;
-use crate::api::rpc::responses::blocking::{in_turn, run_blocking};
-use crate::api::rpc::responses::list::ListResponse;
-use crate::api::rpc::responses::memory::MemoryBudget;
+use crate::api::rpc::responses::{ListResponse, MemoryBudget, in_turn, run_blocking};
 use crate::api::rpc::timing::RequestKind;
 use crate::cluster::consensus::Consensus;
 use crate::cluster::space::{NoSpace, StoreLimit};

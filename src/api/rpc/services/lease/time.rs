@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Result, Status};
 
 use super::renewal::{confirm_term, leading_term, renew_as_leader};
-use crate::api::rpc::responses::blocking::in_turn;
+use crate::api::rpc::responses::in_turn;
 use crate::api::rpc::status;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::peers::Peers;

@@ -7,7 +7,7 @@
 use tonic::Result;
 
 use super::MaintenanceService;
-use crate::api::rpc::access::caller::Call;
+use crate::api::rpc::access::Call;
 use crate::api::rpc::status;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction as Action;
 use crate::proto::etcdserverpb::{DowngradeInfo, DowngradeRequest, DowngradeResponse};

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tonic::Result;
 
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::responses::blocking::in_turn;
+use crate::api::rpc::responses::in_turn;
 use crate::metrics;
 use crate::proto::etcdserverpb::HashKvResponse;
 use crate::state::mvcc::{Changes, ReadError, Store};

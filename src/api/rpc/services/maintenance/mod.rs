@@ -9,8 +9,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tonic::Result;
 
-use crate::api::rpc::access::authorizer::{Authorizer, Right};
-use crate::api::rpc::access::caller::Call;
+use crate::api::rpc::access::{Authorizer, Call, Right};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::timing::RequestKind;

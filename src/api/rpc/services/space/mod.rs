@@ -10,11 +10,9 @@ use std::time::Instant;
 use tokio::sync::Semaphore;
 use tonic::Result;
 
-use crate::api::rpc::access::authorizer::Authorizer;
-use crate::api::rpc::access::caller::{Call, Caller};
-use crate::api::rpc::access::guarded_read::{ReadRequest, guarded_read};
+use crate::api::rpc::access::{Authorizer, Call, Caller, ReadRequest, guarded_read};
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::responses::blocking::in_turn;
+use crate::api::rpc::responses::in_turn;
 use crate::api::rpc::status;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::space::{Fill, StoreLimit};
