@@ -111,6 +111,33 @@ async fn a_quota_refuses_only_its_prefix_and_survives_a_kill_and_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_write_above_a_quota_is_counted_once() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    let assert_counted = async |count: u64| {
+        let metrics = http(&server, "GET", "/metrics", String::new()).await;
+        let line = format!("stele_quota_refusals_total {count}\n");
+        assert!(metrics.contains(&line), "{line}");
+    };
+    stele(&server, "quota set /a/ --keys 1").unwrap();
+    put(&server, "/a/1").await.unwrap();
+    put(&server, "/a/2").await.unwrap_err();
+    assert_counted(1).await;
+
+    // The member cannot predict a transaction that compares a value, so only the state machine
+    // refuses this one. The key is "/a/2" in base64.
+    let txn = json!({
+        "compare": [{"key": "L2EvMg==", "target": "VALUE", "value": "dg=="}],
+        "failure": [{"request_put": {"key": "L2EvMg=="}}],
+    });
+    let response = post(&server, "kv/txn", txn).await;
+    assert_eq!(response["code"], 8, "{response}");
+    assert_counted(2).await;
+
+    stele(&server, "quota remove /b/").unwrap_err();
+    assert_counted(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sizes_are_shown_to_the_users_who_may_read_the_prefix() {
     let server = Server::start(Settings::new(Program::Stele)).await;
     for key in ["/a/1", "/b/1", "/b/1", "/b/2"] {

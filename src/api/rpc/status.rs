@@ -168,39 +168,86 @@ impl From<Refusal> for Status {
     }
 }
 
-impl From<ReadError> for Status {
-    fn from(error: ReadError) -> Status {
-        match error {
-            ReadError::Compacted => COMPACTED.into(),
-            ReadError::FutureRevision => FUTURE_REVISION.into(),
-            ReadError::Storage(error) => error.into(),
-        }
-    }
-}
-
-impl From<DeletionRefused> for Status {
-    fn from(error: DeletionRefused) -> Status {
-        match error {
-            DeletionRefused::NoRoom(_) => Status::resource_exhausted(format!("stele: {error}")),
-            DeletionRefused::Storage(error) => error.into(),
-            DeletionRefused::Stopped(_) => STOPPED.into(),
-        }
-    }
-}
-
 impl From<NoSpace> for Status {
     fn from(_: NoSpace) -> Status {
         NO_SPACE.into()
     }
 }
 
-impl From<StorageError> for Status {
-    /// The error is logged here, since only the operator can act on it.
-    fn from(error: StorageError) -> Status {
+/// Handles the failure of an access to the store: logs a storage error, since only the operator can
+/// act on it, and returns the status for the client.
+pub(super) fn log_storage_error(error: impl Into<StoreFailure>) -> Status {
+    let failure = error.into();
+    if let StoreFailure::Storage(error) = &failure {
         tracing::error!(%error, "failed to read from storage");
-        Status::unknown(error.to_string())
+    }
+    failure.into_status()
+}
+
+/// Why an access to the store has failed.
+pub(super) enum StoreFailure {
+    Refused(Status),
+    Storage(StorageError),
+}
+
+impl StoreFailure {
+    fn into_status(self) -> Status {
+        match self {
+            StoreFailure::Refused(status) => status,
+            StoreFailure::Storage(error) => Status::unknown(error.to_string()),
+        }
     }
 }
+
+impl From<StorageError> for StoreFailure {
+    fn from(error: StorageError) -> StoreFailure {
+        StoreFailure::Storage(error)
+    }
+}
+
+impl From<ReadError> for StoreFailure {
+    fn from(error: ReadError) -> StoreFailure {
+        StoreFailure::Refused(match error {
+            ReadError::Compacted => COMPACTED.into(),
+            ReadError::FutureRevision => FUTURE_REVISION.into(),
+            ReadError::Storage(error) => return error.into(),
+        })
+    }
+}
+
+impl From<DeletionRefused> for StoreFailure {
+    fn from(error: DeletionRefused) -> StoreFailure {
+        StoreFailure::Refused(match error {
+            DeletionRefused::NoRoom(_) => Status::resource_exhausted(format!("stele: {error}")),
+            DeletionRefused::Stopped(_) => STOPPED.into(),
+            DeletionRefused::Storage(error) => return error.into(),
+        })
+    }
+}
+
+impl From<ApplyError> for StoreFailure {
+    fn from(error: ApplyError) -> StoreFailure {
+        match error {
+            ApplyError::Rejected(error) => StoreFailure::Refused(error.into()),
+            ApplyError::Storage(error) => error.into(),
+        }
+    }
+}
+
+/// Conversions for callers outside the crate. The unit tests are built without them, so a `?` that
+/// bypasses [`log_storage_error`] does not compile there.
+macro_rules! convert_without_logging {
+    ($($error:ty),*) => {$(
+        #[cfg(not(test))]
+        impl From<$error> for Status {
+            fn from(error: $error) -> Status {
+                StoreFailure::from(error).into_status()
+            }
+        }
+    )*};
+}
+
+convert_without_logging!(StorageError, ReadError, DeletionRefused, ApplyError);
 
 impl From<CommandError> for Status {
     fn from(error: CommandError) -> Status {
@@ -237,8 +284,6 @@ impl From<QuotaError> for Status {
     fn from(error: QuotaError) -> Status {
         let (code, advice) = match error {
             QuotaError::Keys { .. } | QuotaError::Bytes { .. } => {
-                // Count the refusal here. Counting at apply time would count it on every member.
-                crate::metrics::STELE_QUOTA_REFUSALS_TOTAL.inc();
                 (Code::ResourceExhausted, "delete keys or raise the limit")
             }
             QuotaError::TooMany => (Code::FailedPrecondition, "remove one first"),
@@ -304,15 +349,6 @@ impl From<IssueError> for Status {
             IssueError::VerifyOnly => VERIFY_ONLY.into(),
             IssueError::NoTokens => AUTH_FAILED.into(),
             IssueError::NotSigned => Status::unknown(error.to_string()),
-        }
-    }
-}
-
-impl From<ApplyError> for Status {
-    fn from(error: ApplyError) -> Status {
-        match error {
-            ApplyError::Rejected(error) => error.into(),
-            ApplyError::Storage(error) => error.into(),
         }
     }
 }

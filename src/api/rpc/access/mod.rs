@@ -10,8 +10,8 @@ mod guarded_read;
 mod guarded_watch;
 
 pub(super) use audit::Auditor;
-pub(super) use authorizer::Right;
 pub use authorizer::{Authorizer, Principal};
+pub(super) use authorizer::{Right, WriteRefusal};
 pub use caller::{Call, Caller};
 pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
 pub use guarded_watch::end_denied;

@@ -14,6 +14,7 @@ use tonic::Result;
 use super::blocking::spawn_on;
 use super::fields::{field_bytes, put_field_head};
 use crate::api::rpc::grpc::Pipe;
+use crate::api::rpc::status::log_storage_error;
 use crate::state::mvcc::Unread;
 
 /// Large values are read in blocks of this size, which take a few milliseconds each.
@@ -63,13 +64,14 @@ impl Deferred {
 
     /// Reads the next list into memory, on the caller's thread.
     pub(super) fn read_next(&mut self) -> Result<Vec<Bytes>> {
-        Ok(self.next().read_all()?)
+        self.next().read_all().map_err(log_storage_error)
     }
 
     /// Like [`Deferred::read_next`], but in the pool for long reads.
     pub(super) async fn read_next_in_pool(&mut self) -> Result<Vec<Bytes>> {
         let unread = self.next();
-        spawn_on(&self.long_reads, || Ok(unread.read_all()?)).await
+        let read = || unread.read_all().map_err(log_storage_error);
+        spawn_on(&self.long_reads, read).await
     }
 
     /// Sends the next list, reading one block ahead. Once the client is slow, this reads all blocks
@@ -109,9 +111,12 @@ fn read_block(mut unread: Unread, field: u32) -> Result<(Bytes, Unread)> {
         }
     }
     let mut block = Vec::with_capacity(bytes);
-    unread.visit(count, &mut |record| {
+    let mut append = |record: &[u8]| {
         put_field_head(&mut block, field, record.len());
         block.extend_from_slice(record);
-    })?;
+    };
+    unread
+        .visit(count, &mut append)
+        .map_err(log_storage_error)?;
     Ok((block.into(), unread))
 }

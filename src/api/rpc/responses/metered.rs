@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 
 use tonic::Result;
 
+use crate::api::rpc::status::log_storage_error;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::machine::txn;
@@ -45,7 +46,7 @@ pub(super) fn read_txn(
     is_too_much: impl Fn(Usage) -> bool,
 ) -> Result<Result<UnreadTxn, Usage>> {
     let view = MeteredView {
-        view: store.view()?,
+        view: store.view().map_err(log_storage_error)?,
         is_too_much,
         usage: Cell::default(),
         stopped_at: Cell::default(),
@@ -55,7 +56,7 @@ pub(super) fn read_txn(
     Ok(match view.stopped_at.get() {
         // The outcome is wrong, because the view returned no keys once it reached its limit.
         Some(usage) => Err(usage),
-        None => Ok((outcome?, view.lists.take())),
+        None => Ok((outcome.map_err(log_storage_error)?, view.lists.take())),
     })
 }
 

@@ -21,7 +21,7 @@ use super::list::ListResponse;
 use super::memory::MemoryBudget;
 use super::metered::{UnreadTxn, Usage, read_txn, stop_if};
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::status;
+use crate::api::rpc::status::{self, log_storage_error};
 use crate::api::rpc::timing::{Timer, read_clock};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
@@ -97,7 +97,8 @@ impl KvReader {
             Some(Err(bytes)) => bytes,
             None => {
                 let (store, request) = (self.store.clone(), request.clone());
-                run_blocking(move || Ok(expected_txn_bytes(&store, &request)?)).await?
+                let estimate = move || expected_txn_bytes(&store, &request);
+                run_blocking(move || estimate().map_err(log_storage_error)).await?
             }
         };
         Box::pin(self.long_txn(request, expected_bytes)).await
@@ -119,11 +120,12 @@ impl KvReader {
                 memory = self.memory.try_reserve(limits.bytes);
             }
             stop_if(memory.is_none() || so_far.bytes >= limits.bytes)
-        })?;
+        });
+        let result = result.map_err(log_storage_error)?;
         if result.is_cut
             && let Some(bytes) = expected
         {
-            return Ok(Err(bytes?));
+            return Ok(Err(bytes.map_err(log_storage_error)?));
         }
         let mut response = ListResponse::new(self.respond(result));
         response.memory = memory.unwrap_or_default();
@@ -157,11 +159,14 @@ impl KvReader {
         let _guard = given_up.clone().drop_guard();
         let read = move || {
             let (mut bytes, max_held_bytes) = (0, reader.max_response_bytes);
-            let (result, unread) = reader.store.view()?.range_unread(&request, &mut |so_far| {
+            let view = reader.store.view().map_err(log_storage_error)?;
+            let found = view.range_unread(&request, &mut |so_far| {
                 bytes = so_far.bytes;
                 let is_too_much = bytes > max_bytes || so_far.held_bytes > max_held_bytes;
                 stop_if(is_too_much || given_up.is_cancelled())
-            })?;
+            });
+            drop(view);
+            let (result, unread) = found.map_err(log_storage_error)?;
             if result.is_cut {
                 return Err(reader.refusal(bytes, max_bytes));
             }

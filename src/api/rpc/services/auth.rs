@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::api::rpc::access::{Authorizer, Call, Caller, Principal, Right};
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::status::{self, refuse_if};
+use crate::api::rpc::status::{self, log_storage_error, refuse_if};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::proto::authpb::{Permission, permission};
 use crate::proto::etcdserverpb as pb;
@@ -117,7 +117,7 @@ impl AuthService {
         if principal.user().as_deref().unwrap_or_default() != name {
             principal.require(Right::Root)?;
         }
-        let user = table::user(&self.engine, &name)?;
+        let user = table::user(&self.engine, &name).map_err(log_storage_error)?;
         let roles = user.ok_or(status::USER_NOT_FOUND)?.roles;
         Ok(pb::AuthUserGetResponse {
             header: self.header.current(),
@@ -132,7 +132,7 @@ impl AuthService {
         self.recognise(&call.caller).await?.require(Right::Root)?;
         Ok(pb::AuthUserListResponse {
             header: self.header.current(),
-            users: table::user_names(&self.engine)?,
+            users: table::user_names(&self.engine).map_err(log_storage_error)?,
         })
     }
 
@@ -150,7 +150,7 @@ impl AuthService {
                 _ => check.root(),
             }
         })?;
-        let role = table::role(&self.engine, &name)?;
+        let role = table::role(&self.engine, &name).map_err(log_storage_error)?;
         let mut perm = role.ok_or(status::ROLE_NOT_FOUND)?.key_permission;
         if name == ROOT {
             perm = vec![Permission {
@@ -170,7 +170,7 @@ impl AuthService {
         self.recognise(&call.caller).await?.require(Right::Root)?;
         Ok(pb::AuthRoleListResponse {
             header: self.header.current(),
-            roles: table::role_names(&self.engine)?,
+            roles: table::role_names(&self.engine).map_err(log_storage_error)?,
         })
     }
 
@@ -187,7 +187,7 @@ impl AuthService {
         loop {
             let permissions = self.authorizer.permissions();
             refuse_if(!permissions.is_enabled(), status::AUTH_NOT_ENABLED)?;
-            let user = table::user(&self.engine, &name)?;
+            let user = table::user(&self.engine, &name).map_err(log_storage_error)?;
             if user.as_ref().is_some_and(table::has_no_password) {
                 return Err(status::NO_PASSWORD_USER.into());
             }

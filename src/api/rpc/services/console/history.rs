@@ -6,7 +6,7 @@ use tonic::{Result, Status};
 
 use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS, READ_BYTES};
 use crate::api::rpc::access::{Call, Caller};
-use crate::api::rpc::status;
+use crate::api::rpc::status::{self, log_storage_error};
 use crate::api::undo::{Repair, Undo, UndoTarget};
 use crate::proto::console::{
     Difference, DifferencesRequest, DifferencesResponse, RestoreRequest, RestoreResponse,
@@ -24,7 +24,10 @@ impl ConsoleService {
     pub(crate) async fn versions(&self, call: Call<VersionsRequest>) -> Result<VersionsResponse> {
         let VersionsRequest { key, revision } = call.message;
         let range = (key.clone(), Bytes::new());
-        let read = move |view: &View| Ok(view.versions(&key, revision, PAGE_ITEMS)?);
+        let read = move |view: &View| {
+            view.versions(&key, revision, PAGE_ITEMS)
+                .map_err(log_storage_error)
+        };
         self.read(&call.caller, range, read).await
     }
 
@@ -79,7 +82,8 @@ impl ConsoleService {
         let range = (request.key.clone(), request.range_end.clone());
         let read = move |view: &View| {
             let range = KeyRange::new(&request.key, &request.range_end);
-            let candidates = view.change_candidates(&range, from, to, limit)?;
+            let candidates = view.change_candidates(&range, from, to, limit);
+            let candidates = candidates.map_err(log_storage_error)?;
             let (mut repairs, mut page_bytes, mut read_bytes) = (Vec::new(), 0, 0);
             for key in candidates.keys.into_iter().map(Bytes::from) {
                 if page_bytes > PAGE_BYTES || read_bytes > READ_BYTES {
@@ -106,7 +110,8 @@ fn get(view: &View, key: &Bytes, revision: i64) -> Result<Option<KeyValue>> {
         revision,
         ..RangeRequest::default()
     };
-    let kv = view.range(&request)?.kvs.pop().map(KeyValue::decode);
+    let mut found = view.range(&request).map_err(log_storage_error)?;
+    let kv = found.kvs.pop().map(KeyValue::decode);
     Ok(kv.transpose().map_err(|_| status::RECORD_DAMAGED)?)
 }
 

@@ -14,6 +14,7 @@ use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS};
 use crate::api::rpc::access::{Call, Principal, Right};
 use crate::api::rpc::responses::{in_turn, stop_if};
 use crate::api::rpc::services::contenders;
+use crate::api::rpc::status::log_storage_error;
 use crate::proto::console::{LeasesRequest, LeasesResponse, LocksRequest, LocksResponse};
 use crate::proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -78,7 +79,8 @@ fn lease_page(
         table::scan_attached(engine, Some(id), |_, key| {
             keys.push(Bytes::copy_from_slice(key));
             stop_if(keys.len() == KEYS_PER_LEASE)
-        })?;
+        })
+        .map_err(log_storage_error)?;
         for key in &keys {
             // Check again: this key may have been attached after LeaseLeases checked permissions.
             principal.check(|check| check.keys(Access::Read, key, b""))?;
@@ -113,7 +115,8 @@ fn find_locks(engine: &Engine, principal: &Principal) -> Result<LocksResponse> {
             }
         }
         ControlFlow::Continue(())
-    })?;
+    })
+    .map_err(log_storage_error)?;
     principal.confirm()?;
     Ok(LocksResponse {
         names: names.into_iter().collect(),

@@ -21,6 +21,7 @@ use super::lease::LeaseService;
 use crate::api::rpc::access::{Call, Caller, Principal, Right, guarded_read};
 use crate::api::rpc::responses::in_turn;
 use crate::api::rpc::slow_calls::SlowCalls;
+use crate::api::rpc::status::log_storage_error;
 use crate::api::rpc::validate;
 use crate::proto::console::{SessionRequest, SessionResponse, SlowCallsRequest, SlowCallsResponse};
 use crate::proto::etcdserverpb::RangeRequest;
@@ -99,7 +100,8 @@ impl ConsoleService {
         };
         validate::range(&range)?;
         let (kv, store) = (&self.kv, self.kv.reader.store.clone());
-        let read = |_| in_turn(&self.turns, move || read(&store.view()?));
+        let read_view = move || read(&store.view().map_err(log_storage_error)?);
+        let read = |_| in_turn(&self.turns, read_view);
         let (outcome, _) = guarded_read(&kv.consensus, &kv.authorizer, caller, range, read).await?;
         outcome
     }

@@ -8,6 +8,7 @@ use tonic::Result;
 
 use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS, READ_BYTES};
 use crate::api::rpc::access::Call;
+use crate::api::rpc::status::log_storage_error;
 use crate::proto::console::{SearchRequest, SearchResponse};
 use crate::state::mvcc::{Reads as _, View};
 
@@ -43,7 +44,8 @@ fn search(view: &View, request: &SearchRequest, max_read_bytes: usize) -> Result
             page.keys.push(key());
         }
         ControlFlow::Continue(())
-    })?;
+    })
+    .map_err(log_storage_error)?;
     Ok(page)
 }
 

@@ -10,14 +10,16 @@ use std::time::Duration;
 use prost::Message as _;
 use tonic::Result;
 
-use crate::api::rpc::access::{Authorizer, Call, Caller, guarded_read};
+use crate::api::rpc::access::{Authorizer, Call, Caller, WriteRefusal, guarded_read};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::quota;
 use crate::api::rpc::responses::{KvReader, ListResponse, run_blocking};
+use crate::api::rpc::status::{self, log_storage_error};
 use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
-use crate::api::rpc::{status, validate};
+use crate::api::rpc::validate;
 use crate::cluster::consensus::Consensus;
 use crate::cluster::space::{Deleter, Deleting, NoSpace, StoreLimit};
+use crate::metrics;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -84,7 +86,7 @@ impl KvService {
             Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
         }
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
-        let mut reply = proposal.await?;
+        let mut reply = proposal.await.inspect_err(count_quota_refusal)?;
         self.reader.header.fill(&mut reply.header);
         Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
     }
@@ -145,7 +147,7 @@ impl KvService {
             .watch_deletion(&caller, &deletes, Deleter::MayCompactInTxn)
             .await?;
         let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
-        let mut reply = proposal.await?;
+        let mut reply = proposal.await.inspect_err(count_quota_refusal)?;
         self.reader.header.fill(&mut reply.header);
         let response = ListResponse::measure(reply).await?;
         Ok(self.reader.memory.hold_anyway(response))
@@ -191,7 +193,7 @@ impl KvService {
             .iter()
             .map(|it| (it.key.clone(), it.range_end.clone()));
         let admitting = self.limit.admit_deletion(ranges.collect(), deleter);
-        Ok(Some(Box::pin(admitting).await?))
+        Ok(Some(Box::pin(admitting).await.map_err(log_storage_error)?))
     }
 
     /// Refuses a write that is certain to exceed the quota of a prefix. The state machine would
@@ -199,7 +201,8 @@ impl KvService {
     /// clients.
     async fn check_prefix_quotas(&self, caller: &Caller, write: TxnRequest) -> Result<()> {
         let store = &self.reader.store;
-        if txn::exceeded_quota(store, &write)?.is_none() {
+        let exceeded = txn::exceeded_quota(store, &write).map_err(log_storage_error)?;
+        if exceeded.is_none() {
             return Ok(());
         }
         // This member may not have applied a deletion that has made room. Check again
@@ -207,7 +210,11 @@ impl KvService {
         let read = |write| ready(txn::exceeded_quota(store, &write));
         let (exceeded, _) =
             guarded_read(&self.consensus, &self.authorizer, caller, write, read).await?;
-        exceeded?.map_or(Ok(()), |error| Err(error.into()))
+        let Some(error) = exceeded.map_err(log_storage_error)? else {
+            return Ok(());
+        };
+        metrics::STELE_QUOTA_REFUSALS_TOTAL.inc();
+        Err(error.into())
     }
 
     pub(crate) async fn compact(
@@ -241,6 +248,14 @@ impl KvService {
         }
         self.reader.header.fill(&mut reply.header);
         Ok(reply)
+    }
+}
+
+/// Counts a put or transaction that the state machine has refused for the quota of a prefix. The
+/// machine cannot do that itself, because every member would count the same request.
+fn count_quota_refusal(refusal: &WriteRefusal) {
+    if let Some(CommandError::Quota(_)) = refusal.rejection() {
+        metrics::STELE_QUOTA_REFUSALS_TOTAL.inc();
     }
 }
 

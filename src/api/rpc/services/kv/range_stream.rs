@@ -15,7 +15,7 @@ use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::responses::{
     HoldError, KvReader, ListResponse, MAX_VIEW_WAIT, Reservation, run_blocking, spawn_on, stop_if,
 };
-use crate::api::rpc::status;
+use crate::api::rpc::status::{self, log_storage_error};
 use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::proto::mvccpb::KeyValue;
@@ -43,7 +43,7 @@ pub(crate) async fn start(
         let send = |pipe| send_sorted(whole.message, principal, target_bytes, pipe);
         return Ok(Streaming::new(send).holding(whole.memory));
     }
-    let view = reader.store.view()?;
+    let view = reader.store.view().map_err(log_storage_error)?;
     let cursor = RangeCursor {
         reader,
         store_revision: view.revision(),
@@ -156,7 +156,7 @@ impl RangeCursor {
     }
 
     fn read(&self) -> Result<Chunk> {
-        let found = self.read_bounded()?;
+        let found = self.read_bounded().map_err(log_storage_error)?;
         let is_last =
             !found.more || found.kvs.len() as i64 == self.rest.limit || self.rest.count_only;
         let mut range = RangeResponse {

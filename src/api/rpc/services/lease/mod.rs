@@ -19,6 +19,7 @@ use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::quota;
 use crate::api::rpc::responses::{ListResponse, MemoryBudget, in_turn, run_blocking};
+use crate::api::rpc::status::log_storage_error;
 use crate::api::rpc::timing::RequestKind;
 use crate::cluster::consensus::Consensus;
 use crate::cluster::space::{NoSpace, StoreLimit};
@@ -219,7 +220,7 @@ impl LeaseService {
         // The lessor learns of a revocation after readers have seen the keys disappear.
         let mut revoked = BTreeSet::new();
         for id in self.consensus.changing_leases() {
-            if !table::is_stored(&self.engine, id)? {
+            if !table::is_stored(&self.engine, id).map_err(log_storage_error)? {
                 revoked.insert(id);
             }
         }
@@ -282,7 +283,8 @@ fn check_keys(
     leases: &[i64],
 ) -> Result<()> {
     for &id in leases {
-        let seek = |from: &[u8]| table::next_attached_key(engine, id, from).map_err(Status::from);
+        let seek =
+            |from: &[u8]| table::next_attached_key(engine, id, from).map_err(log_storage_error);
         principal.check(|check| check.key_set(access, seek))?;
     }
     Ok(principal.confirm_unchanged()?)

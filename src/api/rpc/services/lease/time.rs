@@ -11,7 +11,7 @@ use tonic::{Code, Result, Status};
 
 use super::renewal::{confirm_term, leading_term, renew_as_leader};
 use crate::api::rpc::responses::in_turn;
-use crate::api::rpc::status;
+use crate::api::rpc::status::{self, log_storage_error};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::peers::Peers;
 use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
@@ -159,7 +159,7 @@ impl LeaseTimes {
             response.granted_ttl = remaining.granted_ttl_seconds;
             if keys {
                 let engine = self.engine.clone();
-                let read = move || Ok(table::attached_keys(&engine, id)?);
+                let read = move || table::attached_keys(&engine, id).map_err(log_storage_error);
                 let reading = in_turn(&self.key_turns, read);
                 response.keys = reading.await.map_err(LeaderError::Read)?;
             }

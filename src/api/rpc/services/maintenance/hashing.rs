@@ -10,9 +10,10 @@ use tonic::Result;
 
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::responses::in_turn;
+use crate::api::rpc::status::log_storage_error;
 use crate::metrics;
 use crate::proto::etcdserverpb::HashKvResponse;
-use crate::state::mvcc::{Changes, ReadError, Store};
+use crate::state::mvcc::{Changes, Store};
 
 /// Serves both clients and peers. All clones share one permit.
 #[derive(Clone)]
@@ -28,7 +29,7 @@ impl Hashing {
         let store = self.store.clone();
         let hash = move || {
             let _timer = metrics::MVCC_HASH_DURATION_SECONDS.start_timer();
-            Ok(store.hash()?)
+            store.hash().map_err(log_storage_error)
         };
         in_turn(&self.turn, hash).await
     }
@@ -51,8 +52,8 @@ impl Hashing {
         let store = self.store.clone();
         let hash = move || {
             let _timer = metrics::MVCC_HASH_REV_DURATION_SECONDS.start_timer();
-            let changes = store.changes().map_err(ReadError::from)?;
-            Ok(select(changes).hash_kv(revision)?)
+            let changes = store.changes().map_err(log_storage_error)?;
+            select(changes).hash_kv(revision).map_err(log_storage_error)
         };
         let found = in_turn(&self.turn, hash).await?;
         Ok(HashKvResponse {

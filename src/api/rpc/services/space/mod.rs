@@ -13,7 +13,7 @@ use tonic::Result;
 use crate::api::rpc::access::{Authorizer, Call, Caller, ReadRequest, guarded_read};
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::responses::in_turn;
-use crate::api::rpc::status;
+use crate::api::rpc::status::{self, log_storage_error};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::space::{Fill, StoreLimit};
 use crate::proto::space::{
@@ -48,11 +48,14 @@ pub(crate) struct SpaceService {
 impl SpaceService {
     pub(crate) async fn usage(&self, call: Call<UsageRequest>) -> Result<UsageResponse> {
         let (store, prefix) = (&self.store, call.message.prefix.clone());
-        let measure = async |request: UsageRequest| match store.measure_if_quick(&request.prefix)? {
-            Some(response) => Ok(response),
-            None => {
-                self.in_pool(move |store| store.measure(&request.prefix))
-                    .await
+        let measure = async |request: UsageRequest| {
+            let quick = store.measure_if_quick(&request.prefix);
+            match quick.map_err(log_storage_error)? {
+                Some(response) => Ok(response),
+                None => {
+                    self.in_pool(move |store| store.measure(&request.prefix))
+                        .await
+                }
             }
         };
         let mut response = self.read(call, measure).await?;
@@ -138,7 +141,8 @@ impl SpaceService {
         query: impl FnOnce(&Store) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T> {
         let store = self.store.clone();
-        in_turn(&self.turns, move || Ok(query(&store)?)).await
+        let query = move || query(&store).map_err(log_storage_error);
+        in_turn(&self.turns, query).await
     }
 
     async fn read<R: ReadRequest, T, F: Future<Output = Result<T>>>(
