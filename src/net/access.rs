@@ -71,20 +71,20 @@ async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Ne
     let client = request.extensions().get::<Arc<ClientInfo>>();
     let is_tls = client.is_some_and(|client| client.is_tls);
     if !is_tls && !allows(&access.hosts, host_name(&request)) {
-        let text = "This server does not answer to that host name. The names it answers to \
-                    are set with --host-whitelist.";
+        let text = "The request's Host header is not allowed. To allow this host name, add it to \
+                    --host-whitelist.";
         return error(StatusCode::MISDIRECTED_REQUEST, text);
     }
     if is_tls && access.needs_named_origins && is_unnamed_origin(&access.origins, request.headers())
     {
-        let text = "While the console is on, pages of other origins are refused unless --cors \
-                    names them.";
+        let text = "Cross-origin requests are refused while the console is on. To allow this \
+                    origin, add it to --cors.";
         return error(StatusCode::FORBIDDEN, text);
     }
     let origin = allowed_origin(&access.origins, request.headers());
     if is_websocket(request.headers()) && origin.is_none() && is_cross_origin(request.headers()) {
-        let text = "This server takes no WebSockets from pages of that origin. The origins it \
-                    takes them from are set with --cors.";
+        let text = "WebSocket connections from this origin are not allowed. To allow it, add it \
+                    to --cors.";
         return error(StatusCode::FORBIDDEN, text);
     }
     let is_web = is_grpc_web(&request) || asks_for_grpc_web(request.headers());

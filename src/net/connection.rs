@@ -67,9 +67,12 @@ impl<G: GrpcServer> Port<G> {
         if let Some(reason) = exceeded_limit(&*error) {
             limit_log::closed_connection(&client, reason);
         } else if let Some(h2::ConnectionError::DrainTimeout) = error.downcast_ref() {
-            info!(peer, "closed a connection that had calls running");
+            info!(
+                peer,
+                "closed a connection with unfinished calls at shutdown"
+            );
         } else {
-            debug!(peer, error, "a connection broke");
+            debug!(peer, error, "a connection failed");
         }
     }
 
@@ -161,7 +164,7 @@ pub(super) fn exceeded_limit(error: &(dyn Error + 'static)) -> Option<&'static s
     let timed_out = |error: &io::Error| (error.kind() == io::ErrorKind::TimedOut).then_some(UNREAD);
     if let Some(error) = error.downcast_ref::<hyper::Error>() {
         return match error.is_parse_too_large() {
-            true => Some("the request's head is too large"),
+            true => Some("the request's headers are too large"),
             false => timed_out(error.source()?.downcast_ref()?),
         };
     }

@@ -58,7 +58,10 @@ pub enum DialError {
     Http1 { url: Url, source: hyper::Error },
     #[error("cannot connect to {0}: timed out")]
     TimedOut(Url),
-    #[error("{0} needs certificates: no certificate authority is configured for dialing")]
+    #[error(
+        "cannot connect to {0}: it needs TLS, but no trusted CA is configured for outgoing \
+         connections"
+    )]
     NoTls(Url),
 }
 
@@ -135,7 +138,7 @@ impl Dialer {
         tokio::spawn(async move {
             // Logging is enough, because any request in flight also fails with an error.
             if let Err(error) = connection.await {
-                debug!(%error, "an outgoing connection broke");
+                debug!(%error, "an outgoing connection failed");
             }
         });
         let host = HeaderValue::from_str(authority(url).as_str()).expect("an authority is ASCII");
@@ -228,7 +231,7 @@ async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
     let Some(local) = local else {
         return TcpStream::connect((host, port)).await;
     };
-    let text = format!("{host} has no address of the kind of {local}");
+    let text = format!("{host} has no address of the same IP version as the local address {local}");
     let mut failure = io::Error::new(io::ErrorKind::AddrNotAvailable, text);
     let remotes = lookup_host((host, port)).await?;
     for remote in remotes.filter(|remote| remote.is_ipv4() == local.is_ipv4()) {

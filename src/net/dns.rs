@@ -145,7 +145,7 @@ async fn ask_server(server: SocketAddr, id: u16, query: &[u8]) -> Result<Vec<Dns
     if let Some(records) = read(&by_datagram(server, id, query).await?, id)? {
         return Ok(records);
     }
-    Ok(read(&by_stream(server, query).await?, id)?.ok_or("the answer has no end")?)
+    Ok(read(&by_stream(server, query).await?, id)?.ok_or("the DNS response is truncated")?)
 }
 
 async fn by_datagram(server: SocketAddr, id: u16, query: &[u8]) -> io::Result<Vec<u8>> {
@@ -186,13 +186,13 @@ fn read(answer: &[u8], id: u16) -> Result<Option<Vec<DnsRecord>>, BoxError> {
     }
     let packet = Packet::parse(answer)?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
-        return Err("the answer is to another question".into());
+        return Err("the DNS response does not match the query".into());
     }
     let records = packet.answers.iter().map(|record| record.rdata.clone());
     match packet.rcode() {
         RCODE::NoError => Ok(Some(records.map(RData::into_owned).collect())),
         RCODE::NameError => Ok(Some(Vec::new())),
-        code => Err(format!("the server answers {code:?}").into()),
+        code => Err(format!("the DNS server returned {code:?}").into()),
     }
 }
 

@@ -158,8 +158,10 @@ async fn accept_all<G: GrpcServer>(
             let free_slots = std::iter::from_fn(|| slots.try_take());
             std::iter::zip(backlog, free_slots).for_each(|(stream, slot)| spawn(stream, slot));
         }
-        Err(error) => warn!(url = %port.url, %error, "connections that were just made are lost"),
+        Err(error) => {
+            warn!(url = %port.url, %error, "failed to accept the pending connections at shutdown");
+        }
     }
-    debug!(url = %port.url, "no more connections are accepted");
+    debug!(url = %port.url, "stopped accepting connections");
     connections.drain().await;
 }

@@ -67,7 +67,7 @@ impl Accepted {
         tune(&stream);
         if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)
         {
-            debug!(%error, "cannot tune a connection");
+            debug!(%error, "failed to set the socket options of a connection");
         }
         Accepted::Tcp(stream, remote)
     }
@@ -188,7 +188,7 @@ pub(super) fn tune(stream: &TcpStream) {
         .and_then(|()| socket.set_tcp_keepalive(&keepalive))
         .and_then(|()| socket.set_tcp_user_timeout(Some(UNREAD_LIMIT)));
     if let Err(error) = tuned {
-        debug!(%error, "cannot tune a connection");
+        debug!(%error, "failed to set the socket options of a connection");
     }
 }
 
@@ -200,7 +200,7 @@ impl SocketOptions {
             Ok(ip) if ip.is_unspecified() && owns_port => {
                 listen(Ipv6Addr::UNSPECIFIED.into(), true).or_else(|error| {
                     let (listener, address) = (listen(ip, false)?, SocketAddr::new(ip, port));
-                    info!(%address, %error, "listening on one IP version only");
+                    info!(%address, %error, "cannot listen on both IPv4 and IPv6");
                     Ok(listener)
                 })
             }

@@ -45,7 +45,7 @@ pub enum UrlError {
     NoPort(String),
     #[error("URL must not contain a path: {0}")]
     Path(String),
-    #[error("URL names no socket file: {0}")]
+    #[error("URL has no socket path: {0}")]
     NoFile(String),
     #[error("URL to listen on must have an IP address or localhost as its host: {0}")]
     NotBindable(String),

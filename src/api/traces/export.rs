@@ -51,7 +51,7 @@ pub(super) async fn run(
         if reported_at.is_none_or(|at| at.elapsed() > REPORT_INTERVAL) {
             reported_at = Some(Instant::now());
             let dropped = dropped.load(Ordering::Relaxed);
-            warn!(%error, dropped, "traces cannot be exported");
+            warn!(%error, dropped, "failed to export traces");
         }
     }
 }
@@ -88,7 +88,7 @@ pub(super) async fn export(
     timeout(limit, Grpc::new(link.clone()).unary(request, path, codec))
         .await
         .map_err(|_| format!("the collector did not answer within {limit:?}"))?
-        .map_err(|status| format!("the collector refuses: {status}"))?;
+        .map_err(|status| format!("the collector returned an error: {status}"))?;
     *kept = Some(link);
     Ok(())
 }

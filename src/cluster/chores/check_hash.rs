@@ -98,7 +98,10 @@ pub async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
                     raise(&consensus, &subject.published, member_id).await;
                 }
             }
-            Err(reason) => tracing::warn!(reason, "the members' data were not compared"),
+            Err(reason) => tracing::warn!(
+                reason,
+                "the corruption check failed to compare the members' hashes"
+            ),
         }
     }
 }
@@ -118,7 +121,7 @@ pub async fn check_first(subject: &Subject, limit: Duration) -> Result<(), Misma
         }
     };
     if tokio::time::timeout(limit, reach).await.is_err() {
-        tracing::warn!("not all members can be reached for the comparison of data");
+        tracing::warn!("the initial corruption check cannot reach all members");
     }
     let own = own_hash(&subject.store).await?;
     let (answers, own) = (ask_others(subject, own).await, own.answer);
@@ -133,7 +136,7 @@ pub async fn check_first(subject: &Subject, limit: Duration) -> Result<(), Misma
     tracing::info!(
         members = others.len(),
         answered = answers.len(),
-        "the data agree with those of the members that have answered"
+        "the initial corruption check passed for the members that answered"
     );
     Ok(())
 }
@@ -238,9 +241,13 @@ pub(super) async fn ask_others(subject: &Subject, own: OwnHash) -> BTreeMap<u64,
                 answers.insert(id, answer);
             }
             Ok(Err(status)) => {
-                tracing::warn!(member, reason = status.message(), "a member gave no hash");
+                tracing::warn!(
+                    member,
+                    reason = status.message(),
+                    "failed to get a member's hash"
+                );
             }
-            Err(_) => tracing::warn!(member, "a member gave no hash in time"),
+            Err(_) => tracing::warn!(member, "timed out waiting for a member's hash"),
         }
     }
     answers
@@ -256,7 +263,10 @@ async fn raise(consensus: &Consensus, published: &Published, member_id: u64) {
         return;
     }
     let member = format_args!("{member_id:x}").to_string();
-    tracing::error!(member, "the member's data differ from those of the others");
+    tracing::error!(
+        member,
+        "data inconsistency: the member's hash differs from the other members' hashes"
+    );
     let request = AlarmRequest {
         action: AlarmAction::Activate as i32,
         member_id,
@@ -264,7 +274,7 @@ async fn raise(consensus: &Consensus, published: &Published, member_id: u64) {
     };
     match consensus.propose_first(request).await {
         Ok(_) | Err(ProposeError::Stopped) => {}
-        Err(error) => tracing::warn!(%error, "the alarm was not raised, will retry"),
+        Err(error) => tracing::warn!(%error, "failed to raise the alarm CORRUPT, will retry"),
     }
 }
 

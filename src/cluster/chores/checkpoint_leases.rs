@@ -50,7 +50,7 @@ pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
                 Err(ProposeError::Stopped) => return,
                 // The lessor reports these leases again when their next checkpoint is due.
                 Err(error) => {
-                    tracing::warn!(%error, "remaining times of leases were not recorded");
+                    tracing::warn!(%error, "failed to checkpoint the remaining TTLs of leases");
                     break;
                 }
             }

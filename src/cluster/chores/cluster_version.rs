@@ -48,7 +48,9 @@ pub async fn run(consensus: Consensus, peers: Peers, published: Arc<Published>) 
                 proposed_in = status.term;
                 tracing::info!(to = version.text(), "updated cluster version");
             }
-            Err(error) => tracing::warn!(%error, "the cluster version was not updated, will retry"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to update the cluster version, will retry");
+            }
         }
     }
 }

@@ -104,7 +104,9 @@ pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
             (Verdict::OtherDiffers(id), _) => {
                 error!(
                     member = format!("{id:x}"),
-                    revision, "the member's data differ from those of the others"
+                    revision,
+                    "data inconsistency: the member's hash differs from the other members' \
+                         hashes"
                 );
                 pause = rest.max(LONG_PAUSE);
             }
@@ -124,7 +126,7 @@ async fn compare(subject: &Subject) -> (i64, Verdict) {
     let own = match own_hash(&subject.store).await {
         Ok(found) => found,
         Err(error) => {
-            warn!(%error, "the keys were not compared with etcd's");
+            warn!(%error, "failed to hash the keys for the comparison with etcd");
             return (0, Verdict::Unknown);
         }
     };

@@ -79,7 +79,7 @@ async fn revoke(consensus: &Consensus, term: u64, ids: &[i64]) -> std::ops::Cont
             )) => {}
             Err(ProposeError::Stopped) => return std::ops::ControlFlow::Break(()),
             Err(error) => {
-                tracing::warn!(lease = id, %error, "an expired lease was not revoked, will retry");
+                tracing::warn!(lease = id, %error, "failed to revoke an expired lease, will retry");
             }
         }
     }

@@ -34,7 +34,7 @@ pub async fn run<Promoting>(
             if promote(id).await {
                 tracing::info!(
                     member_id = format!("{id:x}"),
-                    "a learner has become a voter"
+                    "promoted a learner to a voting member"
                 );
                 break;
             }

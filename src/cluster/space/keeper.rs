@@ -208,7 +208,10 @@ impl SpaceKeeper {
         };
         let error = error.to_string();
         if error != self.last_error {
-            warn!(error, "cannot measure the store or fit it to its disk");
+            warn!(
+                error,
+                "failed to measure the store's disk usage, or to adapt the store to the free space"
+            );
             self.last_error = error;
         }
         None

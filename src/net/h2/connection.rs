@@ -32,7 +32,7 @@ const PARTING_LIMIT: Duration = Duration::from_secs(1);
 pub enum ConnectionError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the client broke a rule of HTTP/2: {0}")]
+    #[error("HTTP/2 protocol error by the client: {0}")]
     Violation(#[from] Violation),
     #[error("the client did not answer a ping")]
     PingTimeout,

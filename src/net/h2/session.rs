@@ -334,7 +334,9 @@ impl<S: Service> Session<S> {
                 Some(_) if is_trailers => self.calls.receive(id, &[], 0, true),
                 Some(_) => Err(ErrorCode::Protocol),
                 None if self.calls.was_reset(id) => Err(ErrorCode::StreamClosed),
-                None => return Err(ErrorCode::Protocol.because("stream ids must be odd and rise")),
+                None => {
+                    return Err(ErrorCode::Protocol.because("stream ids must be odd and increase"));
+                }
             }
         };
         self.reset_on_error(id, result);

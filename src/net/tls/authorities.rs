@@ -122,14 +122,13 @@ fn explain(
             NotValidYetContext { time, not_before }.into()
         }
         webpki::Error::RequiredEkuNotFoundContext(_) => reject(format!(
-            "is not for {purpose}: its extended key usage, or that of an intermediate, lacks {}",
+            "is not valid for {purpose}: its extended key usage, or that of an intermediate CA, \
+             lacks {}",
             purpose.usage_name()
         )),
         webpki::Error::UnknownIssuer => cause.unwrap_or(UnknownIssuer.into()),
-        _ => cause.unwrap_or_else(|| {
-            reject(format!(
-                "has no valid chain to a trusted authority: {fault}"
-            ))
-        }),
+        _ => {
+            cause.unwrap_or_else(|| reject(format!("has no valid chain to a trusted CA: {fault}")))
+        }
     }
 }

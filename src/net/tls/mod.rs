@@ -100,17 +100,17 @@ pub enum TlsError {
     },
     #[error("no certificate in {}", .0.display())]
     NoCertificate(PathBuf),
-    #[error("bad certificate authority in {}: {source}", path.display())]
+    #[error("invalid CA certificate in {}: {source}", path.display())]
     Authority {
         path: PathBuf,
         source: rustls::Error,
     },
-    #[error("no list of revoked certificates in {}: {problem}", path.display())]
+    #[error("no valid certificate revocation list (CRL) in {}: {problem}", path.display())]
     RevocationList { path: PathBuf, problem: String },
     #[error("cannot use the key in {}: {problem}", path.display())]
     Key { path: PathBuf, problem: String },
     #[error(
-        "the key in {} is not that of the certificate in {}",
+        "the private key in {} does not match the certificate in {}",
         key_file.display(),
         cert_file.display()
     )]
@@ -119,9 +119,12 @@ pub enum TlsError {
         key_file: PathBuf,
     },
     /// Never returned. It remains for code that names it.
-    #[error("cannot check certificates: {0}")]
+    #[error("cannot set up certificate verification: {0}")]
     Verifier(#[from] VerifierBuilderError),
-    #[error("none of the cipher suites of --cipher-suites can be offered")]
+    #[error(
+        "none of the cipher suites in --cipher-suites is supported; list at least one ECDHE suite \
+         with GCM or ChaCha20"
+    )]
     NoCipherSuite,
     #[error(transparent)]
     Refused(Rejection),

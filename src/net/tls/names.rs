@@ -37,7 +37,7 @@ pub(super) fn check(
     if has_name && (hosts.is_empty() || hosts.iter().any(has_host)) {
         return Ok(());
     }
-    Err(Rejection::of(&certificate, "has none of the allowed names").into())
+    Err(Rejection::of(&certificate, "has no allowed common name (CN) or host name").into())
 }
 
 /// The common name of a certificate. If there are several, the last one counts, as in Go.

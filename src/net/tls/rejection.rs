@@ -108,16 +108,14 @@ pub(super) fn is_authority(certificate: &Certificate) -> bool {
 fn role_problem(certificate: &Certificate, is_leaf: bool) -> Option<&'static str> {
     Some(match (is_leaf, is_authority(certificate)) {
         (true, true) => {
-            "is that of a certificate authority (CA:TRUE), which can be nobody's own unless it \
-             is trusted itself"
+            "is a CA certificate (CA:TRUE); it can be used as a leaf certificate only if it is in \
+             the trusted CA file"
         }
         (false, _) if certificate.tbs_certificate.version != Version::V3 => {
-            "is of X.509 version 1 and stands between another and its authority; only \
-             one that an authority that is trusted has signed itself may be"
+            "is of X.509 version 1, so it cannot be an intermediate CA; reissue it as version 3 \
+             with CA:TRUE"
         }
-        (false, false) => {
-            "has signed another without being that of a certificate authority (CA:TRUE)"
-        }
+        (false, false) => "has signed another certificate, but is not a CA certificate (CA:TRUE)",
         _ => return None,
     })
 }
@@ -144,7 +142,7 @@ fn signature_problem(algorithm: &AlgorithmIdentifierOwned) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "is signed over {hash}, which can be forged; sign it with SHA-256"
+        "is signed with {hash}, which is not secure; sign it with SHA-256"
     ))
 }
 

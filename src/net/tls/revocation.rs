@@ -60,7 +60,7 @@ fn parse(bytes: &[u8]) -> Result<RevocationLists, String> {
         lists.push(list(&section).map_err(|problem| format!("as PEM: {problem}"))?);
     }
     if lists.is_empty() {
-        return Err(format!("as PEM: no section X509 CRL; as DER: {not_der}"));
+        return Err(format!("as PEM: no X509 CRL section; as DER: {not_der}"));
     }
     Ok(RevocationLists(lists))
 }

@@ -32,7 +32,7 @@ pub struct SelfMade {
 pub enum SelfMadeError {
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot generate a self-signed certificate: {0}")]
     Make(#[from] rcgen::Error),
 }
 
@@ -71,7 +71,8 @@ impl SelfMade {
         warn!(
             file = %cert_file.display(),
             years = self.validity_years,
-            "made a certificate; it is not renewed, and nobody else vouches for it"
+            "generated a self-signed certificate; no CA has signed it, and it is not renewed \
+             automatically"
         );
         Ok(())
     }

@@ -49,7 +49,7 @@ impl Terms {
     /// Checks a certificate that the other side presents as its own.
     pub(super) fn check_use(&self, purpose: Purpose, now: UnixTime) -> Result<(), Rejection> {
         self.use_problem(purpose, now).map_or(Ok(()), |problem| {
-            Err(self.rejection(&format!("is not for {purpose}: {problem}")))
+            Err(self.rejection(&format!("is not valid for {purpose}: {problem}")))
         })
     }
 
@@ -61,7 +61,7 @@ impl Terms {
         below: usize,
     ) -> Result<(), Rejection> {
         let problem = if !self.is_authority {
-            Some("it is not that of a certificate authority (CA:TRUE)".to_owned())
+            Some("it is not a CA certificate (CA:TRUE)".to_owned())
         } else if !self.has_cert_sign {
             Some("its key usage lacks keyCertSign".to_owned())
         } else if let Some(max) = self.max_intermediates.filter(|max| *max < below as u64) {

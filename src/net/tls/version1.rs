@@ -68,9 +68,12 @@ pub(super) fn verify(
             let rejection = if let Err(rejection) = terms.check_signing(purpose, now, below) {
                 rejection
             } else if terms.has_name_constraints {
-                terms.rejection("has name constraints, so it may not sign for X.509 version 1")
+                terms.rejection(
+                    "has name constraints, so it may not sign certificates of X.509 version 1",
+                )
             } else if !has_signed(issuer, &certificate, algorithms) {
-                let problem = "has a signature that is not its authority's, or of an unknown kind";
+                let problem = "has a signature that does not match its CA, or that uses an \
+                               unsupported algorithm";
                 Rejection::of(&certificate, problem)
             } else if *is_listed {
                 return Ok(());

@@ -105,7 +105,7 @@ impl Drop for AuditEntry {
         line.ts = timestamp();
         match serde_json::to_string(line) {
             Ok(line) => self.auditor.log.write(line),
-            Err(error) => tracing::error!(%error, "a line of the audit log cannot be made"),
+            Err(error) => tracing::error!(%error, "failed to encode a line of the audit log"),
         }
     }
 }

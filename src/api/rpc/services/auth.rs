@@ -195,7 +195,7 @@ impl AuthService {
             if verified.is_none() || verified != hash {
                 let compared = hash.clone().map(Vec::from);
                 if !self.passwords.verify(password.clone(), compared).await? {
-                    tracing::info!(user = name, "refused a login");
+                    tracing::info!(user = name, "authentication failed");
                     return Err(status::AUTH_FAILED.into());
                 }
                 verified = hash;

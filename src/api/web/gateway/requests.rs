@@ -49,7 +49,7 @@ pub(super) async fn to_grpc(
             tokio::task::yield_now().await;
         }
         // As in etcd, an invalid message ends the request stream but not the call.
-        let log = |status| debug!(%status, "an invalid request ends a stream of requests");
+        let log = |status| debug!(%status, "closed a request stream after an invalid request");
         let message = reader.next_message().await.map_err(log).ok()??;
         Some((message, (reader, count + 1)))
     });

@@ -115,7 +115,7 @@ async fn receive(
                 _ = requests.send(message.into_data()).await;
             }
             Ok(Some(Err(error))) => {
-                debug!(%error, "a WebSocket broke");
+                debug!(%error, "a WebSocket connection failed");
                 return close_code::PROTOCOL;
             }
         }

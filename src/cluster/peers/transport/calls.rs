@@ -125,7 +125,7 @@ impl Peers {
     pub async fn applied_index(&self, member: u64) -> Result<u64, Status> {
         let Callee::Stele(link) = self.callee(member)? else {
             return Err(Status::unimplemented(
-                "etcd does not tell its peers its applied index",
+                "etcd does not report its applied index to peers",
             ));
         };
         Ok(answered(client(link).progress(ProgressRequest {}).await)?.applied_index)
@@ -240,5 +240,5 @@ fn answered<T>(response: Result<Response<T>, Status>) -> Result<T, Status> {
 }
 
 fn no_member(id: u64) -> Status {
-    Status::unavailable(format!("member {id:x} is not known"))
+    Status::unavailable(format!("unknown member {id:x}"))
 }

@@ -76,11 +76,11 @@ pub(super) async fn take_all(
     loop {
         let frame = match frames.message().await {
             Ok(Some(frame)) => frame,
-            Ok(None) => return Status::unavailable("the other side has ended the call"),
+            Ok(None) => return Status::unavailable("the peer closed the stream"),
             Err(status) => return status,
         };
         let Some(group) = group.upgrade() else {
-            return Status::unavailable("this member stops");
+            return Status::unavailable("the member is stopping");
         };
         let delivery = delivery.get_or_insert_with(|| Delivery::new(&group, from));
         if let Err(status) = delivery.take(&group, frame) {
@@ -98,7 +98,7 @@ impl PeerGroup {
             .any(|kind| message.msg_type == kind.value());
         if message.to != to || (message.from != from && !is_forwarded) {
             return Err(Status::invalid_argument(format!(
-                "a message from {:x} to {:x} in a call between {from:x} and {to:x}",
+                "unexpected raft message from {:x} to {:x} on the stream from {from:x} to {to:x}",
                 message.from, message.to
             )));
         }
@@ -106,7 +106,7 @@ impl PeerGroup {
             // The original sender may have been removed since it sent the message.
             debug!(
                 from = message.from,
-                "a message of a member that is not known was passed on"
+                "dropped a forwarded raft message from an unknown member"
             );
             return Ok(());
         }
@@ -114,7 +114,7 @@ impl PeerGroup {
         let message = message.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if message.msg_type == MessageType::MsgSnapshot {
             return Err(Status::invalid_argument(
-                "a snapshot comes with the state it speaks of",
+                "a raft snapshot cannot be sent as an ordinary message; it must come with its data",
             ));
         }
         // If the inbox is full, the message is dropped. Raft tolerates lost messages.

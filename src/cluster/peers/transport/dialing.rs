@@ -147,7 +147,7 @@ impl Dialing {
                 let session = session.open().await?;
                 if let Disconnect::Failed(reason) = ended {
                     let member = format!("{:x}", self.remote.id);
-                    info!(member, %url, reason, "HTTP/2 does not reach a member that runs stele; using HTTP/1.1");
+                    info!(member, %url, reason, "no HTTP/2 to a stele peer; using HTTP/1.1");
                 }
                 Ok(PeerConnection::Etcd(session))
             }
@@ -221,7 +221,7 @@ impl Dialing {
             Disconnect::TooOld => self.delay = REFUSED_PAUSE,
             Disconnect::Failed(reason) if self.last_error == reason => {}
             Disconnect::Failed(reason) => {
-                warn!(member, %url, error = reason, "cannot talk to a member");
+                warn!(member, %url, error = reason, "failed to connect to a member");
                 self.last_error = reason;
             }
             Disconnect::Removed => {
@@ -272,7 +272,7 @@ impl Dialing {
         };
         let began = Instant::now();
         let answer = tokio::time::timeout(limit, asking).await;
-        let unix_nanos = answer.map_err(|_| Status::deadline_exceeded("no answer to a ping"))??;
+        let unix_nanos = answer.map_err(|_| Status::deadline_exceeded("a ping timed out"))??;
         let spent = began.elapsed();
         self.remote.set_round_trip(spent);
         let theirs = Duration::from_nanos(unix_nanos.try_into().unwrap_or(0));
@@ -282,7 +282,11 @@ impl Dialing {
         let difference = ours.abs_diff(theirs);
         if difference > MAX_CLOCK_DIFFERENCE + spent {
             let member = format!("{:x}", self.remote.id);
-            warn!(member, ?difference, "the clocks of two members differ");
+            warn!(
+                member,
+                ?difference,
+                "high clock drift between this member and a peer; synchronize their clocks"
+            );
         }
         debug!(member = self.remote.id, ?spent, "pinged a member");
         Ok(())
@@ -292,7 +296,7 @@ impl Dialing {
 /// Drives a connection and reports why it ended.
 pub(super) async fn drive(connection: &mut LinkDriver) -> Disconnect {
     Disconnect::Failed(match connection.await {
-        Ok(()) => "the other side has closed the connection".to_owned(),
+        Ok(()) => "the peer closed the connection".to_owned(),
         Err(error) => match std::error::Error::source(&error) {
             Some(source) => format!("{error}: {source}"),
             None => error.to_string(),

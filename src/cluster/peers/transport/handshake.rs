@@ -50,13 +50,19 @@ pub(super) struct CallingPeer {
 /// Why a call is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum HandshakeRefusal {
-    #[error("the call has no readable {0}: only members may call")]
+    #[error("the call has no valid {0}; the peer port accepts calls only from members")]
     NoHandshake(&'static str),
-    #[error("the caller speaks version {0} of the peer protocol, this member {VERSION}")]
+    #[error(
+        "peer protocol version mismatch: the caller uses version {0}, and this member uses \
+         {VERSION}"
+    )]
     Version(u32),
-    #[error("the caller is of cluster {theirs:x}, this member of cluster {ours:x}")]
+    #[error(
+        "cluster ID mismatch: the caller is in cluster {theirs:x}, and this member is in cluster \
+         {ours:x}"
+    )]
     Cluster { theirs: u64, ours: u64 },
-    #[error("the call is for member {theirs:x}, this is member {ours:x}")]
+    #[error("member ID mismatch: the call is for member {theirs:x}, but this is member {ours:x}")]
     Receiver { theirs: u64, ours: u64 },
     #[error("member {0:x} has been removed from the cluster")]
     Removed(u64),

@@ -159,9 +159,9 @@ fn pieces(message: &RaftMessage) -> Vec<RaftFrame> {
 /// Why a message could not be reassembled.
 #[derive(Debug, Error)]
 pub(super) enum BadPieces {
-    #[error("a message of {0} bytes, more than any member sends")]
+    #[error("a raft message of {0} bytes exceeds the limit of {MAX_MESSAGE_BYTES} bytes")]
     TooLarge(u64),
-    #[error("pieces of different messages")]
+    #[error("the pieces of a split raft message do not fit together")]
     Mixed,
     #[error(transparent)]
     Decode(#[from] prost::DecodeError),

@@ -177,7 +177,7 @@ impl Transport for PeerTransport {
             match self.group.remotes.read().known.get(&to) {
                 Some(remote) => remote.send(message),
                 // The peer was just removed, or is not known yet.
-                None => debug!(to, "a message to nobody"),
+                None => debug!(to, "dropped a raft message to an unknown member"),
             }
         }
     }
@@ -239,7 +239,7 @@ impl PeerGroup {
         if is_full || remotes.known.contains_key(&id) || remotes.removed.contains(&id) {
             return;
         }
-        debug!(id, "a member has called that is not known yet");
+        debug!(id, "accepted a call from a member that is not known yet");
         let remote = sending::start(self, id, parse_urls(id, urls));
         remotes.known.insert(id, remote);
         remotes.unlisted.insert(id);
@@ -258,7 +258,7 @@ fn parse_urls(id: u64, urls: &[String]) -> Vec<Url> {
     for text in urls {
         match text.parse() {
             Ok(url) => readable.push(url),
-            Err(error) => warn!(member = format!("{id:x}"), %error, "a member's URL is no good"),
+            Err(error) => warn!(member = format!("{id:x}"), %error, "ignored an invalid peer URL"),
         }
     }
     readable

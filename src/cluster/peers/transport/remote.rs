@@ -232,7 +232,8 @@ impl Remote {
         local: &LocalMember,
     ) -> Result<PeerClient<PeerLink>, Status> {
         let urls = self.urls.borrow().clone();
-        let mut failure = Status::unavailable(format!("no URL of member {:x}", self.id));
+        let mut failure =
+            Status::unavailable(format!("member {:x} has no valid peer URL", self.id));
         for url in urls {
             let headers = handshake::headers(&local.settings, self.id);
             match local.dialer.dial(&url, headers).await {

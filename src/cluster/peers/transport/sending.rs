@@ -136,7 +136,7 @@ async fn send_lane(
                 remote.metrics.sent_bytes.inc_by(bytes);
             }
         }
-        Status::cancelled("the peer is closed")
+        Status::cancelled("this member has stopped sending to the peer")
     };
     let call = async {
         let client = PeerClient::new(link.clone());

@@ -173,10 +173,10 @@ impl PeerService {
         loop {
             let frame = tokio::select! {
                 frame = frames.message() => frame,
-                () = closing.cancelled() => return Status::unavailable("this member stops"),
+                () = closing.cancelled() => return Status::unavailable("the member is stopping"),
             };
             let taken = match frame {
-                Ok(None) => return Status::cancelled("the caller has ended the call"),
+                Ok(None) => return Status::cancelled("the caller closed the stream"),
                 // The caller may have been removed since the handshake.
                 Ok(Some(frame)) => self
                     .check_removed(from)

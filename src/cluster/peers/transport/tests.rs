@@ -372,8 +372,9 @@ async fn a_restarted_member_is_dialed_again() {
 #[tokio::test]
 async fn another_cluster_and_another_member_are_refused() {
     let two = start(2);
-    let other_cluster = "the caller is of cluster c2, this member of cluster c1";
-    let other_member = "the call is for member 3, this is member 2";
+    let other_cluster =
+        "cluster ID mismatch: the caller is in cluster c2, and this member is in cluster c1";
+    let other_member = "member ID mismatch: the call is for member 3, but this is member 2";
     for (cluster_id, to, reason) in [(0xc2, 2, other_cluster), (CLUSTER, 3, other_member)] {
         let mut settings = settings(1);
         settings.cluster_id = cluster_id;
@@ -500,7 +501,7 @@ async fn etcds_requests_get_etcds_answers() {
             "POST /raft",
             from_one,
             &misdirected,
-            "400 a message from 1 to 3 in a call between 1 and 2",
+            "400 unexpected raft message from 1 to 3 on the stream from 1 to 2",
         ),
         ("POST /raft", from_one, &heartbeat, "204 "),
         ("POST /leases", "", &[8, 64], "200 \x10@\x18A"),

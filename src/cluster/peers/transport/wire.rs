@@ -14,13 +14,13 @@ use crate::proto::peer::{
 /// Why a raft message is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum InvalidMessage {
-    #[error("a message of kind {0}, which members do not send")]
+    #[error("unexpected raft message type {0}")]
     Kind(i32),
-    #[error("an entry of kind {0}")]
+    #[error("unknown raft entry type {0}")]
     EntryKind(i32),
-    #[error("entries that do not follow each other at index {0}")]
+    #[error("the raft entries are not consecutive at index {0}")]
     Gap(u64),
-    #[error("a message without the entry it is about")]
+    #[error("the raft proposal or read index request has no entry")]
     NoEntry,
 }
 

@@ -17,7 +17,8 @@ async fn certificates_of_version_1_are_accepted_from_their_authority() {
     }
     settings.client_auth.as_mut().unwrap().allowed_common_names = vec!["version-1-p256".into()];
     server.admit(&settings, &p256).await.unwrap();
-    let reason = r#"the certificate of "CN=version-1-rsa" has none of the allowed names"#;
+    let reason =
+        r#"the certificate of "CN=version-1-rsa" has no allowed common name (CN) or host name"#;
     assert_eq!(server.admit(&settings, &rsa).await.unwrap_err(), reason);
 }
 
@@ -31,12 +32,12 @@ async fn certificates_of_version_1_are_refused_otherwise() {
     let forged = CertifiedKey::new(vec![forged.into()], good.key.clone());
     let mut below = stored("below-version-1");
     below.cert.push(certificate_of("version-1-rsa"));
-    let between = r#""CN=version-1-rsa" is of X.509 version 1 and stands between"#;
+    let between = r#""CN=version-1-rsa" is of X.509 version 1, so it cannot be an intermediate"#;
     for (ca_file, client, reason) in [
         (data("ca-of-servers.pem"), &good, "may not sign for clients"),
         (server.file("ca.pem"), &good, "UnknownIssuer"),
         (data("ca.pem"), &expired, "Expired"),
-        (data("ca.pem"), &forged, "that is not its authority's"),
+        (data("ca.pem"), &forged, "that does not match its CA"),
         (data("ca.pem"), &below, between),
     ] {
         let settings = server.settings_with(|auth| auth.ca_file = ca_file);
@@ -76,7 +77,7 @@ async fn a_ca_certificate_is_accepted_only_from_the_ca_file() {
     let client = |of: &Authority| own(vec![of.issuer.der().clone()], of.issuer.key());
     ca.admit(&ca.settings(), &client(&ca)).await.unwrap();
     let stranger = ca.admit(&ca.settings(), &client(&Authority::new())).await;
-    assert_fails(stranger, "certificate authority (CA:TRUE)");
+    assert_fails(stranger, "CA certificate (CA:TRUE)");
 }
 
 #[tokio::test]

@@ -210,11 +210,11 @@ async fn a_client_of_version_1_may_present_intermediates() {
             &[lower.der(), middle.der(), upper.der()],
             "allows 2",
         ),
-        (&forged, &[upper.der()], "not its authority's"),
+        (&forged, &[upper.der()], "does not match its CA"),
         (
             &forged,
             &[forged.der(), impostor.der()],
-            "not its authority's",
+            "does not match its CA",
         ),
     ];
     for (issuer, intermediates, problem) in cases {

@@ -212,7 +212,7 @@ async fn clients_must_show_a_certificate_of_the_authority() {
     assert!(ask(&ca.client(None), address).await.is_err());
     assert!(ask(&ca.client(Some(&anybody)), address).await.is_ok());
     let named = ca.settings_with(|auth| auth.allowed_hostnames.push("admin.example".into()));
-    assert_fails(ca.admit(&named, &anybody).await, "none of the allowed");
+    assert_fails(ca.admit(&named, &anybody).await, "no allowed common name");
     ca.admit(&named, &admin).await.unwrap();
 }
 
@@ -263,7 +263,7 @@ fn bad_files_fail_the_start() {
     assert_fails(settings.check(), "no certificate in ");
     let other = KeyPair::generate().unwrap().serialize_pem();
     std::fs::write(&settings.key_file, other).unwrap();
-    let mismatch = "server.key is not that of the certificate";
+    let mismatch = "server.key does not match the certificate";
     assert_fails(settings.check(), mismatch);
     std::fs::remove_file(&settings.key_file).unwrap();
     assert_fails(settings.check(), "server.key: ");

@@ -78,7 +78,10 @@ fn an_invalid_list_fails_the_start() {
     ];
     for bytes in bad {
         let file = authority.file("crl.file");
-        let reason = format!("no list of revoked certificates in {}", file.display());
+        let reason = format!(
+            "no valid certificate revocation list (CRL) in {}",
+            file.display()
+        );
         assert_fails(authority.with_list(bytes).check(), &reason);
     }
 }

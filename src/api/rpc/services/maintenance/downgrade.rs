@@ -41,8 +41,8 @@ impl MaintenanceService {
             if let Some(target) = target {
                 tracing::warn!(
                     "target-version" = target.text(),
-                    "a downgrade is enabled, but the cluster version falls only once a member runs \
-                     etcd; see `stele convert --to-etcd`"
+                    "downgrade enabled; the cluster version is lowered only after a member runs \
+                     etcd (see `stele convert --to-etcd`)"
                 );
             }
         }

@@ -100,24 +100,27 @@ impl Snapshots {
         };
         let changes = self.store.changes().map_err(SaveError::from);
         let sent = changes.and_then(|changes| {
-            info!(revision = changes.revision(), "sending a snapshot");
+            info!(
+                revision = changes.revision(),
+                "sending a snapshot to a client"
+            );
             snapshot::stream_with_version(&changes, go_on, send_piece)
         });
         let seconds = timer.stop_and_record();
         match sent {
             Ok(()) => {
-                info!(seconds, "the snapshot is sent");
+                info!(seconds, "sent a snapshot to a client");
                 Ok(())
             }
             Err(SaveError::GivenUp) => {
-                info!(seconds, "the snapshot was given up");
+                info!(seconds, "cancelled a snapshot for a client");
                 Err(match is_cancelled() {
                     true => status::STOPPED.into(),
                     false => status::SNAPSHOT_TOO_SLOW.into(),
                 })
             }
             Err(error) => {
-                warn!(%error, "the snapshot has failed");
+                warn!(%error, "failed to send a snapshot to a client");
                 Err(Status::internal(error.to_string()))
             }
         }

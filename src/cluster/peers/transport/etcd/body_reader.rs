@@ -32,7 +32,7 @@ impl BodyReader {
         while let Some(chunk) = self.chunk().await? {
             if all.len() + chunk.len() > limit_bytes {
                 return Err(Status::out_of_range(format!(
-                    "a body of more than {limit_bytes} bytes"
+                    "the body exceeds the limit of {limit_bytes} bytes"
                 )));
             }
             all.extend_from_slice(&chunk);
@@ -47,7 +47,7 @@ impl BodyReader {
         while start.len() + self.rest.len() < len {
             start.extend_from_slice(&std::mem::take(&mut self.rest));
             if !self.fill().await? {
-                return Err(Status::unavailable("the other side has ended the stream"));
+                return Err(Status::unavailable("the peer closed the stream"));
             }
         }
         let end = self.rest.split_to(len - start.len());
@@ -67,7 +67,11 @@ impl BodyReader {
     async fn fill(&mut self) -> Result<bool, Status> {
         while self.rest.is_empty() {
             let frame = tokio::time::timeout(SILENCE_LIMIT, self.body.frame()).await;
-            let silent = |_| Status::unavailable(format!("nothing arrived for {SILENCE_LIMIT:?}"));
+            let silent = |_| {
+                Status::unavailable(format!(
+                    "timed out: the peer sent nothing for {SILENCE_LIMIT:?}"
+                ))
+            };
             let Some(frame) = frame.map_err(silent)? else {
                 return Ok(false);
             };

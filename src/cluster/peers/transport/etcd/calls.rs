@@ -40,7 +40,9 @@ impl EtcdLink {
         let runs_stele = response.headers().contains_key(header::STELE) && !is_forced();
         let probe: ProbeJson = serde_json::from_slice(&accepted(response)?).map_err(unreadable)?;
         if *self.runs_stele.get_or_init(|| runs_stele) != runs_stele {
-            return Err(Status::unavailable("the member runs another program now"));
+            return Err(Status::unavailable(
+                "the peer has switched between etcd and stele",
+            ));
         }
         let now: Timestamp = probe.now.parse().map_err(unreadable)?;
         let second = Duration::from_secs(1).as_nanos() as i64;
@@ -180,5 +182,5 @@ pub(super) fn accepted(response: Response<Bytes>) -> Result<Bytes, Status> {
 }
 
 fn unreadable(error: impl Display) -> Status {
-    Status::internal(format!("etcd's response cannot be read: {error}"))
+    Status::internal(format!("invalid response from etcd: {error}"))
 }

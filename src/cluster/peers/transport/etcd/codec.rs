@@ -91,7 +91,7 @@ impl StreamDecoder {
                 WHOLE => read_message(&mut self.body).await?,
                 other => {
                     return Err(Status::invalid_argument(format!(
-                        "an item of type {other} in a stream"
+                        "unknown message type {other} in a raft stream"
                     )));
                 }
             };
@@ -153,5 +153,7 @@ async fn read_sized<M: Message + Default>(
 }
 
 fn too_large() -> Status {
-    Status::invalid_argument(format!("a message of more than {MAX_MESSAGE_BYTES} bytes"))
+    Status::invalid_argument(format!(
+        "a raft message exceeds the limit of {MAX_MESSAGE_BYTES} bytes"
+    ))
 }

@@ -48,7 +48,7 @@ impl EtcdSession {
         let link = Arc::new(EtcdLink::new(local, to, url.clone()));
         link.connect().await?;
         let probed = timeout(2 * local.settings.election_timeout, link.probe()).await;
-        let silent = |_| DialFailure::Final(Disconnect::Failed("no answer to a probe".to_owned()));
+        let silent = |_| DialFailure::Final(Disconnect::Failed("a probe timed out".to_owned()));
         probed
             .map_err(silent)?
             .map_err(|status| DialFailure::Protocol(status.into()))?;
@@ -115,7 +115,7 @@ async fn open_stream(
     let own_id = local.settings.member_id;
     let path = format!("/raft/stream/{}/{own_id:x}", codec::stream_name(kind));
     let opening = link.open(link.request(Method::GET, &path, Body::empty()));
-    let silent = |_| Disconnect::Failed("no answer to a request for a stream".to_owned());
+    let silent = |_| Disconnect::Failed("timed out opening a raft stream".to_owned());
     let response = timeout(SILENCE_LIMIT, opening).await.map_err(silent)??;
     let admit = || {
         let admitted = local.releases.admit(to, response.headers());
@@ -134,7 +134,7 @@ async fn deliver(mut stream: StreamDecoder, group: &Weak<PeerGroup>, from: u64) 
     loop {
         let message = stream.next().await;
         let Some(group) = group.upgrade() else {
-            return Disconnect::Failed("this member stops".to_owned());
+            return Disconnect::Failed("the member is stopping".to_owned());
         };
         let delivery = delivery.get_or_insert_with(|| Delivery::new(&group, from));
         if let Err(status) = message.and_then(|message| delivery.take_message(&group, message)) {
@@ -166,7 +166,7 @@ async fn send(
             messages = queue.next_messages() => messages,
         };
         let Some(messages) = messages else {
-            return Disconnect::Failed("the peer is closed".to_owned());
+            return Disconnect::Failed("this member has stopped sending to the peer".to_owned());
         };
         for message in messages {
             if let Err(ended) = post(link, &message, remote).await {
@@ -190,7 +190,7 @@ async fn post(link: &EtcdLink, message: &RaftMessage, remote: &Remote) -> Result
         StatusCode::NO_CONTENT => {}
         StatusCode::FORBIDDEN => return Err(Disconnect::Removed),
         _ => {
-            debug!(member = remote.id, %status, "a member has not taken a message");
+            debug!(member = remote.id, %status, "failed to send a raft message");
             remote.report_dropped();
         }
     }

@@ -71,7 +71,8 @@ pub(in crate::cluster::peers::transport) async fn call(
     let response = link.call_in_turn(request).await?;
     if response.status() == StatusCode::NOT_FOUND {
         return Err(Status::unavailable(
-            "HTTP/2 does not reach the member, and it takes no calls over HTTP/1.1; upgrade it",
+            "cannot reach the member over HTTP/2, and its release does not accept calls over \
+             HTTP/1.1; upgrade it",
         ));
     }
     let trailers = status_in(response.headers());
