@@ -5,7 +5,7 @@
 //!
 //! | use | descriptors | of 1,024 |
 //! |---|---|---|
-//! | the store's tables (`storage/options.rs`) | 1/4 | 256 |
+//! | the store's tables (`state/storage/options.rs`) | 1/4 | 256 |
 //! | the raft log, transfers, outgoing connections, other files | 64 + 1/16 | 128 |
 //! | connections to the peer ports | 32 + 1/64 | 48 |
 //! | connections to the metrics ports | 8 + 1/256 | 12 |

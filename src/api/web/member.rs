@@ -6,7 +6,7 @@ pub use futures_util::future::BoxFuture;
 
 use crate::proto::etcdserverpb::{AlarmType, Member};
 
-/// Queries about this member. `node` implements this trait, so that `http` depends on neither the
+/// Queries about this member. `node` implements this trait, so that `web` depends on neither the
 /// store nor the state machine.
 pub trait MemberProbe: Send + Sync + 'static {
     fn status(&self) -> MemberStatus;

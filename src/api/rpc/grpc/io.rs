@@ -22,7 +22,7 @@ pub(super) trait CallIo {
     fn refuse(&mut self, http_status: u16, fields: &Headers<'_>);
     /// Sends the headers of a response with a body.
     fn begin(&mut self, fields: &Headers<'_>);
-    /// Has the response dropped and `memory` freed at `deadline`, or if the client stalls.
+    /// Arranges to drop the response, freeing `memory`, at `deadline` or if the client stalls.
     fn limit_sending(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>);
     fn is_flushed(&self) -> bool;
     fn send(&mut self, data: Bytes);

@@ -453,7 +453,7 @@ mod tests {
         assert!(!may_promote(&voters(1, 3)));
     }
 
-    /// Covers CLU-6. `http::Url` defines the syntax.
+    /// Covers CLU-6. `net::Url` defines the syntax.
     #[test]
     fn every_url_of_a_peer_is_checked() {
         let check = |urls: [&str; 2]| checked_urls(&urls.map(String::from));

@@ -2,7 +2,7 @@
 //!
 //! A stream runs three loops in its connection's task: one passes requests to the hub, one triggers
 //! periodic progress notifications, and one sends the hub's responses. Watchers stay active after
-//! the client closes its sending side (WAT-16). The module `watches` checks the permissions.
+//! the client closes its sending side (WAT-16). `access::guarded_watch` checks the permissions.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

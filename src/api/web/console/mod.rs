@@ -1,7 +1,7 @@
 //! The web console at `/console/`. [`files`] serves the page, and [`calls`] serves its API.
 //!
 //! The page is in the folder `page`, as plain JavaScript modules without a build step. Start
-//! reading at `main.js`.
+//! reading at `scripts/main.js`.
 
 mod calls;
 mod files;

@@ -24,7 +24,7 @@
 //! | `calls` | calls to peers other than raft's messages |
 //! | `etcd/` | etcd's protocol, in both directions |
 //!
-//! Two jobs are done outside this module. The module `rpc` answers the requests that a peer's
+//! Two jobs are done outside this module. `api::rpc` answers the requests that a peer's
 //! `calls` sends, and `transfer` moves the data of snapshots.
 
 mod calls;

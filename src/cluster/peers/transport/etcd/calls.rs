@@ -31,8 +31,8 @@ use crate::proto::etcdserverpb::{
 use crate::proto::peer::{RaftMessage, VersionResponse};
 
 impl EtcdLink {
-    /// Returns the peer's time in nanoseconds since 1970. The first probe finds out whether the peer
-    /// runs stele or etcd, and a later one fails if that has changed.
+    /// Returns the peer's time in nanoseconds since 1970. The first probe finds out whether the
+    /// peer runs stele or etcd, and a later one fails if that has changed.
     pub(in crate::cluster::peers::transport) async fn probe(&self) -> Result<i64, Status> {
         let response = self
             .call(self.request(Method::GET, "/raft/probing", Body::empty()))

@@ -1,4 +1,4 @@
-//! Serves the requests that members send in etcd's protocol. The module `http` serves
+//! Serves the requests that members send in etcd's protocol. The module `api::web` serves
 //! `/members` and `/version`, because tools request those paths too.
 //!
 //! etcd recognizes a refusal by its status and text, so both must match etcd's own. Two statuses

@@ -10,7 +10,7 @@ import { keysView } from "./keys.js";
 import { signIn } from "./login.js";
 import { address, currentRoute } from "./route.js";
 
-/** Only the first view is loaded with the page (see `../files.rs`). The others are imported on demand. */
+/** Only the first view is loaded with the page (see `../../files.rs`). The others are imported on demand. */
 const VIEWS = [
   { name: "keys", title: "Keys", load: async () => keysView },
   { name: "history", title: "History", load: async () => (await import("./history.js")).historyView },
