@@ -127,7 +127,7 @@ async fn a_refused_import_changes_nothing() {
         (SEGMENT, flip, SEGMENT),
         (SEGMENT, remove, "start with the --wal-dir"),
         ("member/snap/db", remove, "db is missing"),
-        ("member/snap/db", cut, "it was cut"),
+        ("member/snap/db", cut, "the file is truncated"),
     ] {
         let mut server = unpack("etcd-3.7");
         damage(&server.data_dir().join(file));

@@ -46,13 +46,13 @@ impl Meta {
         let number = |at| u64_at(content, at).ok_or("it is too short");
         let short = |at| u32_at(content, at).ok_or("it is too short");
         if short(0)? != MAGIC {
-            return Err("it does not begin as one");
+            return Err("it has the wrong magic number");
         }
         if short(4)? != VERSION {
-            return Err("it is of another version");
+            return Err("its format version is not supported");
         }
         if number(CHECKED_LEN)? != fnv_1a(&content[..CHECKED_LEN]) {
-            return Err("the checksum of its first pages is wrong");
+            return Err("the checksum of its meta page is wrong");
         }
         Ok(Meta {
             page_size: short(8)?,

@@ -46,7 +46,7 @@ pub enum Error {
     /// Neither meta page is valid.
     #[error("not a bbolt database: {0}")]
     Foreign(&'static str),
-    #[error("the file has {len} bytes, but its content takes {expected}: it was cut")]
+    #[error("the file is truncated: it has {len} bytes, but should have {expected}")]
     Cut { len: u64, expected: u64 },
     #[error("page {page}: {problem}")]
     Damaged { page: u64, problem: &'static str },

@@ -60,7 +60,10 @@ impl Page {
         match u16_at(&self.bytes, 8) {
             Some(kind) if kind == PageKind::Leaf as u16 => Ok(true),
             Some(kind) if kind == PageKind::Branch as u16 => Ok(false),
-            _ => Err(damaged(self.id, "neither a leaf nor a branch")),
+            _ => Err(damaged(
+                self.id,
+                "it is neither a leaf page nor a branch page",
+            )),
         }
     }
 
@@ -99,7 +102,7 @@ impl Page {
     ) -> Result<T, Error> {
         let at = HEAD_LEN + index * ELEMENT_LEN;
         let parsed = self.bytes.get(at..).and_then(|bytes| parse(at, bytes));
-        parsed.ok_or_else(|| damaged(self.id, "an element reaches beyond the page"))
+        parsed.ok_or_else(|| damaged(self.id, "an element extends past the end of the page"))
     }
 }
 

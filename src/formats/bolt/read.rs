@@ -81,7 +81,7 @@ impl BoltReader {
         while let Some((page, entry)) = cursor.advance()? {
             let root = u64_at(entry.value, 0);
             let root = match root.filter(|_| entry.is_bucket && entry.value.len() >= HEAD_LEN) {
-                None => return Err(damaged(page, "what should be a bucket is none")),
+                None => return Err(damaged(page, "an entry of the root bucket is not a bucket")),
                 Some(0) => Root::Inline {
                     offset: entry.offset + (entry.key.len() + HEAD_LEN) as u64,
                     len: entry.value.len() - HEAD_LEN,
@@ -119,7 +119,7 @@ fn find_meta(file: &File) -> Result<Meta, Error> {
         }
     }
     found.ok_or(Error::Foreign(
-        first.err().unwrap_or("its pages have an impossible size"),
+        first.err().unwrap_or("its page size is invalid"),
     ))
 }
 
@@ -151,7 +151,7 @@ impl<'a> Cursor<'a> {
     pub fn next_entry(&mut self) -> Result<Option<Entry<'_>>, Error> {
         match self.advance()? {
             Some((page, entry)) if entry.is_bucket => {
-                Err(damaged(page, "there is a bucket within a bucket"))
+                Err(damaged(page, "unexpected nested bucket"))
             }
             next => Ok(next.map(|(_, entry)| entry)),
         }
@@ -216,18 +216,18 @@ impl<'a> Cursor<'a> {
         }
         let (word, bit) = (&mut self.visited[(id / 64) as usize], 1 << (id % 64));
         if *word & bit != 0 {
-            return Err(damaged(id, "the tree comes back to it"));
+            return Err(damaged(id, "it is referenced more than once"));
         }
         *word |= bit;
         let page_size = u64::from(self.meta.page_size);
         let offset = id * page_size;
         let head = self.file.read(offset, page_size as usize)?;
         if u64_at(head, 0) != Some(id) {
-            return Err(damaged(id, "it says that it is another one"));
+            return Err(damaged(id, "its header has a different page id"));
         }
         let pages = 1 + u64::from(overflow_in(head));
         if pages > self.meta.pages - id {
-            return Err(damaged(id, "it reaches beyond the file"));
+            return Err(damaged(id, "it extends past the end of the file"));
         }
         let len = usize::try_from(pages * page_size).map_err(|_| damaged(id, "it is too large"))?;
         let bytes = self.file.read(offset, len)?[..len].to_vec();

@@ -156,7 +156,10 @@ fn cycles_between_pages_are_detected() {
             file.write_all_at(&page.to_le_bytes(), page * 4096 + 24)
                 .unwrap();
             let error = read(&file).unwrap_err();
-            assert!(error.to_string().contains("comes back to it"), "{error}");
+            assert!(
+                error.to_string().contains("referenced more than once"),
+                "{error}"
+            );
             file.write_all_at(&head, page * 4096).unwrap();
             branches += 1;
         }
@@ -171,7 +174,7 @@ fn other_files_are_refused() {
     let problem = |file: &File| read(file).expect_err("no database").to_string();
     assert!(problem(&file).starts_with("not a bbolt database"));
     file.write_all(&[b'x'; 100_000]).unwrap();
-    assert!(problem(&file).contains("it does not begin as one"));
+    assert!(problem(&file).contains("it has the wrong magic number"));
 }
 
 /// Simulates a torn write of one meta page.

@@ -127,7 +127,7 @@ impl<F: Write> BoltWriter<F> {
     #[inline]
     fn add_element(&mut self, flags: u32, key: &[u8], value_len: usize) -> io::Result<()> {
         if key.len() > MAX_KEY_LEN || value_len > MAX_VALUE_LEN {
-            return Err(io::Error::other("a pair is too large for the format"));
+            return Err(io::Error::other("a key or value is too large for bbolt"));
         }
         if !self.levels[0].has_room(key.len() + value_len) {
             self.end_page(0)?;

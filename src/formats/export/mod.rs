@@ -61,13 +61,13 @@ pub(crate) enum ExportError {
     )]
     NoLog(PathBuf),
     #[error(
-        "the raft log has another entry {0} than the state, so they do not belong together; \
+        "the raft log and the state disagree about entry {0}, so they do not belong together; \
          remove this member from its cluster and add it again"
     )]
     OtherHistory(u64),
     #[error("cannot write {path}: {problem}; the directory still belongs to stele")]
     Write { path: PathBuf, problem: String },
-    #[error("{path} fails its check: {problem}; the directory still belongs to stele")]
+    #[error("verification of {path} failed: {problem}; the directory still belongs to stele")]
     Check { path: PathBuf, problem: String },
 }
 

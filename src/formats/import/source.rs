@@ -57,8 +57,8 @@ impl EtcdData {
             {
                 return Ok(None);
             }
-            let problem = "etcd's log is not here; start with the --wal-dir that etcd had, or \
-                give up the last writes with `stele snapshot restore --skip-hash-check`";
+            let problem = "etcd's WAL is missing; start with the --wal-dir that etcd had, or give \
+                           up the last writes with `stele snapshot restore --skip-hash-check`";
             return Err(unfit(wal_dir, problem));
         };
         let log = wal::WalReader::open(wal_dir)?;
@@ -236,7 +236,8 @@ impl Tail {
             _ if stored_term > 0 => {
                 warn!(
                     index,
-                    "etcd's database is ahead of its log, which begins anew"
+                    "etcd's database is ahead of its WAL; starting a new raft log at the \
+                     database's index"
                 );
                 entries.clear();
                 stored_term

@@ -24,7 +24,9 @@ pub enum FileError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Format(#[from] bolt::Error),
-    #[error("an etcd that runs writes to it: stop it first, or save a snapshot of it")]
+    #[error(
+        "the file is in use by a running etcd; stop etcd first, or use `etcdctl snapshot save`"
+    )]
     InUse,
     #[error(
         "this file is stele's placeholder for etcd's member/snap/db. It holds no data, so a copy of \
@@ -36,7 +38,7 @@ pub enum FileError {
     NoChecksum,
     #[error("expected sha256 [{expected}], got [{found}]")]
     Checksum { expected: String, found: String },
-    #[error("a bbolt database, but not etcd's: there is no bucket \"key\"")]
+    #[error("not an etcd database: this bbolt file has no bucket \"key\"")]
     Foreign,
     #[error("bucket {bucket:?}, key {key:?}: {problem}")]
     Row {
@@ -284,7 +286,7 @@ impl Survey {
             (schema::META, schema::COMPACT_SCHEDULED | schema::COMPACT_FINISHED) => {
                 let revision = value.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
                 if !matches!(revision, Some(-1..=MAX_REVISION)) {
-                    return Err("not a revision".into());
+                    return Err("invalid revision".into());
                 }
                 self.compacted = self.compacted.max(revision);
             }
@@ -299,13 +301,13 @@ impl Survey {
     fn add_change(&mut self, key: &[u8], record: &[u8]) -> Result<(), &'static str> {
         let (main, sub, is_tombstone) = ChangeKey::parse(key)?;
         if main > MAX_REVISION {
-            return Err("no store has such a revision");
+            return Err("the revision is too high");
         }
         if record.len() > MAX_RECORD_BYTES {
-            return Err("no store has a record of that size");
+            return Err("the record is too large");
         }
         if main == self.revision && sub == self.sub && self.changes > 0 {
-            return Err("a revision has two changes in one place");
+            return Err("two changes have the same revision and sub-revision");
         }
         self.changes += 1;
         if main > self.revision + 1 {

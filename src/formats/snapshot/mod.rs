@@ -1,8 +1,8 @@
 //! Converts between the store and etcd's database file.
 //!
 //! A snapshot file is an etcd database, so etcd and stele can restore each other's snapshots. This
-//! module converts between etcd's buckets ([`schema`]) and stele's rows. [`bolt`](crate::formats::bolt)
-//! handles the layout of the file's pages.
+//! module converts between etcd's buckets ([`schema`]) and stele's rows.
+//! [`bolt`](crate::formats::bolt) handles the layout of the file's pages.
 //!
 //! - [`mod@save`] writes one revision while writes continue, and [`mod@stream`] sends it
 //!   to a client.

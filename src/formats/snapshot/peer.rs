@@ -99,7 +99,8 @@ pub fn load_from_peer(
     // Refuse such a snapshot, or the entries between the two indexes would be applied twice.
     let (found, expected) = (cluster.last_applied().index, announced.last_applied().index);
     if found > expected {
-        let problem = format!("it is at entry {found}, but entry {expected} was announced");
+        let problem =
+            format!("its consistent index is {found}, but the raft snapshot has index {expected}");
         return Err(PeerSnapshotError::Unfit(problem));
     }
     cluster.applied = announced.applied;
@@ -117,7 +118,8 @@ pub fn load_from_peer(
     found.sort_unstable();
     expected.sort_unstable();
     if found != expected {
-        let problem = format!("its members are {found:x?}, but {expected:x?} were announced");
+        let problem =
+            format!("its members are {found:x?}, but the raft snapshot lists {expected:x?}");
         return Err(PeerSnapshotError::Unfit(problem));
     }
     for member in &mut cluster.members {

@@ -279,7 +279,7 @@ pub(super) fn accounts(file: &SnapshotFile) -> Result<Accounts, FileError> {
         if key == schema::AUTH_ENABLED {
             accounts.is_enabled = value == [1];
         } else if key == schema::AUTH_REVISION {
-            let revision = value.try_into().map_err(|_| "not a revision")?;
+            let revision = value.try_into().map_err(|_| "invalid revision")?;
             accounts.revision = u64::from_be_bytes(revision).max(1);
         }
         Ok(())

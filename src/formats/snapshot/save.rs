@@ -25,7 +25,7 @@ pub enum SaveError {
     #[error("cannot write the snapshot: {0}")]
     Write(#[from] io::Error),
     /// The caller has cancelled the snapshot.
-    #[error("the snapshot was given up")]
+    #[error("the snapshot was cancelled")]
     GivenUp,
 }
 

@@ -625,7 +625,7 @@ fn other_files_and_full_directories_are_refused() {
     assert_eq!(error(open(&[b'x'; 8192], true)), no_checksum);
     assert!(error(open(&[b'x'; 8192], false)).contains("not a bbolt database"));
     let foreign = encode(&[(b"pages".to_vec(), BTreeMap::new())].into());
-    assert!(error(open(&foreign, false)).contains("not etcd's"));
+    assert!(error(open(&foreign, false)).contains("not an etcd database"));
 
     fs::write(&path, "").unwrap();
     let file = open(&SAVED, true).unwrap();
