@@ -41,9 +41,14 @@ own_mounts := unshare --mount $$([[ $$EUID == 0 ]] || echo --map-root-user) env
 conditions := $(real_servers) $(own_mounts) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 
+everyday := run test lint fmt diff sim compat bench-quick server install
+
 .PHONY: help
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 18
+	@list() { sed -n "s/^\($$1\):.*## /  \1\t/p" Makefile | expand -t 20; }; \
+	echo 'Every day:'; for name in $(everyday); do list $$name; done; \
+	printf '\nOne suite, long runs and releases:\n'; \
+	list '[a-z0-9-]*' | grep -vE $(patsubst %,-e '^  % ',$(everyday) help)
 
 .PHONY: run
 run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd
@@ -198,7 +203,7 @@ bench: server etcd ## a load on etcd, on stele and on a server that stores nothi
 	$(load) -- $(OPTIONS)
 
 .PHONY: bench-quick
-bench-quick: server etcd ## like `bench`, with small data and short rounds: under 10 minutes
+bench-quick: server etcd ## etcd and stele side by side, with small data and short rounds: under 10 minutes
 	$(load) -- --quick
 
 .PHONY: bench-scale
@@ -219,8 +224,8 @@ lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts an
 	tests/clients/console/lint.sh $(target)/tools
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
-	$(cargo) clippy $(cargo_flags) $(test_features) --all-targets -- -D warnings
-	$(cargo) clippy $(cargo_flags) -- -D warnings
+	$(cargo) clippy $(cargo_flags) $(incremental) $(test_features) --all-targets -- -D warnings
+	$(cargo) clippy $(cargo_flags) $(incremental) -- -D warnings
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
 	    $(cargo) doc $(cargo_flags) $(test_features) --no-deps --document-private-items
 

@@ -3,13 +3,13 @@
 //!
 //! | column | meaning | read by |
 //! |---|---|---|
-//! | `Unary "Put" => put` | the method, and the function that answers it | `rpc/api.rs` |
-//! | `Keys` | the permission that a caller needs, a `Right` | `rpc/api.rs` |
-//! | `audit Write` | the `AuditClass`, or `Never` for a method that exposes no stored data | `rpc/audit.rs` |
-//! | `console Never` | the lowest `ConsoleMode` in which the console may call it, or `Never` | `http/console/calls.rs` |
-//! | `["kv/put"]` | its paths below `/v3/` | `http/gateway/methods.rs` |
+//! | `Unary "Put" => put` | the method, and the function that answers it | `api/rpc/api.rs` |
+//! | `Keys` | the permission that a caller needs, a `Right` | `api/rpc/api.rs` |
+//! | `audit Write` | the `AuditClass`, or `Never` for a method that exposes no stored data | `api/rpc/access/audit.rs` |
+//! | `console Never` | the lowest `ConsoleMode` in which the console may call it, or `Never` | `api/web/console/calls.rs` |
+//! | `["kv/put"]` | its paths below `/v3/` | `api/web/gateway/methods.rs` |
 //!
-//! The table is a macro, because its columns name items of `rpc` and of `http`, and neither module
+//! The table is a macro, because its columns name items of `rpc` and of `web`, and neither module
 //! may import the other's.
 
 /// Calls the macro `$reader` with one tuple for each method: `{service, name, cardinality, field of

@@ -76,13 +76,23 @@ pub(crate) fn entries(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Every path in backticks in the top-level Markdown pages must exist. If function names follow the
+/// The pages that describe the code.
+const PAGES: &[&str] = &[
+    "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
+    "README.md",
+    "docs/internals/on-disk.md",
+    "docs/internals/own-code.md",
+    "docs/internals/replication.md",
+];
+
+/// Every path in backticks in [`PAGES`] must exist. If function names follow the
 /// path, as in "`tests/sim/oracle.rs`: `read`", the file must define them.
 #[test]
 fn every_named_file_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut wrong = Vec::new();
-    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "README.md"] {
+    for page in PAGES {
         let text = fs::read_to_string(root.join(page)).expect("the page is there");
         for (index, line) in text.lines().enumerate() {
             let quoted: Vec<&str> = line.split('`').collect();

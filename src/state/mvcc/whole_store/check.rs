@@ -1,5 +1,5 @@
-//! Checks every row of the key space and the references between rows (ARCHITECTURE.md, "On
-//! disk"). Reading all rows also makes RocksDB verify every block's checksum.
+//! Checks every row of the key space and the references between rows
+//! (docs/internals/on-disk.md). Reading all rows also makes RocksDB verify every block's checksum.
 
 use std::collections::HashMap;
 use std::sync::Arc;
