@@ -6,7 +6,7 @@ use std::path::PathBuf;
 #[cfg(feature = "failpoints")]
 use std::process::Command;
 
-use stele::wal::{HardState, WalReader};
+use stele::formats::wal::{HardState, WalReader};
 
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server, Settings};

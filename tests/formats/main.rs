@@ -34,7 +34,7 @@ use stele::proto::client::etcdserverpb::{
     AuthDisableRequest, HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
 use stele::proto::client::mvccpb::KeyValue;
-use stele::storage::data_dir::FORMAT_VERSION;
+use stele::state::storage::data_dir::FORMAT_VERSION;
 use support::process::{Program, Server, Settings};
 use support::requests::get_request;
 use tonic::Code;
@@ -75,7 +75,7 @@ async fn a_server_has_everything_and_can_write() {
 #[tokio::test]
 async fn an_upgrade_that_ended_after_its_first_step_is_finished() {
     let mut server = unpack("format-1");
-    drop(stele::storage::open_data_dir(&server.data_dir()).unwrap());
+    drop(stele::state::storage::open_data_dir(&server.data_dir()).unwrap());
     tool(&server, &["inspect"], &["check"]);
     server.restart().await;
     check_contents(&server).await;

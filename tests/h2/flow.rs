@@ -1,7 +1,7 @@
 //! Tests with well-behaved clients: header fields, flow control, fairness between streams, timers
 //! and the graceful stop.
 
-use stele::h2::{End, ErrorCode, Limits};
+use stele::net::h2::{End, ErrorCode, Limits};
 
 use crate::client::{Client, WIDE};
 use crate::frames::{self, DATA, END_STREAM, frame, post, window_update};

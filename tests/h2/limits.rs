@@ -1,7 +1,7 @@
 //! Tests with clients that would use too many resources. There is one test for each row of the
 //! table in `src/net/h2/limits.rs`.
 
-use stele::h2::{End, ErrorCode, Limits};
+use stele::net::h2::{End, ErrorCode, Limits};
 
 use crate::client::{Client, WIDE};
 use crate::frames::{self, DATA, END_STREAM, HEADERS, PING, frame, headers, post, window_update};

@@ -18,7 +18,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use stele::h2::{End, Head, RequestBudget, Service, Stream};
+use stele::net::h2::{End, Head, RequestBudget, Service, Stream};
 use tokio::time::Instant;
 
 #[derive(Clone, Default)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use stele::h2::{self, ConnectionError, End, Exchange, Head, Limits, Service, Stream};
+use stele::net::h2::{self, ConnectionError, End, Exchange, Head, Limits, Service, Stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use tokio::task::JoinSet;
 

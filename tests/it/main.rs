@@ -15,6 +15,7 @@ mod frames;
 mod open_methods;
 mod promotion;
 mod protocols;
+mod released;
 mod run;
 mod script;
 mod session;

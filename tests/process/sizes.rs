@@ -13,15 +13,15 @@ use std::time::Instant;
 
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use stele::machine::{Body, Command, Machine};
-use stele::mvcc::{FoundChange, ReadError, Reads as _, Store, prefix_range};
 use stele::proto::etcdserverpb::request_op::Request;
 use stele::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     RequestOp, TxnRequest,
 };
 use stele::proto::space::Usage;
-use stele::storage::{Engine, Settings};
+use stele::state::machine::{Body, Command, Machine};
+use stele::state::mvcc::{FoundChange, ReadError, Reads as _, Store, prefix_range};
+use stele::state::storage::{Engine, Settings};
 
 use crate::support::settings::{random, seed, setting};
 

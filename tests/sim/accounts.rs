@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
-use stele::auth::{Access, Denied, Permissions, ROOT};
-use stele::machine::command::{AuthChangeKind as Change, Body, Header};
 use stele::proto::authpb::permission::Type;
-use stele::proto::authpb::{Permission, Role, User};
+use stele::proto::authpb::{Permission, Role};
 use stele::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
+use stele::state::auth::table::{StoredUser, name_as_text};
+use stele::state::auth::{Access, Denied, Permissions, ROOT};
+use stele::state::machine::command::{AuthChangeKind as Change, Body, Header};
 
 use super::clients::KEYS;
 use super::support::history::is_in_range;
@@ -173,10 +174,11 @@ impl State {
     }
 
     /// Whether a member's stored users and roles match the model.
-    pub fn is_as_stored(&self, users: &[User], roles: &[Role]) -> bool {
+    pub fn is_as_stored(&self, users: &[StoredUser], roles: &[Role]) -> bool {
         let users = users.iter().map(|user| {
             let name = String::from_utf8(user.name.to_vec()).unwrap();
-            (name, user.roles.iter().cloned().collect())
+            let roles = user.roles.iter().map(|role| name_as_text(role));
+            (name, roles.collect())
         });
         let roles = roles.iter().map(|role| {
             let name = String::from_utf8(role.name.to_vec()).unwrap();

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use stele::auth::Access;
-use stele::machine::CommandError;
-use stele::machine::command::AuthChangeKind;
+use stele::state::auth::Access;
+use stele::state::machine::CommandError;
+use stele::state::machine::command::AuthChangeKind;
 
 use super::accounts::Wanted;
 use super::oracle::Oracle;

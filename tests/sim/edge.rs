@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stele::consensus::{Consensus, ProposeError};
-use stele::lease::{Lessor, Renewal};
-use stele::machine::command::{AuthChange, Login, Origin};
-use stele::machine::{CommandError, Request};
-use stele::mvcc::{ReadError, Store};
+use stele::api::rpc::{Authorizer, Caller, ReadRefusal, guarded_read, renew_as_leader};
+use stele::cluster::consensus::{Consensus, ProposeError};
 use stele::proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op, response_op,
 };
-use stele::rpc::{Authorizer, Caller, ReadRefusal, guarded_read, renew_as_leader};
+use stele::state::lease::{Lessor, Renewal};
+use stele::state::machine::command::{AuthChange, Login, Origin};
+use stele::state::machine::{CommandError, Request};
+use stele::state::mvcc::{ReadError, Store};
 
 use super::Fault;
 use super::clients::{Answer, Asking, Op};

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use stele::auth::table;
-use stele::proto::authpb::{Role, User};
-use stele::storage::{Engine, StorageError};
+use stele::proto::authpb::Role;
+use stele::state::auth::table;
+use stele::state::storage::{Engine, StorageError};
 
 use super::accounts::USERS;
 use super::clients::{Client, Op};
@@ -140,7 +140,7 @@ struct State {
     compacted: i64,
     leases: Vec<i64>,
     members: Vec<(u64, bool)>,
-    users: Vec<User>,
+    users: Vec<table::StoredUser>,
     roles: Vec<Role>,
 }
 

@@ -12,10 +12,10 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
 use rand::Rng as _;
-use stele::consensus::ProposeError;
-use stele::machine::command::Origin;
+use stele::api::rpc::renew_in_order;
+use stele::cluster::consensus::ProposeError;
 use stele::proto::etcdserverpb::LeaseGrantRequest;
-use stele::rpc::renew_in_order;
+use stele::state::machine::command::Origin;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

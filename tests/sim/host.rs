@@ -10,23 +10,23 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
-use stele::auth::Tokens;
-use stele::consensus::replica::conf_state;
-use stele::consensus::stepped::{MemberParts, Stepped, open_log};
-use stele::consensus::{
+use stele::api::rpc::Authorizer;
+use stele::cluster::consensus::replica::conf_state;
+use stele::cluster::consensus::stepped::{MemberParts, Stepped, open_log};
+use stele::cluster::consensus::{
     self, Consensus, ConsensusSettings, Links, Peer, PeerInbox, SnapshotInstaller, SnapshotSource,
     Transport,
 };
-use stele::entries::EntryDecoder;
-use stele::lease::Lessor;
-use stele::machine::members::{self, Identity};
-use stele::machine::{Conf, Effects, Machine, Published};
-use stele::mvcc::Store;
+use stele::formats::entries::EntryDecoder;
+use stele::formats::wal::Wal;
 use stele::proto::etcdserverpb::Member;
-use stele::rpc::Authorizer;
-use stele::storage::{self, Engine, StorageError};
-use stele::wal::Wal;
-use stele::watch::{self, CatchUpScheduler, Hub};
+use stele::state::auth::Tokens;
+use stele::state::lease::Lessor;
+use stele::state::machine::members::{self, Identity};
+use stele::state::machine::{Conf, Effects, Machine, Published};
+use stele::state::mvcc::Store;
+use stele::state::storage::{self, Engine, StorageError};
+use stele::state::watch::{self, CatchUpScheduler, Hub};
 
 use super::Fault;
 use super::clock::{Clock, MILLISECOND};

@@ -5,7 +5,7 @@
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use stele::wal::{Entry, HardState, Metadata, Wal, WalError};
+use stele::formats::wal::{Entry, HardState, Metadata, Wal, WalError};
 
 use super::disk::Disk;
 use super::seeds;

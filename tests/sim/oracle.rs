@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use prost::Message as _;
 
-use stele::auth::Permissions;
-use stele::entries::EntryDecoder;
-use stele::machine::command::Body;
-use stele::machine::members::FIRST_APPLIED;
-use stele::machine::{Effects, LeaseChange};
-use stele::mvcc::{EventKind, RevisionEvents};
+use stele::formats::entries::EntryDecoder;
+use stele::formats::wal::Wal;
 use stele::proto::client::mvccpb;
-use stele::wal::Wal;
+use stele::state::auth::Permissions;
+use stele::state::machine::command::Body;
+use stele::state::machine::members::FIRST_APPLIED;
+use stele::state::machine::{Effects, LeaseChange};
+use stele::state::mvcc::{EventKind, RevisionEvents};
 
 use super::accounts::Accounts;
 use super::clock::SECOND;

@@ -7,9 +7,7 @@ use bytes::Bytes;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use stele::auth::{Access, Denied, ROOT};
-use stele::machine::CommandError;
-use stele::machine::command::AuthChangeKind as Change;
+use stele::api::rpc::Caller;
 use stele::proto::authpb::{Permission, permission::Type};
 use stele::proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
@@ -17,7 +15,9 @@ use stele::proto::etcdserverpb::{
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest,
 };
-use stele::rpc::Caller;
+use stele::state::auth::{Access, Denied, ROOT};
+use stele::state::machine::CommandError;
+use stele::state::machine::command::AuthChangeKind as Change;
 
 use super::accounts::{ROLES, State, Token, USERS};
 use super::clients::{Answer, InFlight, Op};

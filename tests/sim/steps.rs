@@ -5,11 +5,11 @@
 
 use raft::eraftpb::{Message, MessageType};
 use rand::Rng as _;
-use stele::chores::expire_leases::counting_term;
-use stele::entries::EntryDecoder;
-use stele::machine::command::{AuthChangeKind, Body, LeaseExpiry, Origin, Publish};
-use stele::machine::version::Version;
+use stele::cluster::chores::expire_leases::counting_term;
+use stele::formats::entries::EntryDecoder;
 use stele::proto::etcdserverpb::LeaseRevokeRequest;
+use stele::state::machine::command::{AuthChangeKind, Body, LeaseExpiry, Origin, Publish};
+use stele::state::machine::version::Version;
 
 use super::Fault;
 use super::clock::{MILLISECOND, SECOND};

@@ -4,9 +4,9 @@ use std::task::{Context, Poll, Waker};
 
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use stele::machine::command::{MemberChange, MemberChangeKind, Origin};
-use stele::machine::members;
 use stele::proto::etcdserverpb::Member;
+use stele::state::machine::command::{MemberChange, MemberChangeKind, Origin};
+use stele::state::machine::members;
 
 use super::clock::{MILLISECOND, SECOND};
 use super::host::{ELECTION_TIMEOUT, Pending};

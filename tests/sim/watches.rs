@@ -7,8 +7,8 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use prost::Message as _;
-use stele::mvcc::Store;
-use stele::watch::{Body, CreateRequest, Hub, Responses, StreamHandle};
+use stele::state::mvcc::Store;
+use stele::state::watch::{Body, CreateRequest, Hub, Responses, StreamHandle};
 
 use super::Fault;
 use super::oracle::Oracle;

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use stele::auth::ROOT;
-use stele::machine::members;
 use stele::proto::etcdserverpb::Member;
+use stele::state::auth::ROOT;
+use stele::state::machine::members;
 
 use super::Fault;
 use super::accounts::USERS;

@@ -22,7 +22,7 @@ use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::{
     DefragmentRequest, HashRequest, RangeRequest, RangeResponse, TxnRequest,
 };
-use stele::storage::keys::prefix_end;
+use stele::state::storage::keys::prefix_end;
 use tonic::{Code, Result, Status};
 
 use crate::requests::NO_SPACE;

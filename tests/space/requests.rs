@@ -10,7 +10,7 @@ use stele::proto::client::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
     RequestOp, StatusRequest, TxnRequest,
 };
-use stele::storage::keys::prefix_end;
+use stele::state::storage::keys::prefix_end;
 use tonic::{Result, Status};
 
 use crate::support::client::Client;

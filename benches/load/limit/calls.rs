@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use prost::Message;
-use stele::h2::{Head, Service, Stream};
+use stele::net::h2::{Head, Service, Stream};
 use stele::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     RangeResponse, RangeStreamResponse,

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::future::{pending, ready};
 use std::rc::Rc;
 
-use stele::machine::command::{LeaseCheckpoint, LeaseCheckpoints, Request};
+use stele::api::rpc::renew_as_leader;
 use stele::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
-use stele::rpc::renew_as_leader;
+use stele::state::machine::command::{LeaseCheckpoint, LeaseCheckpoints, Request};
 
 use super::{Call, PATIENCE, SEEDS, led, life};
 use crate::clock::SECOND;

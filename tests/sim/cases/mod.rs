@@ -7,10 +7,10 @@ mod leases;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use stele::auth::AuthInfo;
-use stele::consensus::ProposeError;
-use stele::machine::command::{AuthChange, MemberChange, MemberChangeKind, Origin, Request};
+use stele::cluster::consensus::ProposeError;
 use stele::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
+use stele::state::auth::AuthInfo;
+use stele::state::machine::command::{AuthChange, MemberChange, MemberChangeKind, Origin, Request};
 
 use super::accounts::USERS;
 use super::clock::{MILLISECOND, SECOND};
