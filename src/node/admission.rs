@@ -1,9 +1,10 @@
 //! Asks the peers whether this member may enter their cluster, by an import, by joining or as a
 //! founder.
 //!
-//! It may not if a peer runs an unsafe release of etcd ([`crate::state::machine::release`]). An import is
-//! also refused if the member was removed, or if its converted keys differ from the peers' keys.
-//! The caller asks before it changes the data directory, so etcd can still use it after a refusal.
+//! It may not if a peer runs an unsafe release of etcd ([`crate::state::machine::release`]). An
+//! import is also refused if the member was removed, or if its converted keys differ from the
+//! peers' keys. The caller asks before it changes the data directory, so etcd can still use it
+//! after a refusal.
 //!
 //! A peer that does not answer never prevents a start, because stopping all members first is a
 //! valid way to move.

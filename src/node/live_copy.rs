@@ -16,8 +16,8 @@
 //! The end of a copy cannot be detected, so a hold ends some time after the last sign, or when it
 //! keeps too many bytes.
 //!
-//! Backup jobs for etcd often copy only `member/snap/db`, and would succeed without saving anything.
-//! So opening that file also causes a warning.
+//! Backup jobs for etcd often copy only `member/snap/db`, and would succeed without saving
+//! anything. So opening that file also causes a warning.
 
 use std::ffi::{CStr, OsStr};
 use std::io;

@@ -16,8 +16,9 @@ pub trait SnapshotSource: Send {
     ///
     /// `current` describes an entry that is already applied here; the snapshot may be newer. The
     /// snapshot must not be older than `truncated`, because the log has only the entries after that
-    /// index. The message that reaches the receiver's [`PeerInbox`](crate::cluster::consensus::PeerInbox)
-    /// must describe exactly the data that was sent.
+    /// index. The message that reaches the receiver's
+    /// [`PeerInbox`](crate::cluster::consensus::PeerInbox) must describe exactly the data that was
+    /// sent.
     fn offer(&self, to: u64, current: &SnapshotMetadata, truncated: u64) -> Option<Snapshot>;
 }
 

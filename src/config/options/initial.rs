@@ -331,7 +331,8 @@ mod tests {
         );
         assert_eq!(
             error("--initial-cluster n1=127.0.0.1"),
-            "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: 127.0.0.1"
+            "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: \
+             127.0.0.1"
         );
         assert_eq!(
             error("--initial-cluster n1"),

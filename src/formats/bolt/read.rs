@@ -4,14 +4,15 @@
 //! pages are detected, and keys must ascend. Damage inside a value is not detected here. The
 //! checksum at the end of a snapshot file detects it.
 
-use super::ahead::ReadAhead;
-use super::meta::{self, Meta};
-use super::page::{Entry, HEAD_LEN, Page, overflow_in, u64_at};
-use super::{Error, damaged};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+
+use super::ahead::ReadAhead;
+use super::meta::{self, Meta};
+use super::page::{Entry, HEAD_LEN, Page, overflow_in, u64_at};
+use super::{Error, damaged};
 
 /// The possible page sizes. bbolt uses the page size of the machine that created the file.
 const PAGE_SIZES: [u32; 7] = [4096, 1024, 2048, 8192, 16384, 32768, 65536];

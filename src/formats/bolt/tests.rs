@@ -1,12 +1,14 @@
 //! Tests with random buckets: round trips, truncated files and damaged files.
 
-use super::{BoltReader, BoltWriter, Cursor, Error, Layout};
-use proptest::collection::{btree_map, vec};
-use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
+
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::*;
+
+use super::{BoltReader, BoltWriter, Cursor, Error, Layout};
 
 /// The number of cases for a test. `STELE_FUZZ_CASES` overrides it.
 pub(crate) fn fuzz_cases(usual: u32) -> ProptestConfig {

@@ -5,9 +5,10 @@
 //! is known only after all other pages are written. A dry run therefore computes the layout in
 //! advance, from the keys and the lengths of the values.
 
+use std::io::{self, Write};
+
 use super::meta::Meta;
 use super::page::{ELEMENT_LEN, HEAD_LEN, IS_BUCKET, PageKind, head};
-use std::io::{self, Write};
 
 /// bbolt's page size on nearly all machines. Machines with another page size can read the file too.
 const PAGE_SIZE: usize = 4096;

@@ -91,8 +91,8 @@ pub(crate) struct ExportSummary {
     pub(crate) alarms: Vec<AlarmMember>,
 }
 
-/// Converts the data directory `path`. `release` is the etcd that will run on it, as (major, minor).
-/// `progress` is called with the written part of the database, from 0 to 1.
+/// Converts the data directory `path`. `release` is the etcd that will run on it, as (major,
+/// minor). `progress` is called with the written part of the database, from 0 to 1.
 pub(crate) fn run(
     path: &Path,
     wal_dir: Option<&Path>,

@@ -153,7 +153,8 @@ impl<'d> Import<'d> {
         Some((database.revision(), database.compacted_revision()))
     }
 
-    /// Writes stele's files beside etcd's. Returns the new state, unless there is nothing to import.
+    /// Writes stele's files beside etcd's. Returns the new state, unless there is nothing to
+    /// import.
     pub fn convert(&self) -> Result<Option<Arc<Engine>>, ImportError> {
         let (files, settings) = (&self.files, self.settings);
         let Some(source) = &self.source else {

@@ -159,7 +159,8 @@ fn rebuild_members(
     let last = entries.last().map_or(earlier.last_applied(), LogId::from);
     if entries.len() != range.count() || last != base {
         warn!(
-            "etcd's log is incomplete, so the members come from its database; check `etcdctl member list`"
+            "etcd's log is incomplete, so the members come from its database; check `etcdctl \
+             member list`"
         );
         return Ok((stored, Vec::new()));
     }

@@ -3,19 +3,21 @@
 //! The file is either a saved snapshot, which ends in a checksum, or the `member/snap/db` of a
 //! stopped etcd, which has no checksum. Opening a [`SnapshotFile`] reads every page and row.
 
-use super::schema;
-use crate::formats::bolt::{self, BoltReader};
-use crate::state::mvcc::{ChangeKey, FoundChange};
-use rustc_hash::FxHashMap;
-use serde::Serialize;
-use sha2::{Digest, Sha256};
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::thread;
+
+use rustc_hash::FxHashMap;
+use serde::Serialize;
+use sha2::{Digest, Sha256};
 use thiserror::Error;
+
+use super::schema;
+use crate::formats::bolt::{self, BoltReader};
+use crate::state::mvcc::{ChangeKey, FoundChange};
 
 /// Why a file is refused.
 #[derive(Debug, Error)]
@@ -173,8 +175,8 @@ impl SnapshotFile {
     }
 
     /// The revision of a store that is restored with `--bump-revision amount`. etcdutl counts from
-    /// the file's last row, which can be older than the file's revision. So does this method, unless
-    /// the revision would then not rise.
+    /// the file's last row, which can be older than the file's revision. So does this method,
+    /// unless the revision would then not rise.
     pub(super) fn revision_bumped_by(&self, amount: i64) -> i64 {
         match self.survey.revision + amount {
             bumped if bumped > self.revision() => bumped,

@@ -1,11 +1,13 @@
 //! Computes the hash of a snapshot file's keys. The result equals a server's HashKV response for
 //! the same data (MNT-20, MNT-21).
 
+use std::collections::HashSet;
+
+use thiserror::Error;
+
 use super::file::{FileError, SnapshotFile, is_bump_row, visit_rows};
 use super::schema;
 use crate::state::mvcc::{ChangeKey, HashKv, ReadError};
-use std::collections::HashSet;
-use thiserror::Error;
 
 #[derive(Debug, Error)]
 pub enum HashError {

@@ -1,12 +1,14 @@
 //! Finds the last change of each key in a file.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+
+use rustc_hash::FxHashMap;
+
 use super::file::{FileError, row_error};
 use super::schema;
 use crate::formats::bolt::{BoltReader, Entry, ReadAhead};
 use crate::state::mvcc::{Change, Earlier, FoundChange};
-use rustc_hash::FxHashMap;
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
 
 /// Maps each key to its last change, while the file is read in order. To save memory it stores only
 /// a hash of each key, and reads the key from the file to detect a collision.

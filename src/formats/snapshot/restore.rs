@@ -7,6 +7,13 @@
 //! A restored member starts as if it had applied the first entry of a new cluster. Its raft log
 //! begins after that entry, so members that join later receive a snapshot.
 
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use prost::Message;
+use thiserror::Error;
+
 use super::cluster::cluster_version;
 use super::file::{FileError, SnapshotFile, is_bump_row, row_error, visit_rows};
 use super::index::{LastChanges, sort_by_user_key};
@@ -20,11 +27,6 @@ use crate::state::machine::version::Version;
 use crate::state::machine::{ImportedCluster, put_alarm, put_quota};
 use crate::state::mvcc::{Earlier, FoundChange, Loader};
 use crate::state::storage::{Batch, Engine, NewDataDir, OpenError, Settings, StorageError};
-use bytes::Bytes;
-use prost::Message;
-use std::io;
-use std::path::Path;
-use thiserror::Error;
 
 /// Why a restore failed.
 #[derive(Debug, Error)]

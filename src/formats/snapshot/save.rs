@@ -3,6 +3,13 @@
 //! The file's header contains the file's size, so a dry run computes the size first. The dry run
 //! needs only the length of each record, so it avoids reading large values.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use prost::Message as _;
+use thiserror::Error;
+
 use super::schema::{self, JsonConfState, Lease};
 use crate::formats::bolt::{BoltWriter, Layout};
 use crate::proto::JsonMember;
@@ -11,11 +18,6 @@ use crate::state::machine::Contents;
 use crate::state::machine::version::Version;
 use crate::state::mvcc::{ChangeKey, Changes, ReadError};
 use crate::state::storage::StorageError;
-use prost::Message as _;
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::io::{self, Write};
-use thiserror::Error;
 
 /// Why a snapshot failed.
 #[derive(Debug, Error)]

@@ -3,13 +3,15 @@
 //! The file has the schema of the cluster version, so the etcd that a cluster came from can restore
 //! it.
 
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+
 use super::save::{SaveError, save, small_buckets, storage_version};
 use crate::state::machine::Contents;
 use crate::state::machine::version::Version;
 use crate::state::mvcc::Changes;
-use bytes::Bytes;
-use sha2::{Digest, Sha256};
-use std::io::{self, Write};
 
 /// The size of a piece, as in etcd (MNT-24).
 const PIECE_BYTES: usize = 32 << 10;

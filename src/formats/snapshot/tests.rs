@@ -1,5 +1,15 @@
 //! Saves random stores to snapshot files, restores them, and compares the results.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use prost::Message as _;
+use tempfile::{NamedTempFile, TempDir};
+
 use super::*;
 use crate::formats::bolt::tests::{encode, fuzz_cases};
 use crate::proto::authpb::Role;
@@ -13,14 +23,6 @@ use crate::state::mvcc::{
     ChangeKey, EventsPage, EventsRequest, RangeResult, ReadError, Store, Writer,
 };
 use crate::state::storage::{self, Column, Engine, Lookup as _, open_data_dir};
-use bytes::Bytes;
-use proptest::collection::vec;
-use proptest::prelude::*;
-use prost::Message as _;
-use std::collections::BTreeMap;
-use std::fs;
-use std::sync::{Arc, LazyLock};
-use tempfile::{NamedTempFile, TempDir};
 
 const MEMBER: Identity = Identity {
     cluster_id: 0xcafe,

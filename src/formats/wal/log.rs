@@ -368,7 +368,8 @@ impl Durable {
         if let Some(first) = entries.first() {
             assert!(
                 follows(first, last),
-                "entry {} does not fit a log that is committed up to {committed} and ends at {last}",
+                "entry {} does not fit a log that is committed up to {committed} and ends at \
+                 {last}",
                 first.index
             );
         }

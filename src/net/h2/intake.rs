@@ -55,7 +55,8 @@ pub(super) struct Intake {
     pub(super) allowance_bytes: usize,
     /// The stream window that was last announced.
     pub(super) window_bytes: usize,
-    /// The server enforces only this window, because data that is in flight may exceed a narrow one.
+    /// The server enforces only this window, because data that is in flight may exceed a narrow
+    /// one.
     pub(super) full_window_bytes: usize,
 }
 

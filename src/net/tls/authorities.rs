@@ -4,7 +4,8 @@
 //! A certificate is accepted in two cases:
 //!
 //! - The file lists the certificate itself, so two parties can simply trust each other's
-//!   certificates. There is no chain to verify; the handshake proves that the other side has the key.
+//!   certificates. There is no chain to verify; the handshake proves that the other side has the
+//!   key.
 //! - It has a chain to a certificate in the file, and every issuer in that chain may sign it.
 //!
 //! webpki builds the chain, but knows only the name, key and name constraints of its root.

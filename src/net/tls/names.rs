@@ -52,12 +52,11 @@ pub(super) fn common_name(der: &CertificateDer<'_>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use rcgen::{DnType, KeyPair};
     use rustls::pki_types::UnixTime;
 
     use super::super::purpose::Purpose;
     use super::super::terms::Terms;
-    use rcgen::{DnType, KeyPair};
-
     use super::super::tests::{certificate_of, params};
     use super::super::version1;
     use super::*;

@@ -66,10 +66,11 @@ impl Contents {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::state::mvcc::Store;
     use crate::state::storage::{Engine, Settings, rows_touched};
-    use std::sync::Arc;
 
     #[test]
     fn leases_are_listed_without_reading_their_keys() {

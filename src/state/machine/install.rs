@@ -104,9 +104,10 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::state::storage::Settings;
-    use std::sync::Arc;
 
     fn open(dir: &Path) -> Machine {
         let engine = Engine::open(dir, &Settings::default()).unwrap();

@@ -1,7 +1,8 @@
 //! Writes that are applied to all columns atomically.
 
-use super::Column;
 use bytes::Bytes;
+
+use super::Column;
 
 /// Adds `Meta` rows to a batch. The lease and user tables write through this trait, so that they do
 /// not depend on `mvcc`.

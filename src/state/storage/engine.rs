@@ -1,6 +1,18 @@
 //! The engine writes to the current generation, flushes it, and replaces it when a raft snapshot is
 //! installed. A *generation* is one open RocksDB instance.
 
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::Duration;
+use std::{fs, io};
+
+use arc_swap::{ArcSwap, Guard};
+use fail::fail_point;
+use parking_lot::Mutex;
+use rocksdb::WriteOptions;
+
 use super::disk::free_bytes;
 use super::generation::Generation;
 use super::options::Memory;
@@ -8,16 +20,6 @@ use super::rewrite::{Rewrite, RewriteError, RewriteScope};
 use super::sizes::{EngineStats, Sizes};
 use super::state_dirs::{self, StateDirs};
 use super::{Batch, OpenError, Settings, StorageError};
-use arc_swap::{ArcSwap, Guard};
-use fail::fail_point;
-use parking_lot::Mutex;
-use rocksdb::WriteOptions;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::thread;
-use std::time::Duration;
-use std::{fs, io};
 
 /// The state of a member. Any thread may read it, and the apply thread writes it.
 ///

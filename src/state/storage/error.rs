@@ -1,9 +1,11 @@
 //! Errors of the storage layer.
 
-use super::Column;
 use std::io;
 use std::path::{Path, PathBuf};
+
 use thiserror::Error;
+
+use super::Column;
 
 /// An I/O failure or corrupt data. These errors are local to one member, so they must never become
 /// a command's reply. During apply they stop the member.

@@ -1,12 +1,14 @@
 //! RocksDB's settings, and why each differs from the default.
 
-use super::Column;
+use std::thread;
+
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, InfoLogger, LogLevel,
     Options, WriteBufferManager,
 };
 use rustix::process::{Resource, getrlimit};
-use std::thread;
+
+use super::Column;
 
 /// The fraction of the blob files, oldest first, that RocksDB's compactions garbage-collect.
 pub(super) const BLOB_GC_AGE_CUTOFF: f64 = 0.25;

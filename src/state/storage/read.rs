@@ -1,13 +1,15 @@
 //! Reading rows: point reads, iterators and snapshots, for `mvcc`. A *generation* is one open
 //! RocksDB instance; installing a raft snapshot opens a new one.
 
-use super::engine::Engine;
-use super::generation::{Generation, LogPin};
-use super::{Column, Sorter, StorageError, keys};
-use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions};
+
+use super::engine::Engine;
+use super::generation::{Generation, LogPin};
+use super::{Column, Sorter, StorageError, keys};
 
 type KeyAndValue = (Vec<u8>, Vec<u8>);
 

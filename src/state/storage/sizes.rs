@@ -4,13 +4,15 @@
 //! still holds. It also excludes memory that RocksDB has reserved but not filled. Counting that
 //! memory would make an empty store larger than a megabyte.
 
-use super::{Column, Generation};
-use parking_lot::Mutex;
-use rocksdb::properties;
 use std::ffi::CStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rocksdb::properties;
+
+use super::{Column, Generation};
 
 /// RocksDB properties for which the crate has no constants.
 const TOTAL_BLOB_FILE_SIZE: &CStr = c"rocksdb.total-blob-file-size";

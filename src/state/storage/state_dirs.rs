@@ -13,13 +13,15 @@
 //! the old state if the rename had not happened, and the new state otherwise. Startup removes all
 //! other state directories.
 
-use super::OpenError;
-use super::data_dir::{at, create_dir_durably, parent_of, refused, sync_dir};
-use fail::fail_point;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+use fail::fail_point;
+
+use super::OpenError;
+use super::data_dir::{at, create_dir_durably, parent_of, refused, sync_dir};
 
 /// The number of the first directory, the one without a number in its name.
 const FIRST: u64 = 1;

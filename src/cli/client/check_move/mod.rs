@@ -36,7 +36,8 @@ impl MoveOptions {
         let cluster = client.run_with_connector(async |link, connector| {
             remote::examine(client, connector, link).await
         })?;
-        // This comes last: it changes the working directory, and the snapshot is gone from the disk.
+        // This comes last: it changes the working directory, and the snapshot is gone from the
+        // disk.
         let local = match self.flags.is_empty() {
             true => local::of_processes(&cluster),
             false => Ok(vec![local::of_flags(&self.flags)]),

@@ -99,8 +99,8 @@ pub fn inbox() -> (PeerInbox, Events) {
 #[error("raft's queue of peer messages is full")]
 pub struct Full;
 
-/// Accepts messages from peers. It is created before [`start`](crate::cluster::consensus::start) is called,
-/// because the transport needs it.
+/// Accepts messages from peers. It is created before [`start`](crate::cluster::consensus::start) is
+/// called, because the transport needs it.
 #[derive(Clone)]
 pub struct PeerInbox {
     events: Sender<DriveEvent>,

@@ -169,7 +169,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         if stalled == self.election_ticks {
             tracing::warn!(
-                "the log has not been written for an election timeout (slow disk); transferring the leadership"
+                "the log has not been written for an election timeout (slow disk); transferring \
+                 the leadership"
             );
             self.step_aside();
         } else if stalled >= 2 * self.election_ticks {

@@ -145,9 +145,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Whether the log has a membership change that this member does not know to be committed. The
-    /// change may remove the leader, whose report of the commit may still be on its way. An election
-    /// would raise the term, so this member would ignore that report. In a group of two, it would
-    /// then wait forever for the removed member's vote.
+    /// change may remove the leader, whose report of the commit may still be on its way. An
+    /// election would raise the term, so this member would ignore that report. In a group of two,
+    /// it would then wait forever for the removed member's vote.
     fn has_uncommitted_conf_change(&self) -> bool {
         let log = &self.node.raft.raft_log;
         let entries = log.entries(log.committed + 1, None, GetEntriesContext::empty(false));

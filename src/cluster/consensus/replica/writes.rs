@@ -161,7 +161,8 @@ impl Writes {
         let (persisted, issued) = (self.persisted, self.issued);
         assert!(
             (persisted..=issued).contains(&number),
-            "write {number} is reported as durable, but {persisted} is durable and {issued} is the last"
+            "write {number} is reported as durable, but {persisted} is durable and {issued} is \
+             the last"
         );
         self.persisted = number;
         self.waiting_since = (!self.are_all_persisted()).then_some(tick);

@@ -1,12 +1,13 @@
 //! Checkpoints: consistent point-in-time copies of the whole state.
 
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
 use crate::state::storage::data_dir::{create_dir_durably, sync_dir};
 use crate::state::storage::generation::Generation;
 use crate::state::storage::state_dirs::remove_dir;
 use crate::state::storage::{Engine, StorageError};
-use std::fs::{self, File};
-use std::io;
-use std::path::Path;
 
 /// The RocksDB file that contains the name of the current manifest.
 const CURRENT: &str = "CURRENT";

@@ -1,9 +1,10 @@
 //! Which directories are opened, and which are refused.
 
-use super::*;
 use std::os::unix::fs::PermissionsExt;
 use std::thread;
 use std::time::Duration;
+
+use super::*;
 
 #[track_caller]
 fn assert_refused(path: &Path, problem: &str) {

@@ -7,14 +7,16 @@
 //!
 //! Background threads, the *builders*, sort, compress and sync while the caller supplies more rows.
 
-use super::runs;
-use crate::state::storage::{Column, Engine, StorageError, options};
-use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::{self, JoinHandle};
+
+use rocksdb::{IngestExternalFileOptions, SstFileWriter};
+
+use super::runs;
+use crate::state::storage::{Column, Engine, StorageError, options};
 
 /// The size of the keys and values in one file. This also bounds the buffer of each column and each
 /// builder. Tests use a small size to get several files.

@@ -19,11 +19,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub(crate) use index::CountIndex;
 
 use super::size::{self, Size};
 use crate::state::mvcc::range::{KeyRange, RangeEnd};
 use crate::state::storage::{Column, Columns, StorageError};
+pub(crate) use index::CountIndex;
 
 /// A block with more than `MAX_BLOCK_KEYS` is split. A block with fewer than `MIN_BLOCK_KEYS` is
 /// merged with a neighbour if the merged block is within the target size. Smaller blocks make the

@@ -27,15 +27,15 @@ mod tail;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use merge::SegmentMerge;
 use prost::Message;
-use segment::{HistorySegment, SegmentBuilder};
-use tail::HistoryTail;
 
 use super::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
 use crate::state::mvcc::range::DisjointRanges;
 use crate::state::mvcc::revision::FIRST_MAIN;
 use crate::state::storage::{Batch, Column, Columns, StorageError};
+use merge::SegmentMerge;
+use segment::{HistorySegment, SegmentBuilder};
+use tail::HistoryTail;
 
 /// Writes a batch to the RocksDB instance that the index belongs to.
 pub(crate) type WriteRows<'a> = &'a dyn Fn(Batch) -> Result<(), StorageError>;

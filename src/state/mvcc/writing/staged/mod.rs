@@ -14,7 +14,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use source::StagedSource;
 
 use super::key_state::{KeyState, Latest};
 use super::pending::{Mark, Pending, StagedRow};
@@ -34,6 +33,7 @@ use crate::state::mvcc::rows::record;
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::{RangeResult, ReadError};
 use crate::state::storage::{Column, StorageError};
+use source::StagedSource;
 
 /// A command between [`Writer::begin`](crate::state::mvcc::Writer::begin) and [`Staged::finish`].
 /// It sees its own changes and those of earlier commands. All its changes make one revision

@@ -3,13 +3,15 @@
 //! A run has two sections: the fixed-size heads of all its rows, and then their values. A reader
 //! that needs only the heads skips most of the run.
 
-use super::RowHead;
-use bytes::Buf as _;
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+
+use bytes::Buf as _;
+
+use super::RowHead;
 
 /// The encoded size of a head: main (8 bytes), sub (4), summary (8) and value length (4).
 const HEAD_LEN: usize = 24;
