@@ -26,7 +26,7 @@ flags! {
         DATA_DIR: String = flag("data-dir", "");
         /// Separate directory for the write-ahead log (default: inside the data directory).
         WAL_DIR: String = flag("wal-dir", "");
-        /// Number of applied entries after which the raft log is trimmed.
+        /// Number of applied entries after which the raft log is trimmed (0 or 10000: 32768).
         SNAPSHOT_COUNT: u64 = flag("snapshot-count", "10000");
         /// Interval between the leader's heartbeats, in milliseconds.
         HEARTBEAT_INTERVAL: u64 = flag("heartbeat-interval", "100");
@@ -165,7 +165,7 @@ flags! {
             .no_counterpart(NO_PEER_TIMEOUTS)
             .not_in_file();
         /// Number of entries that stay when the raft log is trimmed, so that a slow follower can
-        /// catch up without a snapshot.
+        /// catch up without a snapshot (5000: all entries since the previous flush).
         SNAPSHOT_CATCHUP_ENTRIES: u64 = flag("snapshot-catchup-entries", "5000");
         /// Interval between corruption checks, in which the leader compares the members' hashes
         /// (0: never).

@@ -72,7 +72,7 @@ pub struct Wal {
 
 /// The log as of the last completed write.
 ///
-/// Invariants, checked before each write:
+/// Invariants, checked before each write, some only with debug assertions:
 ///
 /// - The term and the commit index never fall, and a vote does not change within its term.
 /// - The entries have no gap, and reach at least to the commit index.

@@ -41,8 +41,8 @@ impl MaintenanceService {
             if let Some(target) = target {
                 tracing::warn!(
                     "target-version" = target.text(),
-                    "downgrade enabled; the cluster version is lowered only after a member runs \
-                     etcd (see `stele convert --to-etcd`)"
+                    "a downgrade is enabled, but the cluster version is lowered only after a \
+                     member runs etcd (see `stele convert --to-etcd`)"
                 );
             }
         }
