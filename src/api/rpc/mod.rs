@@ -135,7 +135,7 @@ pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
     services_within(handles, None)
 }
 
-/// Like [`services`], for a member that may have a memory limit.
+/// Like [`services()`], for a member that may have a memory limit.
 pub fn services_within(
     handles: Handles,
     memory_bytes: Option<usize>,
