@@ -42,6 +42,7 @@ pub use options::discovery::{Discovery, DnsDiscovery, ServiceDiscovery};
 pub use options::initial::{Bootstrap, FirstStart, Initial, Joining};
 pub use options::listening::Listen;
 pub use options::memory::MemoryShares;
+pub use options::testing::Testing;
 pub use options::tls::{AutoTls, PeerTls};
 use sources::precedence::{FlagValues, Variables, value_of};
 pub use value::parse_duration;
@@ -116,6 +117,7 @@ pub struct Config {
     pub log: logging::LogSettings,
     pub audit: Option<logging::AuditSettings>,
     pub traces: Option<TraceSettings>,
+    pub testing: Testing,
     /// The options that the user set, formatted as a command line with secrets hidden.
     pub given: String,
     /// Warnings about the options. The caller logs them once logging is set up.
@@ -267,6 +269,7 @@ impl Config {
             cluster: options::cluster::cluster(values, &features)?,
             features,
             traces: options::traces::settings(values)?,
+            testing: options::testing::testing(values)?,
             log: options::logs::logs(values, &mut notices)?,
             audit: options::logs::audit(values, &mut notices)?,
             listen,

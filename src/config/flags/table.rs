@@ -398,6 +398,12 @@ flags! {
         /// Comma-separated key prefixes. The audit log records a call on keys only if one of its
         /// keys has such a prefix (default: all keys).
         STELE_AUDIT_LOG_PREFIXES: Vec<String> = flag("stele-audit-log-prefixes", "");
+        /// For testing clients: serve `stele fault`, `stele mark` and `stele reset`, which inject
+        /// faults and reset keys. Never use it in production.
+        STELE_FAULTS: bool = flag("stele-faults", "false");
+        /// For testing clients: inject random faults that a real cluster can also have. The value
+        /// is the seed, a number. Implies --stele-faults.
+        STELE_CHAOS: String = flag("stele-chaos", "");
     }
 
     Old {

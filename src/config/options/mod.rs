@@ -10,5 +10,6 @@ pub(super) mod listening;
 pub(super) mod logs;
 pub(super) mod memory;
 pub(super) mod space;
+pub(super) mod testing;
 pub(super) mod tls;
 pub(super) mod traces;
