@@ -1,7 +1,7 @@
 //! Compiles `proto/` with protox, so that no protoc has to be installed.
 //!
-//! It generates five outputs:
-//! - `descriptors.bin`: the public descriptors as written, for reflection;
+//! It generates these outputs:
+//! - `descriptors.bin` and `faults.bin`: the public descriptors as written, for reflection;
 //! - `server/`: messages and server traits, where the fields of [`SPLICED`]
 //!   are declared `bytes`. On the wire a message field and a bytes field are
 //!   the same, so a stored record goes into a response without being decoded;
@@ -36,6 +36,9 @@ const PEER: &str = "stele/peer.proto";
 /// The private service of the web console.
 const CONSOLE: &str = "stele/console.proto";
 
+/// The service for faults, which reflection shows only if the server has it.
+const FAULTS: &str = "stele/faults.proto";
+
 /// gRPC's standard health service, which is not part of etcd's API.
 const HEALTH: &str = "grpc/health/v1/health.proto";
 
@@ -55,14 +58,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     let public = compile(&PUBLIC)?;
     fs::write(out_dir.join("descriptors.bin"), public.encode_to_vec())?;
 
-    let mut server = compile(&[PUBLIC.as_slice(), &[PRIVATE, CONSOLE]].concat())?;
+    let mut server = compile(&[PUBLIC.as_slice(), &[PRIVATE, CONSOLE, FAULTS]].concat())?;
     splice(&mut server)?;
     generate(server, &out_dir.join("server"), Side::Server)?;
-    generate(public, &out_dir.join("client"), Side::Client)?;
+    let client = compile(&[PUBLIC.as_slice(), &[FAULTS]].concat())?;
+    generate(client, &out_dir.join("client"), Side::Client)?;
     generate(compile(&[PEER])?, &out_dir.join("peer"), Side::Both)?;
     let mut console = compile(&[CONSOLE])?;
     console.file.retain(|file| file.name() == CONSOLE);
     fs::write(out_dir.join("console.bin"), console.encode_to_vec())?;
+    fs::write(
+        out_dir.join("faults.bin"),
+        compile(&[FAULTS])?.encode_to_vec(),
+    )?;
     let health = compile(&[HEALTH])?;
     fs::write(out_dir.join("health.bin"), health.encode_to_vec())?;
     generate(health, &out_dir.join("health"), Side::Both)

@@ -7,7 +7,10 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-use super::client::{CheckTool, QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions};
+use super::client::fault::{self, FaultTool};
+use super::client::{
+    CheckTool, ClientOptions, QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions,
+};
 use super::convert::ConvertOptions;
 use super::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure, check_exists};
 use super::health::HealthOptions;
@@ -34,6 +37,7 @@ pub(super) struct Tools {
     tool: Tool,
 }
 
+// The aliases keep abbreviations working that later subcommands would make ambiguous.
 #[derive(Debug, Subcommand)]
 enum Tool {
     /// Saves, checks and restores snapshots
@@ -51,18 +55,27 @@ enum Tool {
     /// Shows the content of a snapshot file or of a stopped member's data directory
     Inspect(InspectOptions),
     /// Resets keys on a running member to an earlier revision
+    #[command(aliases = ["r", "re", "res"])]
     RestoreRange(RestoreRangeOptions),
     /// Shows the largest and the fastest growing prefixes of a running member
     Top(TopOptions),
     /// Sets, lists and removes quotas on key prefixes
     #[command(subcommand)]
     Quota(QuotaTool),
+    /// Adds, lists and clears rules that inject faults; needs a server with --stele-faults
+    #[command(subcommand)]
+    Fault(FaultTool),
+    /// Remembers all keys and leases for `reset`; needs a server with --stele-faults
+    Mark(ClientOptions),
+    /// Puts keys and leases back to the mark; needs a server with --stele-faults
+    Reset(ClientOptions),
     /// Checks a running cluster for differing data, or before a move from etcd
     #[command(subcommand)]
     Check(CheckTool),
     /// Converts the data directory of a stopped member to etcd's format
     Convert(ConvertOptions),
     /// Frees the disk space of overwritten and deleted keys
+    #[command(aliases = ["d", "de"])]
     Defrag {
         /// The data directory of a stopped member
         #[arg(long)]
@@ -74,6 +87,7 @@ enum Tool {
     #[command(alias = "co")]
     Completion { shell: clap_complete::Shell },
     /// Prints the manual page
+    #[command(aliases = ["m", "ma"])]
     Man {
         /// Write a page for each command into this directory instead
         #[arg(long)]
@@ -176,6 +190,9 @@ impl Tools {
             Tool::RestoreRange(options) => options.run(),
             Tool::Top(options) => options.run(is_json(form?, "top")?),
             Tool::Quota(tool) => tool.run(is_json(form?, "quota")?),
+            Tool::Fault(tool) => tool.run(is_json(form?, "fault")?),
+            Tool::Mark(client) => fault::mark(&client, is_json(form?, "mark")?),
+            Tool::Reset(client) => fault::reset(&client, is_json(form?, "reset")?),
             Tool::Check(tool) => tool.run(),
             Tool::Convert(options) => options.run(),
             Tool::Defrag { data_dir } => defragment(&data_dir),

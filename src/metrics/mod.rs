@@ -408,6 +408,8 @@ metrics! {
     );
 
     // The storage engine, which etcd does not have
+    STELE_FAULTS_INJECTED_TOTAL: IntCounterVec =
+        metric("stele_faults_injected_total", "Faults injected by rules and by chaos.").by(&["action"]);
     STELE_STORAGE_TABLE_BYTES: IntGauge = metric(
         "stele_storage_table_bytes",
         "Bytes of RocksDB's SST files, without large values.",

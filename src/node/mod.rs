@@ -209,7 +209,8 @@ impl Node {
             audit_log,
             listeners.shutdown.clone(),
         );
-        let (grpc, peer_service) = rpc::services_within(handles, config.memory.total_bytes);
+        let (memory_bytes, faults) = (config.memory.total_bytes, settings::faults(&config));
+        let (grpc, peer_service) = rpc::services_with(handles, memory_bytes, faults);
         let (routes, for_etcd) = member
             .peers
             .routes(peer_service.clone(), member.incoming.clone());

@@ -177,3 +177,11 @@ mod tests {
         assert_eq!(ring_bytes("--stele-cache-bytes=1600000"), 100_000);
     }
 }
+
+pub(super) fn faults(config: &Config) -> Option<rpc::FaultSettings> {
+    let chaos_seed = config.testing.chaos_seed;
+    config
+        .testing
+        .has_faults
+        .then_some(rpc::FaultSettings { chaos_seed })
+}

@@ -122,6 +122,14 @@ macro_rules! with_methods {
                 Unary "Locks" => locks: Console, audit Read, console Read, [];
                 Unary "SlowCalls" => slow_calls: Console, audit Read, console Read, [];
             }
+            // Root only. A server without `--stele-faults` says first that it lacks the service.
+            "stele.faults.Faults" faults {
+                Unary "AddRule" => add_rule: InMethod, audit Admin, console Never, ["stele/fault/add"];
+                Unary "ListRules" => list_rules: InMethod, audit Admin, console Never, ["stele/fault/list"];
+                Unary "ClearRules" => clear_rules: InMethod, audit Admin, console Never, ["stele/fault/clear"];
+                Unary "Mark" => mark: InMethod, audit Admin, console Never, ["stele/mark"];
+                Unary "Reset" => reset: InMethod, audit Admin, console Never, ["stele/reset"];
+            }
             "grpc.health.v1.Health" health {
                 Unary "Check" => check: Anybody, audit Never, console Never, [];
                 Unary "List" => list: Anybody, audit Never, console Never, [];

@@ -70,7 +70,13 @@ pub mod command {
     pub mod console {
         package!("server", "stele.console");
     }
+
+    /// Faults and resets for tests of clients.
+    pub mod faults {
+        package!("server", "stele.faults");
+    }
 }
+pub use command::faults;
 pub use command::{console, space};
 
 /// The service between members: messages, client and server trait.
@@ -103,7 +109,11 @@ pub mod client {
     pub mod v3electionpb {
         package!("client", "v3electionpb");
     }
+    pub use stele::faults;
     mod stele {
+        pub mod faults {
+            package!("client", "stele.faults");
+        }
         pub mod space {
             package!("client", "stele.space");
         }
@@ -117,10 +127,13 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// The descriptors of the health service.
 pub const HEALTH_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/health.bin"));
 
+/// The descriptors of the service for faults.
+pub const FAULT_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/faults.bin"));
+
 /// The decoded descriptors of all services on the client port.
 pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let console = include_bytes!(concat!(env!("OUT_DIR"), "/console.bin"));
-    let all = [DESCRIPTORS, HEALTH_DESCRIPTORS, console].concat();
+    let all = [DESCRIPTORS, HEALTH_DESCRIPTORS, FAULT_DESCRIPTORS, console].concat();
     DescriptorPool::decode(&*all).expect("descriptors are compiled in")
 });
 

@@ -67,6 +67,7 @@ async fn only_the_listed_methods_are_open() {
         "--bcrypt-cost=4",
         "--unsafe-no-fsync",
         "--stele-console=write",
+        "--stele-faults",
     ];
     let server = Target::single(&flags).await;
     for (path, body) in [

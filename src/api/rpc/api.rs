@@ -8,6 +8,7 @@ use prost::{Message, Name};
 use tonic::Result;
 
 use super::access::{Auditor, Authorizer, Call, Caller, Right};
+use super::faults::Faults;
 use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Leadership, Method, RawMessage};
 use super::services::{
     AuthService, ClusterService, ConsoleService, Contenders, HealthService, KvService,
@@ -53,6 +54,7 @@ pub(super) struct Api {
     pub(super) health: HealthService,
     pub(super) reflection: ReflectionService,
     pub(super) alpha_reflection: ReflectionService,
+    pub(super) faults: Faults,
 
     pub(super) consensus: Consensus,
     pub(super) leadership: Leadership,
@@ -84,10 +86,21 @@ impl Api {
             .as_ref()
             .filter(|_| method.cardinality != Cardinality::BidiStream);
         let entry = auditor.and_then(|auditor| auditor.begin(method.path, &caller, &message));
-        let outcome = match self.authorizer.require(right, &caller).await {
+        let trial = self.faults.trial(method.path, &caller, &message);
+        let mut admitted = self.authorizer.require(right, &caller).await;
+        if let (Some(trial), Ok(())) = (&trial, admitted) {
+            admitted = Box::pin(trial.before(&caller)).await;
+        }
+        let mut outcome = match admitted {
             Ok(()) => function(Call { caller, message }).await,
             Err(refusal) => Err(refusal.into()),
         };
+        if let Some(lost) = trial
+            .filter(|_| outcome.is_ok())
+            .and_then(|trial| trial.lose_reply())
+        {
+            outcome = Err(lost.into());
+        }
         if let Some(entry) = entry {
             entry.finish(outcome.as_ref().map(Out::message));
         }

@@ -10,11 +10,13 @@
 //! access/      identifies callers, checks permissions, writes the audit log
 //! validate     rules for requests that need no state
 //! responses/   chooses the thread for a read, and sends long responses within a memory budget
+//! faults/      injects faults for tests of clients, if the options ask for it
 //! status       the table from errors to gRPC statuses
 //! ```
 
 mod access;
 mod api;
+mod faults;
 mod grpc;
 mod header;
 mod quota;
@@ -51,6 +53,8 @@ pub use access::{
     Authorizer, Call, Caller, Principal, ReadRefusal, ReadRequest, end_denied, guarded_read,
 };
 use api::Api;
+pub use faults::FaultSettings;
+use faults::Faults;
 use grpc::Leadership;
 pub use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
@@ -140,13 +144,22 @@ pub fn services_within(
     handles: Handles,
     memory_bytes: Option<usize>,
 ) -> (GrpcServices, Arc<LocalPeerCalls>) {
+    services_with(handles, memory_bytes, None)
+}
+
+/// Like [`services_within`], for a member that may inject faults.
+pub fn services_with(
+    handles: Handles,
+    memory_bytes: Option<usize>,
+    faults: Option<FaultSettings>,
+) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for (method, _) in api::METHODS.iter() {
         // Registers the histogram, so that it appears before the first call.
         method.seconds();
     }
     tokio::spawn(access::cancel_suspended(Arc::downgrade(&handles.hub)));
     let turns = max_turns(memory_bytes);
-    let api = Arc::new(handles.api(turns));
+    let api = Arc::new(handles.api(turns, faults));
     let for_peers = LocalPeerCalls {
         times: api.lease.times.clone(),
         cluster: api.cluster.clone(),
@@ -159,7 +172,7 @@ pub fn services_within(
 
 impl Handles {
     /// `turns` is how many long tasks of one kind may run at once.
-    fn api(&self, turns: usize) -> Api {
+    fn api(&self, turns: usize, faults: Option<FaultSettings>) -> Api {
         let settings = &self.settings;
         let max_message_bytes = settings
             .max_request_bytes
@@ -192,12 +205,18 @@ impl Handles {
             authorizer: self.authorizer(),
             settings: settings.clone(),
         });
+        let has_faults = faults.is_some();
+        let faults = faults.map_or_else(Faults::default, |faults| {
+            let (kv, lease) = (contenders.kv.clone(), contenders.lease.clone());
+            Faults::start(faults, kv, lease, self.shutdown.clone())
+        });
         Api {
             kv: contenders.kv.clone(),
             watch: Arc::new(WatchService {
                 watches: contenders.watches.clone(),
                 header: self.header(),
                 auditor: auditor.clone(),
+                faults: faults.clone(),
                 fragment_bytes: max_message_bytes,
                 progress_interval: settings.progress_notify_interval,
             }),
@@ -207,6 +226,7 @@ impl Handles {
                 contenders.lease.clone(),
                 cluster.clone(),
                 turns,
+                has_faults,
             ),
             cluster,
             maintenance: self.maintenance(),
@@ -232,8 +252,9 @@ impl Handles {
             health: HealthService {
                 shutdown: self.shutdown.clone(),
             },
-            reflection: ReflectionService::new(Builder::build_v1),
-            alpha_reflection: ReflectionService::new(Builder::build_v1alpha),
+            reflection: ReflectionService::new(Builder::build_v1, has_faults),
+            alpha_reflection: ReflectionService::new(Builder::build_v1alpha, has_faults),
+            faults,
             consensus: self.consensus.clone(),
             leadership: Leadership::follow(self.consensus.clone(), settings.election_timeout),
             authorizer: self.authorizer(),

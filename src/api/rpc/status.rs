@@ -140,6 +140,15 @@ refusals! {
     // This indicates corruption that no checksum detected.
     RECORD_DAMAGED = Unknown, "stele: a stored record does not decode";
     CONSOLE_ONLY = Unimplemented, "stele: this service is private to the web console";
+    FAULTS_OFF = Unimplemented, "stele: this server has no faults, marks or resets; \
+        start it with --stele-faults, or use `stele dev`";
+    NO_MARK = FailedPrecondition, "stele: this member has no mark; run `stele mark` on it first";
+    MARK_TOO_LARGE = FailedPrecondition, "stele: marks and resets need a store with at most \
+        256 MiB of keys and values; delete keys, or restore a snapshot";
+    RESET_DISTURBED = Aborted, "stele: keys or leases changed during the reset; \
+        stop the clients and reset again";
+    TOO_MANY_RULES = ResourceExhausted, "stele: a member can have at most 100 active rules; \
+        run `stele fault clear`";
     REVISIONS_OUT_OF_ORDER = InvalidArgument, "stele: from_revision must be between \
         1 and to_revision";
     INVALID_QUOTA = InvalidArgument, "stele: a quota needs a positive max_keys or max_bytes, \

@@ -4,6 +4,7 @@
 mod check;
 mod check_move;
 mod error;
+pub(super) mod fault;
 mod quota;
 mod restore_range;
 mod save;

@@ -43,7 +43,7 @@ impl Caller {
         self.connection.as_ref()?.remote
     }
 
-    pub(super) fn is_console(&self) -> bool {
+    pub(in crate::api::rpc) fn is_console(&self) -> bool {
         self.connection.as_ref().is_some_and(|it| it.is_console)
     }
 

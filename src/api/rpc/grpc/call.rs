@@ -89,7 +89,7 @@ impl ActiveCall {
             deadline: metadata
                 .timeout
                 .and_then(|timeout| now.checked_add(timeout)),
-            leader_lost: follows_leader.then(|| api.leadership.lost()),
+            leader_lost: follows_leader.then(|| api.faults.or_outage(api.leadership.lost())),
             memory: None,
         })
     }
@@ -233,7 +233,7 @@ fn admit(
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     tally.client_version(record.method, metadata.client_api_version)?;
-    let lacks_leader = metadata.requires_leader && group.leader == 0;
+    let lacks_leader = metadata.requires_leader && (group.leader == 0 || api.faults.has_outage());
     status::refuse_if(lacks_leader, status::NO_LEADER)
 }
 

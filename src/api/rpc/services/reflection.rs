@@ -27,15 +27,19 @@ impl ReflectionService {
     /// `build` chooses the version of the protocol.
     pub(crate) fn new<S, E: std::fmt::Debug>(
         build: fn(Builder<'static>) -> Result<S, E>,
+        has_faults: bool,
     ) -> ReflectionService
     where
         S: Service<Request<Full<Bytes>>, Response = Response<Body>, Error = Infallible>,
         S: NamedService + Clone + Send + Sync + 'static,
         S::Future: Send,
     {
-        let builder = Builder::configure()
+        let mut builder = Builder::configure()
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
             .register_encoded_file_descriptor_set(proto::HEALTH_DESCRIPTORS);
+        if has_faults {
+            builder = builder.register_encoded_file_descriptor_set(proto::FAULT_DESCRIPTORS);
+        }
         ReflectionService {
             path: format!("/{}/ServerReflectionInfo", S::NAME),
             server: BoxCloneSyncService::new(build(builder).expect("descriptors are compiled in")),

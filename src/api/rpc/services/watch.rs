@@ -11,6 +11,7 @@ use prost::Message;
 use tonic::{Result, Status};
 
 use crate::api::rpc::access::{Auditor, Call, Caller, Watches, end_status, reason};
+use crate::api::rpc::faults::Faults;
 use crate::api::rpc::grpc::{IntoReply, Pipe, Streaming};
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::responses::{ListResponse, field_bytes, visit_records};
@@ -33,6 +34,7 @@ pub(crate) struct WatchService {
     pub(crate) watches: Watches,
     pub(crate) header: HeaderSource,
     pub(crate) auditor: Option<Auditor>,
+    pub(crate) faults: Faults,
     /// Larger responses are split, if the client allows it (WAT-31).
     pub(crate) fragment_bytes: usize,
     /// The interval between progress notifications. Zero selects the default.
@@ -103,6 +105,11 @@ impl WatchService {
         let mut counts = [0; 3];
         loop {
             let response = responses.recv().await.map_err(end_status)?;
+            if let (Some(injector), Body::Events { events, .. }) =
+                (self.faults.injector(), &response.body)
+            {
+                Box::pin(injector.before_events(events)).await?;
+            }
             let may_cut = matches!(response.body, Body::Events { fragment: true, .. });
             let kind = match response.body {
                 // etcd's metrics count a compaction notice as an event response.

@@ -42,6 +42,7 @@ pub(crate) struct ConsoleService {
     cluster: Arc<ClusterService>,
     turns: Arc<Semaphore>,
     pub(crate) slow_calls: SlowCalls,
+    has_faults: bool,
 }
 
 impl ConsoleService {
@@ -50,6 +51,7 @@ impl ConsoleService {
         lease: Arc<LeaseService>,
         cluster: Arc<ClusterService>,
         turns: usize,
+        has_faults: bool,
     ) -> ConsoleService {
         ConsoleService {
             slow_calls: SlowCalls::new(cluster.settings.slow_request),
@@ -57,6 +59,7 @@ impl ConsoleService {
             kv,
             lease,
             cluster,
+            has_faults,
         }
     }
 
@@ -68,6 +71,7 @@ impl ConsoleService {
             is_unrestricted: principal.is_unrestricted(),
             oldest_revision: store.compacted_revision().max(1),
             revision: store.revision(),
+            has_faults: self.has_faults,
         })
     }
 

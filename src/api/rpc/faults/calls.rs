@@ -1,0 +1,267 @@
+//! The faults that hit one call: it waits out a time without a leader, is delayed, fails without
+//! effect, loses a race, or loses its reply.
+
+use std::any::Any;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::injector::Injector;
+use super::rule::{ETCD_PACKAGES, FaultAction};
+use super::rules::{DrawnFault, Fault};
+use crate::api::rpc::access::{Call, Caller};
+use crate::api::rpc::services::contender_range;
+use crate::api::rpc::status::{self, Refusal};
+use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use crate::proto::{v3electionpb as election, v3lockpb as lock};
+use crate::state::machine::txn;
+use crate::state::mvcc::KeyRange;
+
+/// etcd's request timeout with default options. A call waits this long for a leader.
+const LEADER_PATIENCE: Duration = Duration::from_secs(7);
+
+/// A rule without a method applies to these two groups. Logins, streams and maintenance get faults
+/// only if a rule names them.
+const WRITES: [&str; 11] = [
+    "Put",
+    "DeleteRange",
+    "Txn",
+    "Compact",
+    "LeaseGrant",
+    "LeaseRevoke",
+    "Lock",
+    "Unlock",
+    "Campaign",
+    "Proclaim",
+    "Resign",
+];
+const READS: [&str; 5] = [
+    "Range",
+    "RangeStream",
+    "Leader",
+    "LeaseTimeToLive",
+    "LeaseLeases",
+];
+
+/// A call of etcd's API, as the rules see it.
+pub(crate) struct Trial<'a> {
+    injector: &'a Injector,
+    method: &'static str,
+    is_write: bool,
+    is_read: bool,
+    is_serializable: bool,
+    /// Each `key` and `range_end` in the request.
+    ranges: Vec<(Bytes, Bytes)>,
+    txn: Option<TxnRequest>,
+}
+
+impl<'a> Trial<'a> {
+    pub(super) fn of(
+        injector: &'a Injector,
+        path: &'static str,
+        request: &dyn Any,
+    ) -> Option<Trial<'a>> {
+        let (package, _) = path[1..].split_once('.')?;
+        let (_, method) = path
+            .rsplit_once('/')
+            .filter(|_| ETCD_PACKAGES.contains(&package))?;
+        let txn = request.downcast_ref::<TxnRequest>();
+        let is_read_txn = txn.is_some_and(txn::is_read_only);
+        let range = request.downcast_ref::<RangeRequest>();
+        let mut ranges = Vec::new();
+        collect_ranges(request, &mut ranges);
+        Some(Trial {
+            injector,
+            method,
+            is_write: WRITES.contains(&method) && !is_read_txn,
+            is_read: READS.contains(&method) || is_read_txn,
+            is_serializable: range.is_some_and(|range| range.serializable)
+                || (is_read_txn && txn.is_some_and(txn::is_serializable)),
+            ranges,
+            txn: txn.cloned(),
+        })
+    }
+
+    /// Injects the faults that come before the call's effect.
+    pub(crate) async fn before(&self, caller: &Caller) -> Result<(), Refusal> {
+        if self.needs_leader() {
+            let waiting = tokio::time::timeout(LEADER_PATIENCE, self.injector.outage_ended());
+            waiting.await.map_err(|_| status::TIMEOUT)?;
+        }
+        if let Some(drawn) = self.inject(FaultAction::Delay, |_| true) {
+            tokio::time::sleep(drawn.fault.rule.duration).await;
+        }
+        if let Some(drawn) = self.inject(FaultAction::Error, |fault| self.may_fail_with(fault)) {
+            return Err(drawn.fault.rule.error.1);
+        }
+        if let Some(txn) = &self.txn {
+            self.race(txn, caller).await;
+        }
+        Ok(())
+    }
+
+    /// Called after the call has succeeded. Returns the error that replaces its response.
+    pub(crate) fn lose_reply(&self) -> Option<Refusal> {
+        let applies =
+            |fault: &Fault| self.is_write || fault.rule.method.is_some() && self.txn.is_none();
+        self.inject(FaultAction::LoseReply, applies)
+            .map(|_| status::TIMEOUT)
+    }
+
+    fn needs_leader(&self) -> bool {
+        (self.is_write || self.is_read) && !self.is_serializable
+    }
+
+    /// Chaos returns an error only where etcd can: "too many requests" for a write, "leader
+    /// changed" for a read, and neither of them for a serializable read.
+    fn may_fail_with(&self, fault: &Fault) -> bool {
+        !fault.is_chaos
+            || match fault.rule.error.1 {
+                status::TOO_MANY_REQUESTS => self.is_write,
+                status::LEADER_CHANGED => self.is_read && self.needs_leader(),
+                _ => self.needs_leader(),
+            }
+    }
+
+    fn inject(&self, action: FaultAction, applies: impl Fn(&Fault) -> bool) -> Option<DrawnFault> {
+        let selects = |fault: &Fault| {
+            let has_method = match &fault.rule.method {
+                Some(method) => method == self.method,
+                None => self.is_write || self.is_read,
+            };
+            let prefix = &fault.rule.prefix;
+            has_method && (prefix.is_empty() || self.key_below(prefix).is_some()) && applies(fault)
+        };
+        let drawn = self.injector.rules.lock().draw(action, selects)?;
+        let key = self.key_below(&drawn.fault.rule.prefix);
+        drawn.report(self.method, key.unwrap_or_default());
+        Some(drawn)
+    }
+
+    /// The `key` of the first range that can contain a key with this prefix.
+    fn key_below(&self, prefix: &[u8]) -> Option<&[u8]> {
+        let mut ranges = self.ranges.iter();
+        let range = ranges.find(|(key, end)| {
+            key.starts_with(prefix) || KeyRange::new(key, end).contains(prefix)
+        })?;
+        Some(&range.0)
+    }
+
+    /// Lets a rival's write come first. It has the caller's permissions, and runs only if the
+    /// compare still holds, so each reported conflict is the cause of a failed compare.
+    async fn race(&self, txn: &TxnRequest, caller: &Caller) {
+        let Injector { rules, kv, .. } = self.injector;
+        let revision = kv.reader.store.revision();
+        let rival = |fault: &Fault| {
+            let mut compares = txn.compare.iter();
+            compares.find_map(|compare| {
+                Some((compare.clone(), rival_put(txn, compare, fault, revision)?))
+            })
+        };
+        let Some(drawn) = rules
+            .lock()
+            .draw(FaultAction::Conflict, |fault| rival(fault).is_some())
+        else {
+            return;
+        };
+        let (compare, put) = rival(&drawn.fault).expect("the rule applies");
+        let (key, caller) = (put.key.clone(), caller.clone());
+        let request = Some(Op::RequestPut(put));
+        let message = TxnRequest {
+            compare: vec![compare],
+            success: vec![RequestOp { request }],
+            failure: Vec::new(),
+        };
+        match kv.txn(Call { caller, message }).await {
+            Ok(response) if response.message.succeeded => drawn.report(self.method, &key),
+            // The caller's own transaction meets whatever has stopped the rival.
+            _ => rules.lock().give_back(drawn),
+        }
+    }
+}
+
+/// A put that makes `compare` fail. If the compare is on a revision or version, the key is put again
+/// with its own value. If it expects no key or a value, the rival makes the transaction's own put.
+/// Chaos does not, because that would change what the application has stored.
+fn rival_put(
+    txn: &TxnRequest,
+    compare: &Compare,
+    fault: &Fault,
+    revision: i64,
+) -> Option<PutRequest> {
+    use CompareResult::{Equal, Less};
+    use CompareTarget::{Create, Mod, Value, Version};
+    if !compare.range_end.is_empty() || !compare.key.starts_with(&fault.rule.prefix) {
+        return None;
+    }
+    let rewrite = PutRequest {
+        key: compare.key.clone(),
+        ignore_value: true,
+        ignore_lease: true,
+        ..PutRequest::default()
+    };
+    let own_put = txn.success.iter().find_map(|op| match &op.request {
+        Some(Op::RequestPut(put)) if put.key == compare.key && !fault.is_chaos => Some(put.clone()),
+        _ => None,
+    });
+    let (number, value) = match compare.target_union.clone() {
+        Some(TargetUnion::Value(value)) => (0, value),
+        Some(
+            TargetUnion::ModRevision(n)
+            | TargetUnion::Version(n)
+            | TargetUnion::CreateRevision(n)
+            | TargetUnion::Lease(n),
+        ) => (n, Bytes::new()),
+        None => (0, Bytes::new()),
+    };
+    match (compare.result(), compare.target(), number) {
+        (Equal, Mod | Version | Create, 0) => own_put,
+        (Equal, Mod | Version, _) => Some(rewrite),
+        (Less, Mod, _) if number <= revision + 1 => Some(rewrite),
+        (Equal, Value, _) => own_put.filter(|put| !put.ignore_value && put.value != value),
+        _ => None,
+    }
+}
+
+fn collect_ranges(request: &dyn Any, ranges: &mut Vec<(Bytes, Bytes)>) {
+    let single = |key: &Bytes| (key.clone(), Bytes::new());
+    let leader = |leader: &Option<election::LeaderKey>| leader.as_ref().map(|it| single(&it.key));
+    if let Some(range) = request.downcast_ref::<RangeRequest>() {
+        ranges.push((range.key.clone(), range.range_end.clone()));
+    } else if let Some(put) = request.downcast_ref::<PutRequest>() {
+        ranges.push(single(&put.key));
+    } else if let Some(delete) = request.downcast_ref::<DeleteRangeRequest>() {
+        ranges.push((delete.key.clone(), delete.range_end.clone()));
+    } else if let Some(txn) = request.downcast_ref::<TxnRequest>() {
+        ranges.extend(
+            txn.compare
+                .iter()
+                .map(|it| (it.key.clone(), it.range_end.clone())),
+        );
+        for op in txn.success.iter().chain(&txn.failure) {
+            match &op.request {
+                Some(Op::RequestRange(range)) => collect_ranges(range, ranges),
+                Some(Op::RequestPut(put)) => collect_ranges(put, ranges),
+                Some(Op::RequestDeleteRange(delete)) => collect_ranges(delete, ranges),
+                Some(Op::RequestTxn(nested)) => collect_ranges(nested, ranges),
+                None => {}
+            }
+        }
+    } else if let Some(lock) = request.downcast_ref::<lock::LockRequest>() {
+        ranges.push(contender_range(&lock.name));
+    } else if let Some(unlock) = request.downcast_ref::<lock::UnlockRequest>() {
+        ranges.push(single(&unlock.key));
+    } else if let Some(campaign) = request.downcast_ref::<election::CampaignRequest>() {
+        ranges.push(contender_range(&campaign.name));
+    } else if let Some(election) = request.downcast_ref::<election::LeaderRequest>() {
+        ranges.push(contender_range(&election.name));
+    } else if let Some(proclaim) = request.downcast_ref::<election::ProclaimRequest>() {
+        ranges.extend(leader(&proclaim.leader));
+    } else if let Some(resign) = request.downcast_ref::<election::ResignRequest>() {
+        ranges.extend(leader(&resign.leader));
+    }
+}

@@ -1,0 +1,228 @@
+//! The state of fault injection, and the faults that are not part of one call: broken watches,
+//! compactions, ended leases and times without a leader.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::Result;
+
+use super::mark::Marker;
+use super::rule::FaultAction;
+use super::rules::{DrawnFault, FaultRules};
+use crate::api::rpc::grpc::BoxFuture;
+use crate::api::rpc::responses::run_blocking;
+use crate::api::rpc::services::{KvService, LeaseService};
+use crate::api::rpc::status::{self, log_storage_error};
+use crate::cluster::consensus::ProposeError;
+use crate::proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest,
+};
+use crate::proto::mvccpb::{Event, KeyValue};
+use crate::state::lease::table;
+use crate::state::machine::CommandError;
+use crate::state::machine::command::Origin;
+
+/// How often the rules that need no call get an opportunity. It is also the shortest time with a
+/// leader between two outages, so that clients can make progress.
+const TICK: Duration = Duration::from_secs(1);
+
+/// Put and deleted if a compaction needs a revision after the event that a watcher has missed.
+const SCRATCH_KEY: Bytes = Bytes::from_static(b"/stele/fault");
+
+pub(crate) struct Injector {
+    pub(super) rules: Mutex<FaultRules>,
+    pub(super) marker: Marker,
+    pub(super) kv: Arc<KvService>,
+    lease: Arc<LeaseService>,
+    /// When the last *outage* ends: a time in which this member pretends to have no leader.
+    outage_end: watch::Sender<Option<Instant>>,
+}
+
+impl Injector {
+    pub(super) fn new(
+        chaos_seed: Option<u64>,
+        kv: Arc<KvService>,
+        lease: Arc<LeaseService>,
+    ) -> Injector {
+        Injector {
+            rules: Mutex::new(FaultRules::new(chaos_seed)),
+            marker: Marker::new(kv.clone(), lease.clone()),
+            kv,
+            lease,
+            outage_end: watch::Sender::new(None),
+        }
+    }
+
+    pub(super) async fn run(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(TICK).await;
+            self.inject_without_call().await;
+        }
+    }
+
+    pub(super) async fn inject_without_call(&self) {
+        self.begin_outage();
+        if let Err(status) = self.expire_leases().await {
+            tracing::warn!(
+                error = status.message(),
+                "failed to end a lease for a fault rule"
+            );
+        }
+    }
+
+    /// Called before a watch stream sends these encoded events. An error ends the stream instead.
+    pub(crate) async fn before_events(&self, events: &[Bytes]) -> Result<()> {
+        let changes = events
+            .iter()
+            .filter_map(|event| Event::decode(event.clone()).ok()?.kv);
+        let changes: Vec<KeyValue> = changes.filter(|kv| kv.key != SCRATCH_KEY).collect();
+        let below = |prefix: &[u8]| changes.iter().find(|kv| kv.key.starts_with(prefix));
+        let draw = |action| {
+            let drawn = self
+                .rules
+                .lock()
+                .draw(action, |fault| below(&fault.rule.prefix).is_some())?;
+            let missed = below(&drawn.fault.rule.prefix)?;
+            drawn.report("Watch", &missed.key);
+            Some((drawn, missed.mod_revision))
+        };
+        if let Some((drawn, missed_revision)) = draw(FaultAction::Compact) {
+            if let Err(error) = self.compact(&drawn, missed_revision).await {
+                tracing::warn!(%error, "failed to compact for a fault rule");
+            }
+        } else if draw(FaultAction::CutWatch).is_none() {
+            return Ok(());
+        }
+        Err(status::STOPPED.into())
+    }
+
+    /// Compacts at the newest revision. A watch can still start at the compacted revision, so for a
+    /// rule that revision must be after the missed one. Chaos writes no key of its own.
+    async fn compact(&self, drawn: &DrawnFault, missed_revision: i64) -> Result<(), ProposeError> {
+        let (consensus, store) = (&self.kv.consensus, &self.kv.reader.store);
+        if store.revision() <= missed_revision && !drawn.fault.is_chaos {
+            let put = PutRequest {
+                key: SCRATCH_KEY,
+                ..PutRequest::default()
+            };
+            consensus.propose(Origin::Member, put).await?;
+            let delete = DeleteRangeRequest {
+                key: SCRATCH_KEY,
+                ..DeleteRangeRequest::default()
+            };
+            consensus.propose(Origin::Member, delete).await?;
+        }
+        let compaction = CompactionRequest {
+            revision: store.revision(),
+            physical: false,
+        };
+        match consensus.propose(Origin::Member, compaction).await {
+            Ok(_) | Err(ProposeError::Rejected(CommandError::Compacted)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn expire_leases(&self) -> Result<()> {
+        let prefixes = self.rules.lock().prefixes(FaultAction::ExpireLease);
+        for prefix in prefixes {
+            for (id, key) in self.leases_below(prefix.clone()).await? {
+                let drawn = self.rules.lock().draw(FaultAction::ExpireLease, |fault| {
+                    fault.rule.prefix == prefix
+                });
+                let Some(drawn) = drawn else { continue };
+                match self
+                    .kv
+                    .consensus
+                    .propose(Origin::Member, LeaseRevokeRequest { id })
+                    .await
+                {
+                    Ok(_) => drawn.report("", &key),
+                    Err(error) => {
+                        self.rules.lock().give_back(drawn);
+                        if !matches!(error, ProposeError::Rejected(CommandError::LeaseNotFound)) {
+                            return Err(error.into());
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The leases that have a key with this prefix, each with one such key. The empty prefix also
+    /// selects the leases without keys.
+    async fn leases_below(&self, prefix: Bytes) -> Result<BTreeMap<i64, Vec<u8>>> {
+        let lease = self.lease.clone();
+        run_blocking(move || {
+            let mut leases = BTreeMap::new();
+            if prefix.is_empty() {
+                leases.extend(lease.lessor.list().into_iter().map(|id| (id, Vec::new())));
+            }
+            let scanned = table::scan_attached(&lease.engine, None, |id, key| {
+                if key.starts_with(&prefix) {
+                    leases.insert(id, key.to_vec());
+                }
+                ControlFlow::Continue(())
+            });
+            scanned.map(|()| leases).map_err(log_storage_error)
+        })
+        .await
+    }
+
+    fn begin_outage(&self) {
+        let now = Instant::now();
+        let is_due = self.outage_end.borrow().is_none_or(|end| now >= end + TICK);
+        let drawn = self.rules.lock().draw(FaultAction::NoLeader, |_| is_due);
+        if let Some(drawn) = drawn {
+            drawn.report("", b"");
+            self.outage_end
+                .send_replace(Some(now + drawn.fault.rule.duration));
+            self.kv.consensus.step_aside();
+        }
+    }
+
+    pub(super) fn end_outage(&self) {
+        self.outage_end.send_replace(None);
+    }
+
+    pub(super) fn has_outage(&self) -> bool {
+        is_future(&self.outage_end.borrow())
+    }
+
+    pub(super) async fn outage_ended(&self) {
+        let mut changes = self.outage_end.subscribe();
+        loop {
+            let Some(end) = Some(*changes.borrow_and_update())
+                .filter(is_future)
+                .flatten()
+            else {
+                return;
+            };
+            tokio::select! {
+                () = tokio::time::sleep_until(end) => {}
+                _ = changes.changed() => {}
+            }
+        }
+    }
+
+    pub(super) fn next_outage(&self) -> BoxFuture<()> {
+        let mut changes = self.outage_end.subscribe();
+        Box::pin(async move {
+            if changes.wait_for(is_future).await.is_err() {
+                // The server is stopping, which ends the streams.
+                std::future::pending::<()>().await;
+            }
+        })
+    }
+}
+
+fn is_future(time: &Option<Instant>) -> bool {
+    time.is_some_and(|time| time > Instant::now())
+}

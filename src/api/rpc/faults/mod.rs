@@ -1,0 +1,142 @@
+//! Faults by meaning, for tests of clients (`--stele-faults`). `docs/testing.md` is the manual.
+//!
+//! ```text
+//! rule       what a rule says, and whether it is valid
+//! rules      this member's rules and those of chaos; draws the next fault
+//! calls      faults before and after a call: conflict, lose-reply, error, delay
+//! injector   faults of watches, and those that need no call: expire-lease, no-leader
+//! mark       `stele mark` and `stele reset`
+//! ```
+//!
+//! A fault is a refusal, a wait or an ordinary command, so the lower layers do not know of faults.
+//! Without the option there is no injector, and a call only tests for that.
+
+mod calls;
+mod injector;
+mod mark;
+mod rule;
+mod rules;
+
+use std::any::Any;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::select;
+use tokio_util::sync::CancellationToken;
+use tonic::{Result, Status};
+
+use super::access::{Call, Caller, Right};
+use super::grpc::BoxFuture;
+use super::services::{KvService, LeaseService};
+use super::status;
+use crate::proto::faults as proto;
+use calls::Trial;
+use injector::Injector;
+use rule::FaultRule;
+
+#[derive(Debug, Clone, Copy)]
+pub struct FaultSettings {
+    /// Turns random faults on.
+    pub chaos_seed: Option<u64>,
+}
+
+/// The Faults service. The default injects nothing and refuses all its methods.
+#[derive(Clone, Default)]
+pub(crate) struct Faults(Option<Arc<Injector>>);
+
+impl Faults {
+    /// Must be called on the runtime.
+    pub(super) fn start(
+        settings: FaultSettings,
+        kv: Arc<KvService>,
+        lease: Arc<LeaseService>,
+        shutdown: CancellationToken,
+    ) -> Faults {
+        tracing::warn!(
+            chaos_seed = settings.chaos_seed,
+            "fault injection is on; use this server only for tests"
+        );
+        let injector = Arc::new(Injector::new(settings.chaos_seed, kv, lease));
+        tokio::spawn(shutdown.run_until_cancelled_owned(injector.clone().run()));
+        Faults(Some(injector))
+    }
+
+    pub(super) fn injector(&self) -> Option<&Injector> {
+        self.0.as_deref()
+    }
+
+    /// Returns `None` if no fault can hit this call. The console and stele's own services get none.
+    pub(super) fn trial(
+        &self,
+        path: &'static str,
+        caller: &Caller,
+        request: &dyn Any,
+    ) -> Option<Box<Trial<'_>>> {
+        let injector = self.injector().filter(|_| !caller.is_console())?;
+        Trial::of(injector, path, request).map(Box::new)
+    }
+
+    /// Whether this member pretends to have no leader.
+    pub(super) fn has_outage(&self) -> bool {
+        self.injector().is_some_and(Injector::has_outage)
+    }
+
+    /// Resolves with `leader_lost`, or when this member begins to pretend that it has no leader.
+    pub(super) fn or_outage(&self, leader_lost: BoxFuture<()>) -> BoxFuture<()> {
+        match self.injector() {
+            None => leader_lost,
+            Some(injector) => select(leader_lost, injector.next_outage())
+                .map(drop)
+                .boxed(),
+        }
+    }
+
+    pub(crate) async fn add_rule(&self, call: Call<proto::Rule>) -> Result<proto::RuleStatus> {
+        let injector = self.admit(&call.caller).await?;
+        let rule = FaultRule::parse(call.message)
+            .map_err(|problem| Status::invalid_argument(format!("stele: {problem}")))?;
+        let added = injector.rules.lock().add(rule)?;
+        // "Now" means before this call returns.
+        injector.inject_without_call().await;
+        Ok(added)
+    }
+
+    pub(crate) async fn list_rules(
+        &self,
+        call: Call<proto::ListRulesRequest>,
+    ) -> Result<proto::ListRulesResponse> {
+        let rules = self.admit(&call.caller).await?.rules.lock().list();
+        Ok(proto::ListRulesResponse { rules })
+    }
+
+    pub(crate) async fn clear_rules(
+        &self,
+        call: Call<proto::ClearRulesRequest>,
+    ) -> Result<proto::ClearRulesResponse> {
+        let injector = self.admit(&call.caller).await?;
+        injector.rules.lock().clear();
+        injector.end_outage();
+        Ok(proto::ClearRulesResponse {})
+    }
+
+    pub(crate) async fn mark(&self, call: Call<proto::MarkRequest>) -> Result<proto::MarkResponse> {
+        self.admit(&call.caller).await?.marker.mark().await
+    }
+
+    pub(crate) async fn reset(
+        &self,
+        call: Call<proto::ResetRequest>,
+    ) -> Result<proto::ResetResponse> {
+        self.admit(&call.caller)
+            .await?
+            .marker
+            .reset(&call.caller)
+            .await
+    }
+
+    async fn admit(&self, caller: &Caller) -> Result<&Injector> {
+        let injector = self.injector().ok_or(status::FAULTS_OFF)?;
+        injector.kv.authorizer.require(Right::Root, caller).await?;
+        Ok(injector)
+    }
+}

@@ -1,0 +1,219 @@
+//! One rule: its action, and the calls or keys that it applies to. An option that the action would
+//! ignore is an error, so that a test cannot pass because its rule meant nothing.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::api::rpc::status::{self, Refusal};
+use crate::proto::{POOL, faults as proto};
+
+/// A longer fault is more likely a mistake in the unit than a test.
+const MAX_DURATION: Duration = Duration::from_secs(3600);
+
+/// The packages of etcd's API.
+pub(super) const ETCD_PACKAGES: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
+
+/// The methods whose requests name keys, so that a prefix can select among their calls.
+const METHODS_WITH_KEYS: [&str; 12] = [
+    "Range",
+    "RangeStream",
+    "Put",
+    "DeleteRange",
+    "Txn",
+    "Lock",
+    "Unlock",
+    "Campaign",
+    "Proclaim",
+    "Leader",
+    "Observe",
+    "Resign",
+];
+
+const ERRORS: [(&str, Refusal); 9] = [
+    ("timeout", status::TIMEOUT),
+    ("no-leader", status::NO_LEADER),
+    ("leader-changed", status::LEADER_CHANGED),
+    ("too-many-requests", status::TOO_MANY_REQUESTS),
+    ("no-space", status::NO_SPACE),
+    ("compacted", status::COMPACTED),
+    ("lease-not-found", status::LEASE_NOT_FOUND),
+    ("permission-denied", status::PERMISSION_DENIED),
+    ("invalid-token", status::INVALID_AUTH_TOKEN),
+];
+
+const ACTIONS: [(&str, FaultAction); 8] = [
+    ("conflict", FaultAction::Conflict),
+    ("lose-reply", FaultAction::LoseReply),
+    ("error", FaultAction::Error),
+    ("delay", FaultAction::Delay),
+    ("cut-watch", FaultAction::CutWatch),
+    ("compact", FaultAction::Compact),
+    ("expire-lease", FaultAction::ExpireLease),
+    ("no-leader", FaultAction::NoLeader),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FaultAction {
+    Conflict,
+    LoseReply,
+    Error,
+    Delay,
+    CutWatch,
+    Compact,
+    ExpireLease,
+    NoLeader,
+}
+
+impl FaultAction {
+    pub(super) fn name(self) -> &'static str {
+        let row = ACTIONS.iter().find(|(_, action)| *action == self);
+        row.expect("each action has a name").0
+    }
+
+    fn hits_calls(self) -> bool {
+        use FaultAction::*;
+        matches!(self, Conflict | LoseReply | Error | Delay)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct FaultRule {
+    pub(super) action: FaultAction,
+    pub(super) prefix: Bytes,
+    /// The method's name as etcd spells it.
+    pub(super) method: Option<String>,
+    /// 0 means no limit.
+    pub(super) count: u64,
+    pub(super) probability: f64,
+    /// Zero for an action that has no duration.
+    pub(super) duration: Duration,
+    /// The name and status of the action `error`.
+    pub(super) error: (&'static str, Refusal),
+}
+
+impl FaultRule {
+    pub(super) fn parse(rule: proto::Rule) -> Result<FaultRule, String> {
+        use FaultAction::*;
+        let (name, action) = named(&ACTIONS, "action", &rule.action)?;
+        let default_milliseconds = match action {
+            Delay => 1000,
+            NoLeader => 3000,
+            _ => 0,
+        };
+        for (option, is_given, is_used) in [
+            ("prefix", !rule.prefix.is_empty(), action != NoLeader),
+            ("method", !rule.method.is_empty(), action.hits_calls()),
+            (
+                "duration",
+                rule.milliseconds != 0,
+                default_milliseconds != 0,
+            ),
+            ("error", !rule.error.is_empty(), action == Error),
+        ] {
+            if is_given && !is_used {
+                return Err(format!("the action {name} takes no {option}; leave it out"));
+            }
+        }
+        let method = (!rule.method.is_empty())
+            .then(|| method(&rule.method))
+            .transpose()?;
+        if action == Conflict && method.as_ref().is_some_and(|name| name != "Txn") {
+            return Err("only the method Txn can have a conflict; leave the method out".to_owned());
+        }
+        if let Some(name) = &method
+            && !rule.prefix.is_empty()
+            && !METHODS_WITH_KEYS.contains(&name.as_str())
+        {
+            return Err(format!(
+                "a call of {name} names no key; leave the prefix out"
+            ));
+        }
+        let duration = Duration::from_millis(match rule.milliseconds {
+            0 => default_milliseconds,
+            given => given,
+        });
+        if duration > MAX_DURATION {
+            return Err(format!(
+                "the duration {duration:?} is over an hour; give a shorter one"
+            ));
+        }
+        Ok(FaultRule {
+            action,
+            prefix: rule.prefix,
+            method,
+            count: rule.count.unwrap_or(u64::from(!action.hits_calls())),
+            probability: probability(&rule.probability)?,
+            duration,
+            error: match rule.error.as_str() {
+                "" => ERRORS[0],
+                name => named(&ERRORS, "error", name)?,
+            },
+        })
+    }
+
+    pub(super) fn to_proto(&self) -> proto::Rule {
+        proto::Rule {
+            action: self.action.name().to_owned(),
+            prefix: self.prefix.clone(),
+            method: self.method.clone().unwrap_or_default(),
+            count: Some(self.count),
+            probability: self.probability.to_string(),
+            milliseconds: self.duration.as_millis() as u64,
+            error: match self.action {
+                FaultAction::Error => self.error.0.to_owned(),
+                _ => String::new(),
+            },
+        }
+    }
+}
+
+/// Names are equal whatever their case and separators: `lose-reply` is `LOSE_REPLY` and `loseReply`.
+fn is_same_name(left: &str, right: &str) -> bool {
+    let letters = |name: &str| name.replace(['-', '_', ' '], "").to_ascii_lowercase();
+    letters(left) == letters(right)
+}
+
+fn named<T: Copy>(
+    table: &[(&'static str, T)],
+    kind: &str,
+    name: &str,
+) -> Result<(&'static str, T), String> {
+    let row = table.iter().find(|(known, _)| is_same_name(known, name));
+    row.copied().ok_or_else(|| {
+        let known = Vec::from_iter(table.iter().map(|(name, _)| *name)).join(", ");
+        format!("unknown {kind} {name:?}; use one of {known}")
+    })
+}
+
+/// Accepts `Put`, `KV.Put` and `/etcdserverpb.KV/Put`.
+fn method(given: &str) -> Result<String, String> {
+    let name = given.rsplit(['/', '.']).next().unwrap_or(given);
+    let services = POOL
+        .services()
+        .filter(|service| ETCD_PACKAGES.contains(&service.package_name()));
+    let mut methods = services.flat_map(|service| Vec::from_iter(service.methods()));
+    match methods.find(|method| is_same_name(method.name(), name)) {
+        Some(method) => Ok(method.name().to_owned()),
+        None => Err(format!(
+            "unknown method {given:?}; name a method of etcd's API, such as Range, Put, \
+             DeleteRange, Txn or LeaseGrant"
+        )),
+    }
+}
+
+fn probability(given: &str) -> Result<f64, String> {
+    let number = match given.trim() {
+        "" => Ok(1.0),
+        text => match text.strip_suffix('%') {
+            Some(percent) => percent.trim().parse().map(|percent: f64| percent / 100.0),
+            None => text.parse(),
+        },
+    };
+    number
+        .ok()
+        .filter(|number| *number > 0.0 && *number <= 1.0)
+        .ok_or_else(|| {
+            format!("the probability {given:?} must be above 0 and at most 1, such as 0.25 or 25%")
+        })
+}

@@ -1,0 +1,223 @@
+//! `fault`, `mark` and `reset`: for a server that runs with `--stele-faults`.
+//!
+//! Each member has its own rules, so `fault` calls every endpoint. `mark` and `reset` call the first
+//! one that is reachable.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::error::CallError;
+use super::{ClientOptions, Link};
+use crate::cli::failure::Failure;
+use crate::cli::print::printable_prefix;
+use crate::config::parse_duration;
+use crate::proto::client::faults::faults_client::FaultsClient;
+use crate::proto::client::faults::{
+    ClearRulesRequest, ListRulesRequest, MarkRequest, ResetRequest, Rule, RuleStatus,
+};
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum FaultTool {
+    /// Adds a rule to each endpoint
+    Add(RuleOptions),
+    /// Lists the rules of each endpoint, and how many faults they have injected
+    List(ClientOptions),
+    /// Removes all rules of each endpoint
+    Clear(ClientOptions),
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct RuleOptions {
+    /// conflict, lose-reply, error, delay, cut-watch, compact, expire-lease or no-leader
+    action: String,
+    /// Only calls, events and leases that have a key with this prefix
+    #[arg(long)]
+    prefix: Option<OsString>,
+    /// Only this method, such as Put or Txn
+    #[arg(long)]
+    method: Option<String>,
+    /// Faults to inject on each member; 0: no limit [default: no limit for conflict, lose-reply,
+    /// error and delay, else 1]
+    #[arg(long)]
+    count: Option<u64>,
+    /// Probability of a fault at each opportunity, such as 0.25 or 25% [default: 1]
+    #[arg(long)]
+    probability: Option<String>,
+    /// Length of a delay [default: 1s] or of the time without a leader [default: 3s]
+    #[arg(long, value_parser = parse_milliseconds)]
+    duration: Option<u64>,
+    /// For the action error: timeout, no-leader, leader-changed, too-many-requests, no-space,
+    /// compacted, lease-not-found, permission-denied or invalid-token [default: timeout]
+    #[arg(long)]
+    error: Option<String>,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+impl FaultTool {
+    /// Runs the subcommand and returns the text to print.
+    pub(in crate::cli) fn run(self, is_json: bool) -> Result<String, Failure> {
+        let ok = if is_json { "{}\n" } else { "OK\n" };
+        match self {
+            FaultTool::Add(options) => options.add().map(|()| ok.to_owned()),
+            FaultTool::List(client) => {
+                let list = async |link| {
+                    Ok(FaultsClient::new(link)
+                        .list_rules(ListRulesRequest {})
+                        .await?)
+                };
+                let mut text = match is_json {
+                    true => String::new(),
+                    false => line(["ENDPOINT", "ACTION", "INJECTED", "OPTIONS"].map(String::from)),
+                };
+                for (endpoint, response) in at_each(client, list)? {
+                    let rules = response.into_inner().rules.into_iter();
+                    text.extend(rules.map(|rule| describe(&endpoint, rule, is_json)));
+                }
+                Ok(text)
+            }
+            FaultTool::Clear(client) => {
+                let clear = async |link| {
+                    Ok(FaultsClient::new(link)
+                        .clear_rules(ClearRulesRequest {})
+                        .await?)
+                };
+                at_each(client, clear).map(|_| ok.to_owned())
+            }
+        }
+    }
+}
+
+impl RuleOptions {
+    fn add(self) -> Result<(), Failure> {
+        let rule = Rule {
+            action: self.action,
+            prefix: self.prefix.unwrap_or_default().into_vec().into(),
+            method: self.method.unwrap_or_default(),
+            count: self.count,
+            probability: self.probability.unwrap_or_default(),
+            milliseconds: self.duration.unwrap_or(0),
+            error: self.error.unwrap_or_default(),
+        };
+        let add = async |link| Ok(FaultsClient::new(link).add_rule(rule.clone()).await?);
+        // A lease ends on all members, so only one of them needs that rule.
+        match rule.action.to_ascii_lowercase().starts_with("expire") {
+            true => self.client.run(add).map(drop),
+            false => at_each(self.client, add).map(drop),
+        }
+    }
+}
+
+pub(in crate::cli) fn mark(client: &ClientOptions, is_json: bool) -> Result<String, Failure> {
+    let mark = client.run(async |link| Ok(FaultsClient::new(link).mark(MarkRequest {}).await?))?;
+    let mark = mark.into_inner();
+    let (revision, keys, leases) = (mark.revision, mark.keys, mark.leases);
+    Ok(match is_json {
+        true => format!(
+            "{}\n",
+            json!({"revision": revision, "keys": keys, "leases": leases})
+        ),
+        false => format!("Marked revision {revision}. Keys: {keys}. Leases: {leases}.\n"),
+    })
+}
+
+pub(in crate::cli) fn reset(client: &ClientOptions, is_json: bool) -> Result<String, Failure> {
+    let reset =
+        client.run(async |link| Ok(FaultsClient::new(link).reset(ResetRequest {}).await?))?;
+    let reset = reset.into_inner();
+    let (put, deleted) = (reset.keys_put, reset.keys_deleted);
+    let (granted, revoked) = (reset.leases_granted, reset.leases_revoked);
+    Ok(match is_json {
+        true => {
+            let totals = json!({
+                "keys_put": put,
+                "keys_deleted": deleted,
+                "leases_granted": granted,
+                "leases_revoked": revoked,
+            });
+            format!("{totals}\n")
+        }
+        false => format!(
+            "Keys: {put} put, {deleted} deleted. Leases: {granted} granted, {revoked} revoked.\n"
+        ),
+    })
+}
+
+/// Runs `work` at each endpoint in turn, and stops at the first failure.
+fn at_each<T>(
+    mut client: ClientOptions,
+    work: impl AsyncFn(Link) -> Result<T, CallError>,
+) -> Result<Vec<(String, T)>, Failure> {
+    let mut results = Vec::new();
+    for endpoint in std::mem::take(&mut client.endpoints) {
+        client.endpoints = vec![endpoint.clone()];
+        results.push((endpoint, client.run(&work)?));
+    }
+    Ok(results)
+}
+
+fn describe(endpoint: &str, status: RuleStatus, is_json: bool) -> String {
+    let (rule, injected) = (status.rule.unwrap_or_default(), status.injected);
+    let count = rule.count.unwrap_or(0);
+    if is_json {
+        let object = json!({
+            "endpoint": endpoint,
+            "action": rule.action,
+            "prefix": BASE64_STANDARD.encode(rule.prefix),
+            "method": rule.method,
+            "count": count,
+            "probability": rule.probability,
+            "milliseconds": rule.milliseconds,
+            "error": rule.error,
+            "injected": injected,
+        });
+        return format!("{object}\n");
+    }
+    let duration = Duration::from_millis(rule.milliseconds);
+    let options = [
+        (
+            !rule.prefix.is_empty(),
+            format!("--prefix {}", printable_prefix(&rule.prefix)),
+        ),
+        (!rule.method.is_empty(), format!("--method {}", rule.method)),
+        (
+            rule.probability != "1",
+            format!("--probability {}", rule.probability),
+        ),
+        (!duration.is_zero(), format!("--duration {duration:?}")),
+        (!rule.error.is_empty(), format!("--error {}", rule.error)),
+    ];
+    let options = options
+        .into_iter()
+        .filter_map(|(is_set, text)| is_set.then_some(text));
+    let injected = match count {
+        0 => injected.to_string(),
+        count => format!("{injected} of {count}"),
+    };
+    line([
+        endpoint.to_owned(),
+        rule.action,
+        injected,
+        Vec::from_iter(options).join(" "),
+    ])
+}
+
+fn line([endpoint, action, injected, options]: [String; 4]) -> String {
+    format!("{endpoint:<24} {action:<13} {injected:<10} {options}")
+        .trim_end()
+        .to_owned()
+        + "\n"
+}
+
+fn parse_milliseconds(text: &str) -> Result<u64, &'static str> {
+    match parse_duration(text).map(|duration| u64::try_from(duration.as_millis())) {
+        Ok(Ok(milliseconds @ 1..)) => Ok(milliseconds),
+        _ => Err("expected a duration of at least 1ms, such as 250ms or 2s"),
+    }
+}
