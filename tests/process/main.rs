@@ -5,6 +5,7 @@
 
 mod command_line;
 mod connections;
+mod faults;
 mod first_start;
 #[path = "../support/frames.rs"]
 #[allow(dead_code, reason = "other tests share the file")]

@@ -22,6 +22,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod chaos;
 mod check;
 mod clock;
 mod compiler;

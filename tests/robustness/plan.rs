@@ -30,6 +30,8 @@ pub struct Plan {
     pub arguments: Vec<&'static str>,
     /// Each member has a wall clock that the trial can set.
     pub has_clocks: bool,
+    /// All members except the first run with `--stele-chaos`.
+    pub has_chaos: bool,
 
     pub clients: usize,
     /// A client's mean pause between two requests.
@@ -74,6 +76,7 @@ impl Plan {
             election_ms: 500,
             arguments: Vec::new(),
             has_clocks: false,
+            has_chaos: false,
             clients: 8,
             pause: Duration::from_millis(15),
             timeout: Duration::from_millis(1500),

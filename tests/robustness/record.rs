@@ -16,7 +16,6 @@ use crate::support::read_back::EVERYTHING;
 /// waiting.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    #[expect(dead_code, reason = "shown when something is wrong")]
     pub client: usize,
     pub member: usize,
     pub request: Request,

@@ -15,7 +15,6 @@ use crate::check::dump::Dump;
 use crate::check::watches::Allowances;
 use crate::check::{collected, leases, linear, watches};
 use crate::fault::{self, Fault};
-use crate::load;
 use crate::plan::{Plan, Shared};
 use crate::record::{Operation, Outcome, Request, Watch};
 use crate::support::cluster::Cluster;
@@ -23,6 +22,7 @@ use crate::support::cluster::agreement;
 use crate::support::settings::random;
 use crate::support::wait::{PATIENCE, Wait};
 use crate::watcher::{COLLECTOR, Watcher};
+use crate::{chaos, load};
 
 /// The longest write outage after a loss of the leader.
 #[derive(Clone, Copy, Debug)]
@@ -141,6 +141,9 @@ impl Trial {
         let history =
             collected::history(watches.iter().filter(|watch| watch.watcher == COLLECTOR))?;
 
+        if shared.plan.has_chaos {
+            shared.operations.lock().extend(chaos::rewrites(&history));
+        }
         if shared.plan.is_mixed() {
             let compared = agreement::compare(&self.cluster.urls()).await;
             compared.map_err(|difference| format!("{difference:#}"))?;

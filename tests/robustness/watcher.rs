@@ -60,7 +60,7 @@ impl Watcher {
         if number == COLLECTOR {
             return Watcher {
                 number,
-                home: None,
+                home: shared.plan.has_chaos.then_some(0),
                 spec: Spec::all(),
                 next: 1,
                 is_slow: false,
@@ -141,6 +141,8 @@ impl Watcher {
             IDLE
         };
         let reopened = Instant::now() + Duration::from_millis(self.random.random_range(200..6_000));
+        // Chaos compacts without regard to the collector, which could then not resume.
+        let reopens = self.number != COLLECTOR || !self.shared.plan.has_chaos;
         let (requests, queued) = mpsc::channel(4);
         let create = self.create_request();
         requests.try_send(create).expect("the queue is empty");
@@ -174,7 +176,7 @@ impl Watcher {
                 }
                 // Wake up when the trial ends.
                 Ok(()) = last.changed() => {}
-                () = tokio::time::sleep_until(reopened), if last.borrow().is_none() => break,
+                () = tokio::time::sleep_until(reopened), if reopens && last.borrow().is_none() => break,
             }
         }
         watch

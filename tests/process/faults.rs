@@ -1,0 +1,365 @@
+//! Tests fault rules, marks and resets as a client meets them, through the tools and the gateway.
+
+use std::process::Command;
+
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
+use stele::proto::client::etcdserverpb::{
+    LeaseLeasesRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use stele::proto::client::mvccpb::KeyValue;
+use tonic::{Code, Request, Streaming};
+
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
+use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::{get_request, put_if_unchanged, put_request};
+use crate::support::wait::Wait;
+use crate::support::web::Web;
+
+fn settings() -> Settings {
+    let settings = Settings::new(Program::Stele).argument("--unsafe-no-fsync");
+    settings.argument("--stele-faults")
+}
+
+/// Runs a stele command. Returns stdout, or stderr if it fails.
+fn stele(endpoints: &str, line: &str) -> Result<String, String> {
+    let mut command = Command::new(Program::Stele.path());
+    command.env("ETCDCTL_ENDPOINTS", endpoints);
+    let output = command.args(line.split(' ')).output().unwrap();
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(String::from_utf8(output.stderr).unwrap()),
+    }
+}
+
+fn add(server: &Server, rule: &str) {
+    stele(&server.url(), &format!("fault add {rule}")).unwrap();
+}
+
+async fn http(server: &Server, method: &str, path: &str, body: String) -> String {
+    let mut web = Web::connect(&server.address()).await.unwrap();
+    let response = web.send(method, path, &[], body).await.unwrap();
+    String::from_utf8(response.collect().await.unwrap().to_bytes().into()).unwrap()
+}
+
+async fn get(client: &Client, key: &'static str) -> Option<KeyValue> {
+    client.call(get_request(key)).await.unwrap().kvs.pop()
+}
+
+/// Returns the error's text, or an empty text after a success.
+async fn try_put(client: &Client, key: &'static str, lease: i64) -> String {
+    let outcome = client
+        .call(put_request(&key.into(), &"v".into(), lease))
+        .await;
+    outcome.map_or_else(|status| status.message().to_owned(), |_| String::new())
+}
+
+fn watch_request(start_revision: i64) -> WatchRequest {
+    let create = WatchCreateRequest {
+        key: "/".into(),
+        range_end: "0".into(),
+        start_revision,
+        ..WatchCreateRequest::default()
+    };
+    let request_union = Some(RequestUnion::CreateRequest(create));
+    WatchRequest { request_union }
+}
+
+/// Watches all keys below `/`.
+async fn watch(client: &Client, start_revision: i64) -> Streaming<WatchResponse> {
+    let mut stream = client.stream(watch_request(start_revision)).await.unwrap();
+    assert!(next(&mut stream).await.created);
+    stream
+}
+
+async fn next(stream: &mut Streaming<WatchResponse>) -> WatchResponse {
+    stream.message().await.unwrap().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_reply_has_its_effect_and_an_error_has_none() {
+    let server = Server::start(settings()).await;
+    let client = server.client();
+    add(&server, "lose-reply --prefix /jobs/ --count 1");
+    assert_eq!(try_put(&client, "/other", 0).await, "");
+    assert_eq!(get(&client, "/jobs/1").await, None);
+    assert_eq!(
+        try_put(&client, "/jobs/1", 0).await,
+        "etcdserver: request timed out"
+    );
+    assert_eq!(get(&client, "/jobs/1").await.unwrap().version, 1);
+    assert_eq!(try_put(&client, "/jobs/1", 0).await, "");
+
+    add(&server, "error --method put --error NO_SPACE");
+    for _ in 0..2 {
+        assert_eq!(
+            try_put(&client, "/new", 0).await,
+            "etcdserver: mvcc: database space exceeded"
+        );
+    }
+    assert_eq!(get(&client, "/new").await, None);
+
+    let listed = stele(&server.url(), "fault list").unwrap();
+    let words = |line: &str| Vec::from_iter(line.split_whitespace().skip(1)).join(" ");
+    assert_eq!(
+        Vec::from_iter(listed.lines().map(words)),
+        [
+            "ACTION INJECTED OPTIONS",
+            "lose-reply 1 of 1 --prefix /jobs/",
+            "error 2 --method Put --error no-space"
+        ]
+    );
+    let metrics = http(&server, "GET", "/metrics", String::new()).await;
+    assert!(metrics.contains("stele_faults_injected_total{action=\"error\"} 2\n"));
+    let log = std::fs::read_to_string(server.log_path()).unwrap();
+    assert!(
+        log.contains(r#""action":"lose-reply","method":"Put","key":"/jobs/1""#),
+        "{log}"
+    );
+
+    stele(&server.url(), "fault clear").unwrap();
+    assert_eq!(try_put(&client, "/new", 0).await, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delay_outlasts_a_clients_deadline() {
+    let server = Server::start(settings()).await;
+    add(&server, "delay --prefix /slow --duration 1h");
+    let hasty = server
+        .client()
+        .timeout(std::time::Duration::from_millis(300));
+    assert_ne!(try_put(&hasty, "/slow", 0).await, "");
+    stele(&server.url(), "fault clear").unwrap();
+    assert_eq!(get(&server.client(), "/slow").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conflict_really_fails_the_compare() {
+    let server = Server::start(settings()).await;
+    let client = server.client();
+    let swap = async |key: &'static str, seen| {
+        let request = put_if_unchanged(&key.into(), seen, &"new".into());
+        client.call(request).await.unwrap().succeeded
+    };
+    let seen = client.put("/a", "old").await;
+    add(&server, "conflict --count 2");
+    assert!(!swap("/a", seen - 1).await, "this one fails by itself");
+    assert!(!swap("/a", seen).await);
+    let found = get(&client, "/a").await.unwrap();
+    assert_eq!((found.value, found.mod_revision), ("old".into(), seen + 1));
+    assert!(!swap("/absent", 0).await);
+    assert_eq!(get(&client, "/absent").await.unwrap().value, "new");
+    assert!(swap("/a", seen + 1).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cut_watch_can_resume_unless_the_history_is_compacted() {
+    let server = Server::start(settings()).await;
+    let client = server.client();
+    add(&server, "cut-watch --prefix /a");
+    let mut stream = watch(&client, 0).await;
+    client.put("/other", "").await;
+    assert_eq!(next(&mut stream).await.events.len(), 1);
+    let missed = client.put("/a", "").await;
+    assert_eq!(
+        stream.message().await.unwrap_err().code(),
+        Code::Unavailable
+    );
+    let mut stream = watch(&client, missed).await;
+    assert_eq!(next(&mut stream).await.events.len(), 1);
+
+    add(&server, "compact");
+    let missed = client.put("/a", "").await;
+    assert_eq!(
+        stream.message().await.unwrap_err().code(),
+        Code::Unavailable
+    );
+    let resumed = next(&mut watch(&client, missed).await).await;
+    assert!(
+        resumed.canceled && resumed.compact_revision > missed,
+        "{resumed:?}"
+    );
+    assert_eq!(get(&client, "/stele/fault").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_ends_at_once_or_when_it_gets_a_key() {
+    let server = Server::start(settings()).await;
+    let client = server.client();
+    for (key, lease) in [("/kept", 1), ("/lock/a", 2)] {
+        client.grant(lease, 600).await;
+        assert_eq!(try_put(&client, key, lease).await, "");
+    }
+    add(&server, "expire-lease --prefix /lock/ --count 2");
+    assert_eq!(get(&client, "/lock/a").await, None);
+    client.grant(3, 600).await;
+    assert_eq!(try_put(&client, "/lock/b", 3).await, "");
+    let wait = Wait::until("the second lease has ended");
+    while let Some(kv) = get(&client, "/lock/b").await {
+        wait.again(kv).await;
+    }
+    assert_eq!(get(&client, "/kept").await.unwrap().lease, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_leader_only_serializable_reads_work_and_the_leader_changes() {
+    let cluster = Cluster::start(&[Program::Stele; 3], settings()).await;
+    let leader = cluster.leader().await;
+    let (server, client) = (&cluster.servers[leader], cluster.servers[leader].client());
+    fn requiring_a_leader<T>(message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request
+            .metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        request
+    }
+    let requests = requiring_a_leader(tokio_stream::once(watch_request(0)));
+    let mut stream = client.watch().watch(requests).await.unwrap().into_inner();
+    assert!(next(&mut stream).await.created);
+
+    add(server, "no-leader --duration 1h");
+    assert_eq!(
+        stream.message().await.unwrap_err().message(),
+        "etcdserver: no leader"
+    );
+    let refused = client
+        .kv()
+        .range(requiring_a_leader(get_request("a")))
+        .await;
+    assert_eq!(refused.unwrap_err().message(), "etcdserver: no leader");
+    let serializable = RangeRequest {
+        serializable: true,
+        ..get_request("a")
+    };
+    client.call(serializable).await.unwrap();
+    let hasty = client
+        .clone()
+        .timeout(std::time::Duration::from_millis(300));
+    assert_ne!(try_put(&hasty, "a", 0).await, "");
+    let wait = Wait::until("another member leads");
+    while cluster.leader().await == leader {
+        wait.again(leader).await;
+    }
+
+    stele(&cluster.urls().join(","), "fault clear").unwrap();
+    assert_eq!(client.must(get_request("a")).await.count, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_brings_back_keys_and_leases_after_a_compaction() {
+    let server = Server::start(settings()).await;
+    let (client, url) = (server.client(), server.url());
+    assert!(stele(&url, "reset").unwrap_err().contains("no mark"));
+    client.grant(1, 600).await;
+    for (key, lease) in [
+        ("/changed", 0),
+        ("/deleted", 0),
+        ("/leased", 1),
+        ("/same", 0),
+    ] {
+        assert_eq!(try_put(&client, key, lease).await, "");
+    }
+    assert_eq!(
+        stele(&url, "mark").unwrap(),
+        "Marked revision 5. Keys: 4. Leases: 1.\n"
+    );
+
+    add(&server, "expire-lease");
+    client.put("/changed", "other").await;
+    client.delete("/deleted", "").await;
+    client.grant(2, 600).await;
+    assert_eq!(try_put(&client, "/of-a-new-lease", 2).await, "");
+    let revision = client.put("/new", "").await;
+    client.compact(revision).await;
+    let mut stream = watch(&client, revision + 1).await;
+
+    let totals = "Keys: 3 put, 1 deleted. Leases: 1 granted, 1 revoked.\n";
+    assert_eq!(stele(&url, "reset").unwrap(), totals);
+    let all = RangeRequest {
+        range_end: "0".into(),
+        ..get_request("/")
+    };
+    let found = client.call(all).await.unwrap().kvs.into_iter();
+    let expected = [
+        ("/changed", 0),
+        ("/deleted", 0),
+        ("/leased", 1),
+        ("/same", 0),
+    ];
+    assert_eq!(
+        Vec::from_iter(found.map(|kv| (kv.key, kv.value, kv.lease))),
+        expected.map(|(key, lease)| (Bytes::from(key), Bytes::from("v"), lease))
+    );
+    let leases = client.call(LeaseLeasesRequest {}).await.unwrap().leases;
+    assert_eq!(Vec::from_iter(leases.iter().map(|lease| lease.id)), [1]);
+    let mut events = 0;
+    while events < 5 {
+        events += next(&mut stream).await.events.len();
+    }
+    assert_eq!(events, 5);
+    let nothing = "Keys: 0 put, 0 deleted. Leases: 0 granted, 0 revoked.\n";
+    assert_eq!(stele(&url, "reset").unwrap(), nothing);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bad_rule_is_refused_with_its_cause() {
+    let server = Server::start(settings()).await;
+    for (rule, cause) in [
+        (
+            "explode",
+            r#"unknown action "explode"; use one of conflict, lose-reply,"#,
+        ),
+        (
+            "error --error boom",
+            r#"unknown error "boom"; use one of timeout,"#,
+        ),
+        ("error --method Get", r#"unknown method "Get""#),
+        (
+            "error --method LeaseGrant --prefix /a",
+            "LeaseGrant names no key",
+        ),
+        ("error --probability 1.5", "above 0 and at most 1"),
+        ("error --probability NaN", "above 0 and at most 1"),
+        ("error --duration 1s", "the action error takes no duration"),
+        (
+            "no-leader --prefix /a",
+            "the action no-leader takes no prefix",
+        ),
+        ("conflict --method Put", "only the method Txn"),
+        ("delay --duration 2h", "over an hour"),
+        ("delay --duration 5", "such as 250ms"),
+    ] {
+        let error = stele(&server.url(), &format!("fault add {rule}")).unwrap_err();
+        assert!(error.contains(cause), "{rule}: {error}");
+    }
+    assert_eq!(stele(&server.url(), "fault list -w json").unwrap(), "");
+
+    let rule = json!({"action": "cut-watch", "count": 0, "probability": "25%"});
+    let added = http(&server, "POST", "/v3/stele/fault/add", rule.to_string()).await;
+    let added: Value = serde_json::from_str(&added).unwrap();
+    assert_eq!(added["rule"]["probability"], "0.25", "{added}");
+    let listed = stele(&server.url(), "fault list -w json").unwrap();
+    assert_eq!(serde_json::from_str::<Value>(&listed).unwrap()["count"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_without_the_option_has_no_faults() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    for line in [
+        "fault add error",
+        "fault list",
+        "fault clear",
+        "mark",
+        "reset",
+    ] {
+        let error = stele(&server.url(), line).unwrap_err();
+        assert!(
+            error.contains("start it with --stele-faults"),
+            "{line}: {error}"
+        );
+    }
+    assert_eq!(try_put(&server.client(), "a", 0).await, "");
+}
