@@ -6,6 +6,10 @@
 # This file sets no `name:`, because a new project name would give existing users new, empty
 # volumes. To start a separate cluster, export COMPOSE_PROJECT_NAME.
 #
+# Other containers of the project connect to stele1:2379, stele2:2379 and stele3:2379. The members
+# advertise localhost, which suits only the host. If clients in containers discover members, set
+# STELE_ADVERTISE_HOST to an address of the host, or add cluster-internal.yaml.
+#
 # BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
@@ -40,7 +44,7 @@ services:
       ETCD_NAME: stele1
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele1:2380
       # Advertise the host's port, because `etcdctl --cluster` and clientv3's Sync dial this URL.
-      ETCD_ADVERTISE_CLIENT_URLS: http://localhost:2379
+      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-localhost}:2379
     ports:
       - "2379:2379"
     volumes:
@@ -52,7 +56,7 @@ services:
       <<: *environment
       ETCD_NAME: stele2
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele2:2380
-      ETCD_ADVERTISE_CLIENT_URLS: http://localhost:22379
+      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-localhost}:22379
     ports:
       - "22379:2379"
     volumes:
@@ -64,7 +68,7 @@ services:
       <<: *environment
       ETCD_NAME: stele3
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele3:2380
-      ETCD_ADVERTISE_CLIENT_URLS: http://localhost:32379
+      ETCD_ADVERTISE_CLIENT_URLS: http://${STELE_ADVERTISE_HOST:-localhost}:32379
     ports:
       - "32379:2379"
     volumes:

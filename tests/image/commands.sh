@@ -13,6 +13,7 @@ urls=(--listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://lo
 run_briefly 'no arguments' "$STELE_IMAGE"
 run_briefly 'another user than root' --user 1001 "$STELE_IMAGE"
 run_briefly 'bare flags' "$STELE_IMAGE" "${urls[@]}"
+run_briefly 'a flag without URLs' "$STELE_IMAGE" --stele-console=write
 run_briefly "the binary's path" "$STELE_IMAGE" /usr/local/bin/etcd "${urls[@]}"
 run_briefly 'a volume at /etcd-data' --volume /etcd-data "$STELE_IMAGE" etcd --data-dir /etcd-data "${urls[@]}"
 run_briefly 'a root file system that cannot be written' --read-only "$STELE_IMAGE"

@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Checks the command line that docker/entry gives to the server. A script that prints its arguments
+# stands in for the server, so this test needs no container engine.
+set -euo pipefail
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+printf '#!/bin/sh\nIFS="|" && echo "$*"\n' >"$scratch/etcd"
+chmod +x "$scratch/etcd"
+
+# gives EXPECTED [VARIABLE=VALUE...] entry [ARGUMENT...]: EXPECTED has a bar between arguments.
+gives() {
+    local got
+    got=$(env -i PATH="$scratch:$PWD/docker" STELE_BITNAMI_VARIABLES=yes "${@:2}")
+    if [[ $got != "$1" ]]; then
+        echo "entry.sh: ${*:2}: expected '$1', got '$got'" >&2
+        exit 1
+    fi
+    echo "ok ${*:2}"
+}
+listen='--listen-client-urls|http://0.0.0.0:2379'
+both="$listen|--advertise-client-urls|http://localhost:2379"
+
+gives "$both" entry
+gives "$both" entry ''
+gives "$both|--stele-console=write" entry --stele-console=write
+gives "$both|--data-dir|/my data" entry --data-dir '/my data'
+gives "$both|--listen-peer-urls=http://a:1" entry --listen-peer-urls=http://a:1
+gives "$listen|--advertise-client-urls|http://a:1" entry --advertise-client-urls http://a:1
+for flag in --listen-client-urls -listen-client-urls --config-file; do
+    gives "--name|a|$flag|value" entry --name a "$flag" value
+    gives "$flag=value" entry "$flag=value"
+done
+for variable in ETCD_{,CFG_}{LISTEN,ADVERTISE}_CLIENT_URLS ETCD_LISTEN_CLIENT_URLS_FILE \
+    ETCD_CONFIG_FILE ALLOW_NONE_AUTHENTICATION ETCD_ROOT_PASSWORD; do
+    gives '' "$variable=value" entry
+    gives '--name|a' "$variable=value" entry --name a
+done
+gives "$both|--name|a" STELE_BITNAMI_VARIABLES=no ETCD_ROOT_PASSWORD=secret entry --name a
+gives --version entry --version
+gives '--name|a' entry etcd --name a
