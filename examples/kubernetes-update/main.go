@@ -20,6 +20,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
@@ -40,8 +41,7 @@ type Store struct{ client *clientv3.Client }
 
 // Get returns the object and its resourceVersion.
 func (s Store) Get(ctx context.Context, key string) (object Deployment, resourceVersion int64) {
-	response, err := s.client.Get(ctx, key)
-	support.Must(err)
+	response := support.Get(ctx, s.client, key)
 	support.Check(len(response.Kvs) == 1, "%s is there", key)
 	support.Must(json.Unmarshal(response.Kvs[0].Value, &object))
 	return object, response.Kvs[0].ModRevision
@@ -51,15 +51,15 @@ func (s Store) Get(ctx context.Context, key string) (object Deployment, resource
 func (s Store) Update(ctx context.Context, key string, object Deployment, resourceVersion int64) error {
 	value, err := json.Marshal(object)
 	support.Must(err)
-	var unchanged []clientv3.Cmp
-	if resourceVersion != 0 {
-		unchanged = append(unchanged, clientv3.Compare(clientv3.ModRevision(key), "=", resourceVersion))
+	if resourceVersion == 0 {
+		support.Put(ctx, s.client, key, string(value))
+		return nil
 	}
-	response, err := s.client.Txn(ctx).If(unchanged...).Then(clientv3.OpPut(key, string(value))).Commit()
-	if err == nil && !response.Succeeded {
-		err = errConflict
+	unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", resourceVersion)
+	if !support.PutIf(ctx, s.client, unchanged, key, string(value)) {
+		return errConflict
 	}
-	return err
+	return nil
 }
 
 // Patch applies a change to the current object and retries on conflict. It returns the number of
@@ -95,13 +95,12 @@ func main() {
 // lostUpdate simulates two people who edit the same object.
 func lostUpdate(ctx context.Context, store Store, key string) {
 	support.Must(store.Update(ctx, key, Deployment{Replicas: 1, Labels: map[string]string{}}, 0))
-	anns, version := store.Get(ctx, key)
-	bobs, sameVersion := store.Get(ctx, key)
+	bobs, version := store.Get(ctx, key)
 
-	anns.Replicas = 5
-	support.Must(store.Update(ctx, key, anns, version))
+	// Ann's edit lands while Bob is still editing.
+	store.Patch(ctx, key, func(object *Deployment) { object.Replicas = 5 })
 	bobs.Labels["team"] = "search"
-	err := store.Update(ctx, key, bobs, sameVersion)
+	err := store.Update(ctx, key, bobs, version)
 	support.Check(errors.Is(err, errConflict), "a write on top of an old version is refused: %v", err)
 
 	// Retrying on the current object keeps both edits.
@@ -133,16 +132,18 @@ func contend(ctx context.Context, store Store, prefix string, writers int) []any
 	// A mutex belongs to a session, so each writer needs its own.
 	mutexes := make([]*concurrency.Mutex, writers)
 	for i := range mutexes {
-		session, err := concurrency.NewSession(store.client, concurrency.WithTTL(60))
-		support.Must(err)
+		session := support.NewSession(store.client, 60)
 		defer session.Close()
 		mutexes[i] = concurrency.NewMutex(session, key+"/lock")
 	}
+	var holders atomic.Int64
 	locked := together(writers, updates, func(writer int) {
-		support.Must(mutexes[writer].Lock(ctx))
-		tries := store.Patch(ctx, key, increment)
-		support.Check(tries == 1, "the holder of the lock meets no other writer")
-		support.Must(mutexes[writer].Unlock(ctx))
+		// Lock waits with a watch, so it fails if that watch is compacted.
+		support.Retry(func() error { return mutexes[writer].Lock(ctx) }, rpctypes.ErrCompacted)
+		support.Check(holders.Add(1) == 1, "the lock has one holder")
+		store.Patch(ctx, key, increment)
+		holders.Add(-1)
+		support.Retry(func() error { return mutexes[writer].Unlock(ctx) })
 	})
 
 	object, _ := store.Get(ctx, key)

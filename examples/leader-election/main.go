@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
@@ -62,20 +63,23 @@ func run(ctx context.Context, client *clientv3.Client, prefix, name string, join
 		leadership := join(prefix + "leader")
 		// This waits until the previous leader's lease expires.
 		leadership.Campaign(ctx, candidate)
-		for range entriesPerTerm {
-			support.Check(appendTo(ctx, client, journal, candidate, leadership.Claim()), "the leader's entry lands")
+		for entry := range entriesPerTerm {
+			key := fmt.Sprintf("%s%06d", journal, term*entriesPerTerm+entry)
+			for !write(ctx, client, key, candidate, leadership.Claim()) {
+				// Even a running leader can lose its lease, if its renewals do not get through.
+				leadership.Campaign(ctx, candidate)
+			}
 		}
 		if previous != nil {
 			// The former leader wakes up in the middle of its work.
-			support.Check(!appendTo(ctx, client, journal, "late", previous.Claim()), "a former leader's entry is refused")
+			support.Check(!write(ctx, client, journal+"late", "late", previous.Claim()), "a former leader's entry is refused")
 			refused++
 		}
 		leadership.StandStill()
 		previous = leadership
 	}
 
-	entries, err := client.Get(ctx, journal, clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
-	support.Must(err)
+	entries := support.Get(ctx, client, journal, clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
 	support.Check(len(entries.Kvs) == terms*entriesPerTerm, "every leader's entries are there, and no others: %d", len(entries.Kvs))
 	for i, entry := range entries.Kvs {
 		expected := fmt.Sprintf("candidate-%d", i/entriesPerTerm%candidates)
@@ -84,14 +88,10 @@ func run(ctx context.Context, client *clientv3.Client, prefix, name string, join
 	return []any{name, terms, len(entries.Kvs), refused}
 }
 
-// appendTo writes an entry if the claim holds.
-func appendTo(ctx context.Context, client *clientv3.Client, journal, candidate string, claim clientv3.Cmp) bool {
-	count, err := client.Get(ctx, journal, clientv3.WithPrefix(), clientv3.WithCountOnly())
-	support.Must(err)
-	key := fmt.Sprintf("%s%06d", journal, count.Count)
-	response, err := client.Txn(ctx).If(claim).Then(clientv3.OpPut(key, candidate)).Commit()
-	support.Must(err)
-	return response.Succeeded
+// write stores an entry if the claim holds. Each entry has its own key, so a retry does no harm.
+func write(ctx context.Context, client *clientv3.Client, key, candidate string, claim clientv3.Cmp) bool {
+	put := clientv3.OpTxn([]clientv3.Cmp{claim}, []clientv3.Op{clientv3.OpPut(key, candidate)}, nil)
+	return support.Do(ctx, client, put).Txn().Succeeded
 }
 
 // record has the fields of a Kubernetes Lease object. Other candidates ignore its timestamps and
@@ -107,16 +107,15 @@ type record struct {
 type byRecord struct {
 	client *clientv3.Client
 	key    string
-	// The revision at which this candidate last wrote the record.
-	revision int64
+	// The record as this candidate wrote it. No two terms have the same record.
+	written string
 }
 
 func (b *byRecord) Campaign(ctx context.Context, candidate string) {
 	var seen int64
 	var seenSince time.Time
 	for {
-		response, err := b.client.Get(ctx, b.key)
-		support.Must(err)
+		response := support.Get(ctx, b.client, b.key)
 		var present record
 		var revision int64
 		if len(response.Kvs) == 1 {
@@ -137,12 +136,9 @@ func (b *byRecord) Campaign(ctx context.Context, candidate string) {
 			})
 			support.Must(err)
 			// If several candidates see an expired record, only one write succeeds.
-			written, err := b.client.Txn(ctx).
-				If(clientv3.Compare(clientv3.ModRevision(b.key), "=", revision)).
-				Then(clientv3.OpPut(b.key, string(next))).Commit()
-			support.Must(err)
-			if written.Succeeded {
-				b.revision = written.Header.Revision
+			unchanged := clientv3.Compare(clientv3.ModRevision(b.key), "=", revision)
+			if support.PutIf(ctx, b.client, unchanged, b.key, string(next)) {
+				b.written = string(next)
 				return
 			}
 		}
@@ -154,7 +150,7 @@ func (b *byRecord) Campaign(ctx context.Context, candidate string) {
 func (b *byRecord) StandStill() {}
 
 func (b *byRecord) Claim() clientv3.Cmp {
-	return clientv3.Compare(clientv3.ModRevision(b.key), "=", b.revision)
+	return clientv3.Compare(clientv3.Value(b.key), "=", b.written)
 }
 
 // byLease is clientv3's election: each candidate has a key under a lease of its own, and the oldest
@@ -167,10 +163,15 @@ type byLease struct {
 }
 
 func (b *byLease) Campaign(ctx context.Context, candidate string) {
-	session, err := concurrency.NewSession(b.client, concurrency.WithTTL(int(leaseDuration.Seconds())))
-	support.Must(err)
-	b.session, b.election = session, concurrency.NewElection(session, b.key)
-	support.Must(b.election.Campaign(ctx, candidate))
+	// The lease can expire during the campaign, and the watch for the older keys can be compacted.
+	support.Retry(func() error {
+		if b.session != nil {
+			b.session.Orphan()
+		}
+		b.session = support.NewSession(b.client, int(leaseDuration.Seconds()))
+		b.election = concurrency.NewElection(b.session, b.key)
+		return b.election.Campaign(ctx, candidate)
+	}, rpctypes.ErrLeaseNotFound, rpctypes.ErrCompacted)
 }
 
 func (b *byLease) StandStill() { b.session.Orphan() }

@@ -36,13 +36,20 @@ type Cache struct {
 	pages, events int
 }
 
-// List reads all objects as of one revision, however many are written meanwhile.
+// List reads all objects as of one revision, however many are written meanwhile. It starts again if
+// that revision is compacted between two pages.
 func (c *Cache) List(ctx context.Context) {
+	support.Retry(func() error { return c.readPages(ctx) }, rpctypes.ErrCompacted)
+}
+
+func (c *Cache) readPages(ctx context.Context) error {
 	c.objects, c.revision = map[string]string{}, 0
 	from, end := c.prefix, clientv3.GetPrefixRangeEnd(c.prefix)
 	for {
-		page, err := c.client.Get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(pageSize), clientv3.WithRev(c.revision))
-		support.Must(err)
+		page, err := support.GetAt(ctx, c.client, c.revision, from, clientv3.WithRange(end), clientv3.WithLimit(pageSize))
+		if err != nil {
+			return err
+		}
 		c.pages++
 		if c.revision == 0 {
 			// All later pages are read at the revision of the first.
@@ -52,7 +59,7 @@ func (c *Cache) List(ctx context.Context) {
 			c.objects[string(kv.Key)] = string(kv.Value)
 		}
 		if !page.More {
-			return
+			return nil
 		}
 		// The next page starts right after the last key.
 		from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
@@ -85,11 +92,21 @@ func (c *Cache) Follow(ctx context.Context, until int64) error {
 	return nil
 }
 
+// CatchUp follows the watch up to a revision, or lists again if needed events are gone.
+func (c *Cache) CatchUp(ctx context.Context, until int64) (hasListed bool) {
+	err := c.Follow(ctx, until)
+	if errors.Is(err, rpctypes.ErrCompacted) {
+		c.List(ctx)
+		return true
+	}
+	support.Must(err)
+	return false
+}
+
 func main() {
 	support.Run("list-watch", func(ctx context.Context, client *clientv3.Client, prefix string) {
 		for i := range objects {
-			_, err := client.Put(ctx, fmt.Sprintf("%s%04d", prefix, i), "0")
-			support.Must(err)
+			support.Put(ctx, client, fmt.Sprintf("%s%04d", prefix, i), "0")
 		}
 		cache := &Cache{client: client, prefix: prefix}
 		var rows [][]any
@@ -103,20 +120,23 @@ func main() {
 		last := make(chan int64)
 		go func() { last <- write(ctx, client, prefix) }()
 		cache.List(ctx)
-		support.Must(cache.Follow(ctx, <-last))
+		cache.CatchUp(ctx, <-last)
 		report("list, then watch")
 
 		// After a disconnect, the watch resumes from the cache's revision.
-		support.Must(cache.Follow(ctx, write(ctx, client, prefix)))
+		cache.CatchUp(ctx, write(ctx, client, prefix))
 		report("back after a while")
 
 		// This time the history is compacted during the disconnect.
 		revision := write(ctx, client, prefix)
-		_, err := client.Compact(ctx, revision)
-		support.Must(err)
-		err = cache.Follow(ctx, revision)
-		support.Check(errors.Is(err, rpctypes.ErrCompacted), "a revision that is too old is refused: %v", err)
-		cache.List(ctx)
+		support.Retry(func() error {
+			_, err := client.Compact(ctx, revision)
+			if errors.Is(err, rpctypes.ErrCompacted) {
+				return nil // An earlier attempt or another client has done it.
+			}
+			return err
+		})
+		support.Check(cache.CatchUp(ctx, revision), "a revision that is too old is refused")
 		report("back too late, so listed again")
 
 		support.Table([]string{"phase", "pages", "events", "objects"}, rows)
@@ -127,21 +147,16 @@ func main() {
 func write(ctx context.Context, client *clientv3.Client, prefix string) (revision int64) {
 	for i := range changes {
 		key := fmt.Sprintf("%s%04d", prefix, rand.N(objects))
-		put, err := client.Put(ctx, key, fmt.Sprint(i))
-		support.Must(err)
-		revision = put.Header.Revision
+		revision = support.Put(ctx, client, key, fmt.Sprint(i)).Header.Revision
 		if i%10 == 0 {
-			deleted, err := client.Delete(ctx, key)
-			support.Must(err)
-			revision = deleted.Header.Revision
+			revision = support.Do(ctx, client, clientv3.OpDelete(key)).Del().Header.Revision
 		}
 	}
 	return revision
 }
 
 func everything(ctx context.Context, client *clientv3.Client, prefix string) map[string]string {
-	response, err := client.Get(ctx, prefix, clientv3.WithPrefix())
-	support.Must(err)
+	response := support.Get(ctx, client, prefix, clientv3.WithPrefix())
 	all := map[string]string{}
 	for _, kv := range response.Kvs {
 		all[string(kv.Key)] = string(kv.Value)

@@ -10,6 +10,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -17,6 +18,8 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"stele.dev/examples/internal/support"
@@ -36,13 +39,17 @@ func main() {
 		fill(ctx, client, prefix)
 		checkOptions(ctx, client, prefix)
 
-		start, err := client.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
-		support.Must(err)
+		start := support.Get(ctx, client, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 		watch := client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(start.Header.Revision+1))
 		last := make(chan int64)
 		go func() { last <- change(ctx, client, prefix) }()
-		checkPages(ctx, client, prefix)
-		events := collect(watch, <-last)
+		support.Retry(func() error { return checkPages(ctx, client, prefix) }, rpctypes.ErrCompacted)
+		events, err := collect(watch, <-last)
+		if errors.Is(err, rpctypes.ErrCompacted) {
+			end := support.Get(ctx, client, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+			events, err = differences(keys(start), keys(end)), nil
+		}
+		support.Must(err)
 
 		compareCaches(keys(start), events)
 	})
@@ -55,8 +62,7 @@ func fill(ctx context.Context, client *clientv3.Client, prefix string) {
 		for _, number := range numbers {
 			puts = append(puts, clientv3.OpPut(key(prefix, number), "0"))
 		}
-		_, err := client.Txn(ctx).Then(puts...).Commit()
-		support.Must(err)
+		support.Do(ctx, client, clientv3.OpTxn(nil, puts, nil))
 	}
 }
 
@@ -71,26 +77,26 @@ func checkOptions(ctx context.Context, client *clientv3.Client, prefix string) {
 		"order by key":     clientv3.WithSort(clientv3.SortByKey, clientv3.SortNone),
 		"ascending":        clientv3.WithSort(clientv3.SortByKey, clientv3.SortAscend),
 	} {
-		list, err := client.Get(ctx, prefix, clientv3.WithPrefix(), option)
-		support.Must(err)
+		list := support.Get(ctx, client, prefix, clientv3.WithPrefix(), option)
 		support.Check(len(list.Kvs) >= pageSize && slices.IsSorted(keys(list)), "with %s the keys ascend", name)
 	}
-	backwards, err := client.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByKey, clientv3.SortDescend))
-	support.Must(err)
+	backwards := support.Get(ctx, client, prefix, clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByKey, clientv3.SortDescend))
 	descending := keys(backwards)
 	slices.Reverse(descending)
 	support.Check(slices.IsSorted(descending), "only who asks for descending keys gets them")
 }
 
 // checkPages reads a list page by page at one revision while other clients write. It compares the
-// result with an unpaged list at that revision.
-func checkPages(ctx context.Context, client *clientv3.Client, prefix string) {
+// result with an unpaged list at that revision, and fails if the revision is compacted meanwhile.
+func checkPages(ctx context.Context, client *clientv3.Client, prefix string) error {
 	var paged []string
 	var revision int64
 	from, end := prefix, clientv3.GetPrefixRangeEnd(prefix)
 	for more := true; more; {
-		page, err := client.Get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(pageSize), clientv3.WithRev(revision))
-		support.Must(err)
+		page, err := support.GetAt(ctx, client, revision, from, clientv3.WithRange(end), clientv3.WithLimit(pageSize))
+		if err != nil {
+			return err
+		}
 		if revision == 0 {
 			revision = page.Header.Revision
 		}
@@ -98,9 +104,12 @@ func checkPages(ctx context.Context, client *clientv3.Client, prefix string) {
 		// The next page starts right after the last key.
 		from, more = paged[len(paged)-1]+"\x00", page.More
 	}
-	whole, err := client.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(revision))
-	support.Must(err)
+	whole, err := support.GetAt(ctx, client, revision, prefix, clientv3.WithPrefix())
+	if err != nil {
+		return err
+	}
 	support.Check(slices.IsSorted(paged) && slices.Equal(paged, keys(whole)), "the pages are the list, in order")
+	return nil
 }
 
 // change puts and deletes objects at random, from several clients at once. It returns the last
@@ -113,12 +122,12 @@ func change(ctx context.Context, client *clientv3.Client, prefix string) (last i
 		group.Go(func() {
 			for range changes / writers {
 				object := key(prefix, rand.N(objects))
-				response, err := client.Txn(ctx).
-					If(clientv3.Compare(clientv3.CreateRevision(object), "=", 0)).
-					Then(clientv3.OpPut(object, "1")).
-					Else(clientv3.OpDelete(object)).
-					Commit()
-				support.Must(err)
+				// A retry may toggle the object twice, which is just one more random change.
+				response := support.Do(ctx, client, clientv3.OpTxn(
+					[]clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(object), "=", 0)},
+					[]clientv3.Op{clientv3.OpPut(object, "1")},
+					[]clientv3.Op{clientv3.OpDelete(object)},
+				)).Txn()
 				lock.Lock()
 				last = max(last, response.Header.Revision)
 				lock.Unlock()
@@ -130,15 +139,33 @@ func change(ctx context.Context, client *clientv3.Client, prefix string) (last i
 }
 
 // collect reads events from the watch until it reaches the given revision.
-func collect(watch clientv3.WatchChan, until int64) (events []*clientv3.Event) {
+func collect(watch clientv3.WatchChan, until int64) (events []*clientv3.Event, err error) {
 	for {
 		response, open := <-watch
-		support.Check(open && response.Err() == nil, "the watch goes on")
+		support.Check(open, "the watch goes on")
+		if err := response.Err(); err != nil {
+			return nil, err
+		}
 		events = append(events, response.Events...)
 		if events[len(events)-1].Kv.ModRevision >= until {
-			return events
+			return events, nil
 		}
 	}
+}
+
+// differences returns events that turn one sorted list into another. They stand in for the events
+// that were compacted before the watch delivered them.
+func differences(before, after []string) (events []*clientv3.Event) {
+	add := func(kind mvccpb.Event_EventType, keys, except []string) {
+		for _, key := range keys {
+			if _, found := slices.BinarySearch(except, key); !found {
+				events = append(events, &clientv3.Event{Type: kind, Kv: &mvccpb.KeyValue{Key: []byte(key)}})
+			}
+		}
+	}
+	add(clientv3.EventTypeDelete, before, after)
+	add(clientv3.EventTypePut, after, before)
+	return events
 }
 
 // Cache answers lists from memory.

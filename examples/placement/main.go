@@ -49,25 +49,21 @@ type Inventory struct {
 }
 
 func (i Inventory) read(ctx context.Context) (provider Provider, generation int64) {
-	response, err := i.client.Get(ctx, i.provider)
-	support.Must(err)
+	response := support.Get(ctx, i.client, i.provider)
 	support.Check(len(response.Kvs) == 1, "the provider is there")
 	support.Must(json.Unmarshal(response.Kvs[0].Value, &provider))
 	return provider, response.Kvs[0].Version
 }
 
-// change writes the provider and runs one more operation, if the generation is still the same.
-func (i Inventory) change(ctx context.Context, provider Provider, generation int64, beside clientv3.Op) error {
+// change writes the provider and runs more operations, if the generation is still the same.
+func (i Inventory) change(ctx context.Context, provider Provider, generation int64, beside ...clientv3.Op) error {
 	value, err := json.Marshal(provider)
 	support.Must(err)
-	response, err := i.client.Txn(ctx).
-		If(clientv3.Compare(clientv3.Version(i.provider), "=", generation)).
-		Then(clientv3.OpPut(i.provider, string(value)), beside).
-		Commit()
-	if err == nil && !response.Succeeded {
-		err = errGeneration
+	unchanged := clientv3.Compare(clientv3.Version(i.provider), "=", generation)
+	if !support.PutIf(ctx, i.client, unchanged, i.provider, string(value), beside...) {
+		return errGeneration
 	}
-	return err
+	return nil
 }
 
 // Allocate takes one unit for a consumer. It returns the number of attempts.
@@ -94,7 +90,7 @@ func main() {
 	support.Run("placement", func(ctx context.Context, client *clientv3.Client, prefix string) {
 		inventory := Inventory{client, prefix + "gpus"}
 		// A missing key has version 0.
-		support.Must(inventory.change(ctx, Provider{Total: total}, 0, clientv3.OpGet(inventory.provider)))
+		support.Must(inventory.change(ctx, Provider{Total: total}, 0))
 		staleGeneration(ctx, inventory)
 
 		var allocated, refused, attempts, most atomic.Int64
@@ -116,8 +112,7 @@ func main() {
 		group.Wait()
 
 		provider, _ := inventory.read(ctx)
-		held, err := client.Get(ctx, inventory.allocation(""), clientv3.WithPrefix(), clientv3.WithCountOnly())
-		support.Must(err)
+		held := support.Get(ctx, client, inventory.allocation(""), clientv3.WithPrefix(), clientv3.WithCountOnly())
 		support.Check(allocated.Load() == total && refused.Load() == clients-total, "exactly as many as there is room for: %d", allocated.Load())
 		support.Check(provider.Used == total && held.Count == total, "the provider and the allocations agree: %d, %d", provider.Used, held.Count)
 		support.Table(
@@ -133,10 +128,10 @@ func main() {
 // staleGeneration simulates an administrator who changes the total with an outdated generation.
 func staleGeneration(ctx context.Context, inventory Inventory) {
 	provider, generation := inventory.read(ctx)
-	nothing := clientv3.OpGet(inventory.provider)
-	support.Must(inventory.change(ctx, provider, generation, nothing))
-	err := inventory.change(ctx, Provider{Total: 1}, generation, nothing)
+	// Any write raises the generation, even a write of the same value.
+	support.Put(ctx, inventory.client, inventory.provider, fmt.Sprintf(`{"total":%d}`, provider.Total))
+	err := inventory.change(ctx, Provider{Total: 1}, generation)
 	support.Check(errors.Is(err, errGeneration), "an old generation is refused: %v", err)
 	unchanged, next := inventory.read(ctx)
-	support.Check(unchanged == provider && next == generation+1, "and changes nothing: %+v", unchanged)
+	support.Check(unchanged == provider && next > generation, "and changes nothing: %+v", unchanged)
 }

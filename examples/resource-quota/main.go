@@ -23,6 +23,8 @@ import (
 const (
 	races      = 50
 	contenders = 2
+	// The controller must refund a leaked charge within this many checks.
+	looks = 20
 )
 
 // Quota says how many GPUs a namespace may use, and how many it has been charged for.
@@ -47,8 +49,7 @@ func (n Namespace) quotaKey() string         { return n.prefix + "quota" }
 func (n Namespace) podKey(pod string) string { return n.prefix + "pods/" + pod }
 
 func (n Namespace) readQuota(ctx context.Context) (quota Quota, resourceVersion int64) {
-	response, err := n.client.Get(ctx, n.quotaKey())
-	support.Must(err)
+	response := support.Get(ctx, n.client, n.quotaKey())
 	support.Check(len(response.Kvs) == 1, "the quota is there")
 	support.Must(json.Unmarshal(response.Kvs[0].Value, &quota))
 	return quota, response.Kvs[0].ModRevision
@@ -58,14 +59,11 @@ func (n Namespace) readQuota(ctx context.Context) (quota Quota, resourceVersion 
 func (n Namespace) writeQuota(ctx context.Context, quota Quota, resourceVersion int64) error {
 	value, err := json.Marshal(quota)
 	support.Must(err)
-	response, err := n.client.Txn(ctx).
-		If(clientv3.Compare(clientv3.ModRevision(n.quotaKey()), "=", resourceVersion)).
-		Then(clientv3.OpPut(n.quotaKey(), string(value))).
-		Commit()
-	if err == nil && !response.Succeeded {
-		err = errConflict
+	unchanged := clientv3.Compare(clientv3.ModRevision(n.quotaKey()), "=", resourceVersion)
+	if !support.PutIf(ctx, n.client, unchanged, n.quotaKey(), string(value)) {
+		return errConflict
 	}
-	return err
+	return nil
 }
 
 // Create charges the quota and creates the pod. To simulate a failure between these two steps, pass
@@ -77,20 +75,16 @@ func (n Namespace) Create(ctx context.Context, pod string, between error) (confl
 			return conflicts, errForbidden
 		}
 		quota.Used++
-		err = n.writeQuota(ctx, quota, resourceVersion)
-		if !errors.Is(err, errConflict) {
+		if n.writeQuota(ctx, quota, resourceVersion) == nil {
 			break
 		}
 		conflicts++
 	}
-	if err == nil {
-		err = between
+	if between != nil {
+		return conflicts, between
 	}
-	if err != nil {
-		return conflicts, err
-	}
-	_, err = n.client.Put(ctx, n.podKey(pod), "{}")
-	return conflicts, err
+	support.Put(ctx, n.client, n.podKey(pod), "{}")
+	return conflicts, nil
 }
 
 // Resync is the controller that refunds charges without a pod. A pod that is still being created
@@ -106,8 +100,7 @@ func (r *Resync) Look(ctx context.Context) int {
 	quota, resourceVersion := r.namespace.readQuota(ctx)
 	isUntouched := resourceVersion == r.lastSeen
 	r.lastSeen = resourceVersion
-	pods, err := r.namespace.client.Get(ctx, r.namespace.podKey(""), clientv3.WithPrefix(), clientv3.WithCountOnly())
-	support.Must(err)
+	pods := support.Get(ctx, r.namespace.client, r.namespace.podKey(""), clientv3.WithPrefix(), clientv3.WithCountOnly())
 	surplus := quota.Used - int(pods.Count)
 	if surplus == 0 || !isUntouched {
 		return 0
@@ -140,8 +133,12 @@ func main() {
 		support.Check(errors.Is(err, errForbidden), "the GPU is free and charged for: %v", err)
 		controller := Resync{namespace: namespace}
 		support.Check(controller.Look(ctx) == 0, "the first look changes nothing: the pod may still come")
-		givenBack := controller.Look(ctx)
-		support.Check(givenBack == 1, "the second gives the charge back")
+		// The second look refunds it, unless another client writes the quota just then.
+		givenBack := 0
+		for look := 0; look < looks && givenBack == 0; look++ {
+			givenBack = controller.Look(ctx)
+		}
+		support.Check(givenBack == 1, "a later look gives the charge back")
 		_, err = namespace.Create(ctx, "next", nil)
 		support.Must(err)
 

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"stele.dev/examples/internal/support"
@@ -40,19 +41,20 @@ type Event struct {
 }
 
 // WatchList sends the objects under a prefix and a bookmark. It then sends every change and
-// progress notification until the context ends.
-func WatchList(ctx context.Context, client *clientv3.Client, prefix string, receive func(Event)) {
+// progress notification until the context ends or the watch fails.
+func WatchList(ctx context.Context, client *clientv3.Client, prefix string, receive func(Event)) error {
 	list, err := client.Get(ctx, prefix, clientv3.WithPrefix())
-	support.Must(err)
+	if err != nil {
+		return err
+	}
 	for _, kv := range list.Kvs {
 		receive(Event{Key: string(kv.Key), Value: string(kv.Value), Revision: kv.ModRevision})
 	}
 	receive(Event{Revision: list.Header.Revision})
 	for response := range client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(list.Header.Revision+1)) {
-		if ctx.Err() != nil {
-			return
+		if err := response.Err(); err != nil {
+			return err
 		}
-		support.Must(response.Err())
 		for _, event := range response.Events {
 			receive(Event{string(event.Kv.Key), string(event.Kv.Value), event.Type == clientv3.EventTypeDelete, event.Kv.ModRevision})
 		}
@@ -60,6 +62,7 @@ func WatchList(ctx context.Context, client *clientv3.Client, prefix string, rece
 			receive(Event{Revision: response.Header.Revision})
 		}
 	}
+	return ctx.Err()
 }
 
 // Cache holds the objects below a prefix as of a revision.
@@ -74,25 +77,35 @@ type Cache struct {
 	moved chan struct{}
 }
 
-// NewCache returns after the first bookmark.
+// NewCache fills a cache in the background, and fills it again whenever its watch is compacted.
 func NewCache(ctx context.Context, client *clientv3.Client, prefix string) *Cache {
-	cache := &Cache{client: client, prefix: prefix, objects: map[string]string{}, moved: make(chan struct{})}
-	var initial []string
-	filled := make(chan struct{})
-	go WatchList(ctx, client, prefix, func(event Event) {
-		select {
-		case <-filled:
-		default:
-			if event.Key == "" {
-				support.Check(slices.IsSorted(initial), "what is there comes in the order of the keys")
-				close(filled)
-			}
-			initial = append(initial, event.Key)
+	cache := &Cache{client: client, prefix: prefix, moved: make(chan struct{})}
+	go support.Retry(func() error {
+		if err := cache.follow(ctx); ctx.Err() == nil {
+			return err
 		}
-		cache.apply(event)
-	})
-	<-filled
+		return nil
+	}, rpctypes.ErrCompacted)
 	return cache
+}
+
+// follow collects objects until the first bookmark, so that readers never see half a list.
+func (c *Cache) follow(ctx context.Context) error {
+	listed, previous, isFilled := map[string]string{}, "", false
+	return WatchList(ctx, c.client, c.prefix, func(event Event) {
+		switch {
+		case isFilled:
+			c.apply(event)
+		case event.Key != "":
+			support.Check(previous < event.Key, "the objects come in key order")
+			listed[event.Key], previous = event.Value, event.Key
+		default:
+			c.lock.Lock()
+			c.objects, isFilled = listed, true
+			c.lock.Unlock()
+			c.apply(event)
+		}
+	})
 }
 
 func (c *Cache) apply(event Event) {
@@ -114,8 +127,7 @@ func (c *Cache) apply(event Event) {
 // Get returns a value that is at least as new as the store's at the time of the call.
 func (c *Cache) Get(ctx context.Context, key string) string {
 	// Reading a missing key is the cheapest way to get the store's revision.
-	now, err := c.client.Get(ctx, c.prefix)
-	support.Must(err)
+	now := support.Get(ctx, c.client, c.prefix)
 	for {
 		c.lock.Lock()
 		value, revision, moved := c.objects[key], c.revision, c.moved
@@ -137,14 +149,12 @@ func main() {
 		defer stop()
 		busy, calm := prefix+"busy/", prefix+"calm/"
 		for number := range objects {
-			_, err := client.Put(ctx, fmt.Sprintf("%s%04d", busy, number), "0")
-			support.Must(err)
+			support.Put(ctx, client, fmt.Sprintf("%s%04d", busy, number), "0")
 		}
-		_, err := client.Put(ctx, calm+"object", "unchanged")
-		support.Must(err)
+		support.Put(ctx, client, calm+"object", "unchanged")
 		busyCache, calmCache := NewCache(ctx, client, busy), NewCache(ctx, client, calm)
 		go askForProgress(ctx, client)
-		renewLeases(ctx, client)
+		renewLeases(client)
 
 		var rows [][]any
 		rows = append(rows, measure("only leases are renewed", func(int) {
@@ -153,8 +163,7 @@ func main() {
 		endWrites := write(ctx, client, busy)
 		rows = append(rows, measure("its objects change", func(read int) {
 			// A read must see every write that was acknowledged before it.
-			_, err := client.Put(ctx, busy+"mine", fmt.Sprint(read))
-			support.Must(err)
+			support.Put(ctx, client, busy+"mine", fmt.Sprint(read))
 			support.Check(busyCache.Get(ctx, busy+"mine") == fmt.Sprint(read), "a read from the cache is not stale")
 		}))
 		rows = append(rows, measure("only others' objects change", func(int) {
@@ -174,16 +183,9 @@ func askForProgress(ctx context.Context, client *clientv3.Client) {
 }
 
 // renewLeases keeps leases alive in the background, which does not raise the revision.
-func renewLeases(ctx context.Context, client *clientv3.Client) {
+func renewLeases(client *clientv3.Client) {
 	for range leases {
-		lease, err := client.Grant(ctx, 10)
-		support.Must(err)
-		renewals, err := client.KeepAlive(ctx, lease.ID)
-		support.Must(err)
-		go func() {
-			for range renewals {
-			}
-		}()
+		support.NewSession(client, 10)
 	}
 }
 
@@ -199,8 +201,7 @@ func write(ctx context.Context, client *clientv3.Client, prefix string) (end fun
 					return
 				default:
 				}
-				_, err := client.Put(ctx, fmt.Sprintf("%s%04d", prefix, number), "1")
-				support.Must(err)
+				support.Put(ctx, client, fmt.Sprintf("%s%04d", prefix, number), "1")
 			}
 		})
 	}

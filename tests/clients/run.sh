@@ -96,8 +96,7 @@ run_go() { (cd "$here/$1" && go build -o "$work/$client-client" "$2") && "$work/
 run_examples() {
     mkdir -p "$work/examples"
     (cd "$repository/examples" && go build -o "$work/examples/" ./...) || return
-    local example
-    for example in "$work"/examples/*; do "$example" || return; done
+    "$here/examples/main.sh" "$work/examples"
 }
 run_chart() {
     mkdir -p "$work/chart"

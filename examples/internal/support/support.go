@@ -1,5 +1,5 @@
-// Package support has the code that the examples share: connecting, assertions and the result
-// table.
+// Package support has the code that the examples share: connecting, retries, assertions and
+// the result table.
 package support
 
 import (
@@ -32,10 +32,7 @@ func Run(name string, example func(ctx context.Context, client *clientv3.Client,
 	client := Connect(ctx, strings.Split(*endpoints, ","))
 	defer client.Close()
 	prefix := "/examples/" + name + "/"
-	clear := func() {
-		_, err := client.Delete(ctx, prefix, clientv3.WithPrefix())
-		Must(err)
-	}
+	clear := func() { Do(ctx, client, clientv3.OpDelete(prefix, clientv3.WithPrefix())) }
 	clear()
 	example(ctx, client, prefix)
 	clear()
