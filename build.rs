@@ -18,13 +18,14 @@ use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::Type;
 
 /// The files of the public API.
-const PUBLIC: [&str; 6] = [
+const PUBLIC: [&str; 7] = [
     "mvccpb/kv.proto",
     "authpb/auth.proto",
     "etcdserverpb/rpc.proto",
     "v3lockpb/v3lock.proto",
     "v3electionpb/v3election.proto",
     "stele/space.proto",
+    "stele/contention.proto",
 ];
 
 /// The payload of raft entries. It contains only requests, so [`SPLICED`] does not affect it.

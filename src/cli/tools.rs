@@ -57,7 +57,7 @@ enum Tool {
     /// Resets keys on a running member to an earlier revision
     #[command(aliases = ["r", "re", "res"])]
     RestoreRange(RestoreRangeOptions),
-    /// Shows the largest and the fastest growing prefixes of a running member
+    /// Shows the largest prefixes, the hottest keys or the last conflicts of a running member
     Top(TopOptions),
     /// Sets, lists and removes quotas on key prefixes
     #[command(subcommand)]

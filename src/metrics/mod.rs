@@ -480,6 +480,15 @@ metrics! {
         "Times that this member has compacted history to make room.",
     );
 
+    STELE_COMPARES_SUCCEEDED_TOTAL: IntCounter = metric(
+        "stele_compares_succeeded_total",
+        "Writing transactions sent to this member whose compares all held.",
+    );
+    STELE_COMPARES_FAILED_TOTAL: IntCounter = metric(
+        "stele_compares_failed_total",
+        "Writing transactions sent to this member in which a compare failed.",
+    );
+
     STELE_AUDIT_LINES_LOST_TOTAL: IntCounter = metric(
         "stele_audit_lines_lost_total",
         "Lines of the audit log that were lost because its disk was full or slow.",

@@ -111,6 +111,11 @@ macro_rules! with_methods {
                 Unary "QuotaList" => quota_list: InMethod, audit Read, console Read, ["stele/quota/list"];
                 Unary "Capacity" => capacity: User, audit Read, console Read, ["stele/capacity"];
             }
+            "stele.contention.Contention" contention {
+                // Both list only readable keys.
+                Unary "HotKeys" => hot_keys: User, audit Read, console Read, ["stele/hot"];
+                Unary "Conflicts" => conflicts: User, audit Read, console Read, ["stele/conflicts"];
+            }
             "stele.console.Console" console {
                 Unary "Session" => session: Console, audit Read, console Read, [];
                 Unary "Search" => search: Console, audit Read, console Read, [];

@@ -66,6 +66,11 @@ pub mod command {
         package!("server", "stele.space");
     }
 
+    /// Our own service for hot keys and failed compares.
+    pub mod contention {
+        package!("server", "stele.contention");
+    }
+
     /// The private service of the web console.
     pub mod console {
         package!("server", "stele.console");
@@ -76,8 +81,7 @@ pub mod command {
         package!("server", "stele.faults");
     }
 }
-pub use command::faults;
-pub use command::{console, space};
+pub use command::{console, contention, faults, space};
 
 /// The service between members: messages, client and server trait.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
@@ -117,8 +121,11 @@ pub mod client {
         pub mod space {
             package!("client", "stele.space");
         }
+        pub mod contention {
+            package!("client", "stele.contention");
+        }
     }
-    pub use stele::space;
+    pub use stele::{contention, space};
 }
 
 /// The public descriptors (an encoded `FileDescriptorSet`), for reflection.

@@ -22,7 +22,7 @@ const OPEN_TO_ANYBODY: &[&str] = &[
     "Health.Watch",
 ];
 
-/// `Locks` and `QuotaList` return only the items that the user may read.
+/// `Locks`, `QuotaList`, `Conflicts` and `HotKeys` return only the items that the user may read.
 const OPEN_TO_USERS: &[&str] = &[
     "Cluster.MemberList",
     "Console.Health",
@@ -32,6 +32,8 @@ const OPEN_TO_USERS: &[&str] = &[
     "Maintenance.Status",
     "Space.Capacity",
     "Space.QuotaList",
+    "Contention.Conflicts",
+    "Contention.HotKeys",
 ];
 
 pub const ROOT: &str = r#"{"name":"root","password":"p"}"#;

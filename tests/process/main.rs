@@ -5,6 +5,7 @@
 
 mod command_line;
 mod connections;
+mod contention;
 mod faults;
 mod first_start;
 #[path = "../support/frames.rs"]

@@ -11,8 +11,8 @@ use super::access::{Auditor, Authorizer, Call, Caller, Right};
 use super::faults::Faults;
 use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Leadership, Method, RawMessage};
 use super::services::{
-    AuthService, ClusterService, ConsoleService, Contenders, HealthService, KvService,
-    LeaseService, MaintenanceService, ReflectionService, SpaceService, WatchService,
+    AuthService, ClusterService, ConsoleService, Contenders, ContentionService, HealthService,
+    KvService, LeaseService, MaintenanceService, ReflectionService, SpaceService, WatchService,
 };
 use crate::api::traces::Tracer;
 use crate::cluster::consensus::Consensus;
@@ -50,6 +50,7 @@ pub(super) struct Api {
     pub(super) auth: AuthService,
     pub(super) contenders: Arc<Contenders>,
     pub(super) space: SpaceService,
+    pub(super) contention: ContentionService,
     pub(super) console: ConsoleService,
     pub(super) health: HealthService,
     pub(super) reflection: ReflectionService,

@@ -61,9 +61,9 @@ use header::HeaderSource;
 use responses::{KvReader, MemoryBudget};
 pub use responses::{max_readers, max_turns};
 use services::{
-    AuthService, ClusterService, ConsoleService, Contenders, Hashing, HealthService, KvService,
-    LeaseService, LeaseTimes, MaintenanceService, ReflectionService, Snapshots, SpaceService,
-    WatchService,
+    AuthService, ClusterService, ConsoleService, Contenders, ContentionRecorder, ContentionService,
+    Hashing, HealthService, KvService, LeaseService, LeaseTimes, MaintenanceService,
+    ReflectionService, Snapshots, SpaceService, WatchService,
 };
 pub use services::{LocalPeerCalls, renew_as_leader, renew_in_order};
 
@@ -238,6 +238,11 @@ impl Handles {
                 passwords: self.passwords.clone(),
                 tokens: self.tokens.clone(),
             },
+            contention: ContentionService {
+                recorder: contenders.kv.contention.clone(),
+                header: self.header(),
+                authorizer: self.authorizer(),
+            },
             contenders,
             space: SpaceService {
                 consensus: self.consensus.clone(),
@@ -276,6 +281,7 @@ impl Handles {
             },
             limit: self.limit.clone(),
             authorizer: self.authorizer(),
+            contention: Arc::new(ContentionRecorder::new(self.store.clone())),
             max_request_bytes: self.settings.max_request_bytes,
             max_txn_ops: self.settings.max_txn_ops,
         }

@@ -255,7 +255,7 @@ fn compare_holds(reads: &impl Reads, compare: &Compare) -> Result<bool, ReadErro
 
 /// GREATER means stored > given (TXN-2). An unknown target compares as equal, and a compare with an
 /// unknown operator (`result`) always holds (TXN-6).
-fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
+pub(crate) fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
     use CompareTarget::{Create, Lease, Mod, Value, Version};
     let ordering = match (compare.target.try_into(), &compare.target_union) {
         (Ok(Version), Some(TargetUnion::Version(given))) => kv.version.cmp(given),

@@ -37,6 +37,7 @@ inBothSetups("read-only mode shows everything and refuses writes", { mode: "read
     ["keys?key=/a/key", "content"],
     ["history", "1 difference"],
     ["live", "Watching"],
+    ["conflicts", "0 failed and 0 succeeded"],
     ["cluster", "Healthy"],
     ["leases", "0 leases"],
     ["users", "Roles"],

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { inBothSetups } from "./browser.js";
+import { inBothSetups, scenario } from "./browser.js";
 import { base64 } from "./server.js";
 
 inBothSetups("members are shown until the quorum is lost, and beyond", { size: 3 }, async ({ tab, members }) => {
@@ -28,6 +28,12 @@ inBothSetups("the first view shows the limit and an alarm", { flags: quota }, as
   await tab.checkAccessibility();
   await tab.use("Cluster", "link");
   await tab.sees("of 50 MB", "dd");
+});
+
+scenario("a banner warns of fault injection", { flags: ["--stele-faults"] }, async ({ tab }) => {
+  await tab.open();
+  await tab.sees("Fault injection is on. This server is for tests only.", "[role=alert]");
+  await tab.checkAccessibility();
 });
 
 const flags = ["--warning-unary-request-duration=1ns"];

@@ -21,7 +21,8 @@ use crate::proto::authpb::Permission;
 use crate::proto::authpb::permission::Type as PermissionType;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::{
-    console, etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock, with_methods,
+    console, contention, etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock,
+    with_methods,
 };
 use crate::state::mvcc::prefix_range;
 
@@ -90,6 +91,10 @@ pub(crate) struct AuditEntry {
 impl AuditEntry {
     pub(crate) fn finish(mut self, outcome: Result<&dyn Any, &Status>) {
         self.line.revision = outcome.ok().and_then(revision);
+        let txn = outcome
+            .ok()
+            .and_then(<dyn Any>::downcast_ref::<pb::TxnResponse>);
+        self.line.succeeded = txn.map(|txn| txn.succeeded);
         self.line.code = code_name(outcome.err().map_or(Code::Ok, Status::code));
     }
 }
@@ -132,6 +137,9 @@ struct Line {
     /// The revision in the response.
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<i64>,
+    /// Whether a transaction ran its success branch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    succeeded: Option<bool>,
     code: String,
 }
 
@@ -235,6 +243,8 @@ fn describe(message: &dyn Any, line: &mut Line) {
             line.uses_prefix("quota", &quota.prefix);
         };
         space::QuotaRemoveRequest(quota) => line.uses_prefix("quota", &quota.prefix);
+        contention::HotKeysRequest(hot) => line.uses_prefix("read", &hot.prefix);
+        contention::ConflictsRequest(conflicts) => line.uses_prefix("read", &conflicts.prefix);
         console::SearchRequest(search) => line.uses("read", &search.key, &search.range_end);
         console::VersionsRequest(versions) => line.uses("read", &versions.key, &Bytes::new());
         console::DifferencesRequest(range) => line.uses("read", &range.key, &range.range_end);
@@ -299,9 +309,9 @@ mod tests {
         reads.sort();
         assert_eq!(
             reads.join(" "),
-            "Capacity Children Differences Hash HashKV Health Leader LeaseLeases LeaseTimeToLive \
-             Leases Locks MemberList Observe QuotaList Range RangeStream Search Session SlowCalls \
-             Status Usage Versions Watch"
+            "Capacity Children Conflicts Differences Hash HashKV Health HotKeys Leader LeaseLeases \
+             LeaseTimeToLive Leases Locks MemberList Observe QuotaList Range RangeStream Search \
+             Session SlowCalls Status Usage Versions Watch"
         );
         unaudited.retain(|name| !name.starts_with("grpc.health."));
         assert_eq!(unaudited, [""; 0]);

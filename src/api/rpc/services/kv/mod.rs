@@ -10,6 +10,7 @@ use std::time::Duration;
 use prost::Message as _;
 use tonic::Result;
 
+use super::contention::ContentionRecorder;
 use crate::api::rpc::access::{Authorizer, Call, Caller, WriteRefusal, guarded_read};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::quota;
@@ -35,6 +36,7 @@ pub(crate) struct KvService {
     pub(crate) reader: KvReader,
     pub(crate) limit: Arc<StoreLimit>,
     pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) contention: Arc<ContentionRecorder>,
     /// The limit on a write (LIM-1), and the target size of RangeStream's chunks (RST-5).
     pub(crate) max_request_bytes: usize,
     /// The limit on a transaction's operations (TXN-20).
@@ -85,8 +87,10 @@ impl KvService {
         if self.reader.store.may_exceed_quota(&[&message]) {
             Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
         }
+        let (key, value_bytes) = (message.key.clone(), message.value.len());
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
         let mut reply = proposal.await.inspect_err(count_quota_refusal)?;
+        self.contention.write(&key, value_bytes);
         self.reader.header.fill(&mut reply.header);
         Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
     }
@@ -101,8 +105,12 @@ impl KvService {
         let _deleting = self
             .watch_deletion(&caller, &[&message], Deleter::MayCompact)
             .await?;
-        let deletion = self.authorizer.propose(&caller, kind, message).await?;
+        let deletion = self
+            .authorizer
+            .propose(&caller, kind, message.clone())
+            .await?;
         let mut reply = deletion.response;
+        self.contention.deletion(&message, reply.deleted);
         self.reader.header.fill(&mut reply.header);
         let response = match deletion.previous {
             None => ListResponse::measure(reply).await?,
@@ -118,6 +126,23 @@ impl KvService {
     }
 
     pub(crate) async fn txn(&self, call: Call<TxnRequest>) -> Result<ListResponse<TxnResponse>> {
+        self.run_txn(call, true).await
+    }
+
+    /// Runs a transaction of the Lock or Election service. Its compares are not counted, because
+    /// no client has sent them, and a failed one is no lost race.
+    pub(super) async fn own_txn(
+        &self,
+        call: Call<TxnRequest>,
+    ) -> Result<ListResponse<TxnResponse>> {
+        self.run_txn(call, false).await
+    }
+
+    async fn run_txn(
+        &self,
+        call: Call<TxnRequest>,
+        counts_compares: bool,
+    ) -> Result<ListResponse<TxnResponse>> {
         let Call { caller, message } = call;
         if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
             // Quota errors come before validation errors (GEN-24). An invalid transaction may have
@@ -146,8 +171,18 @@ impl KvService {
         let _deleting = self
             .watch_deletion(&caller, &deletes, Deleter::MayCompactInTxn)
             .await?;
-        let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
+        let proposal = self
+            .authorizer
+            .propose(&caller, RequestKind::Txn, message.clone());
         let mut reply = proposal.await.inspect_err(count_quota_refusal)?;
+        if counts_compares {
+            let recording = self
+                .contention
+                .txn(&self.authorizer, &caller, message, &reply);
+            recording.await;
+        } else {
+            self.contention.branch(&message, &reply);
+        }
         self.reader.header.fill(&mut reply.header);
         let response = ListResponse::measure(reply).await?;
         Ok(self.reader.memory.hold_anyway(response))

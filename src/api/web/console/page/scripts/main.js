@@ -15,6 +15,7 @@ const VIEWS = [
   { name: "keys", title: "Keys", load: async () => keysView },
   { name: "history", title: "History", load: async () => (await import("./history.js")).historyView },
   { name: "live", title: "Live", load: async () => (await import("./live.js")).liveView },
+  { name: "conflicts", title: "Conflicts", load: async () => (await import("./conflicts.js")).conflictsView },
   { name: "cluster", title: "Cluster", load: async () => (await import("./cluster.js")).clusterView },
   { name: "leases", title: "Leases", load: async () => (await import("./leases.js")).leasesView },
   { name: "users", title: "Users", load: async () => (await import("./users.js")).usersView },
@@ -22,7 +23,7 @@ const VIEWS = [
 
 const links = VIEWS.map(({ title }) => el("a", {}, title));
 const [account, failure, heading] = [el("div", "bar"), el("div", "toast"), el("h1", "unseen")];
-const [storeLine, alarmLine] = [el("p", "store"), problem("")];
+const [storeLine, alarmLine, faultsLine] = [el("p", "store"), problem(""), problem("")];
 const content = new Slot(new AbortController().signal);
 
 function showView() {
@@ -63,6 +64,7 @@ async function watchCapacity(signal) {
 
 async function loadSession() {
   const session = await call("Console.Session", {});
+  setText(faultsLine, session.has_faults ? "Fault injection is on. This server is for tests only." : "");
   fill(
     account,
     !connection.isWritable && badge("read-only"),
@@ -104,6 +106,6 @@ addEventListener("hashchange", showView);
 
 document.body.append(
   el("header", {}, el("span", "brand", "stele"), el("nav", {}, ...links), el("div", "bar", account, theme)),
-  el("main", {}, heading, alarmLine, storeLine, content.element, failure),
+  el("main", {}, heading, faultsLine, alarmLine, storeLine, content.element, failure),
 );
 showView();

@@ -22,7 +22,22 @@ type TreeChild = { key: Base64; is_prefix?: true; usage?: Usage; growth?: Growth
 type Difference = { key: Base64; is_created?: true; is_deleted?: true };
 type Permission = { permType?: "WRITE" | "READWRITE"; key?: Base64; range_end?: Base64 };
 type Member = { ID: Int64; name?: string; clientURLs?: string[]; isLearner?: true };
-type Session = { user?: string; is_unrestricted?: true; oldest_revision: Int64; revision: Int64 };
+type Session = { user?: string; is_unrestricted?: true; oldest_revision: Int64; revision: Int64; has_faults?: true };
+type HotKey = { key: Base64; is_truncated?: true; amount: Int64 };
+type Conflict = {
+  time: string;
+  key: Base64;
+  is_truncated?: true;
+  is_range?: true;
+  target: string;
+  operator: string;
+  expected?: Int64;
+  found?: Int64;
+  mod_revision?: Int64;
+  revision: Int64;
+  user?: string;
+  remote?: string;
+};
 
 type Responses = {
   "Auth.Authenticate": { token: string };
@@ -48,6 +63,8 @@ type Responses = {
     calls?: { time: string; method: string; microseconds?: Int64; remote?: string; code: string; steps?: string }[];
   };
   "Console.Versions": { versions?: { revision: Int64; is_deletion?: true }[]; next?: Int64 };
+  "Contention.Conflicts": { conflicts?: Conflict[]; succeeded_compares?: Int64; failed_compares?: Int64 };
+  "Contention.HotKeys": { by_writes?: HotKey[]; by_bytes?: HotKey[]; by_failed_compares?: HotKey[] };
   "KV.Range": { kvs?: KeyValue[]; count?: Int64 };
   "KV.Txn": { succeeded?: true };
   "Maintenance.Snapshot": { blob?: Base64 };

@@ -1,8 +1,10 @@
 //! `top`: shows the largest and the fastest growing prefixes of a running member, below its limit
-//! and the active alarms.
+//! and the active alarms. With `--hot` or `--conflicts`, it shows a table of `contention` instead.
 //!
 //! Like `du`, it lists a prefix together with the prefixes inside it. It reads the member's own
 //! state, so it also works without a quorum.
+
+mod contention;
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -18,11 +20,14 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tonic::{Code, Status};
 
+use self::contention::{ContentionTable, explain};
 use super::{ClientOptions, Link};
 use crate::cli::failure::Failure;
 use crate::cli::print;
 use crate::cli::print::{printable_prefix, rounded_bytes};
 use crate::config::parse_duration;
+use crate::proto::client::contention::contention_client::ContentionClient;
+use crate::proto::client::contention::{ConflictsRequest, HotKeysRequest};
 use crate::proto::client::etcdserverpb::AlarmMember;
 use crate::proto::client::space::space_client::SpaceClient;
 use crate::proto::client::space::{
@@ -40,6 +45,12 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 pub(in crate::cli) struct TopOptions {
     /// Only keys with this prefix
     prefix: Option<OsString>,
+    /// Show the keys with the most writes, bytes and failed compares in this member's last minute
+    #[arg(long, conflicts_with_all = ["conflicts", "depth", "separator", "sort"])]
+    hot: bool,
+    /// Show this member's last transactions whose compares failed
+    #[arg(long, conflicts_with_all = ["depth", "separator", "sort"])]
+    conflicts: bool,
     /// Levels to show below the prefix
     #[arg(long, default_value_t = 2)]
     depth: usize,
@@ -55,7 +66,7 @@ pub(in crate::cli) struct TopOptions {
     /// Interval between measurements, such as 2s
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     interval: Duration,
-    /// Print one table after one interval and exit; implied if the output is JSON or not a terminal
+    /// Print one table and exit; implied if the output is JSON or not a terminal
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -109,6 +120,9 @@ impl TopOptions {
     /// Returns the table to print. On a terminal, keeps refreshing it until interrupted instead.
     pub(in crate::cli) fn run(&self, is_json: bool) -> Result<String, Failure> {
         let is_live = !self.once && !is_json && std::io::stdout().is_terminal();
+        if self.hot || self.conflicts {
+            return self.show_contention(is_live, is_json);
+        }
         self.client.run(async |link| {
             let mut client = SpaceClient::new(link);
             let mut table = self.measure(&mut client).await?;
@@ -127,8 +141,41 @@ impl TopOptions {
         })
     }
 
+    fn show_contention(&self, is_live: bool, is_json: bool) -> Result<String, Failure> {
+        self.client.run(async |link| {
+            let mut client = ContentionClient::new(link);
+            loop {
+                let table = self.fetch_contention(&mut client).await.map_err(explain)?;
+                if is_json {
+                    return Ok(format!("{}\n", table.json));
+                } else if !is_live {
+                    return Ok(table.text);
+                }
+                print(&format!("{CLEAR_SCREEN}{}", table.text));
+                tokio::time::sleep(self.interval).await;
+            }
+        })
+    }
+
+    async fn fetch_contention(
+        &self,
+        client: &mut ContentionClient<Link>,
+    ) -> Result<ContentionTable, Status> {
+        let (prefix, limit) = (self.prefix(), self.limit.try_into().unwrap_or(i64::MAX));
+        if self.hot {
+            let response = client.hot_keys(HotKeysRequest { prefix, limit }).await?;
+            return Ok(ContentionTable::of_hot_keys(response.get_ref()));
+        }
+        let response = client.conflicts(ConflictsRequest { prefix, limit }).await?;
+        Ok(ContentionTable::of_conflicts(response.get_ref()))
+    }
+
+    fn prefix(&self) -> Bytes {
+        self.prefix.clone().unwrap_or_default().into_vec().into()
+    }
+
     async fn measure(&self, client: &mut SpaceClient<Link>) -> Result<Table, Status> {
-        let root = Bytes::from(self.prefix.clone().unwrap_or_default().into_vec());
+        let root = self.prefix();
         let request = UsageRequest {
             prefix: root.clone(),
             serializable: true,

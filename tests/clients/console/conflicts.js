@@ -1,0 +1,42 @@
+// Hot keys, conflicts, and the write that won.
+
+import assert from "node:assert/strict";
+import { inBothSetups } from "./browser.js";
+import { base64 } from "./server.js";
+
+inBothSetups("a conflict shows what the winning write changed", {}, async ({ tab, page, server }) => {
+  async function lose(name, mod_revision) {
+    const key = base64(name);
+    const request = { compare: [{ key, target: "MOD", mod_revision }], success: [{ request_put: { key } }] };
+    assert(!(await server.call("kv/txn", request)).succeeded);
+  }
+  const seen = await server.put("/quota", "used: 1");
+  const won = await server.put("/quota", "used: 2");
+  await lose("/quota", seen);
+  await server.put("/quota", "used: 3");
+  const created = await server.put("/<b>job", "pending");
+  await server.call("kv/deleterange", { key: base64("/<b>job") });
+  await lose("/<b>job", created);
+  await server.put("/<b>job", "again");
+  await lose("/never", 2);
+
+  await tab.open("conflicts");
+  await tab.sees("3 failed and 0 succeeded");
+  await tab.sees(/^1\/quota$|3\/quota39 B\/quota/, "tr");
+  await tab.expand(`/quota: expected mod_revision = ${seen}, found ${won}`);
+  await tab.sees("used: 1", "del");
+  await tab.sees("used: 2", "ins");
+  await tab.expand("/<b>job");
+  await tab.sees(`Revision ${created + 1} deleted the key first.`);
+  await tab.sees("pending", "del");
+  await tab.expand("/never");
+  await tab.sees("The key did not exist.");
+  await tab.checkAccessibility();
+  assert.equal(await page.getByText("Fault injection is on.").count(), 0);
+
+  await server.call("kv/compaction", { revision: created });
+  await tab.open("conflicts?prefix=/q");
+  await page.locator("summary", { hasText: "/never" }).waitFor({ state: "detached" });
+  await tab.expand("/quota");
+  await tab.sees("The history of the winning write has been compacted.");
+});
