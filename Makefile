@@ -171,6 +171,14 @@ kubernetes: etcd ## move etcd's members to stele and back under kube-apiserver; 
 	@[[ -n "$${STELE_BINARY:-}" ]] || $(MAKE) server
 	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/main.sh $(reference)
 
+.PHONY: envtest
+envtest: ## controller-runtime's envtest on stele, with conda-forge's kube-apiserver
+	@[[ -n "$${STELE_BINARY:-}" ]] || $(MAKE) server
+	@go=$$(scripts/install-go.sh); export PATH="$$go:$$PATH" ETCD_STELE_EXIT_WITH_PARENT=true; \
+	TEST_ASSET_KUBE_APISERVER=$$(CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/apiserver.sh); \
+	export TEST_ASSET_KUBE_APISERVER TEST_ASSET_ETCD=$${STELE_BINARY:-$(server)}; \
+	cd tests/clients/kubernetes/envtest; go vet .; go run .
+
 .PHONY: robustness
 robustness: prerequisites etcd ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
 	$(chosen_etcd) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 \

@@ -20,9 +20,6 @@ target=${CARGO_TARGET_DIR:-$repository/target}
 server=${STELE_BINARY:-$target/release/stele}
 release=${STELE_KUBERNETES_ETCD:-3.7}
 rounds=${STELE_KUBERNETES_ROUNDS:-1}
-KUBERNETES_VERSION=1.34.3
-installed=$target/kubernetes/$KUBERNETES_VERSION
-apiserver=${STELE_KUBE_APISERVER:-$installed/bin/kube-apiserver}
 
 die() {
     echo "kubernetes: $*" >&2
@@ -44,14 +41,7 @@ missing=()
 command -v python3 >/dev/null || missing+=(python3)
 command -v openssl >/dev/null || missing+=(openssl)
 install_packages "${missing[@]}"
-if [[ -z ${STELE_KUBE_APISERVER:-} && ! -x $apiserver ]]; then
-    # Debian has no package of kube-apiserver.
-    command -v micromamba >/dev/null ||
-        die "install micromamba, or set STELE_KUBE_APISERVER to the binary of kube-apiserver"
-    micromamba create --quiet --yes --no-deps --prefix "$installed" --channel conda-forge \
-        "kubernetes-server=$KUBERNETES_VERSION"
-fi
-[[ -x $apiserver ]] || die "there is no kube-apiserver at $apiserver"
+apiserver=$("$here/apiserver.sh")
 
 # The servers refuse to start if an option is set by both a variable and a flag.
 for name in "${!ETCD@}"; do unset "$name"; done
