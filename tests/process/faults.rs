@@ -7,7 +7,8 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::client::etcdserverpb::{
-    LeaseLeasesRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use stele::proto::client::mvccpb::KeyValue;
 use tonic::{Code, Request, Streaming};
@@ -153,6 +154,64 @@ async fn a_conflict_really_fails_the_compare() {
     assert!(!swap("/absent", 0).await);
     assert_eq!(get(&client, "/absent").await.unwrap().value, "new");
     assert!(swap("/a", seen + 1).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rival_obeys_all_compares_and_makes_all_writes() {
+    let server = Server::start(settings()).await;
+    let client = server.client();
+    add(&server, "conflict");
+    let create = |key: &'static str| put_if_unchanged(&key.into(), 0, &"new".into());
+
+    let mut fenced = create("/job");
+    fenced
+        .compare
+        .extend(put_if_unchanged(&"/leader".into(), 7, &"".into()).compare);
+    assert!(!client.call(fenced).await.unwrap().succeeded);
+    let mut invalid = create("/job");
+    invalid.failure = [invalid.success.clone(), invalid.success.clone()].concat();
+    assert_eq!(
+        client.call(invalid).await.unwrap_err().code(),
+        Code::InvalidArgument
+    );
+    assert_eq!(get(&client, "/job").await, None);
+
+    let mut pair = create("/a");
+    pair.success.extend(create("/b").success);
+    assert!(!client.call(pair).await.unwrap().succeeded);
+    assert_eq!(get(&client, "/b").await.unwrap().version, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_endpoint_does_not_keep_the_others_from_being_cleared() {
+    let server = Server::start(settings()).await;
+    let dead = Server::create(settings()).url();
+    add(&server, "error");
+    let error = stele(&format!("{dead},{}", server.url()), "fault clear").unwrap_err();
+    assert!(error.contains(&dead), "{error}");
+    assert_eq!(try_put(&server.client(), "a", 0).await, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_renews_the_marked_leases() {
+    let server = Server::start(settings()).await;
+    let client = server.client();
+    client.grant(1, 600).await;
+    stele(&server.url(), "mark").unwrap();
+    let remaining = async || {
+        client
+            .must(LeaseTimeToLiveRequest { id: 1, keys: false })
+            .await
+            .ttl
+    };
+    let wait = Wait::until("the lease has aged");
+    while let ttl @ 597.. = remaining().await {
+        wait.again(ttl).await;
+    }
+    let began = std::time::Instant::now();
+    stele(&server.url(), "reset").unwrap();
+    let ttl = remaining().await;
+    assert!(ttl >= 599 - began.elapsed().as_secs() as i64, "{ttl}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

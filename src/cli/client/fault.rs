@@ -14,7 +14,8 @@ use serde_json::json;
 
 use super::error::CallError;
 use super::{ClientOptions, Link};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{EXIT_ERROR, Failure};
+use crate::cli::print;
 use crate::cli::print::printable_prefix;
 use crate::config::parse_duration;
 use crate::proto::client::faults::faults_client::FaultsClient;
@@ -76,11 +77,13 @@ impl FaultTool {
                     true => String::new(),
                     false => line(["ENDPOINT", "ACTION", "INJECTED", "OPTIONS"].map(String::from)),
                 };
-                for (endpoint, response) in at_each(client, list)? {
+                let (responses, outcome) = at_each(client, list);
+                for (endpoint, response) in responses {
                     let rules = response.into_inner().rules.into_iter();
                     text.extend(rules.map(|rule| describe(&endpoint, rule, is_json)));
                 }
-                Ok(text)
+                print(&text);
+                outcome.map(|()| String::new())
             }
             FaultTool::Clear(client) => {
                 let clear = async |link| {
@@ -88,7 +91,7 @@ impl FaultTool {
                         .clear_rules(ClearRulesRequest {})
                         .await?)
                 };
-                at_each(client, clear).map(|_| ok.to_owned())
+                at_each(client, clear).1.map(|()| ok.to_owned())
             }
         }
     }
@@ -109,7 +112,7 @@ impl RuleOptions {
         // A lease ends on all members, so only one of them needs that rule.
         match rule.action.to_ascii_lowercase().starts_with("expire") {
             true => self.client.run(add).map(drop),
-            false => at_each(self.client, add).map(drop),
+            false => at_each(self.client, add).1,
         }
     }
 }
@@ -149,17 +152,22 @@ pub(in crate::cli) fn reset(client: &ClientOptions, is_json: bool) -> Result<Str
     })
 }
 
-/// Runs `work` at each endpoint in turn, and stops at the first failure.
+/// Runs `work` at each endpoint in turn, also after a failure, because tests kill members. Returns
+/// the results, and an error that names the endpoints that have failed.
 fn at_each<T>(
     mut client: ClientOptions,
     work: impl AsyncFn(Link) -> Result<T, CallError>,
-) -> Result<Vec<(String, T)>, Failure> {
-    let mut results = Vec::new();
+) -> (Vec<(String, T)>, Result<(), Failure>) {
+    let (mut results, mut failures) = (Vec::new(), Vec::new());
     for endpoint in std::mem::take(&mut client.endpoints) {
         client.endpoints = vec![endpoint.clone()];
-        results.push((endpoint, client.run(&work)?));
+        match client.run(&work) {
+            Ok(result) => results.push((endpoint, result)),
+            Err(failure) => failures.push(format!("{endpoint}: {}", failure.text)),
+        }
     }
-    Ok(results)
+    let failure = Failure::new(EXIT_ERROR, failures.join("\n"));
+    (results, failures.is_empty().then_some(()).ok_or(failure))
 }
 
 fn describe(endpoint: &str, status: RuleStatus, is_json: bool) -> String {

@@ -12,6 +12,7 @@ use super::rules::{DrawnFault, Fault};
 use crate::api::rpc::access::{Call, Caller};
 use crate::api::rpc::services::contender_range;
 use crate::api::rpc::status::{self, Refusal};
+use crate::api::rpc::validate;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
@@ -39,13 +40,7 @@ const WRITES: [&str; 11] = [
     "Proclaim",
     "Resign",
 ];
-const READS: [&str; 5] = [
-    "Range",
-    "RangeStream",
-    "Leader",
-    "LeaseTimeToLive",
-    "LeaseLeases",
-];
+const READS: [&str; 4] = ["Range", "RangeStream", "Leader", "LeaseTimeToLive"];
 
 /// A call of etcd's API, as the rules see it.
 pub(crate) struct Trial<'a> {
@@ -151,63 +146,73 @@ impl<'a> Trial<'a> {
         Some(&range.0)
     }
 
-    /// Lets a rival's write come first. It has the caller's permissions, and runs only if the
-    /// compare still holds, so each reported conflict is the cause of a failed compare.
+    /// Lets a rival's transaction come first. It has the caller's permissions and all of its
+    /// compares, so it runs only if the caller's would have succeeded.
     async fn race(&self, txn: &TxnRequest, caller: &Caller) {
         let Injector { rules, kv, .. } = self.injector;
+        if validate::txn(txn, kv.max_txn_ops).is_err() {
+            return;
+        }
         let revision = kv.reader.store.revision();
-        let rival = |fault: &Fault| {
-            let mut compares = txn.compare.iter();
-            compares.find_map(|compare| {
-                Some((compare.clone(), rival_put(txn, compare, fault, revision)?))
-            })
+        let rivals = |fault: &Fault| {
+            let rival = |compare: &Compare| {
+                Some((
+                    compare.key.clone(),
+                    rival_ops(txn, compare, fault, revision)?,
+                ))
+            };
+            Vec::from_iter(txn.compare.iter().filter_map(rival))
         };
-        let Some(drawn) = rules
-            .lock()
-            .draw(FaultAction::Conflict, |fault| rival(fault).is_some())
-        else {
+        let applies = |fault: &Fault| !rivals(fault).is_empty();
+        let Some(drawn) = rules.lock().draw(FaultAction::Conflict, applies) else {
             return;
         };
-        let (compare, put) = rival(&drawn.fault).expect("the rule applies");
-        let (key, caller) = (put.key.clone(), caller.clone());
-        let request = Some(Op::RequestPut(put));
-        let message = TxnRequest {
-            compare: vec![compare],
-            success: vec![RequestOp { request }],
-            failure: Vec::new(),
-        };
-        match kv.txn(Call { caller, message }).await {
-            Ok(response) if response.message.succeeded => drawn.report(self.method, &key),
-            // The caller's own transaction meets whatever has stopped the rival.
-            _ => rules.lock().give_back(drawn),
+        for (key, success) in rivals(&drawn.fault) {
+            let (caller, compare) = (caller.clone(), txn.compare.clone());
+            let message = TxnRequest {
+                compare,
+                success,
+                failure: Vec::new(),
+            };
+            // After an error, the caller's own transaction meets whatever has stopped the rival.
+            let outcome = kv.txn(Call { caller, message }).await;
+            if outcome.is_ok_and(|response| response.message.succeeded) {
+                return drawn.report(self.method, &key);
+            }
         }
+        rules.lock().give_back(drawn);
     }
 }
 
-/// A put that makes `compare` fail. If the compare is on a revision or version, the key is put again
-/// with its own value. If it expects no key or a value, the rival makes the transaction's own put.
-/// Chaos does not, because that would change what the application has stored.
-fn rival_put(
+/// Operations that make `compare` fail. If it is on a revision or version, the key is put again
+/// with its own value. If it expects no key or a value, they are the transaction's own, as if a
+/// second copy of the client had come first. Chaos does only the former, and only to a key that the
+/// client itself puts.
+fn rival_ops(
     txn: &TxnRequest,
     compare: &Compare,
     fault: &Fault,
     revision: i64,
-) -> Option<PutRequest> {
+) -> Option<Vec<RequestOp>> {
     use CompareResult::{Equal, Less};
     use CompareTarget::{Create, Mod, Value, Version};
     if !compare.range_end.is_empty() || !compare.key.starts_with(&fault.rule.prefix) {
         return None;
     }
-    let rewrite = PutRequest {
-        key: compare.key.clone(),
-        ignore_value: true,
-        ignore_lease: true,
-        ..PutRequest::default()
-    };
     let own_put = txn.success.iter().find_map(|op| match &op.request {
-        Some(Op::RequestPut(put)) if put.key == compare.key && !fault.is_chaos => Some(put.clone()),
+        Some(Op::RequestPut(put)) if put.key == compare.key => Some(put),
         _ => None,
     });
+    let rewrite = (own_put.is_some() || !fault.is_chaos).then(|| {
+        let request = Some(Op::RequestPut(PutRequest {
+            key: compare.key.clone(),
+            ignore_value: true,
+            ignore_lease: true,
+            ..PutRequest::default()
+        }));
+        vec![RequestOp { request }]
+    });
+    let own_put = own_put.filter(|put| !put.ignore_value && !fault.is_chaos);
     let (number, value) = match compare.target_union.clone() {
         Some(TargetUnion::Value(value)) => (0, value),
         Some(
@@ -219,10 +224,12 @@ fn rival_put(
         None => (0, Bytes::new()),
     };
     match (compare.result(), compare.target(), number) {
-        (Equal, Mod | Version | Create, 0) => own_put,
-        (Equal, Mod | Version, _) => Some(rewrite),
-        (Less, Mod, _) if number <= revision + 1 => Some(rewrite),
-        (Equal, Value, _) => own_put.filter(|put| !put.ignore_value && put.value != value),
+        (Equal, Mod | Version | Create, 0) => own_put.map(|_| txn.success.clone()),
+        (Equal, Mod | Version, _) => rewrite,
+        (Less, Mod, _) if number <= revision + 1 => rewrite,
+        (Equal, Value, _) => own_put
+            .filter(|put| put.value != value)
+            .map(|_| txn.success.clone()),
         _ => None,
     }
 }

@@ -63,12 +63,13 @@ impl Injector {
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TICK).await;
-            self.inject_without_call().await;
+            self.inject_without_call(TICK).await;
         }
     }
 
-    pub(super) async fn inject_without_call(&self) {
-        self.begin_outage();
+    /// A new outage begins only if the last one has been over for `pause`.
+    pub(super) async fn inject_without_call(&self, pause: Duration) {
+        self.begin_outage(pause);
         if let Err(status) = self.expire_leases().await {
             tracing::warn!(
                 error = status.message(),
@@ -176,9 +177,12 @@ impl Injector {
         .await
     }
 
-    fn begin_outage(&self) {
+    fn begin_outage(&self, pause: Duration) {
         let now = Instant::now();
-        let is_due = self.outage_end.borrow().is_none_or(|end| now >= end + TICK);
+        let is_due = self
+            .outage_end
+            .borrow()
+            .is_none_or(|end| now >= end + pause);
         let drawn = self.rules.lock().draw(FaultAction::NoLeader, |_| is_due);
         if let Some(drawn) = drawn {
             drawn.report("", b"");

@@ -62,6 +62,10 @@ impl Marker {
     pub(super) async fn reset(&self, caller: &Caller) -> Result<ResetResponse> {
         let marked = self.marked.lock().await;
         let marked = marked.as_ref().ok_or(status::NO_MARK)?;
+        // Renew first, so that no marked lease expires during the reset or soon after it.
+        for ids in Vec::from_iter(marked.leases.keys().copied()).chunks(CONCURRENT_LEASES) {
+            self.lease.times.renew(ids).await?;
+        }
         let mut now = self.read().await?;
         let (extra, missing) = (now.leases_beyond(marked), marked.leases_beyond(&now));
         let (leases_revoked, leases_granted) = (extra.len() as u64, missing.len() as u64);

@@ -19,6 +19,7 @@ mod rules;
 
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select;
@@ -97,7 +98,7 @@ impl Faults {
             .map_err(|problem| Status::invalid_argument(format!("stele: {problem}")))?;
         let added = injector.rules.lock().add(rule)?;
         // "Now" means before this call returns.
-        injector.inject_without_call().await;
+        injector.inject_without_call(Duration::ZERO).await;
         Ok(added)
     }
 
