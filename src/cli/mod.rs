@@ -6,11 +6,13 @@
 
 mod client;
 mod convert;
+mod dev;
 mod diagnosis;
 mod failure;
 mod health;
 mod inspect;
 mod pages;
+mod parent;
 mod print;
 mod progress;
 mod restore;
@@ -41,6 +43,7 @@ pub fn run() -> ExitCode {
             ExitCode::FAILURE
         }
         (Some(priority::TRIAL_ARGUMENT), None) => priority::trial(),
+        (Some(dev::SUPERVISOR_ARGUMENT), _) => dev::supervise(args.into_iter().skip(1)),
         (Some("serve"), _) => serve::run(args.into_iter().skip(2)),
         _ => serve::run(args.into_iter().skip(1)),
     }

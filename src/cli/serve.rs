@@ -5,10 +5,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
 use super::diagnosis::diagnose;
+use super::parent::Parent;
 use super::{print, restore, systemd, tools};
 use crate::config::{self, Action, Config, ConfigError};
 use crate::node::{Ending, Node, SERVER_VERSION, StartError, priority};
@@ -25,11 +27,13 @@ const READY_LIMIT: Duration = Duration::from_secs(5);
 
 /// Parses the options and serves until the process is stopped.
 pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
+    // Look first, because the parent may exit at any moment.
+    let parent = Parent::find();
     let request = arguments(args).and_then(|args| config::read(args, variables()));
     match request {
         Ok(Action::Serve(config)) => {
             priority::probe_filter();
-            serve(*config)
+            serve(*config, parent)
         }
         Ok(Action::Help) => print(&tools::help()),
         Ok(Action::Version) => print(&version_text()),
@@ -85,7 +89,7 @@ fn version_text() -> String {
     )
 }
 
-fn serve(config: Config) -> ExitCode {
+fn serve(config: Config, parent: Option<Parent>) -> ExitCode {
     if let Err(error) = logging::init(&config.log) {
         eprintln!("{error}");
         return ExitCode::FAILURE;
@@ -101,6 +105,10 @@ fn serve(config: Config) -> ExitCode {
     for notice in &config.notices {
         warn!("{notice}");
     }
+    if config.testing.exits_with_parent && parent.is_none() {
+        warn!("--stele-exit-with-parent has no effect: the parent is outside this PID namespace");
+    }
+    let parent = parent.filter(|_| config.testing.exits_with_parent);
     if let Some(total_bytes) = config.memory.total_bytes {
         info!(
             total_bytes,
@@ -128,7 +136,7 @@ fn serve(config: Config) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(run_node(config));
+    let code = runtime.block_on(run_node(config, parent));
     runtime.shutdown_timeout(RUNTIME_LIMIT);
     code
 }
@@ -157,10 +165,10 @@ fn measure_options(config: &Config) {
     }
 }
 
-/// Runs a node until a signal or until it fails.
-async fn run_node(config: Config) -> ExitCode {
+/// Runs a node until a signal, until `parent` exits, or until the node fails.
+async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
     // Install the signal handlers before the node starts, so that no signal is missed.
-    let mut signals = match Signals::listen() {
+    let mut signals = match Signals::listen(parent) {
         Ok(signals) => signals,
         Err(error) => {
             error!(%error, "cannot listen for signals");
@@ -250,15 +258,18 @@ async fn report_readiness(node: &Node) {
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
+    /// The exit of this process counts as one signal.
+    parent: Option<Parent>,
     /// Catches SIGUSR1 and SIGUSR2, which would otherwise kill the process. etcd ignores them too.
     _ignored: [Signal; 2],
 }
 
 impl Signals {
-    fn listen() -> std::io::Result<Signals> {
+    fn listen(parent: Option<Parent>) -> std::io::Result<Signals> {
         Ok(Signals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
+            parent,
             _ignored: [
                 signal(SignalKind::user_defined1())?,
                 signal(SignalKind::user_defined2())?,
@@ -268,7 +279,12 @@ impl Signals {
 
     /// Waits for a signal and returns its name.
     async fn next(&mut self) -> &'static str {
+        let parent = self.parent.map(Parent::exited);
         tokio::select! {
+            Some(()) = OptionFuture::from(parent) => {
+                self.parent = None;
+                "parent exited"
+            }
             _ = self.interrupt.recv() => "interrupt",
             _ = self.terminate.recv() => "terminate",
         }

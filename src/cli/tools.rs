@@ -12,6 +12,7 @@ use super::client::{
     CheckTool, ClientOptions, QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions,
 };
 use super::convert::ConvertOptions;
+use super::dev::{self, DevOptions};
 use super::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure, check_exists};
 use super::health::HealthOptions;
 use super::inspect::{self, InspectOptions};
@@ -40,6 +41,8 @@ pub(super) struct Tools {
 // The aliases keep abbreviations working that later subcommands would make ambiguous.
 #[derive(Debug, Subcommand)]
 enum Tool {
+    /// Starts a throwaway server or cluster for development and tests
+    Dev(DevOptions),
     /// Saves, checks and restores snapshots
     #[command(subcommand, infer_subcommands = true)]
     Snapshot(SnapshotTool),
@@ -162,7 +165,10 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
     match tools.run() {
         Ok(text) => print(&text),
         Err(failure) => {
-            eprintln!("Error: {}", failure.text);
+            // Without a text, another process has reported the failure.
+            if !failure.text.is_empty() {
+                eprintln!("Error: {}", failure.text);
+            }
             ExitCode::from(failure.code)
         }
     }
@@ -174,6 +180,10 @@ impl Tools {
         let form = Form::parse(&self.write_out)
             .ok_or_else(|| Failure::new(EXIT_BAD_FEATURE, "unsupported output format"));
         match self.tool {
+            Tool::Dev(options) => match dev::run(&options, is_json(form?, "dev")?)? {
+                0 => Ok(String::new()),
+                code => Err(Failure::new(code, "")),
+            },
             Tool::Snapshot(SnapshotTool::Save(options)) => options.run(),
             Tool::Snapshot(SnapshotTool::Status(path)) => {
                 let path = path.existing("snapshot status")?;

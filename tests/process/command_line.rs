@@ -15,7 +15,8 @@ fn stele(line: &str) -> (i32, String) {
     output_of(Command::new(Program::Stele.path()).args(line.split(' ')))
 }
 
-const COMMANDS: [&str; 17] = [
+const COMMANDS: [&str; 18] = [
+    "dev",
     "snapshot",
     "snapshot save",
     "snapshot status",

@@ -6,6 +6,7 @@
 mod command_line;
 mod connections;
 mod contention;
+mod dev;
 mod faults;
 mod first_start;
 #[path = "../support/frames.rs"]

@@ -5,6 +5,7 @@ mod check;
 mod check_move;
 mod error;
 pub(super) mod fault;
+mod fill;
 mod quota;
 mod restore_range;
 mod save;
@@ -19,6 +20,7 @@ use tokio::runtime::Runtime;
 
 pub(super) use self::check::CheckTool;
 use self::error::CallError;
+pub(super) use self::fill::put_all;
 pub(super) use self::quota::{QuotaTool, quota_table};
 pub(super) use self::restore_range::RestoreRangeOptions;
 pub(super) use self::save::SaveOptions;

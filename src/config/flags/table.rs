@@ -404,6 +404,9 @@ flags! {
         /// For testing clients: inject random faults that a real cluster can also have. The value
         /// is the seed, a number. Implies --stele-faults.
         STELE_CHAOS: String = flag("stele-chaos", "");
+        /// Stop when the process that started this server exits, even if it was killed. A test
+        /// then leaves no server behind.
+        STELE_EXIT_WITH_PARENT: bool = flag("stele-exit-with-parent", "false");
     }
 
     Old {

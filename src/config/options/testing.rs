@@ -10,6 +10,8 @@ pub struct Testing {
     pub has_faults: bool,
     /// The seed of random faults, if they are on.
     pub chaos_seed: Option<u64>,
+    /// Whether the server stops when the process that started it exits.
+    pub exits_with_parent: bool,
 }
 
 pub(crate) fn testing(values: &FlagValues) -> Result<Testing, ConfigError> {
@@ -24,5 +26,6 @@ pub(crate) fn testing(values: &FlagValues) -> Result<Testing, ConfigError> {
     Ok(Testing {
         has_faults: values.get(flags::STELE_FAULTS) || chaos_seed.is_some(),
         chaos_seed,
+        exits_with_parent: values.get(flags::STELE_EXIT_WITH_PARENT),
     })
 }

@@ -1,0 +1,176 @@
+//! The members of a throwaway cluster: their ports, their command lines and their logs.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, BufReader, ErrorKind, PipeReader, Write as _};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::process::Pid;
+use tokio::net::TcpSocket;
+use tokio::sync::{mpsc, oneshot};
+
+use super::children::{self, own_program};
+use crate::cli::print::printable;
+
+/// The log message of a member that has a leader and serves clients.
+const READY_MESSAGE: &str = "ready to serve client requests";
+
+/// Members never start at the same moment, so this warning is normal until a member is ready.
+const EARLY_MESSAGE: &str = "failed to connect to a member";
+
+/// The beginnings of the names of variables that would configure a member.
+const HIDDEN_VARIABLES: [&str; 4] = [
+    "ETCD_",
+    "ALLOW_NONE_AUTHENTICATION",
+    "STELE_BITNAMI_VARIABLES",
+    "NOTIFY_SOCKET",
+];
+
+pub(super) struct DevMember {
+    pub(super) name: String,
+    data_dir: PathBuf,
+    client: ReservedPort,
+    peer: ReservedPort,
+}
+
+impl DevMember {
+    /// Reserves the ports of `count` members. If `first_port` is 0, it picks free client ports.
+    pub(super) fn plan(count: u16, first_port: u16, dir: &Path) -> Result<Vec<DevMember>, String> {
+        let client = |index| match first_port {
+            0 => ReservedPort::new(0),
+            _ => ReservedPort::new(first_port.checked_add(index).ok_or(format!(
+                "--port {first_port} is too high for {count} members: the last port is 65535"
+            ))?),
+        };
+        // Reserve the client ports first, so that no peer port takes one of them.
+        let clients = (0..count).map(client).collect::<Result<Vec<_>, _>>()?;
+        let member = |(client, number)| {
+            let name = format!("dev{number}");
+            Ok(DevMember {
+                data_dir: dir.join(&name),
+                name,
+                client,
+                peer: ReservedPort::new(0)?,
+            })
+        };
+        clients.into_iter().zip(1..=count).map(member).collect()
+    }
+
+    pub(super) fn url(&self) -> &str {
+        &self.client.url
+    }
+
+    /// The command that creates this member's data directory from a snapshot.
+    pub(super) fn restore(&self, all: &[DevMember], file: &Path) -> io::Result<Command> {
+        let mut command = own_program()?;
+        // The flag also admits etcd's member/snap/db. A checksum that is present must still match.
+        command.args(["snapshot", "restore", "--skip-hash-check"]);
+        command.args(self.identity(all)).arg("--").arg(file);
+        Ok(command)
+    }
+
+    /// Starts the server, and a thread that copies its warnings and errors to stderr. The receiver
+    /// resolves when the member serves clients. The thread holds `logging` until the log ends.
+    pub(super) fn start(
+        &self,
+        all: &[DevMember],
+        chaos_seed: Option<u64>,
+        logging: mpsc::Sender<()>,
+    ) -> io::Result<(Pid, oneshot::Receiver<()>)> {
+        let mut command = own_program()?;
+        command.arg("serve").args(self.identity(all)).args([
+            &format!("--listen-client-urls={}", self.client.url),
+            &format!("--advertise-client-urls={}", self.client.url),
+            &format!("--listen-peer-urls={}", self.peer.url),
+            "--log-format=console",
+            "--unsafe-no-fsync",
+            "--stele-console=write",
+            "--stele-faults",
+            "--stele-exit-with-parent",
+        ]);
+        command.args(chaos_seed.map(|seed| format!("--stele-chaos={seed}")));
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if HIDDEN_VARIABLES.iter().any(|it| text.starts_with(it)) {
+                command.env_remove(&name);
+            }
+        }
+        let (log, writer) = io::pipe()?;
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        let pid = children::start(command.stderr(writer))?;
+        let (ready, is_ready) = oneshot::channel();
+        let name = self.name.clone();
+        std::thread::Builder::new().spawn(move || {
+            copy_log(&name, log, ready);
+            drop(logging);
+        })?;
+        Ok((pid, is_ready))
+    }
+
+    /// The flags that a restore and the server must agree on.
+    fn identity(&self, all: &[DevMember]) -> [OsString; 4] {
+        let peers = all.iter().map(|it| format!("{}={}", it.name, it.peer.url));
+        [
+            format!("--name={}", self.name).into(),
+            OsString::from_iter(["--data-dir=".as_ref(), self.data_dir.as_os_str()]),
+            format!("--initial-advertise-peer-urls={}", self.peer.url).into(),
+            format!("--initial-cluster={}", Vec::from_iter(peers).join(",")).into(),
+        ]
+    }
+}
+
+fn copy_log(name: &str, log: PipeReader, ready: oneshot::Sender<()>) {
+    let mut ready = Some(ready);
+    for line in BufReader::new(log).split(b'\n').map_while(Result::ok) {
+        let line = String::from_utf8_lossy(&line);
+        let shown = match Vec::from_iter(line.split('\t')).as_slice() {
+            [_, "info", _, READY_MESSAGE, ..] => {
+                // Sending fails only if the start was given up.
+                let _ = ready.take().map(|ready| ready.send(()));
+                continue;
+            }
+            [_, "info", ..] => continue,
+            [_, "warn", _, EARLY_MESSAGE, ..] if ready.is_some() => continue,
+            [time, level, _caller, rest @ ..] => format!("{time} {level} {}", rest.join(" ")),
+            // For example, the text of a panic.
+            other => other.join(" "),
+        };
+        tell(&format!("{name}: {}\n", printable(shown.as_bytes())));
+    }
+}
+
+/// Writes to stderr. Unlike `eprint!`, this does not panic if stderr is closed.
+pub(super) fn tell(text: &str) {
+    // There is nowhere left to report a write error.
+    let _ = io::stderr().write_all(text.as_bytes());
+}
+
+/// A loopback port that is bound but does not listen. The kernel then gives it to no program that
+/// asks for a free port. The member can still listen on it, because both set `SO_REUSEADDR`.
+struct ReservedPort {
+    url: String,
+    _socket: TcpSocket,
+}
+
+impl ReservedPort {
+    fn new(port: u16) -> Result<ReservedPort, String> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let reserve = || {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            Ok(ReservedPort {
+                url: format!("http://{}", socket.local_addr()?),
+                _socket: socket,
+            })
+        };
+        reserve().map_err(|error: io::Error| {
+            let cause = match error.kind() {
+                ErrorKind::AddrInUse => format!("port {port} is already in use"),
+                _ => format!("cannot listen on {address}: {error}"),
+            };
+            format!("{cause}; choose another with --port, or free ports with --port 0")
+        })
+    }
+}
