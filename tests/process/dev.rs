@@ -345,3 +345,18 @@ async fn a_server_notices_a_parent_that_exited_before_it_started() {
     }
     sandbox.wait_until_empty().await;
 }
+
+#[test]
+fn the_orphan_of_a_process_that_the_shell_has_started_is_spared() {
+    let sandbox = Sandbox::new();
+    let script = r#"
+        (sleep 300 & echo $! > pid; until [ -e go ]; do sleep 0.05; done; touch gone) >/dev/null 2>&1 &
+        exec "$STELE" dev --port 0 -- sh -c 'touch go; until [ -e gone ]; do sleep 0.05; done; sleep 0.2'
+    "#;
+    let status = sandbox.command("sh").args(["-c", script]).status();
+    assert!(status.unwrap().success());
+    let pid = fs::read_to_string(sandbox.path("pid")).unwrap();
+    let pid = Pid::from_raw(pid.trim().parse().unwrap()).unwrap();
+    assert!(sandbox.processes().iter().any(|(left, _)| *left == pid));
+    kill_process(pid, Signal::KILL).unwrap();
+}

@@ -49,6 +49,10 @@ async fn run_supervisor(options: &DevOptions, is_json: bool, dir: &Path) -> Resu
             },
         }
     };
-    supervisor::clean_up(&children, dir)?;
+    // If the supervisor has cleaned up, the remaining children are not ours: a shell that has run
+    // `exec stele dev` left them.
+    if status.code().is_none() || dir.exists() {
+        supervisor::clean_up(&children, dir)?;
+    }
     Ok(exit_code(status))
 }
