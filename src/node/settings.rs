@@ -139,6 +139,14 @@ pub(super) fn auto_compaction(config: &Config) -> auto_compact::Mode {
     }
 }
 
+pub(super) fn faults(config: &Config) -> Option<rpc::FaultSettings> {
+    let chaos_seed = config.testing.chaos_seed;
+    config
+        .testing
+        .has_faults
+        .then_some(rpc::FaultSettings { chaos_seed })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -176,12 +184,4 @@ mod tests {
         assert_eq!(ring_bytes("--stele-cache-bytes=1000000000"), default);
         assert_eq!(ring_bytes("--stele-cache-bytes=1600000"), 100_000);
     }
-}
-
-pub(super) fn faults(config: &Config) -> Option<rpc::FaultSettings> {
-    let chaos_seed = config.testing.chaos_seed;
-    config
-        .testing
-        .has_faults
-        .then_some(rpc::FaultSettings { chaos_seed })
 }
