@@ -360,3 +360,23 @@ fn the_orphan_of_a_process_that_the_shell_has_started_is_spared() {
     assert!(sandbox.processes().iter().any(|(left, _)| *left == pid));
     kill_process(pid, Signal::KILL).unwrap();
 }
+
+#[tokio::test]
+async fn json_may_have_both_numbers_and_surrogate_pairs() {
+    let sandbox = Sandbox::new();
+    let json = r#"{"/a":1.10, "/e":"\ud83d\ude00", "/q":"\"1\\", "/t": true}"#;
+    fs::write(sandbox.path("keys.json"), json).unwrap();
+    let (mut child, printed) = sandbox.serve("--load keys.json");
+    let client = Client::new(printed["endpoints"][0].as_str().unwrap());
+    for (key, value) in [
+        ("/a", "1.10"),
+        ("/e", "\u{1f600}"),
+        ("/q", "\"1\\"),
+        ("/t", "true"),
+    ] {
+        assert_eq!(client.must(get_request(key)).await.kvs[0].value, value);
+    }
+    child.kill().unwrap();
+    child.wait().unwrap();
+    sandbox.wait_until_empty().await;
+}

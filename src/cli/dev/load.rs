@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use indexmap::IndexMap;
-use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 
 /// A snapshot is a bbolt file, which has its magic number after a page header of 16 bytes.
 const HEADER_BYTES: usize = 16;
@@ -45,12 +45,31 @@ fn parse(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
     if text.trim().is_empty() {
         return Err("it is empty".to_owned());
     }
-    // The YAML parser also reads JSON, and returns numbers as they are written. But it refuses
-    // JSON's surrogate pairs and very long keys.
-    let pairs: Pairs = serde_json::from_str(text)
-        .or_else(|_| serde_norway::from_str(text))
-        .map_err(|error| error.to_string())?;
+    // The YAML parser also reads JSON, but it refuses surrogate pairs and very long keys.
+    let pairs: Pairs = match serde_json::from_str::<IgnoredAny>(text) {
+        Ok(_) => serde_json::from_str(&quote_scalars(text)).map_err(|error| error.to_string())?,
+        Err(_) => serde_norway::from_str(text).map_err(|error| error.to_string())?,
+    };
     Ok(pairs.0.into_iter().collect())
+}
+
+/// Puts quotes around the numbers and words of valid JSON, so that they are read as they are written.
+fn quote_scalars(json: &str) -> String {
+    let mut quoted = String::with_capacity(json.len());
+    let (mut in_string, mut is_escaped, mut in_scalar) = (false, false, false);
+    for character in json.chars() {
+        let is_scalar = !in_string && !"{}[]:,\" \t\r\n".contains(character);
+        if is_scalar != in_scalar {
+            quoted.push('"');
+        }
+        quoted.push(character);
+        in_scalar = is_scalar;
+        in_string ^= character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    // The whole text may be one number.
+    quoted.extend(in_scalar.then_some('"'));
+    quoted
 }
 
 /// A map without empty or repeated keys.
