@@ -2,7 +2,7 @@
 //!
 //! This layer puts commands into one order, makes them durable on a majority, and applies them to
 //! [`state`](crate::state) on every member. It also runs the tasks that propose commands without a
-//! client. It does not know who calls, or what a command means.
+//! client. It knows neither the callers nor the meaning of a command.
 //!
 //! ```text
 //!  api ──────┐

@@ -83,7 +83,7 @@ pub(super) fn start(command: &mut Command) -> io::Result<Pid> {
     Ok(Pid::from_child(&command.spawn()?))
 }
 
-/// A command that runs this program as `stele`, whatever its file is called.
+/// A command that runs this program as `stele`, even if its file has another name.
 pub(super) fn own_program() -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg0("stele");

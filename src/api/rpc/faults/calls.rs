@@ -174,7 +174,7 @@ impl<'a> Trial<'a> {
                 success,
                 failure: Vec::new(),
             };
-            // After an error, the caller's own transaction meets whatever has stopped the rival.
+            // An error needs no report here, because the caller's own transaction runs next.
             let outcome = kv.txn(Call { caller, message }).await;
             if outcome.is_ok_and(|response| response.message.succeeded) {
                 return drawn.report(self.method, &key);

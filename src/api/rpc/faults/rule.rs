@@ -168,7 +168,7 @@ impl FaultRule {
     }
 }
 
-/// Names are equal whatever their case and separators: `lose-reply` is `LOSE_REPLY` and `loseReply`.
+/// Ignores case and separators, so `lose-reply` equals `LOSE_REPLY` and `loseReply`.
 fn is_same_name(left: &str, right: &str) -> bool {
     let letters = |name: &str| name.replace(['-', '_', ' '], "").to_ascii_lowercase();
     letters(left) == letters(right)

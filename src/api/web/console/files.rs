@@ -15,7 +15,7 @@ macro_rules! files {
     };
 }
 
-// All files are served side by side, whatever their folder.
+// A file's URL does not include its folder.
 files! {
     "text/html; charset=utf-8" in "page/": "index.html";
     "text/css; charset=utf-8" in "page/": "style.css";
