@@ -29,7 +29,7 @@ use super::failure::{EXIT_ERROR, Failure};
 pub(super) fn run(options: &DevOptions, is_json: bool) -> Result<u8, Failure> {
     // The supervisor creates the directory, so that it never exists without a process to remove it.
     let dir = std::env::temp_dir().join(format!("stele-dev-{:016x}", rand::random::<u64>()));
-    supervisor::runtime()?.block_on(run_supervisor(options, is_json, &dir))
+    super::client::runtime()?.block_on(run_supervisor(options, is_json, &dir))
 }
 
 async fn run_supervisor(options: &DevOptions, is_json: bool, dir: &Path) -> Result<u8, Failure> {

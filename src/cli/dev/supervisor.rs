@@ -17,7 +17,6 @@ use clap::Parser;
 use futures_util::future::try_join_all;
 use rustix::process::{Pid, Signal, getpid, kill_process, setpgid};
 use serde_json::json;
-use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -25,7 +24,7 @@ use super::children::{self, Children, StopSignals, exit_code};
 use super::load::InitialData;
 use super::members::{DevMember, tell};
 use super::options::DevOptions;
-use crate::cli::client::put_all;
+use crate::cli::client::{put_all, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::parent::{Parent, ProcessIds};
 use crate::cli::print;
@@ -65,12 +64,6 @@ pub(in crate::cli) fn supervise(args: impl Iterator<Item = OsString>) -> ExitCod
         tell(&format!("Error: {}\n", failure.text));
         failure.code
     }))
-}
-
-pub(super) fn runtime() -> io::Result<Runtime> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
 }
 
 /// Kills all descendants, then removes the directory if it exists.
