@@ -17,6 +17,7 @@ mod print;
 mod progress;
 mod restore;
 mod serve;
+mod signals;
 mod snapshot_path;
 mod systemd;
 mod tools;
@@ -43,6 +44,7 @@ pub fn run() -> ExitCode {
             ExitCode::FAILURE
         }
         (Some(priority::TRIAL_ARGUMENT), None) => priority::trial(),
+        (Some(dev::GUARD_ARGUMENT), _) => dev::guard(args.into_iter().skip(1)),
         (Some(dev::SUPERVISOR_ARGUMENT), _) => dev::supervise(args.into_iter().skip(1)),
         (Some("serve"), _) => serve::run(args.into_iter().skip(2)),
         _ => serve::run(args.into_iter().skip(1)),

@@ -52,8 +52,6 @@ impl Parent {
 pub(super) struct ProcessIds {
     pub(super) group: i32,
     session: i32,
-    /// The group that gets the Ctrl-C of the process's terminal, or -1 without a terminal.
-    pub(super) foreground_group: i32,
 }
 
 impl ProcessIds {
@@ -67,7 +65,6 @@ impl ProcessIds {
         Some(ProcessIds {
             group: field(2)?,
             session: field(3)?,
-            foreground_group: field(5)?,
         })
     }
 }

@@ -5,12 +5,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use rustix::process::Signal;
 use tracing::{error, info, warn};
 
 use super::diagnosis::diagnose;
 use super::parent::Parent;
+use super::signals::{Signals, Stop};
 use super::{print, restore, systemd, tools};
 use crate::config::{self, Action, Config, ConfigError};
 use crate::node::{Ending, Node, SERVER_VERSION, StartError, priority};
@@ -168,7 +168,7 @@ fn measure_options(config: &Config) {
 /// Runs a node until a signal, until `parent` exits, or until the node fails.
 async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
     // Install the signal handlers before the node starts, so that no signal is missed.
-    let mut signals = match Signals::listen(parent) {
+    let mut signals = match listen(parent) {
         Ok(signals) => signals,
         Err(error) => {
             error!(%error, "cannot listen for signals");
@@ -179,8 +179,8 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
     let find_cause = || dirs.iter().flatten().find_map(|dir| diagnose(dir));
     let opened = tokio::select! {
         opened = Node::open(config) => opened,
-        signal = signals.next() => {
-            info!(signal, "stopped while starting");
+        stop = signals.next() => {
+            info!(signal = name(stop), "stopped while starting");
             return ExitCode::SUCCESS;
         }
     };
@@ -197,8 +197,8 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
         std::future::pending().await
     };
     let code = tokio::select! {
-        signal = signals.next() => {
-            info!(signal, "stopping");
+        stop = signals.next() => {
+            info!(signal = name(stop), "stopping");
             ExitCode::SUCCESS
         }
         ending = node.wait() => match ending {
@@ -219,7 +219,9 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
         tokio::select! {
             () = &mut stopping => break info!("stopped"),
             // Some supervisors send a second signal. Ignore it: shutdown has its own timeout.
-            signal = signals.next() => info!(signal, "already stopping; the signal is ignored"),
+            stop = signals.next() => {
+                info!(signal = name(stop), "already stopping; the signal is ignored");
+            }
         }
     }
     code
@@ -254,40 +256,17 @@ async fn report_readiness(node: &Node) {
     }
 }
 
-/// The signals that ask a process to stop.
-struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    /// The exit of this process counts as one signal.
-    parent: Option<Parent>,
-    /// Catches SIGUSR1 and SIGUSR2, which would otherwise kill the process. etcd ignores them too.
-    _ignored: [Signal; 2],
+fn listen(parent: Option<Parent>) -> std::io::Result<Signals> {
+    // Catch SIGUSR1 and SIGUSR2, which would otherwise kill the process. etcd ignores them too.
+    Signals::listen(&[Signal::USR1, Signal::USR2], None)?;
+    Signals::listen(&[Signal::INT, Signal::TERM], parent)
 }
 
-impl Signals {
-    fn listen(parent: Option<Parent>) -> std::io::Result<Signals> {
-        Ok(Signals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            parent,
-            _ignored: [
-                signal(SignalKind::user_defined1())?,
-                signal(SignalKind::user_defined2())?,
-            ],
-        })
-    }
-
-    /// Waits for a signal and returns its name.
-    async fn next(&mut self) -> &'static str {
-        let parent = self.parent.map(Parent::exited);
-        tokio::select! {
-            Some(()) = OptionFuture::from(parent) => {
-                self.parent = None;
-                "parent exited"
-            }
-            _ = self.interrupt.recv() => "interrupt",
-            _ = self.terminate.recv() => "terminate",
-        }
+fn name(stop: Stop) -> &'static str {
+    match stop {
+        Stop::Signal(Signal::INT) => "interrupt",
+        Stop::Signal(_) => "terminate",
+        Stop::ParentExited => "parent exited",
     }
 }
 

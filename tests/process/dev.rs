@@ -1,12 +1,14 @@
 //! Tests `stele dev` and `--stele-exit-with-parent`: what they start, and that nothing is left.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -64,6 +66,33 @@ impl Sandbox {
             read("environ")?.contains(&mark).then_some((pid, line))
         });
         found.collect()
+    }
+
+    /// The process whose command line contains `text`.
+    fn process(&self, text: &str) -> Pid {
+        let mut processes = self.processes().into_iter();
+        processes.find(|(_, line)| line.contains(text)).unwrap().0
+    }
+
+    /// Runs a shell's `line` in a new terminal, whose keyboard is the child's stdin.
+    fn in_terminal(&self, line: &str) -> Child {
+        let mut script = self.command("script");
+        script
+            .args(["-qefc", line, "screen"])
+            .env("SHELL", "/bin/sh");
+        script.stdin(Stdio::piped()).stdout(Stdio::null());
+        script.spawn().expect("util-linux's script is installed")
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    async fn wait_for_text(&self, name: &str, text: &str) {
+        let wait = Wait::until("the file has the text");
+        while !self.read(name).contains(text) {
+            wait.again((name, text, self.read(name))).await;
+        }
     }
 
     fn leftovers(&self) -> Vec<String> {
@@ -209,18 +238,16 @@ fn a_command_that_ignores_the_signal_is_killed() {
 
 #[tokio::test]
 async fn nothing_is_left_after_kill_9() {
-    for victim in ["stele dev", "its group", "the supervisor"] {
+    for victim in ["stele dev", "its group", " guard-dev ", " supervise-dev "] {
         let sandbox = Sandbox::new();
         let mut dev = sandbox.dev("--port 0 -- sh -c");
         dev.arg("setsid sleep 600 & echo started; sleep 600");
         let (mut dev, _) = first_line(dev.process_group(0));
-        let mut processes = sandbox.processes().into_iter();
-        let supervisor = processes.find(|(_, line)| line.contains(" supervise-dev "));
         assert_eq!(fs::read_dir(sandbox.path("tmp")).unwrap().count(), 1);
         match victim {
             "stele dev" => kill_process(Pid::from_child(&dev), Signal::KILL),
             "its group" => kill_process_group(Pid::from_child(&dev), Signal::KILL),
-            _ => kill_process(supervisor.unwrap().0, Signal::KILL),
+            _ => kill_process(sandbox.process(victim), Signal::KILL),
         }
         .unwrap();
         assert!(!dev.wait().unwrap().success());
@@ -235,11 +262,7 @@ async fn warnings_are_shown_and_only_the_last_members_exit_is_a_failure() {
     dev.stderr(fs::File::create(sandbox.path("log")).unwrap());
     let (mut dev, _) = first_line(&mut dev);
     let log = || fs::read_to_string(sandbox.path("log")).unwrap();
-    let kill = |flag: &str| {
-        let mut processes = sandbox.processes().into_iter();
-        let (pid, _) = processes.find(|(_, line)| line.contains(flag)).unwrap();
-        kill_process(pid, Signal::KILL).unwrap();
-    };
+    let kill = |flag: &str| kill_process(sandbox.process(flag), Signal::KILL).unwrap();
     kill("--name=dev2");
     let is_warning = |line: &str| line.starts_with("dev1: ") && line.contains(" warn lost the");
     let wait = Wait::until("the exit and the other member's warning are shown");
@@ -379,4 +402,102 @@ async fn json_may_have_both_numbers_and_surrogate_pairs() {
     child.kill().unwrap();
     child.wait().unwrap();
     sandbox.wait_until_empty().await;
+}
+
+#[test]
+fn a_snapshot_may_come_from_a_pipe() {
+    let sandbox = Sandbox::new();
+    let script = r#"echo '/piped: v' |
+        "$STELE" dev --port 0 --load /dev/stdin -- "$STELE" snapshot save saved &&
+        "$STELE" dev --port 0 --load <(cat saved) -- "$STELE" snapshot save again"#;
+    let (code, text) = output_of(sandbox.command("bash").args(["-c", script]));
+    assert_eq!(code, 0, "{text}");
+    let again = fs::read(sandbox.path("again")).unwrap();
+    assert!(String::from_utf8_lossy(&again).contains("/piped"));
+    sandbox.assert_empty();
+}
+
+#[tokio::test]
+async fn a_terminal_with_tostop_shows_the_output_and_the_command_ignores_no_stop_signal() {
+    let sandbox = Sandbox::new();
+    let line = r#"stty tostop; "$STELE" dev --port 0 -- grep -E 'Sig(Ign|Blk)' /proc/self/status"#;
+    let mut terminal =
+        sandbox.in_terminal(&format!("grep SigIgn /proc/self/status >before; {line}"));
+    sandbox.wait_for_text("screen", "Endpoints:").await;
+    assert!(terminal.wait().unwrap().success());
+    let screen = sandbox.read("screen");
+    assert!(screen.contains(sandbox.read("before").trim()), "{screen}");
+    assert!(screen.contains("SigBlk:\t0000000000000000"), "{screen}");
+    sandbox.assert_empty();
+}
+
+#[tokio::test]
+async fn in_a_terminal_the_command_gets_one_sigint_from_ctrl_c_and_from_kill() {
+    // A second SIGINT would arrive while the command saves the snapshot.
+    let script = r#"trap 'echo INT >>log' INT
+        echo started >>log; until grep -q INT log; do sleep 0.05; done
+        "$STELE" snapshot save saved && exit 9"#;
+    for is_ctrl_c in [true, false] {
+        let sandbox = Sandbox::new();
+        fs::write(sandbox.path("command"), script).unwrap();
+        let line = r#"echo $$ >pid; exec "$STELE" dev --port 0 -- sh command"#;
+        let mut terminal = sandbox.in_terminal(line);
+        let mut keyboard = terminal.stdin.take().unwrap();
+        sandbox.wait_for_text("log", "started").await;
+        let dev = Pid::from_raw(sandbox.read("pid").trim().parse().unwrap()).unwrap();
+        match is_ctrl_c {
+            true => keyboard.write_all(b"\x03").unwrap(),
+            false => kill_process(dev, Signal::INT).unwrap(),
+        }
+        assert_eq!(
+            terminal.wait().unwrap().code(),
+            Some(9),
+            "{}",
+            sandbox.read("screen")
+        );
+        assert_eq!(sandbox.read("log"), "started\nINT\n");
+        sandbox.assert_empty();
+    }
+}
+
+#[tokio::test]
+async fn sighup_to_all_its_processes_ends_it_unless_it_is_ignored() {
+    for (launcher, code) in [("env", 129), ("nohup", 143)] {
+        let sandbox = Sandbox::new();
+        let mut dev = sandbox.command(launcher);
+        dev.arg(Program::Stele.path());
+        dev.args("dev --port 0 -- sh -c".split(' '));
+        let (mut dev, command) = first_line(dev.arg("echo $$; exec sleep 600"));
+        let processes = sandbox.processes().into_iter();
+        let own = processes.filter(|(_, line)| line.contains("-dev ") || line.contains(" dev "));
+        for (pid, _) in own {
+            // An earlier signal may have ended the process already.
+            assert!(matches!(
+                kill_process(pid, Signal::HUP),
+                Ok(()) | Err(Errno::SRCH)
+            ));
+        }
+        if launcher == "nohup" {
+            let command = Pid::from_raw(command.trim().parse().unwrap()).unwrap();
+            kill_process(command, Signal::HUP).unwrap();
+            kill_process(Pid::from_child(&dev), Signal::TERM).unwrap();
+        }
+        assert_eq!(dev.wait().unwrap().code(), Some(code));
+        sandbox.assert_empty();
+    }
+}
+
+#[tokio::test]
+async fn a_full_stderr_blocks_neither_the_command_nor_the_cleanup() {
+    let sandbox = Sandbox::new();
+    let (_unread, stderr) = std::io::pipe().unwrap();
+    fcntl_setfl(&stderr, OFlags::NONBLOCK).unwrap();
+    while (&stderr).write(b"x").is_ok() {}
+    fcntl_setfl(&stderr, OFlags::empty()).unwrap();
+    let mut dev = sandbox.dev("--port 0 -- sh -c");
+    dev.arg("echo started >log; exec sleep 600").stderr(stderr);
+    let dev = dev.spawn().unwrap();
+    sandbox.wait_for_text("log", "started").await;
+    assert_eq!(stop(dev, Signal::TERM), Some(143));
+    sandbox.assert_empty();
 }

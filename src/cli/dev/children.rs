@@ -96,25 +96,3 @@ pub(super) fn exit_code(status: ExitStatus) -> u8 {
     code.and_then(|code| code.try_into().ok())
         .unwrap_or(u8::MAX)
 }
-
-/// SIGINT and SIGTERM.
-pub(super) struct StopSignals {
-    interrupt: unix::Signal,
-    terminate: unix::Signal,
-}
-
-impl StopSignals {
-    pub(super) fn listen() -> io::Result<StopSignals> {
-        Ok(StopSignals {
-            interrupt: unix::signal(SignalKind::interrupt())?,
-            terminate: unix::signal(SignalKind::terminate())?,
-        })
-    }
-
-    pub(super) async fn next(&mut self) -> Signal {
-        tokio::select! {
-            _ = self.interrupt.recv() => Signal::INT,
-            _ = self.terminate.recv() => Signal::TERM,
-        }
-    }
-}

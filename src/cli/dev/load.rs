@@ -2,8 +2,8 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::Read as _;
-use std::path::Path;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
 
 use indexmap::IndexMap;
 use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
@@ -13,20 +13,28 @@ const HEADER_BYTES: usize = 16;
 const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
 pub(super) enum InitialData {
-    /// Only its first bytes have been checked.
-    Snapshot,
+    /// A regular file. Only its first bytes have been checked.
+    Snapshot(PathBuf),
     /// Keys and values, in the file's order.
     Keys(Vec<(String, String)>),
 }
 
 impl InitialData {
-    pub(super) fn read(path: &Path) -> Result<InitialData, String> {
+    /// A restore must seek, so a snapshot from a pipe is copied into `dir`.
+    pub(super) fn read(path: &Path, dir: &Path) -> Result<InitialData, String> {
         let mut file = File::open(path).map_err(|error| error.to_string())?;
         let mut bytes = Vec::new();
         let mut start = (&mut file).take((HEADER_BYTES + BOLT_MAGIC.len()) as u64);
         (start.read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
         if bytes.get(HEADER_BYTES..) == Some(&BOLT_MAGIC) {
-            return Ok(InitialData::Snapshot);
+            if path.is_file() {
+                return Ok(InitialData::Snapshot(path.to_owned()));
+            }
+            let copy = dir.join("snapshot.db");
+            File::create(&copy)
+                .and_then(|mut copy| io::copy(&mut bytes.as_slice().chain(file), &mut copy))
+                .map_err(|error| format!("cannot copy it to {}: {error}", copy.display()))?;
+            return Ok(InitialData::Snapshot(copy));
         }
         (file.read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
         parse(&bytes).map(InitialData::Keys).map_err(|reason| {

@@ -1,16 +1,18 @@
 //! The members of a throwaway cluster: their ports, their command lines and their logs.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead as _, BufReader, ErrorKind, PipeReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, PipeReader};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::process::Pid;
 use tokio::net::TcpSocket;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::children::{self, own_program};
+use super::stderr::Stderr;
 use crate::cli::print::printable;
 
 /// The log message of a member that has a leader and serves clients.
@@ -71,12 +73,12 @@ impl DevMember {
     }
 
     /// Starts the server, and a thread that copies its warnings and errors to stderr. The receiver
-    /// resolves when the member serves clients. The thread holds `logging` until the log ends.
+    /// resolves when the member serves clients.
     pub(super) fn start(
         &self,
         all: &[DevMember],
         chaos_seed: Option<u64>,
-        logging: mpsc::Sender<()>,
+        stderr: Stderr,
     ) -> io::Result<(Pid, oneshot::Receiver<()>)> {
         let mut command = own_program()?;
         command.arg("serve").args(self.identity(all)).args([
@@ -97,14 +99,14 @@ impl DevMember {
             }
         }
         let (log, writer) = io::pipe()?;
-        command.stdin(Stdio::null()).stdout(Stdio::null());
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .process_group(0);
         let pid = children::start(command.stderr(writer))?;
         let (ready, is_ready) = oneshot::channel();
         let name = self.name.clone();
-        std::thread::Builder::new().spawn(move || {
-            copy_log(&name, log, ready);
-            drop(logging);
-        })?;
+        std::thread::Builder::new().spawn(move || copy_log(&name, log, ready, &stderr))?;
         Ok((pid, is_ready))
     }
 
@@ -120,7 +122,7 @@ impl DevMember {
     }
 }
 
-fn copy_log(name: &str, log: PipeReader, ready: oneshot::Sender<()>) {
+fn copy_log(name: &str, log: PipeReader, ready: oneshot::Sender<()>, stderr: &Stderr) {
     let mut ready = Some(ready);
     for line in BufReader::new(log).split(b'\n').map_while(Result::ok) {
         let line = String::from_utf8_lossy(&line);
@@ -136,14 +138,8 @@ fn copy_log(name: &str, log: PipeReader, ready: oneshot::Sender<()>) {
             // For example, the text of a panic.
             other => other.join(" "),
         };
-        tell(&format!("{name}: {}\n", printable(shown.as_bytes())));
+        stderr.tell(format!("{name}: {}\n", printable(shown.as_bytes())));
     }
-}
-
-/// Writes to stderr. Unlike `eprint!`, this does not panic if stderr is closed.
-pub(super) fn tell(text: &str) {
-    // There is nowhere left to report a write error.
-    let _ = io::stderr().write_all(text.as_bytes());
 }
 
 /// A loopback port that is bound but does not listen. The kernel then gives it to no program that

@@ -1,11 +1,14 @@
-//! The options of `stele dev`.
+//! The options of `stele dev`, and the command line that passes them to its other processes.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, Parser};
+use rustix::process::Pid;
 
-#[derive(Debug, Args)]
+use crate::cli::parent::Parent;
+
+#[derive(Debug, Clone, Args)]
 pub(in crate::cli) struct DevOptions {
     /// Number of members, from 1 to 9
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
@@ -33,7 +36,7 @@ impl DevOptions {
     }
 
     /// A command line with these options.
-    pub(super) fn to_args(&self) -> Vec<OsString> {
+    fn to_args(&self) -> Vec<OsString> {
         let mut args: Vec<OsString> = vec![
             format!("--members={}", self.members).into(),
             format!("--port={}", self.port).into(),
@@ -46,6 +49,34 @@ impl DevOptions {
         }
         args.push("--".into());
         args.extend(self.command.iter().cloned());
+        args
+    }
+}
+
+/// Started by `stele dev`; not for direct use.
+#[derive(Debug, Parser)]
+pub(super) struct Job {
+    pub(super) parent: i32,
+    pub(super) dir: PathBuf,
+    #[arg(long)]
+    pub(super) json: bool,
+    #[command(flatten)]
+    pub(super) options: DevOptions,
+}
+
+impl Job {
+    pub(super) fn parent(&self) -> Parent {
+        Pid::from_raw(self.parent).map_or(Parent::Exited, Parent::Running)
+    }
+
+    /// The same job, with this process as the parent.
+    pub(super) fn args_for_child(&self) -> Vec<OsString> {
+        let mut args = vec![
+            std::process::id().to_string().into(),
+            self.dir.clone().into(),
+        ];
+        args.extend(self.json.then(|| OsString::from("--json")));
+        args.extend(self.options.to_args());
         args
     }
 }

@@ -8,29 +8,33 @@ use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use clap::Parser;
+use clap::Parser as _;
 use futures_util::future::try_join_all;
-use rustix::process::{Pid, Signal, getpid, kill_process, setpgid};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 use serde_json::json;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::children::{self, Children, StopSignals, exit_code};
+use super::children::{self, Children, exit_code};
 use super::load::InitialData;
-use super::members::{DevMember, tell};
-use super::options::DevOptions;
+use super::members::DevMember;
+use super::options::Job;
+use super::stderr::Stderr;
 use crate::cli::client::{put_all, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
-use crate::cli::parent::{Parent, ProcessIds};
+use crate::cli::parent::ProcessIds;
 use crate::cli::print;
+use crate::cli::signals::{Signals, Stop};
 
 /// The first argument of the supervisor's process.
 pub(in crate::cli) const SUPERVISOR_ARGUMENT: &str = "supervise-dev";
+
+/// Stands for a SIGINT that `stele dev` has received. A real SIGINT here was sent to the whole
+/// process group, as by Ctrl-C, and arrives before this one.
+pub(super) const FORWARDED_INTERRUPT: Signal = Signal::USR1;
 
 /// A start takes about a second. This limit is for a machine that is busy with other tests.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -38,30 +42,27 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// How long the command may take to exit after a signal. Docker allows us 10 s.
 const COMMAND_STOP_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long to wait at the end for a slow reader of the members' last log lines.
-const LOG_LIMIT: Duration = Duration::from_secs(2);
-
 /// A shell's exit codes for a command that cannot start.
 const EXIT_CANNOT_RUN: u8 = 126;
 const EXIT_NOT_FOUND: u8 = 127;
 
-/// Started by `stele dev`; not for direct use.
-#[derive(Debug, Parser)]
-struct Arguments {
-    parent: i32,
-    dir: PathBuf,
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    options: DevOptions,
-}
-
 /// Runs the supervisor. `args` begins with [`SUPERVISOR_ARGUMENT`].
 pub(in crate::cli) fn supervise(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let arguments = Arguments::parse_from(args);
-    let run = || runtime()?.block_on(run(&arguments));
+    let job = Job::parse_from(args);
+    let run = || -> Result<u8, Failure> {
+        let (stderr, written) = Stderr::start()?;
+        Ok(runtime()?.block_on(async {
+            let code = run(&job, &stderr).await.unwrap_or_else(|failure| {
+                stderr.tell(format!("Error: {}\n", failure.text));
+                failure.code
+            });
+            drop(stderr);
+            written.await;
+            code
+        }))
+    };
     ExitCode::from(run().unwrap_or_else(|failure| {
-        tell(&format!("Error: {}\n", failure.text));
+        eprintln!("Error: {}", failure.text);
         failure.code
     }))
 }
@@ -76,23 +77,17 @@ pub(super) fn clean_up(children: &Children, dir: &Path) -> Result<(), Failure> {
     }
 }
 
-async fn run(arguments: &Arguments) -> Result<u8, Failure> {
-    let Arguments { dir, options, .. } = arguments;
-    let parent = Pid::from_raw(arguments.parent).map_or(Parent::Exited, Parent::Running);
-    let mut signals = StopSignals::listen()?;
-    // Leave the group of `stele dev`, so that we can clean up if that whole group is killed.
-    let callers_group = ProcessIds::of(getpid()).map_or(0, |ids| ids.group);
-    setpgid(None, None)?;
-    // One channel for all threads that copy logs. Nothing is sent: it closes when the last ends.
-    let (logging, mut logs) = mpsc::channel(1);
+async fn run(job: &Job, stderr: &Stderr) -> Result<u8, Failure> {
+    let Job { dir, options, .. } = job;
+    let caught = [Signal::INT, FORWARDED_INTERRUPT, Signal::TERM, Signal::HUP];
+    let mut signals = Signals::listen(&caught, Some(job.parent()))?;
     let mut supervisor = Supervisor {
-        arguments,
+        job,
         chaos_seed: options.choose_seed(),
-        callers_group,
         members: DevMember::plan(options.members, options.port, dir).map_err(failure)?,
         running: Vec::new(),
         children: Children::adopt()?,
-        logging,
+        stderr,
     };
     DirBuilder::new().mode(0o700).create(dir).map_err(|error| {
         let dir = dir.display();
@@ -100,69 +95,65 @@ async fn run(arguments: &Arguments) -> Result<u8, Failure> {
             "cannot create {dir}: {error}; set TMPDIR to a directory that you can write to"
         ))
     })?;
-    let result = tokio::select! {
-        result = supervisor.work(&mut signals) => result,
-        () = parent.exited() => Ok(EXIT_ERROR),
-    };
-    let cleaned = clean_up(&supervisor.children, dir);
-    drop(supervisor);
-    // After a timeout, stderr is blocked and cannot take a report of that.
-    let _ = timeout(LOG_LIMIT, logs.recv()).await;
-    cleaned.and(result)
+    let result = supervisor.work(&mut signals).await;
+    clean_up(&supervisor.children, dir).and(result)
 }
 
 struct Supervisor<'a> {
-    arguments: &'a Arguments,
+    job: &'a Job,
     chaos_seed: Option<u64>,
-    /// The process group of `stele dev`, or 0 if it is unknown.
-    callers_group: i32,
     members: Vec<DevMember>,
     /// The process and the name of each member that has not exited.
     running: Vec<(Pid, String)>,
     children: Children,
-    logging: mpsc::Sender<()>,
+    stderr: &'a Stderr,
 }
 
 impl Supervisor<'_> {
     /// Returns the exit code.
-    async fn work(&mut self, signals: &mut StopSignals) -> Result<u8, Failure> {
+    async fn work(&mut self, signals: &mut Signals) -> Result<u8, Failure> {
+        let starting = async {
+            self.start().await?;
+            self.announce().await
+        };
         tokio::select! {
-            started = self.start() => started?,
-            signal = signals.next() => return Ok(code_after(signal)),
+            // Ctrl-C also ends a running restore, which is then no error.
+            biased;
+            stop = signals.next() => return Ok(code_after(stop)),
+            started = starting => started?,
         }
-        self.announce();
         let command = self.start_command()?;
-        let signal = tokio::select! {
+        let stop = tokio::select! {
             code = self.wait_for(command) => return code,
-            signal = signals.next() => signal,
+            stop = signals.next() => stop,
         };
-        let Some(command) = command else {
-            return Ok(0);
-        };
-        // A terminal sends its Ctrl-C to the command too. Many programs skip their cleanup if they
-        // get a second one.
-        let has_terminal = |ids: ProcessIds| ids.group == ids.foreground_group;
-        if signal != Signal::INT || !ProcessIds::of(command).is_some_and(has_terminal) {
-            kill_process(command, signal)?;
+        let group = |pid| ProcessIds::of(pid).map(|ids| ids.group);
+        match (stop, command) {
+            (Stop::ParentExited, _) => return Ok(EXIT_ERROR),
+            (_, None) => return Ok(0),
+            // The command has got it too. Many programs skip their cleanup after a second Ctrl-C.
+            (Stop::Signal(Signal::INT), Some(command)) if group(command) == group(getpid()) => {}
+            (Stop::Signal(signal), Some(command)) => kill_process(command, meaning(signal))?,
         }
-        let exited = timeout(COMMAND_STOP_LIMIT, self.wait_for(Some(command))).await;
+        let exited = timeout(COMMAND_STOP_LIMIT, self.wait_for(command)).await;
         exited.unwrap_or_else(|_| {
             let text = format!("killed the command: it still ran after {COMMAND_STOP_LIMIT:?}");
-            Err(Failure::new(code_after(signal), text))
+            Err(Failure::new(code_after(stop), text))
         })
     }
 
     /// Starts the members with the data of `--load`.
     async fn start(&mut self) -> Result<(), Failure> {
-        let Some(file) = &self.arguments.options.load else {
+        let Some(file) = &self.job.options.load else {
             return self.start_members(self.chaos_seed).await;
         };
         let bad_file = |reason| failure(format!("cannot load {}: {reason}", file.display()));
         // Reading a pipe can block, and we must still notice signals.
-        let (path, (sender, data)) = (file.clone(), tokio::sync::oneshot::channel());
-        std::thread::Builder::new().spawn(move || sender.send(InitialData::read(&path)))?;
+        let (path, dir) = (file.clone(), self.job.dir.clone());
+        let (sender, data) = tokio::sync::oneshot::channel();
+        std::thread::Builder::new().spawn(move || sender.send(InitialData::read(&path, &dir)))?;
         match data.await?.map_err(bad_file)? {
-            InitialData::Snapshot => self.restore(file).await?.map_err(bad_file)?,
+            InitialData::Snapshot(file) => self.restore(&file).await?.map_err(bad_file)?,
             InitialData::Keys(pairs) => {
                 // Faults must not hit these writes, so chaos begins with a second start.
                 self.start_members(None).await?;
@@ -203,7 +194,7 @@ impl Supervisor<'_> {
         for (member, index) in self.members.iter().zip(0..) {
             let seed = chaos_seed.map(|seed| seed.wrapping_add(index));
             let (pid, is_ready) = member
-                .start(&self.members, seed, self.logging.clone())
+                .start(&self.members, seed, self.stderr.clone())
                 .map_err(|error| failure(format!("cannot start {}: {error}", member.name)))?;
             self.running.push((pid, member.name.clone()));
             starting.push(is_ready);
@@ -222,8 +213,8 @@ impl Supervisor<'_> {
     }
 
     /// Prints where the members are. If there is a command, stdout is left to it.
-    fn announce(&self) {
-        let has_command = !self.arguments.options.command.is_empty();
+    async fn announce(&self) -> Result<(), Failure> {
+        let has_command = !self.job.options.command.is_empty();
         let (endpoints, first) = (self.endpoints(), self.members[0].url());
         let console = format!("{first}/console/");
         let mut text = format!("Endpoints:  {}\n", endpoints.join(","));
@@ -239,24 +230,26 @@ impl Supervisor<'_> {
                  Ctrl-C stops the server and deletes its data.\n"
             );
         }
-        if self.arguments.json {
+        if self.job.json {
             let seed = self.chaos_seed;
             let object = json!({"endpoints": endpoints, "console": console, "chaos_seed": seed});
             text = format!("{object}\n");
         }
         match has_command {
-            true => tell(&text),
-            false => drop(print(&text)),
+            true => self.stderr.tell_now(text).await,
+            // stdout may be the same full pipe as stderr.
+            false => drop(std::thread::Builder::new().spawn(move || print(&text))?),
         }
+        Ok(())
     }
 
     fn start_command(&self) -> Result<Option<Pid>, Failure> {
-        let Some((program, args)) = self.arguments.options.command.split_first() else {
+        let Some((program, args)) = self.job.options.command.split_first() else {
             return Ok(None);
         };
         let endpoints = self.endpoints().join(",");
         let mut command = Command::new(program);
-        command.args(args).process_group(self.callers_group);
+        command.args(args);
         command.env("ETCD_ENDPOINTS", &endpoints);
         command.env("ETCDCTL_ENDPOINTS", &endpoints);
         children::start(&mut command).map(Some).map_err(|error| {
@@ -278,16 +271,27 @@ impl Supervisor<'_> {
             }
             if let Some(index) = self.running.iter().position(|(member, _)| *member == pid) {
                 let (_, name) = self.running.remove(index);
-                tell(&format!("{name}: ended with {status}\n"));
+                self.stderr.tell(format!("{name}: ended with {status}\n"));
             }
         }
         Err(failure("all members have exited"))
     }
 }
 
-/// The exit code that a shell reports for a process that this signal has ended.
-fn code_after(signal: Signal) -> u8 {
-    u8::try_from(128 + signal.as_raw()).unwrap_or(EXIT_ERROR)
+/// The signal that the user has sent.
+fn meaning(signal: Signal) -> Signal {
+    match signal {
+        FORWARDED_INTERRUPT => Signal::INT,
+        other => other,
+    }
+}
+
+/// After a signal, the exit code that a shell reports for a process that the signal has ended.
+fn code_after(stop: Stop) -> u8 {
+    match stop {
+        Stop::Signal(signal) => u8::try_from(128 + meaning(signal).as_raw()).unwrap_or(EXIT_ERROR),
+        Stop::ParentExited => EXIT_ERROR,
+    }
 }
 
 fn failure(text: impl ToString) -> Failure {

@@ -1,0 +1,71 @@
+//! Writes to stderr from a thread, so that a full pipe blocks neither the members nor the cleanup.
+
+use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+/// Enough for a burst of warnings, in about a megabyte. Further texts are dropped and counted.
+const MAX_WAITING_TEXTS: usize = 4096;
+
+/// How long to wait for a slow reader of stderr.
+const READER_LIMIT: Duration = Duration::from_secs(2);
+
+/// The thread drops the sender when it has written the text.
+type Text = (String, Option<oneshot::Sender<()>>);
+
+#[derive(Clone)]
+pub(super) struct Stderr {
+    texts: mpsc::Sender<Text>,
+    dropped: Arc<AtomicU64>,
+}
+
+impl Stderr {
+    /// The future waits a short time until all clones are dropped and their texts are written.
+    pub(super) fn start() -> io::Result<(Stderr, impl Future<Output = ()>)> {
+        let (texts, mut waiting) = mpsc::channel::<Text>(MAX_WAITING_TEXTS);
+        let dropped = Arc::new(AtomicU64::new(0));
+        let stderr = Stderr {
+            texts,
+            dropped: dropped.clone(),
+        };
+        let (running, ended) = oneshot::channel();
+        std::thread::Builder::new().spawn(move || {
+            while let Some((mut text, _written)) = waiting.blocking_recv() {
+                if waiting.is_empty()
+                    && let count @ 1.. = dropped.swap(0, Ordering::Relaxed)
+                {
+                    text += &format!("dropped {count} lines, because stderr was not read\n");
+                }
+                // There is nowhere left to report a write error.
+                let _ = io::stderr().write_all(text.as_bytes());
+            }
+            drop(running);
+        })?;
+        Ok((stderr, wait_for_reader(ended)))
+    }
+
+    pub(super) fn tell(&self, text: String) {
+        self.queue(text, None);
+    }
+
+    /// Also waits a short time until the text is written.
+    pub(super) async fn tell_now(&self, text: String) {
+        let (writing, written) = oneshot::channel();
+        self.queue(text, Some(writing));
+        wait_for_reader(written).await;
+    }
+
+    fn queue(&self, text: String, writing: Option<oneshot::Sender<()>>) {
+        if self.texts.try_send((text, writing)).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+async fn wait_for_reader(done: oneshot::Receiver<()>) {
+    // After a timeout, stderr is blocked and cannot take a report of that.
+    let _ = tokio::time::timeout(READER_LIMIT, done).await;
+}
