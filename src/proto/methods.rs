@@ -41,11 +41,13 @@ macro_rules! with_methods {
                 Unary "LeaseGrant" => lease_grant: InMethod, audit Write, console Never, ["lease/grant"];
                 // And access to the attached keys.
                 Unary "LeaseRevoke" => lease_revoke: User, audit Write, console Never, ["lease/revoke", "kv/lease/revoke"];
-                BidiStream "LeaseKeepAlive" => lease_keep_alive: Keys, audit Write, console Never, ["lease/keepalive"];
                 // And access to any keys it returns.
                 Unary "LeaseTimeToLive" => lease_time_to_live: User, audit Read, console Never, ["lease/timetolive", "kv/lease/timetolive"];
                 // And access to the attached keys.
                 Unary "LeaseLeases" => lease_leases: User, audit Read, console Never, ["lease/leases", "kv/lease/leases"];
+            }
+            "etcdserverpb.Lease" keep_alive {
+                BidiStream "LeaseKeepAlive" => lease_keep_alive: Keys, audit Write, console Never, ["lease/keepalive"];
             }
             "etcdserverpb.Cluster" cluster {
                 // Root, after the URLs are validated.

@@ -1,16 +1,14 @@
 //! Tests the counters of compares, the hot keys and the conflicts, through `top`, the gateway, the
 //! metrics and the audit log.
 
-use std::process::Command;
-
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
+use crate::calls::{self, stele};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_if_unchanged;
-use crate::support::web::{Web, fetch};
+use crate::support::web::fetch;
 
 fn base64(text: &str) -> String {
     BASE64_STANDARD.encode(text)
@@ -18,13 +16,7 @@ fn base64(text: &str) -> String {
 
 /// Runs `stele top`. Returns stdout, or stderr if it fails.
 fn top(server: &Server, line: &str) -> Result<String, String> {
-    let mut command = Command::new(Program::Stele.path());
-    command.env("ETCDCTL_ENDPOINTS", server.url()).arg("top");
-    let output = command.args(line.split(' ')).output().unwrap();
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout).unwrap()),
-        false => Err(String::from_utf8(output.stderr).unwrap()),
-    }
+    stele(&server.url(), &format!("top {line}"))
 }
 
 fn top_json(server: &Server, line: &str) -> Value {
@@ -37,12 +29,9 @@ fn column(list: &Value, field: &str) -> Value {
     items.map(|item| item[field].clone()).collect()
 }
 
+/// Makes a call that must succeed.
 async fn post(server: &Server, path: &str, body: Value) -> Value {
-    let (address, path) = (server.url().replace("http://", ""), format!("/v3/{path}"));
-    let mut web = Web::connect(&address).await.unwrap();
-    let response = web.send("POST", &path, &[], body.to_string()).await;
-    let body = response.unwrap().collect().await.unwrap().to_bytes();
-    let body: Value = serde_json::from_slice(&body).unwrap();
+    let body = calls::post(server, path, body).await;
     assert!(body["header"].is_object(), "{path}: {body}");
     body
 }
@@ -118,7 +107,7 @@ async fn a_conflict_names_the_compare_that_failed() {
     let [a, b, c] = ["a", "b", "c"].map(base64);
     assert_eq!(server.client().put("a", "1").await, 2);
     assert_eq!(server.client().put("b", "1").await, 3);
-    let holds = json!({"key": a, "target": "MOD", "mod_revision": 2});
+    let holds = json!({"key": a, "range_end": b, "target": "MOD", "mod_revision": 2});
     let put = json!([{"request_put": {"key": b}}]);
     for (failing, expected) in [
         (
@@ -135,13 +124,16 @@ async fn a_conflict_names_the_compare_that_failed() {
             json!([c, "value", null, null, 0, false]),
         ),
         (
-            json!({"key": b, "range_end": c, "target": "MOD", "mod_revision": 1}),
-            json!([b, "mod_revision", 1, null, null, true]),
+            json!({"key": c, "range_end": base64("d"), "target": "MOD", "mod_revision": 1}),
+            json!([c, "mod_revision", 1, 0, 0, true]),
+        ),
+        // The compare holds for the range's first key.
+        (
+            json!({"key": a, "range_end": c, "target": "MOD", "mod_revision": 2}),
+            json!([b, "mod_revision", 2, 7, 7, false]),
         ),
     ] {
-        // With many compares, another thread reads the keys.
-        let count = if failing["target"] == "VERSION" { 9 } else { 1 };
-        let compare = [vec![holds.clone(); count], vec![failing]].concat();
+        let compare = [holds.clone(), failing];
         post(
             &server,
             "kv/txn",
@@ -171,14 +163,15 @@ async fn a_conflict_names_the_compare_that_failed() {
     }
     let report = post(&server, "stele/conflicts", json!({"limit": 1})).await;
     assert_eq!(column(&report["conflicts"], "key"), json!([b]));
-    assert_eq!(report["failed_compares"], "4");
+    assert_eq!(report["conflicts"][0]["revision"], "7");
+    assert_eq!(report["failed_compares"], "5");
     assert_eq!(report["succeeded_compares"], Value::Null);
     let hot = post(&server, "stele/hot", json!({})).await;
     assert_eq!(
         column(&hot["by_writes"], "key"),
         json!([b, a, base64("c/7")])
     );
-    assert_eq!(column(&hot["by_writes"], "amount"), json!(["6", "2", "1"]));
+    assert_eq!(column(&hot["by_writes"], "amount"), json!(["7", "2", "1"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -231,4 +224,18 @@ async fn a_user_sees_only_keys_that_it_may_read() {
                 .contains("user name is empty")
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_compares_of_rivals_and_resets_do_not_count() {
+    let server = Server::start(Settings::new(Program::Stele).argument("--stele-faults")).await;
+    let (client, url) = (server.client(), server.url());
+    stele(&url, "mark").unwrap();
+    stele(&url, "fault add conflict").unwrap();
+    let create = put_if_unchanged(&"/a".into(), 0, &"v".into());
+    assert!(!client.must(create).await.succeeded);
+    assert!(stele(&url, "reset").unwrap().contains("1 deleted"));
+    let report = top_json(&server, "--conflicts");
+    assert_eq!(report["failed_compares"], 1);
+    assert_eq!(report["succeeded_compares"], 0);
 }

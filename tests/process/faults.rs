@@ -1,49 +1,32 @@
 //! Tests fault rules, marks and resets as a client meets them, through the tools and the gateway.
 
-use std::process::Command;
-
 use bytes::Bytes;
-use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
+use stele::proto::client::etcdserverpb::lease_client::LeaseClient;
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::client::etcdserverpb::{
-    LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use stele::proto::client::mvccpb::KeyValue;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Streaming};
 
+use crate::calls::{http, post, stele};
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_if_unchanged, put_request};
 use crate::support::wait::Wait;
-use crate::support::web::Web;
 
 fn settings() -> Settings {
     let settings = Settings::new(Program::Stele).argument("--unsafe-no-fsync");
     settings.argument("--stele-faults")
 }
 
-/// Runs a stele command. Returns stdout, or stderr if it fails.
-fn stele(endpoints: &str, line: &str) -> Result<String, String> {
-    let mut command = Command::new(Program::Stele.path());
-    command.env("ETCDCTL_ENDPOINTS", endpoints);
-    let output = command.args(line.split(' ')).output().unwrap();
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout).unwrap()),
-        false => Err(String::from_utf8(output.stderr).unwrap()),
-    }
-}
-
 fn add(server: &Server, rule: &str) {
     stele(&server.url(), &format!("fault add {rule}")).unwrap();
-}
-
-async fn http(server: &Server, method: &str, path: &str, body: String) -> String {
-    let mut web = Web::connect(&server.address()).await.unwrap();
-    let response = web.send(method, path, &[], body).await.unwrap();
-    String::from_utf8(response.collect().await.unwrap().to_bytes().into()).unwrap()
 }
 
 async fn get(client: &Client, key: &'static str) -> Option<KeyValue> {
@@ -190,6 +173,11 @@ async fn a_dead_endpoint_does_not_keep_the_others_from_being_cleared() {
     let error = stele(&format!("{dead},{}", server.url()), "fault clear").unwrap_err();
     assert!(error.contains(&dead), "{error}");
     assert_eq!(try_put(&server.client(), "a", 0).await, "");
+
+    let endpoints = format!("{dead},{0},{0}", server.url());
+    stele(&endpoints, "fault add EXPIRE_LEASE").unwrap();
+    let listed = stele(&server.url(), "fault list").unwrap();
+    assert_eq!(listed.matches("expire-lease").count(), 1, "{listed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -388,17 +376,34 @@ async fn a_bad_rule_is_refused_with_its_cause() {
             "the action no-leader takes no prefix",
         ),
         ("conflict --method Put", "only the method Txn"),
+        ("lose-reply --method Watch", "cannot lose one reply"),
+        (
+            "lose-reply --method LeaseKeepAlive",
+            "cannot lose one reply",
+        ),
         ("delay --duration 2h", "over an hour"),
         ("delay --duration 5", "such as 250ms"),
     ] {
         let error = stele(&server.url(), &format!("fault add {rule}")).unwrap_err();
         assert!(error.contains(cause), "{rule}: {error}");
     }
+    let misspelt = json!({"action": "error", "prefx": "YQ=="});
+    let refusal = post(&server, "stele/fault/add", misspelt).await;
+    let cause = r#"unknown field "prefx"; use one of action, prefix,"#;
+    assert!(
+        refusal["message"]
+            .as_str()
+            .is_some_and(|it| it.contains(cause)),
+        "{refusal}"
+    );
+    let lenient = post(&server, "kv/range", json!({"key": "YQ==", "prefx": 1})).await;
+    assert!(lenient["header"].is_object(), "{lenient}");
     assert_eq!(stele(&server.url(), "fault list -w json").unwrap(), "");
+    let metrics = http(&server, "GET", "/metrics", String::new()).await;
+    assert!(metrics.contains(r#"grpc_method="Reset""#));
 
     let rule = json!({"action": "cut-watch", "count": 0, "probability": "25%"});
-    let added = http(&server, "POST", "/v3/stele/fault/add", rule.to_string()).await;
-    let added: Value = serde_json::from_str(&added).unwrap();
+    let added = post(&server, "stele/fault/add", rule).await;
     assert_eq!(added["rule"]["probability"], "0.25", "{added}");
     let listed = stele(&server.url(), "fault list -w json").unwrap();
     assert_eq!(serde_json::from_str::<Value>(&listed).unwrap()["count"], 0);
@@ -407,6 +412,8 @@ async fn a_bad_rule_is_refused_with_its_cause() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_without_the_option_has_no_faults() {
     let server = Server::start(Settings::new(Program::Stele)).await;
+    let metrics = http(&server, "GET", "/metrics", String::new()).await;
+    assert!(metrics.contains("etcdserverpb.KV") && !metrics.contains("stele.faults"));
     for line in [
         "fault add error",
         "fault list",
@@ -421,4 +428,42 @@ async fn a_server_without_the_option_has_no_faults() {
         );
     }
     assert_eq!(try_put(&server.client(), "a", 0).await, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_hits_a_keep_alive_on_an_open_stream() {
+    let server = Server::start(settings()).await;
+    server.client().grant(1, 600).await;
+    let (sender, requests) = mpsc::channel(1);
+    let renew = || sender.send(LeaseKeepAliveRequest { id: 1 });
+    renew().await.unwrap();
+    let mut lease = LeaseClient::new(server.channel());
+    let opened = lease.lease_keep_alive(ReceiverStream::new(requests)).await;
+    let mut stream = opened.unwrap().into_inner();
+    assert_eq!(stream.message().await.unwrap().unwrap().ttl, 600);
+
+    add(&server, "error --method LeaseKeepAlive --error no-leader");
+    renew().await.unwrap();
+    let error = stream.message().await.unwrap_err();
+    assert_eq!(error.message(), "etcdserver: no leader");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_hits_a_new_watcher_with_its_prefix_on_an_open_stream() {
+    let server = Server::start(settings()).await;
+    add(&server, "error --method Watch --prefix other");
+    let (sender, requests) = mpsc::channel(1);
+    sender.send(watch_request(0)).await.unwrap();
+    let mut client = server.client().watch();
+    let opened = client.watch(ReceiverStream::new(requests)).await;
+    let mut stream = opened.unwrap().into_inner();
+    assert!(next(&mut stream).await.created);
+
+    add(
+        &server,
+        "error --method Watch --prefix /a --error no-leader",
+    );
+    sender.send(watch_request(0)).await.unwrap();
+    let error = stream.message().await.unwrap_err();
+    assert_eq!(error.message(), "etcdserver: no leader");
 }

@@ -3,6 +3,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod calls;
 mod command_line;
 mod connections;
 mod contention;

@@ -1,42 +1,21 @@
 //! Tests the sizes and quotas of prefixes, through the tools, the gateway and the metrics.
 
-use std::process::Command;
-
-use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
+use crate::calls::{self, http, post};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{delete_request, put_request};
-use crate::support::web::Web;
 
 /// Runs a stele command. Returns stdout, or stderr if it fails. Repeated spaces are collapsed.
 fn stele(server: &Server, line: &str) -> Result<String, String> {
-    let mut command = Command::new(Program::Stele.path());
-    command.env("ETCDCTL_ENDPOINTS", server.url());
-    let output = command.args(line.split(' ')).output().unwrap();
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n";
-    let text = |bytes| String::from_utf8_lossy(bytes).lines().map(words).collect();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(text(&output.stderr)),
-    }
+    let text = |text: String| text.lines().map(words).collect();
+    calls::stele(&server.url(), line).map(text).map_err(text)
 }
 
 async fn put(server: &Server, key: &'static str) -> tonic::Result<()> {
     let request = put_request(&key.into(), &"value".into(), 0);
     server.client().call(request).await.map(drop)
-}
-
-async fn http(server: &Server, method: &str, path: &str, body: String) -> String {
-    let address = server.url().replace("http://", "");
-    let mut web = Web::connect(&address).await.unwrap();
-    let response = web.send(method, path, &[], body).await.unwrap();
-    String::from_utf8(response.collect().await.unwrap().to_bytes().into()).unwrap()
-}
-
-async fn post(server: &Server, path: &str, body: Value) -> Value {
-    let response = http(server, "POST", &format!("/v3/{path}"), body.to_string()).await;
-    serde_json::from_str(&response).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

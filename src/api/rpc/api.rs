@@ -12,7 +12,8 @@ use super::faults::Faults;
 use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Leadership, Method, RawMessage};
 use super::services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionService, HealthService,
-    KvService, LeaseService, MaintenanceService, ReflectionService, SpaceService, WatchService,
+    KeepAliveService, KvService, LeaseService, MaintenanceService, ReflectionService, SpaceService,
+    WatchService,
 };
 use crate::api::traces::Tracer;
 use crate::cluster::consensus::Consensus;
@@ -45,6 +46,7 @@ pub(super) struct Api {
     pub(super) kv: Arc<KvService>,
     pub(super) watch: Arc<WatchService>,
     pub(super) lease: Arc<LeaseService>,
+    pub(super) keep_alive: KeepAliveService,
     pub(super) cluster: Arc<ClusterService>,
     pub(super) maintenance: MaintenanceService,
     pub(super) auth: AuthService,
@@ -67,7 +69,8 @@ pub(super) struct Api {
 
 impl Api {
     /// Decodes a request, checks the permission, calls `function`, and writes the audit line. A
-    /// bidirectional method gets a placeholder request, and must read and audit its stream itself.
+    /// bidirectional method gets a placeholder request, and must itself read its stream, audit it
+    /// and inject its faults.
     async fn run<In, Out, Running>(
         &self,
         right: Right,
@@ -82,12 +85,13 @@ impl Api {
     {
         let method = request.method();
         let message: In = request.decode().await?;
-        let auditor = self
-            .auditor
-            .as_ref()
-            .filter(|_| method.cardinality != Cardinality::BidiStream);
+        let has_request = method.cardinality != Cardinality::BidiStream;
+        let auditor = self.auditor.as_ref().filter(|_| has_request);
         let entry = auditor.and_then(|auditor| auditor.begin(method.path, &caller, &message));
-        let trial = self.faults.trial(method.path, &caller, &message);
+        let trial = self
+            .faults
+            .trial(method.path, &caller, &message)
+            .filter(|_| has_request);
         let mut admitted = self.authorizer.require(right, &caller).await;
         if let (Some(trial), Ok(())) = (&trial, admitted) {
             admitted = Box::pin(trial.before(&caller)).await;

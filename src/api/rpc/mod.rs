@@ -62,8 +62,8 @@ use responses::{KvReader, MemoryBudget};
 pub use responses::{max_readers, max_turns};
 use services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionRecorder, ContentionService,
-    Hashing, HealthService, KvService, LeaseService, LeaseTimes, MaintenanceService,
-    ReflectionService, Snapshots, SpaceService, WatchService,
+    Hashing, HealthService, KeepAliveService, KvService, LeaseService, LeaseTimes,
+    MaintenanceService, ReflectionService, Snapshots, SpaceService, WatchService,
 };
 pub use services::{LocalPeerCalls, renew_as_leader, renew_in_order};
 
@@ -154,8 +154,11 @@ pub fn services_with(
     faults: Option<FaultSettings>,
 ) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for (method, _) in api::METHODS.iter() {
-        // Registers the histogram, so that it appears before the first call.
-        method.seconds();
+        if faults.is_some() || !method.path.starts_with("/stele.faults.") {
+            // Registers the metrics, so that they appear before the first call.
+            method.counters();
+            method.seconds();
+        }
     }
     tokio::spawn(access::cancel_suspended(Arc::downgrade(&handles.hub)));
     let turns = max_turns(memory_bytes);
@@ -221,6 +224,10 @@ impl Handles {
                 progress_interval: settings.progress_notify_interval,
             }),
             lease: contenders.lease.clone(),
+            keep_alive: KeepAliveService {
+                lease: contenders.lease.clone(),
+                faults: faults.clone(),
+            },
             console: ConsoleService::new(
                 contenders.kv.clone(),
                 contenders.lease.clone(),
@@ -281,7 +288,7 @@ impl Handles {
             },
             limit: self.limit.clone(),
             authorizer: self.authorizer(),
-            contention: Arc::new(ContentionRecorder::new(self.store.clone())),
+            contention: Arc::new(ContentionRecorder::new()),
             max_request_bytes: self.settings.max_request_bytes,
             max_txn_ops: self.settings.max_txn_ops,
         }

@@ -77,7 +77,7 @@ impl FaultTool {
                     true => String::new(),
                     false => line(["ENDPOINT", "ACTION", "INJECTED", "OPTIONS"].map(String::from)),
                 };
-                let (responses, outcome) = at_each(client, list);
+                let (responses, outcome) = at_each(client, list, |_| false);
                 for (endpoint, response) in responses {
                     let rules = response.into_inner().rules.into_iter();
                     text.extend(rules.map(|rule| describe(&endpoint, rule, is_json)));
@@ -91,7 +91,7 @@ impl FaultTool {
                         .clear_rules(ClearRulesRequest {})
                         .await?)
                 };
-                at_each(client, clear).1.map(|()| ok.to_owned())
+                at_each(client, clear, |_| false).1.map(|()| ok.to_owned())
             }
         }
     }
@@ -108,12 +108,16 @@ impl RuleOptions {
             milliseconds: self.duration.unwrap_or(0),
             error: self.error.unwrap_or_default(),
         };
-        let add = async |link| Ok(FaultsClient::new(link).add_rule(rule.clone()).await?);
-        // A lease ends on all members, so only one of them needs that rule.
-        match rule.action.to_ascii_lowercase().starts_with("expire") {
-            true => self.client.run(add).map(drop),
-            false => at_each(self.client, add).1,
-        }
+        let add = async |link| {
+            let added = FaultsClient::new(link).add_rule(rule.clone()).await?;
+            Ok(added.into_inner().rule.unwrap_or_default())
+        };
+        // A lease ends on all members, so only one of them needs that rule. The response has the
+        // action's usual spelling.
+        at_each(self.client, add, |added: &Rule| {
+            added.action == "expire-lease"
+        })
+        .1
     }
 }
 
@@ -153,15 +157,18 @@ pub(in crate::cli) fn reset(client: &ClientOptions, is_json: bool) -> Result<Str
 }
 
 /// Runs `work` at each endpoint in turn, also after a failure, because tests kill members. Returns
-/// the results, and an error that names the endpoints that have failed.
+/// the results, and an error that names the endpoints that have failed. A result that
+/// `is_enough` ends the calls with success.
 fn at_each<T>(
     mut client: ClientOptions,
     work: impl AsyncFn(Link) -> Result<T, CallError>,
+    is_enough: impl Fn(&T) -> bool,
 ) -> (Vec<(String, T)>, Result<(), Failure>) {
     let (mut results, mut failures) = (Vec::new(), Vec::new());
     for endpoint in std::mem::take(&mut client.endpoints) {
         client.endpoints = vec![endpoint.clone()];
         match client.run(&work) {
+            Ok(result) if is_enough(&result) => return (vec![(endpoint, result)], Ok(())),
             Ok(result) => results.push((endpoint, result)),
             Err(failure) => failures.push(format!("{endpoint}: {}", failure.text)),
         }

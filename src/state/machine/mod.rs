@@ -122,6 +122,8 @@ pub struct Machine {
     effects: Effects,
     /// The last applied entry, even if its changes are still staged.
     applied: LogId,
+    /// Of the last transaction, for [`Machine::report`]. It is not part of the state.
+    failed_compare: Option<txn::FailedCompare>,
 }
 
 impl Machine {
@@ -137,6 +139,7 @@ impl Machine {
             applied: writer.last_applied(),
             published: Arc::default(),
             effects: Effects::default(),
+            failed_compare: None,
             engine,
             writer,
         };

@@ -13,8 +13,10 @@
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
+
 use super::kv::KvCommand;
-use super::{ApplyError, CommandError, Machine, header};
+use super::{ApplyError, Body, Command, CommandError, Machine, header};
 use crate::metrics;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -26,7 +28,35 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::{QuotaError, ReadError, Reads, Store};
 
+/// What the member that serves a transaction learns beside its response.
+#[derive(Debug)]
+pub(crate) struct TxnReport {
+    /// The applied request. The caller gave its own away when it proposed it.
+    pub(crate) request: TxnRequest,
+    pub(crate) failed: Option<FailedCompare>,
+}
+
+/// The first compare of a transaction that did not hold.
+#[derive(Debug)]
+pub(crate) struct FailedCompare {
+    /// Its position among the transaction's compares.
+    pub(crate) index: usize,
+    /// The first key for which it did not hold, without the value. `None` if it found no key.
+    pub(crate) found: Option<KeyValue>,
+    /// The revision of the state that it saw.
+    pub(crate) revision: i64,
+}
+
 impl Machine {
+    /// Reports on `command`, if it is a transaction. It must be the last one that was applied.
+    pub(crate) fn report(&mut self, command: Command) -> Option<Box<TxnReport>> {
+        let Some(Body::Txn(request)) = command.body else {
+            return None;
+        };
+        let failed = self.failed_compare.take();
+        Some(Box::new(TxnReport { request, failed }))
+    }
+
     pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
         let is_historical = |op: &Op| matches!(op, Op::RequestRange(range) if range.revision > 0);
         if any_op(request, &is_historical) {
@@ -34,11 +64,12 @@ impl Machine {
             // staged changes.
             self.commit_staged()?;
         }
-        let mut response = self.change_keys(|command| {
+        let (mut response, failed) = self.change_keys(|command| {
             let path = Path::choose(&command.staged, request)?;
             path.check(command)?;
-            path.execute(command)
+            Ok((path.execute(command)?, path.failed))
         })?;
+        self.failed_compare = failed;
         response.header = header(self.writer.revision());
         metrics::MVCC_TXN_TOTAL.inc();
         Ok(response)
@@ -69,7 +100,7 @@ pub fn has_put(request: &TxnRequest) -> bool {
 /// # Errors
 /// `Rejected` when a range asks for a compacted or future revision.
 pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
-    let Path { succeeded, ops, .. } = Path::choose(view, request)?;
+    let Path { failed, ops, .. } = Path::choose(view, request)?;
     for range in ops.iter().filter_map(RequestOp::as_range) {
         check_range(view, range)?;
     }
@@ -82,7 +113,7 @@ pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse,
     }
     Ok(TxnResponse {
         header: header(view.revision()),
-        succeeded,
+        succeeded: failed.is_none(),
         responses,
     })
 }
@@ -107,9 +138,9 @@ pub fn exceeded_quota(
         return Ok(None);
     }
     let view = store.view()?;
-    match holds(&view, &request.compare)? {
-        true => view.exceeded_quota(&plain_puts(&request.success)),
-        false => view.exceeded_quota(&plain_puts(&request.failure)),
+    match first_failed(&view, &request.compare)? {
+        None => view.exceeded_quota(&plain_puts(&request.success)),
+        Some(_) => view.exceeded_quota(&plain_puts(&request.failure)),
     }
 }
 
@@ -135,7 +166,8 @@ fn any_op(request: &TxnRequest, test: &dyn Fn(&Op) -> bool) -> bool {
 
 /// The branch that a transaction takes.
 struct Path<'a> {
-    succeeded: bool,
+    /// `None` for the success branch.
+    failed: Option<FailedCompare>,
     ops: &'a [RequestOp],
     /// The path of each nested transaction in `ops`.
     nested: Vec<Path<'a>>,
@@ -143,17 +175,17 @@ struct Path<'a> {
 
 impl<'a> Path<'a> {
     fn choose(reads: &impl Reads, request: &'a TxnRequest) -> Result<Path<'a>, ReadError> {
-        let succeeded = holds(reads, &request.compare)?;
-        let ops = match succeeded {
-            true => &request.success,
-            false => &request.failure,
+        let failed = first_failed(reads, &request.compare)?;
+        let ops = match failed {
+            None => &request.success,
+            Some(_) => &request.failure,
         };
         let nested = ops.iter().filter_map(|op| match &op.request {
             Some(Op::RequestTxn(nested)) => Some(Path::choose(reads, nested)),
             _ => None,
         });
         Ok(Path {
-            succeeded,
+            failed,
             ops,
             nested: nested.collect::<Result<_, _>>()?,
         })
@@ -194,7 +226,7 @@ impl<'a> Path<'a> {
             // A nested transaction has an empty header (GEN-5). The caller fills in the header of
             // the outermost transaction.
             header: Some(ResponseHeader::default()),
-            succeeded: self.succeeded,
+            succeeded: self.failed.is_none(),
             responses,
         })
     }
@@ -222,40 +254,46 @@ fn execute_range(reads: &impl Reads, range: &RangeRequest) -> Result<RangeRespon
     })
 }
 
-/// Whether all compares hold. True for an empty list (TXN-1).
-fn holds(reads: &impl Reads, compares: &[Compare]) -> Result<bool, ReadError> {
-    for compare in compares {
-        if !compare_holds(reads, compare)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// The compare must hold for every key in the range. If the range is empty, numeric fields count as
+/// Returns `None` if all compares hold, as they do in an empty list (TXN-1).
+///
+/// A compare must hold for every key in its range. If the range is empty, numeric fields count as
 /// 0 and a value compare fails (TXN-3, TXN-4).
-fn compare_holds(reads: &impl Reads, compare: &Compare) -> Result<bool, ReadError> {
-    let mut is_empty = true;
-    let mut all_hold = true;
-    let needs_values = compare.target == CompareTarget::Value as i32;
-    reads.scan(&compare.key, &compare.range_end, needs_values, &mut |kv| {
-        is_empty = false;
-        all_hold = pair_holds(compare, kv);
-        if all_hold {
-            ControlFlow::Continue(())
-        } else {
+fn first_failed(
+    reads: &impl Reads,
+    compares: &[Compare],
+) -> Result<Option<FailedCompare>, ReadError> {
+    for (index, compare) in compares.iter().enumerate() {
+        let (mut is_empty, mut found) = (true, None);
+        let needs_values = compare.target == CompareTarget::Value as i32;
+        reads.scan(&compare.key, &compare.range_end, needs_values, &mut |kv| {
+            is_empty = false;
+            if pair_holds(compare, kv) {
+                return ControlFlow::Continue(());
+            }
+            // The key is copied, because a slice could keep the whole record in memory.
+            let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::new());
+            found = Some(KeyValue { key, value, ..*kv });
             ControlFlow::Break(())
+        })?;
+        let holds = match is_empty {
+            true => !needs_values && pair_holds(compare, &KeyValue::default()),
+            false => found.is_none(),
+        };
+        if !holds {
+            let revision = reads.revision();
+            return Ok(Some(FailedCompare {
+                index,
+                found,
+                revision,
+            }));
         }
-    })?;
-    if is_empty {
-        return Ok(!needs_values && pair_holds(compare, &KeyValue::default()));
     }
-    Ok(all_hold)
+    Ok(None)
 }
 
 /// GREATER means stored > given (TXN-2). An unknown target compares as equal, and a compare with an
 /// unknown operator (`result`) always holds (TXN-6).
-pub(crate) fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
+fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
     use CompareTarget::{Create, Lease, Mod, Value, Version};
     let ordering = match (compare.target.try_into(), &compare.target_union) {
         (Ok(Version), Some(TargetUnion::Version(given))) => kv.version.cmp(given),

@@ -14,16 +14,16 @@ use tonic::{Code, Status};
 
 use super::authorizer::Authorizer;
 use super::caller::Caller;
-use crate::api::rpc::services::contender_range;
+use super::keys::{match_type, visit_keys};
 use crate::api::rpc::status::code_name;
 use crate::logging::{AuditClass, AuditLog, timestamp};
 use crate::proto::authpb::Permission;
 use crate::proto::authpb::permission::Type as PermissionType;
-use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::{
     console, contention, etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock,
     with_methods,
 };
+use crate::state::auth::Access;
 use crate::state::mvcc::prefix_range;
 
 macro_rules! classes {
@@ -173,19 +173,9 @@ impl Line {
         });
     }
 
-    /// The keys of a lock or an election begin with `name/`.
-    fn uses_keys_below(&mut self, access: &'static str, name: &Bytes) {
-        let (key, range_end) = contender_range(name);
-        self.uses(access, &key, &range_end);
-    }
-
     fn uses_prefix(&mut self, access: &'static str, prefix: &[u8]) {
         let (key, range_end) = prefix_range(prefix);
         self.uses(access, &key.into(), &range_end.into());
-    }
-
-    fn writes(&mut self, key: &Bytes) {
-        self.uses("write", key, &Bytes::new());
     }
 
     fn grants(&mut self, permission: &Permission) {
@@ -197,46 +187,15 @@ impl Line {
         };
         self.uses(access, &permission.key, &permission.range_end);
     }
-
-    fn txn(&mut self, txn: &pb::TxnRequest) {
-        for compare in &txn.compare {
-            self.uses("read", &compare.key, &compare.range_end);
-        }
-        for op in txn.success.iter().chain(&txn.failure) {
-            match &op.request {
-                Some(Op::RequestRange(range)) => describe(range, self),
-                Some(Op::RequestPut(put)) => describe(put, self),
-                Some(Op::RequestDeleteRange(range)) => describe(range, self),
-                Some(Op::RequestTxn(nested)) => self.txn(nested),
-                None => {}
-            }
-        }
-    }
 }
 
-/// A `match` on the type of a `&dyn Any`. If several arms name the same type, they all run.
-macro_rules! match_type {
-    ($message:ident; $($package:ident::$type:ident($name:ident) => $action:expr;)*) => {$(
-        if let Some($name) = $message.downcast_ref::<$package::$type>() {
-            $action;
-        }
-    )*};
-}
-
-/// Requests that are not listed here are logged without fields.
+/// A request without keys is logged without fields, unless it is listed here.
 fn describe(message: &dyn Any, line: &mut Line) {
+    visit_keys(message, &mut |access, key, range_end| match access {
+        Access::Read => line.uses("read", key, range_end),
+        Access::Write => line.uses("write", key, range_end),
+    });
     match_type! { message;
-        pb::RangeRequest(range) => line.uses("read", &range.key, &range.range_end);
-        pb::PutRequest(put) => line.writes(&put.key);
-        pb::DeleteRangeRequest(range) => line.uses("write", &range.key, &range.range_end);
-        pb::TxnRequest(txn) => line.txn(txn);
-        pb::WatchCreateRequest(watch) => line.uses("read", &watch.key, &watch.range_end);
-        lock::LockRequest(lock) => line.uses_keys_below("write", &lock.name);
-        lock::UnlockRequest(unlock) => line.writes(&unlock.key);
-        election::CampaignRequest(campaign) => line.uses_keys_below("write", &campaign.name);
-        election::LeaderRequest(election) => line.uses_keys_below("read", &election.name);
-        election::ProclaimRequest(call) => call.leader.iter().for_each(|own| line.writes(&own.key));
-        election::ResignRequest(call) => call.leader.iter().for_each(|own| line.writes(&own.key));
         space::UsageRequest(usage) => line.uses_prefix("read", &usage.prefix);
         space::ChildrenRequest(children) => line.uses_prefix("read", &children.prefix);
         space::QuotaSetRequest(set) => if let Some(quota) = &set.quota {

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use tonic::{Result, Status};
 
 use super::caller::Caller;
@@ -17,6 +18,7 @@ use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::state::auth::{AuthInfo, Check, Denied, Permissions, Tokens, no_leases};
 use crate::state::machine::command::{Origin, Request};
+use crate::state::machine::txn::TxnReport;
 use crate::state::machine::{CommandError, Published};
 
 /// The permission that a method needs while authentication is on. `Anybody`, `User` and `Root` are
@@ -120,15 +122,26 @@ impl Authorizer {
     }
 
     /// Proposes a command on the caller's behalf, and records its duration under the label `kind`.
-    pub(in crate::api::rpc) async fn propose<R: Request>(
+    pub(in crate::api::rpc) fn propose<R: Request>(
         &self,
         caller: &Caller,
         kind: RequestKind,
         request: R,
-    ) -> Result<R::Reply, WriteRefusal> {
+    ) -> impl Future<Output = Result<R::Reply, WriteRefusal>> {
+        self.propose_reported(caller, kind, request)
+            .map_ok(|(reply, _)| reply)
+    }
+
+    /// Like [`Authorizer::propose`], and also returns the machine's report on a transaction.
+    pub(in crate::api::rpc) async fn propose_reported<R: Request>(
+        &self,
+        caller: &Caller,
+        kind: RequestKind,
+        request: R,
+    ) -> Result<(R::Reply, Option<Box<TxnReport>>), WriteRefusal> {
         let timer = Timer::request(kind);
         let origin = self.origin(caller).await.map_err(WriteRefusal::Token)?;
-        let proposal = self.consensus.propose(origin, request);
+        let proposal = self.consensus.propose_reported(origin, request);
         let reply = proposal.await.map_err(WriteRefusal::Proposal)?;
         CallStep::Applied.done();
         timer.succeed();

@@ -1,13 +1,15 @@
 //! Who is calling, and what the caller may do.
 //!
 //! `authorizer` identifies a `caller` and checks its permissions. `guarded_read` and
-//! `guarded_watch` repeat that check while a read or a watch runs. `audit` logs the outcome.
+//! `guarded_watch` repeat that check while a read or a watch runs. `audit` logs the outcome,
+//! with the request's `keys`.
 
 mod audit;
 mod authorizer;
 mod caller;
 mod guarded_read;
 mod guarded_watch;
+mod keys;
 
 pub(super) use audit::Auditor;
 pub use authorizer::{Authorizer, Principal};
@@ -16,3 +18,4 @@ pub use caller::{Call, Caller};
 pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
 pub use guarded_watch::end_denied;
 pub(super) use guarded_watch::{Watches, cancel_suspended, end_status, reason};
+pub(super) use keys::visit_keys;

@@ -9,16 +9,12 @@ use bytes::Bytes;
 use super::injector::Injector;
 use super::rule::{ETCD_PACKAGES, FaultAction};
 use super::rules::{DrawnFault, Fault};
-use crate::api::rpc::access::{Call, Caller};
-use crate::api::rpc::services::contender_range;
+use crate::api::rpc::access::{Call, Caller, visit_keys};
 use crate::api::rpc::status::{self, Refusal};
 use crate::api::rpc::validate;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
-use crate::proto::{v3electionpb as election, v3lockpb as lock};
+use crate::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::state::machine::txn;
 use crate::state::mvcc::KeyRange;
 
@@ -42,7 +38,7 @@ const WRITES: [&str; 11] = [
 ];
 const READS: [&str; 4] = ["Range", "RangeStream", "Leader", "LeaseTimeToLive"];
 
-/// A call of etcd's API, as the rules see it.
+/// A call of etcd's API, or one request on a watch or keep-alive stream, as the rules see it.
 pub(crate) struct Trial<'a> {
     injector: &'a Injector,
     method: &'static str,
@@ -68,7 +64,9 @@ impl<'a> Trial<'a> {
         let is_read_txn = txn.is_some_and(txn::is_read_only);
         let range = request.downcast_ref::<RangeRequest>();
         let mut ranges = Vec::new();
-        collect_ranges(request, &mut ranges);
+        visit_keys(request, &mut |_, key, end| {
+            ranges.push((key.clone(), end.clone()));
+        });
         Some(Trial {
             injector,
             method,
@@ -175,7 +173,7 @@ impl<'a> Trial<'a> {
                 failure: Vec::new(),
             };
             // An error needs no report here, because the caller's own transaction runs next.
-            let outcome = kv.txn(Call { caller, message }).await;
+            let outcome = kv.own_txn(Call { caller, message }).await;
             if outcome.is_ok_and(|response| response.message.succeeded) {
                 return drawn.report(self.method, &key);
             }
@@ -231,44 +229,5 @@ fn rival_ops(
             .filter(|put| put.value != value)
             .map(|_| txn.success.clone()),
         _ => None,
-    }
-}
-
-fn collect_ranges(request: &dyn Any, ranges: &mut Vec<(Bytes, Bytes)>) {
-    let single = |key: &Bytes| (key.clone(), Bytes::new());
-    let leader = |leader: &Option<election::LeaderKey>| leader.as_ref().map(|it| single(&it.key));
-    if let Some(range) = request.downcast_ref::<RangeRequest>() {
-        ranges.push((range.key.clone(), range.range_end.clone()));
-    } else if let Some(put) = request.downcast_ref::<PutRequest>() {
-        ranges.push(single(&put.key));
-    } else if let Some(delete) = request.downcast_ref::<DeleteRangeRequest>() {
-        ranges.push((delete.key.clone(), delete.range_end.clone()));
-    } else if let Some(txn) = request.downcast_ref::<TxnRequest>() {
-        ranges.extend(
-            txn.compare
-                .iter()
-                .map(|it| (it.key.clone(), it.range_end.clone())),
-        );
-        for op in txn.success.iter().chain(&txn.failure) {
-            match &op.request {
-                Some(Op::RequestRange(range)) => collect_ranges(range, ranges),
-                Some(Op::RequestPut(put)) => collect_ranges(put, ranges),
-                Some(Op::RequestDeleteRange(delete)) => collect_ranges(delete, ranges),
-                Some(Op::RequestTxn(nested)) => collect_ranges(nested, ranges),
-                None => {}
-            }
-        }
-    } else if let Some(lock) = request.downcast_ref::<lock::LockRequest>() {
-        ranges.push(contender_range(&lock.name));
-    } else if let Some(unlock) = request.downcast_ref::<lock::UnlockRequest>() {
-        ranges.push(single(&unlock.key));
-    } else if let Some(campaign) = request.downcast_ref::<election::CampaignRequest>() {
-        ranges.push(contender_range(&campaign.name));
-    } else if let Some(election) = request.downcast_ref::<election::LeaderRequest>() {
-        ranges.push(contender_range(&election.name));
-    } else if let Some(proclaim) = request.downcast_ref::<election::ProclaimRequest>() {
-        ranges.extend(leader(&proclaim.leader));
-    } else if let Some(resign) = request.downcast_ref::<election::ResignRequest>() {
-        ranges.extend(leader(&resign.leader));
     }
 }

@@ -10,17 +10,17 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
 use tokio::sync::Mutex;
-use tonic::{Result, Status};
+use tonic::Result;
 
 use crate::api::rpc::access::{Call, Caller};
 use crate::api::rpc::responses::run_blocking;
-use crate::api::rpc::services::{KvService, LeaseService};
+use crate::api::rpc::services::{KvService, LeaseService, LocalUndo};
 use crate::api::rpc::status::{self, Refusal, log_storage_error};
-use crate::api::undo::{Repair, Undo, UndoTarget};
-use crate::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, TxnRequest};
+use crate::api::undo::Repair;
+use crate::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
 use crate::proto::faults::{MarkResponse, ResetResponse};
 use crate::proto::mvccpb::KeyValue;
-use crate::state::lease::table::{self, LeaseTable};
+use crate::state::lease::table::LeaseTable;
 
 /// A reset holds two copies of the keys in memory. Test data is far smaller.
 const MAX_BYTES: u64 = 256 << 20;
@@ -83,16 +83,10 @@ impl Marker {
             now = self.read().await?;
         }
 
-        let target = Resetter {
-            marker: self,
-            caller,
-        };
-        // Use only half of the request size limit, to leave room for the rest of the command.
-        let mut undo = Undo::new(target, self.kv.max_txn_ops, self.kv.max_request_bytes / 2);
-        for repair in marked.repairs(&now) {
-            undo.push(repair).await?;
-        }
-        let totals = undo.finish().await?;
+        let (kv, lease) = (&*self.kv, &*self.lease);
+        let totals = LocalUndo { kv, lease, caller }
+            .run(marked.repairs(&now))
+            .await?;
         let is_disturbed = totals.changed_meanwhile + totals.lease_ended > 0;
         status::refuse_if(is_disturbed, status::RESET_DISTURBED)?;
         Ok(ResetResponse {
@@ -175,25 +169,5 @@ impl Marked {
             .values()
             .filter_map(|kv| Repair::between(Some(kv), now.keys.get(&kv.key)));
         deletions.chain(puts).collect()
-    }
-}
-
-/// Writes through the KV service, so that quotas apply.
-struct Resetter<'a> {
-    marker: &'a Marker,
-    caller: &'a Caller,
-}
-
-impl UndoTarget for Resetter<'_> {
-    type Error = Status;
-
-    async fn txn(&mut self, message: TxnRequest) -> Result<bool> {
-        let caller = self.caller.clone();
-        let response = self.marker.kv.txn(Call { caller, message }).await?;
-        Ok(response.message.succeeded)
-    }
-
-    async fn has_lease(&mut self, id: i64) -> Result<bool> {
-        table::is_stored(&self.marker.lease.engine, id).map_err(log_storage_error)
     }
 }

@@ -77,6 +77,19 @@ impl Faults {
         Trial::of(injector, path, request).map(Box::new)
     }
 
+    /// Injects the faults of one request on a stream. An error must end the stream.
+    pub(super) async fn before_request(
+        &self,
+        path: &'static str,
+        caller: &Caller,
+        request: &(impl Any + Sync),
+    ) -> Result<()> {
+        if let Some(trial) = self.trial(path, caller, request) {
+            Box::pin(trial.before(caller)).await?;
+        }
+        Ok(())
+    }
+
     /// Whether this member pretends to have no leader.
     pub(super) fn has_outage(&self) -> bool {
         self.injector().is_some_and(Injector::has_outage)

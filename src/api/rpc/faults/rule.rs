@@ -15,12 +15,13 @@ const MAX_DURATION: Duration = Duration::from_secs(3600);
 pub(super) const ETCD_PACKAGES: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
 
 /// The methods whose requests name keys, so that a prefix can select among their calls.
-const METHODS_WITH_KEYS: [&str; 12] = [
+const METHODS_WITH_KEYS: [&str; 13] = [
     "Range",
     "RangeStream",
     "Put",
     "DeleteRange",
     "Txn",
+    "Watch",
     "Lock",
     "Unlock",
     "Campaign",
@@ -120,6 +121,13 @@ impl FaultRule {
             .transpose()?;
         if action == Conflict && method.as_ref().is_some_and(|name| name != "Txn") {
             return Err("only the method Txn can have a conflict; leave the method out".to_owned());
+        }
+        if let (LoseReply, Some(name @ ("Watch" | "LeaseKeepAlive"))) = (action, method.as_deref())
+        {
+            return Err(format!(
+                "a stream of {name} cannot lose one reply; end it with the action error, or end a \
+                 watch at an event with cut-watch"
+            ));
         }
         if let Some(name) = &method
             && !rule.prefix.is_empty()

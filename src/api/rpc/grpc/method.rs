@@ -1,6 +1,6 @@
 //! A method's name and counters.
 //!
-//! Every method's counters are exported from startup, with a zero for each status code, so that
+//! A served method's counters are exported from startup, with a zero for each status code, so that
 //! Prometheus's `rate()` sees the first call as an increase.
 
 use std::sync::OnceLock;
@@ -28,12 +28,16 @@ pub(in crate::api::rpc) struct Method {
     pub(super) service: &'static str,
     /// Whether the response may depend on a later call, such as an unlock.
     pub(super) waits_for_other_calls: bool,
+    labels: [&'static str; 3],
+    counters: OnceLock<MethodCounters>,
+    seconds: OnceLock<Histogram>,
+}
+
+pub(in crate::api::rpc) struct MethodCounters {
     pub(super) started: IntCounter,
     pub(super) handled: [IntCounter; CODES],
     pub(super) received: IntCounter,
     pub(super) sent: IntCounter,
-    labels: [&'static str; 3],
-    seconds: OnceLock<Histogram>,
 }
 
 impl Method {
@@ -50,6 +54,16 @@ impl Method {
             cardinality,
             service,
             waits_for_other_calls: ["Lock", "Campaign"].contains(&name),
+            labels,
+            counters: OnceLock::new(),
+            seconds: OnceLock::new(),
+        }
+    }
+
+    /// The counters are exported from the first call of this function on.
+    pub(in crate::api::rpc) fn counters(&self) -> &MethodCounters {
+        let labels @ [kind, service, name] = self.labels;
+        self.counters.get_or_init(|| MethodCounters {
             started: metrics::GRPC_SERVER_STARTED_TOTAL.with_label_values(&labels),
             handled: std::array::from_fn(|code| {
                 let code = &status::code_name(Code::from_i32(code as i32));
@@ -57,9 +71,7 @@ impl Method {
             }),
             received: metrics::GRPC_SERVER_MSG_RECEIVED_TOTAL.with_label_values(&labels),
             sent: metrics::GRPC_SERVER_MSG_SENT_TOTAL.with_label_values(&labels),
-            labels,
-            seconds: OnceLock::new(),
-        }
+        })
     }
 
     /// The histogram of durations, which exists only with `--metrics extensive`.

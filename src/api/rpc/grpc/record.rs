@@ -38,7 +38,7 @@ impl CallRecord {
         remote: Option<SocketAddr>,
         tally: &mut Tally,
     ) -> CallRecord {
-        tally.add(&method.started, 1);
+        tally.add(&method.counters().started, 1);
         CallRecord {
             method,
             steps: Steps::begin(now),
@@ -81,7 +81,7 @@ impl CallRecord {
         if std::mem::replace(&mut self.is_finished, true) {
             return;
         }
-        tally.add(&self.method.handled[code as usize], 1);
+        tally.add(&self.method.counters().handled[code as usize], 1);
         if let Some(seconds) = self.method.seconds() {
             seconds.observe(self.steps.began.elapsed().as_secs_f64());
         }
@@ -104,12 +104,12 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn received(&mut self, method: &'static Method, bytes: usize) {
-        self.add(&method.received, 1);
+        self.add(&method.counters().received, 1);
         self.add(&metrics::NETWORK_CLIENT_GRPC_RECEIVED_BYTES_TOTAL, bytes);
     }
 
     pub(super) fn sent(&mut self, method: &'static Method, messages: usize, bytes: usize) {
-        self.add(&method.sent, messages);
+        self.add(&method.counters().sent, messages);
         self.add(&metrics::NETWORK_CLIENT_GRPC_SENT_BYTES_TOTAL, bytes);
     }
 
@@ -169,7 +169,7 @@ mod tests {
             .finish(Code::NotFound, &mut tally);
         drop(CallRecord::start(method, Instant::now(), None, &mut tally));
         tally.flush();
-        assert_eq!(method.started.get(), 2);
+        assert_eq!(method.counters().started.get(), 2);
         let labels = r#"grpc_method="C",grpc_service="a.B",grpc_type="unary""#;
         for (code, count) in [("NotFound", 1), ("Canceled", 1), ("Unauthenticated", 0)] {
             let line = format!("handled_total{{grpc_code=\"{code}\",{labels}}} {count}\n");

@@ -2,6 +2,7 @@
 //!
 //! A method validates its request, authorizes the caller, calls a lower layer and wraps the result.
 //! `contenders` is the queue behind both `lock` and `election`. `peer_calls` answers other members.
+//! `local_undo` puts keys back to an earlier state.
 
 mod auth;
 mod cluster;
@@ -12,6 +13,7 @@ mod election;
 mod health;
 mod kv;
 mod lease;
+mod local_undo;
 mod lock;
 mod maintenance;
 mod peer_calls;
@@ -29,9 +31,11 @@ pub(super) use kv::KvService;
 pub(super) use lease::LeaseService;
 pub use lease::keep_alive::renew_in_order;
 pub use lease::renewal::renew_as_leader;
+pub(super) use lease::requests::KeepAliveService;
 #[cfg(test)]
 pub(super) use lease::time::APPLY_PATIENCE;
 pub(super) use lease::time::LeaseTimes;
+pub(super) use local_undo::LocalUndo;
 pub(super) use maintenance::MaintenanceService;
 pub(super) use maintenance::hashing::Hashing;
 pub(super) use maintenance::snapshot::Snapshots;

@@ -71,6 +71,10 @@ impl WatchService {
             handle.room().await;
             match request_union {
                 Some(RequestUnion::CreateRequest(request)) => {
+                    if let Err(fault) = self.faults.before_request(PATH, caller, &request).await {
+                        pipe.fail(fault);
+                        break;
+                    }
                     let entry = auditor.and_then(|auditor| auditor.begin(PATH, caller, &request));
                     let outcome = self.watches.create(handle, caller, request).await;
                     let outcome = outcome.inspect_err(|&refusal| handle.refuse(reason(refusal)));

@@ -97,7 +97,7 @@ fn cells(conflict: &Conflict) -> [String; 6] {
     };
     let (target, operator) = (&conflict.target, &conflict.operator);
     let range = if conflict.is_range {
-        " (start of a range)"
+        " (start of an empty range)"
     } else {
         ""
     };

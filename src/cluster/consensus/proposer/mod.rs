@@ -17,13 +17,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt as _;
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
 use super::queues::callers::{CallerQueue, CallerQueues, Refused};
 use super::queues::channel::{Sender, TrySendError};
 use super::queues::inbox::DriveEvent;
-use super::queues::waiter::{Milestone, Reader, Waiter};
+use super::queues::waiter::{Milestone, Outcome, Reader, Waiter};
 use super::replica::{Progress, Proposal};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
@@ -32,7 +33,8 @@ use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::state::machine::Published;
-use crate::state::machine::command::{Body, CommandError, Header, Origin, Reply, Request};
+use crate::state::machine::command::{Body, CommandError, Header, Origin, Request};
+use crate::state::machine::txn::TxnReport;
 use batch::Callers;
 pub use batch::{ProposalBatch, timeout_at};
 use permits::{PERMITS, Permits};
@@ -112,6 +114,16 @@ impl Consensus {
         origin: Origin,
         request: R,
     ) -> impl Future<Output = Result<R::Reply, ProposeError>> {
+        self.propose_reported(origin, request)
+            .map_ok(|(reply, _)| reply)
+    }
+
+    /// Like [`Consensus::propose`], and also returns the machine's report on a transaction.
+    pub(crate) fn propose_reported<R: Request>(
+        &self,
+        origin: Origin,
+        request: R,
+    ) -> impl Future<Output = Result<(R::Reply, Option<Box<TxnReport>>), ProposeError>> {
         self.propose_as(origin, request, Priority::Ordinary, Milestone::Applied)
     }
 
@@ -120,6 +132,7 @@ impl Consensus {
     pub async fn propose_first<R: Request>(&self, request: R) -> Result<R::Reply, ProposeError> {
         self.propose_as(Origin::Member, request, Priority::First, Milestone::Applied)
             .await
+            .map(|(reply, _)| reply)
     }
 
     /// Like [`Consensus::propose_first`], but returns as soon as the command is committed. The
@@ -135,6 +148,7 @@ impl Consensus {
             Milestone::Committed,
         )
         .await
+        .map(drop)
     }
 
     async fn propose_as<R: Request>(
@@ -143,7 +157,7 @@ impl Consensus {
         request: R,
         priority: Priority,
         until: Milestone,
-    ) -> Result<R::Reply, ProposeError> {
+    ) -> Result<(R::Reply, Option<Box<TxnReport>>), ProposeError> {
         let _pending = Pending::begin();
         let began = batch::now();
         let submitted = pin!(self.submit(origin, request, priority, until));
@@ -156,7 +170,10 @@ impl Consensus {
         {
             metrics::SERVER_PROPOSALS_FAILED_TOTAL.inc();
         }
-        Ok(R::unwrap_reply(outcome?).expect("the machine answers a request with its own reply"))
+        let (reply, report) = outcome?;
+        let reply =
+            R::unwrap_reply(reply).expect("the machine answers a request with its own reply");
+        Ok((reply, report))
     }
 
     async fn submit(
@@ -165,7 +182,7 @@ impl Consensus {
         request: impl Request,
         priority: Priority,
         until: Milestone,
-    ) -> Result<Reply, ProposeError> {
+    ) -> Outcome {
         let inner = &*self.inner;
         if inner.shared.lifecycle.is_stopped() || inner.shared.membership.is_removed() {
             return Err(ProposeError::Stopped);
@@ -222,7 +239,7 @@ impl Consensus {
         &self,
         mut header: Header,
         body: Body,
-        reply: oneshot::Sender<Result<Reply, ProposeError>>,
+        reply: oneshot::Sender<Outcome>,
         until: Milestone,
     ) -> Result<Proposal<Waiter>, ProposeError> {
         let inner = &*self.inner;

@@ -5,9 +5,11 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::replica::Cancellable;
 use crate::state::machine::Reply;
+use crate::state::machine::txn::TxnReport;
 
-/// How a proposal ends.
-pub(in crate::cluster::consensus) type Outcome = Result<Reply, ProposeError>;
+/// How a proposal ends. A transaction has a report beside its reply.
+pub(in crate::cluster::consensus) type Outcome =
+    Result<(Reply, Option<Box<TxnReport>>), ProposeError>;
 
 /// How far a caller needs the log to have advanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

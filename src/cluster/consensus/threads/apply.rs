@@ -244,7 +244,7 @@ impl Applier {
         let (index, term) = (entry.index, entry.term);
         let command = self.decoder.command(entry);
         match command.map_err(|source| ApplyFailure::Decode { index, source })? {
-            Some(command) => self.apply_command(index, term, &command, waiter)?,
+            Some(command) => self.apply_command(index, term, command, waiter)?,
             None => self.machine.skip(index, term),
         }
         if entry.entry_type != EntryType::EntryNormal {
@@ -264,10 +264,10 @@ impl Applier {
         &mut self,
         index: u64,
         term: u64,
-        command: &Command,
+        command: Command,
         waiter: Option<Waiter>,
     ) -> Result<(), ApplyFailure> {
-        let outcome = self.machine.apply(index, term, command);
+        let outcome = self.machine.apply(index, term, &command);
         let outcome = outcome.map_err(|source| ApplyFailure::Apply { index, source })?;
         let spent = self.times.lap();
         if let Some(body) = &command.body {
@@ -280,6 +280,7 @@ impl Applier {
         }
         self.has_background_work |= matches!(command.body, Some(Body::Compaction(_)));
         if let Some(waiter) = waiter {
+            let outcome = outcome.map(|reply| (reply, self.machine.report(command)));
             let outcome = outcome.map_err(ProposeError::Rejected);
             self.replies.push((waiter.reply, outcome));
             match (&mut self.permits, waiter.permit) {

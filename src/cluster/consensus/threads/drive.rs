@@ -342,7 +342,7 @@ impl Drive {
         for (_, waiter) in &mut batch.entries {
             if let Some(waiter) = waiter.take_if(|waiter| waiter.until == Milestone::Committed) {
                 // Sending fails if the caller has given up.
-                let _ = waiter.reply.send(Ok(Reply::Done(())));
+                let _ = waiter.reply.send(Ok((Reply::Done(()), None)));
             }
         }
         let gains_nothing = || self.has_few_processors || shared.waiting.proposals.is_empty();

@@ -2,17 +2,18 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use tonic::{Result, Status};
+use tonic::Result;
 
 use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS, READ_BYTES};
 use crate::api::rpc::access::{Call, Caller};
+use crate::api::rpc::services::local_undo::LocalUndo;
 use crate::api::rpc::status::{self, log_storage_error};
-use crate::api::undo::{Repair, Undo, UndoTarget};
+use crate::api::undo::Repair;
 use crate::proto::console::{
     Difference, DifferencesRequest, DifferencesResponse, RestoreRequest, RestoreResponse,
     VersionsRequest, VersionsResponse,
 };
-use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, TxnRequest};
+use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::{KeyRange, Reads as _, View};
 
@@ -48,17 +49,8 @@ impl ConsoleService {
     pub(crate) async fn restore(&self, call: Call<RestoreRequest>) -> Result<RestoreResponse> {
         let (caller, request) = (call.caller, call.message.differences.unwrap_or_default());
         let (repairs, next) = self.repairs(&caller, request, RESTORE_KEYS).await?;
-        let settings = &self.cluster.settings;
-        let target = LocalTarget {
-            service: self,
-            caller,
-        };
-        // Use only half of the request size limit, to leave room for the rest of the command.
-        let mut undo = Undo::new(target, settings.max_txn_ops, settings.max_request_bytes / 2);
-        for repair in repairs {
-            undo.push(repair).await?;
-        }
-        let totals = undo.finish().await?;
+        let (kv, lease, caller) = (&*self.kv, &*self.lease, &caller);
+        let totals = LocalUndo { kv, lease, caller }.run(repairs).await?;
         Ok(RestoreResponse {
             put: totals.put,
             deleted: totals.deleted,
@@ -113,25 +105,4 @@ fn get(view: &View, key: &Bytes, revision: i64) -> Result<Option<KeyValue>> {
     let mut found = view.range(&request).map_err(log_storage_error)?;
     let kv = found.kvs.pop().map(KeyValue::decode);
     Ok(kv.transpose().map_err(|_| status::RECORD_DAMAGED)?)
-}
-
-/// Writes through the KV service, so that permissions and quotas apply.
-struct LocalTarget<'a> {
-    service: &'a ConsoleService,
-    caller: Caller,
-}
-
-impl UndoTarget for LocalTarget<'_> {
-    type Error = Status;
-
-    async fn txn(&mut self, message: TxnRequest) -> Result<bool> {
-        let caller = self.caller.clone();
-        let response = self.service.kv.txn(Call { caller, message }).await?;
-        Ok(response.message.succeeded)
-    }
-
-    async fn has_lease(&mut self, id: i64) -> Result<bool> {
-        let request = LeaseTimeToLiveRequest { id, keys: false };
-        Ok(self.service.lease.times.time_to_live(request).await?.ttl >= 0)
-    }
 }

@@ -1,8 +1,8 @@
 //! The Contention service, which etcd does not have: hot keys and failed compares.
 //!
 //! The KV service tells the `recorder` about each write that it has served. The figures are in
-//! this member's memory only, and have a fixed size. `sketch` ranks the keys, and `cause` explains
-//! a failed transaction.
+//! this member's memory only, and have a fixed size. `sketch` ranks the keys, and `cause` describes
+//! a failed compare.
 
 mod cause;
 mod recorder;

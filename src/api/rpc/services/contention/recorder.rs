@@ -8,17 +8,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::cause::FailedCompare;
+use super::cause::{describe, failed_key};
 use super::sketch::Sketch;
 use crate::api::rpc::access::{Authorizer, Caller};
-use crate::api::rpc::responses::run_blocking;
 use crate::logging::timestamp;
 use crate::metrics;
 use crate::proto::contention::Conflict;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
-use crate::proto::etcdserverpb::{Compare, DeleteRangeRequest, TxnRequest, TxnResponse};
-use crate::state::mvcc::Store;
+use crate::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, TxnResponse};
+use crate::state::machine::txn::TxnReport;
 
 /// Enough conflicts to fill a table. The audit log has all of them.
 const KEPT_CONFLICTS: usize = 100;
@@ -26,13 +25,7 @@ const KEPT_CONFLICTS: usize = 100;
 /// User names have no limit of their own.
 const KEPT_USER_CHARS: usize = 128;
 
-/// The serving thread reads the keys of this many compares itself, if it need not go back more than
-/// this many revisions. Each revision may cost a few microseconds.
-const QUICK_COMPARES: usize = 4;
-const QUICK_REVISIONS: i64 = 200;
-
 pub(crate) struct ContentionRecorder {
-    store: Store,
     started: Instant,
     pub(super) writes: Sketch,
     pub(super) bytes: Sketch,
@@ -42,9 +35,8 @@ pub(crate) struct ContentionRecorder {
 }
 
 impl ContentionRecorder {
-    pub(crate) fn new(store: Store) -> ContentionRecorder {
+    pub(crate) fn new() -> ContentionRecorder {
         ContentionRecorder {
-            store,
             started: Instant::now(),
             writes: Sketch::new(rand::random()),
             bytes: Sketch::new(rand::random()),
@@ -71,74 +63,47 @@ impl ContentionRecorder {
         }
     }
 
-    /// Records the writes of the branch that ran. Returns whether they made a new revision.
-    pub(crate) fn branch(&self, request: &TxnRequest, reply: &TxnResponse) -> bool {
+    /// Records the writes of the branch that ran.
+    pub(crate) fn branch(&self, request: &TxnRequest, reply: &TxnResponse) {
         let ops = match reply.succeeded {
             true => &request.success,
             false => &request.failure,
         };
-        let mut has_written = false;
         for (op, response) in ops.iter().zip(&reply.responses) {
-            has_written |= match (&op.request, &response.response) {
-                (Some(Op::RequestPut(put)), _) => {
-                    self.write(&put.key, put.value.len());
-                    true
-                }
+            match (&op.request, &response.response) {
+                (Some(Op::RequestPut(put)), _) => self.write(&put.key, put.value.len()),
                 (Some(Op::RequestDeleteRange(op)), Some(OpResponse::ResponseDeleteRange(done))) => {
                     self.deletion(op, done.deleted);
-                    done.deleted > 0
                 }
                 (Some(Op::RequestTxn(nested)), Some(OpResponse::ResponseTxn(reply))) => {
-                    self.branch(nested, reply)
+                    self.branch(nested, reply);
                 }
-                _ => false,
-            };
+                _ => {}
+            }
         }
-        has_written
     }
 
-    /// Records the writes and the compares of a transaction.
-    pub(crate) async fn txn(
-        &self,
-        authorizer: &Authorizer,
-        caller: &Caller,
-        request: TxnRequest,
-        reply: &TxnResponse,
-    ) {
-        let has_written = self.branch(&request, reply);
-        if request.compare.is_empty() {
-            return;
-        }
-        if reply.succeeded {
-            metrics::STELE_COMPARES_SUCCEEDED_TOTAL.inc();
-            return;
-        }
-        metrics::STELE_COMPARES_FAILED_TOTAL.inc();
-        let revision = reply.header.map_or(0, |header| header.revision) - i64::from(has_written);
-        let Some(failed) = self.find_failed(request.compare, revision).await else {
+    /// Records the compares of a transaction.
+    pub(crate) fn compares(&self, authorizer: &Authorizer, caller: &Caller, report: &TxnReport) {
+        let Some(failed) = &report.failed else {
+            if !report.request.compare.is_empty() {
+                metrics::STELE_COMPARES_SUCCEEDED_TOTAL.inc();
+            }
             return;
         };
-        self.failed_compares.add(&failed.compare.key, 1, self.now());
+        metrics::STELE_COMPARES_FAILED_TOTAL.inc();
+        let compare = &report.request.compare[failed.index];
+        self.failed_compares
+            .add(failed_key(compare, failed), 1, self.now());
         let user = authorizer.name(caller).unwrap_or_default();
         let conflict = Conflict {
             time: timestamp(),
-            revision,
             user: user.chars().take(KEPT_USER_CHARS).collect(),
             remote: caller.remote().map(|it| it.to_string()).unwrap_or_default(),
-            ..failed.describe()
+            ..describe(compare, failed)
         };
         let mut conflicts = self.conflicts.lock();
         conflicts.truncate(KEPT_CONFLICTS - 1);
         conflicts.push_front(conflict);
-    }
-
-    /// Returns `None` if the server is stopping.
-    async fn find_failed(&self, compares: Vec<Compare>, revision: i64) -> Option<FailedCompare> {
-        if compares.len() <= QUICK_COMPARES && self.store.revision() - revision <= QUICK_REVISIONS {
-            return FailedCompare::find(&self.store, &compares, revision);
-        }
-        let store = self.store.clone();
-        let find = move || Ok(FailedCompare::find(&store, &compares, revision));
-        Box::pin(run_blocking(find)).await.ok()?
     }
 }

@@ -129,9 +129,9 @@ impl KvService {
         self.run_txn(call, true).await
     }
 
-    /// Runs a transaction of the Lock or Election service. Its compares are not counted, because
-    /// no client has sent them, and a failed one is no lost race.
-    pub(super) async fn own_txn(
+    /// Runs a transaction that the server has made, such as that of a lock or of an injected rival.
+    /// Its compares are not counted, because no client has sent them.
+    pub(crate) async fn own_txn(
         &self,
         call: Call<TxnRequest>,
     ) -> Result<ListResponse<TxnResponse>> {
@@ -173,16 +173,14 @@ impl KvService {
             .await?;
         let proposal = self
             .authorizer
-            .propose(&caller, RequestKind::Txn, message.clone());
-        let mut reply = proposal.await.inspect_err(count_quota_refusal)?;
+            .propose_reported(&caller, RequestKind::Txn, message);
+        let (mut reply, report) = proposal.await.inspect_err(count_quota_refusal)?;
+        let report = report.expect("the machine reports on each transaction");
+        self.contention.branch(&report.request, &reply);
         if counts_compares {
-            let recording = self
-                .contention
-                .txn(&self.authorizer, &caller, message, &reply);
-            recording.await;
-        } else {
-            self.contention.branch(&message, &reply);
+            self.contention.compares(&self.authorizer, &caller, &report);
         }
+        drop(report);
         self.reader.header.fill(&mut reply.header);
         let response = ListResponse::measure(reply).await?;
         Ok(self.reader.memory.hold_anyway(response))

@@ -3,6 +3,7 @@
 
 pub(crate) mod keep_alive;
 pub(crate) mod renewal;
+pub(crate) mod requests;
 pub(crate) mod time;
 
 use std::collections::BTreeSet;
@@ -10,12 +11,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join};
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::{BoxStream, StreamExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Result, Status};
 
 use crate::api::rpc::access::{Authorizer, Call, Caller, Principal, Right};
-use crate::api::rpc::grpc::{Pipe, Streaming};
+use crate::api::rpc::grpc::Pipe;
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::quota;
 use crate::api::rpc::responses::{ListResponse, MemoryBudget, in_turn, run_blocking};
@@ -24,8 +25,8 @@ use crate::api::rpc::timing::RequestKind;
 use crate::cluster::consensus::Consensus;
 use crate::cluster::space::{NoSpace, StoreLimit};
 use crate::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
 use crate::state::auth::Access;
@@ -99,19 +100,13 @@ impl LeaseService {
 
     /// Responds to the requests in order. The stream ends after the client's last request (LEA-17,
     /// LEA-21), or with the first error (AUT-43).
-    pub(crate) async fn lease_keep_alive(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
-        let service = Arc::clone(self);
-        Ok(Streaming::new(|pipe| async move {
-            service.keep_alive(&call.caller, &pipe).await
-        }))
-    }
-
-    async fn keep_alive(&self, caller: &Caller, pipe: &Pipe) -> Result<()> {
-        let ids = stream::try_unfold((), |()| async {
-            let request = pipe.receive::<LeaseKeepAliveRequest>().await?;
-            Ok(request.map(|request| (request.id, ())))
-        });
-        let mut batches = renew_in_order(ids.boxed(), |ids| self.renew(caller, ids)).boxed();
+    async fn keep_alive(
+        &self,
+        caller: &Caller,
+        ids: BoxStream<'_, Result<i64>>,
+        pipe: &Pipe,
+    ) -> Result<()> {
+        let mut batches = renew_in_order(ids, |ids| self.renew(caller, ids)).boxed();
         // The queue lets renewals go on while a slow client does not read its responses.
         let (finished, mut unsent) = mpsc::channel(MAX_BATCHES);
         let renewing = async move {

@@ -2,7 +2,7 @@
 //!
 //! The rules and error texts match Go's `protojson`, which etcd uses; no Rust library matches them.
 //! Field names may be spelled as in the `.proto` file or in camel case. Unknown fields and unknown
-//! enum names are ignored. `writer` does the opposite conversion.
+//! enum names are ignored, except in [`STRICT_PACKAGE`]. `writer` does the opposite conversion.
 
 mod scalars;
 mod tokens;
@@ -22,6 +22,9 @@ pub(super) use values::ValueSplitter;
 /// transaction opens three brackets. The limit fits the deepest transaction that the
 /// services accept (TXN-28).
 const MAX_DEPTH: usize = 200;
+
+/// Unknown fields are errors here, because a rule with a misspelt `prefix` would hit all keys.
+const STRICT_PACKAGE: &str = "stele.faults";
 
 /// In the variants `Token` and `Field`, the first string is the error's position, as `line:column`.
 #[derive(Debug, Error)]
@@ -85,6 +88,10 @@ impl<'a> JsonReader<'a> {
             };
             let field = descriptor.get_field_by_name(&name);
             let Some(field) = field.or_else(|| descriptor.get_field_by_json_name(&name)) else {
+                if descriptor.package_name() == STRICT_PACKAGE {
+                    let problem = unknown_field(descriptor, key);
+                    return Err(JsonError::Field(self.position(key), problem));
+                }
                 self.skip_value()?;
                 continue;
             };
@@ -230,6 +237,18 @@ impl<'a> JsonReader<'a> {
         let last_line = before.rsplit('\n').next().unwrap_or_default();
         let column = last_line.chars().count() + 1;
         format!("{line}:{column}")
+    }
+}
+
+fn unknown_field(descriptor: &MessageDescriptor, key: Token<'_>) -> String {
+    let known = Vec::from_iter(descriptor.fields().map(|field| field.name().to_owned()));
+    match known.is_empty() {
+        true => format!("unknown field {}; this request has no fields", shown(key)),
+        false => format!(
+            "unknown field {}; use one of {}",
+            shown(key),
+            known.join(", ")
+        ),
     }
 }
 

@@ -69,7 +69,7 @@ async function conflictsPanel(prefix, signal) {
  * @param {Conflict} conflict @param {Bytes} prefix @param {AbortSignal} signal
  */
 async function winnerPanel(conflict, prefix, signal) {
-  if (conflict.is_range) return [note("The compare was on a range that begins at this key.")];
+  if (conflict.is_range) return [note("The compare was on a range that begins at this key, and found no keys.")];
   if (conflict.is_truncated) return [note("The key is too long to be kept, so its changes cannot be shown.")];
   const key = atob(conflict.key);
   const won = conflict.mod_revision === "0" ? await deletionBefore(conflict, signal) : conflict.mod_revision;

@@ -1,0 +1,37 @@
+//! Reads the requests of a keep-alive stream, and injects their faults.
+//!
+//! This is not part of [`LeaseService`], because the faults themselves use that service.
+
+use std::sync::Arc;
+
+use futures_util::stream::{self, StreamExt as _};
+use tonic::Result;
+
+use super::LeaseService;
+use crate::api::rpc::access::Call;
+use crate::api::rpc::faults::Faults;
+use crate::api::rpc::grpc::Streaming;
+use crate::proto::etcdserverpb::LeaseKeepAliveRequest;
+
+const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
+pub(crate) struct KeepAliveService {
+    pub(crate) lease: Arc<LeaseService>,
+    pub(crate) faults: Faults,
+}
+
+impl KeepAliveService {
+    pub(crate) async fn lease_keep_alive(&self, call: Call<()>) -> Result<Streaming> {
+        let (lease, faults, caller) = (self.lease.clone(), self.faults.clone(), call.caller);
+        Ok(Streaming::new(|pipe| async move {
+            let ids = stream::try_unfold((), |()| async {
+                let Some(request) = pipe.receive::<LeaseKeepAliveRequest>().await? else {
+                    return Ok(None);
+                };
+                faults.before_request(PATH, &caller, &request).await?;
+                Ok(Some((request.id, ())))
+            });
+            lease.keep_alive(&caller, ids.boxed(), &pipe).await
+        }))
+    }
+}
