@@ -461,6 +461,37 @@ async fn in_a_terminal_the_command_gets_one_sigint_from_ctrl_c_and_from_kill() {
 }
 
 #[tokio::test]
+async fn a_signal_to_the_process_group_reaches_the_command_once() {
+    // A second signal would arrive while the command saves the snapshot.
+    let script = r#"trap 'echo signal >>log' TERM HUP
+        echo started >>log; until grep -q signal log; do sleep 0.05; done
+        "$STELE" snapshot save saved && exit 9"#;
+    for signal in [Signal::TERM, Signal::HUP] {
+        let sandbox = Sandbox::new();
+        let mut dev = sandbox.dev("--port 0 -- sh -c");
+        dev.arg(script).process_group(0).stdout(Stdio::null());
+        let mut dev = dev.spawn().unwrap();
+        sandbox.wait_for_text("log", "started").await;
+        kill_process_group(Pid::from_child(&dev), signal).unwrap();
+        assert_eq!(dev.wait().unwrap().code(), Some(9));
+        assert_eq!(sandbox.read("log"), "started\nsignal\n");
+        sandbox.assert_empty();
+    }
+}
+
+#[tokio::test]
+async fn a_stopped_job_ends_with_its_shell() {
+    let sandbox = Sandbox::new();
+    // The command stops its group, as Ctrl-Z does. The shell then exits.
+    let line = r#"set -m; "$STELE" dev --port 0 -- sh -c 'kill -TSTP 0; sleep 600'
+        echo stopped >log; kill -9 $$"#;
+    let mut terminal = sandbox.in_terminal(line);
+    sandbox.wait_for_text("log", "stopped").await;
+    terminal.wait().unwrap();
+    sandbox.wait_until_empty().await;
+}
+
+#[tokio::test]
 async fn sighup_to_all_its_processes_ends_it_unless_it_is_ignored() {
     for (launcher, code) in [("env", 129), ("nohup", 143)] {
         let sandbox = Sandbox::new();

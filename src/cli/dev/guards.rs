@@ -3,18 +3,17 @@
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
-use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use clap::Parser as _;
-use rustix::process::{Pid, Signal, getpid, kill_process, setpgid};
+use rustix::process::{kill_process, setsid};
 
 use super::children::{self, Children, exit_code, own_program};
 use super::options::{DevOptions, Job};
-use super::supervisor::{FORWARDED_INTERRUPT, SUPERVISOR_ARGUMENT, clean_up};
+use super::supervisor::{STAND_INS, SUPERVISOR_ARGUMENT, clean_up, stand_in};
 use crate::cli::client::runtime;
 use crate::cli::failure::{EXIT_ERROR, Failure};
-use crate::cli::parent::{Parent, ProcessIds};
+use crate::cli::parent::Parent;
 use crate::cli::signals::{Signals, Stop};
 
 /// The first argument of the guard's process.
@@ -31,47 +30,39 @@ pub(in crate::cli) fn run(options: &DevOptions, is_json: bool) -> Result<u8, Fai
     };
     let mut guard = own_program()?;
     guard.arg(GUARD_ARGUMENT);
-    runtime()?.block_on(watch_over(guard, &job, None, Signal::INT))
+    runtime()?.block_on(watch_over(guard, &job, None))
 }
 
 /// Runs the guard. `args` begins with [`GUARD_ARGUMENT`].
 pub(in crate::cli) fn guard(args: impl Iterator<Item = OsString>) -> ExitCode {
     let job = Job::parse_from(args);
-    // If the group is unknown, 0 gives the supervisor a new one.
-    let callers_group = ProcessIds::of(getpid()).map_or(0, |ids| ids.group);
     let run = || -> Result<u8, Failure> {
-        setpgid(None, None)?;
         let mut supervisor = own_program()?;
-        supervisor
-            .arg(SUPERVISOR_ARGUMENT)
-            .process_group(callers_group);
-        let parent = Some(job.parent());
-        runtime()?.block_on(watch_over(supervisor, &job, parent, FORWARDED_INTERRUPT))
+        supervisor.arg(SUPERVISOR_ARGUMENT);
+        runtime()?.block_on(watch_over(supervisor, &job, Some(job.parent())))
     };
     ExitCode::from(run().unwrap_or_else(|failure| {
-        // A terminal may stop a background group that prints. If the caller's group has ended or
-        // stderr is closed, there is nobody left to tell.
-        let _ = setpgid(None, Pid::from_raw(callers_group));
+        // If stderr is closed, there is nobody left to tell.
         let _ = writeln!(io::stderr(), "Error: {}", failure.text);
         failure.code
     }))
 }
 
-/// Runs `child` until it or `parent` exits. A SIGINT is passed on as `interrupt`.
-async fn watch_over(
-    mut child: Command,
-    job: &Job,
-    parent: Option<Parent>,
-    interrupt: Signal,
-) -> Result<u8, Failure> {
-    let mut signals = Signals::listen(&[Signal::INT, Signal::TERM, Signal::HUP], parent)?;
+/// Runs `child` until it or `parent` exits. Only the guard has a `parent`.
+async fn watch_over(mut child: Command, job: &Job, parent: Option<Parent>) -> Result<u8, Failure> {
+    let mut signals = Signals::listen(&STAND_INS.map(|(signal, _)| signal), parent)?;
     let mut children = Children::adopt()?;
     let child = children::start(child.args(job.args_for_child()))
         .map_err(|error| Failure::new(EXIT_ERROR, format!("cannot start a process: {error}")))?;
+    if parent.is_some() {
+        // The supervisor has inherited the caller's group. If the guard stayed in that session, the
+        // group would never be orphaned, and would stay stopped after Ctrl-Z when its shell ends.
+        setsid()?;
+    }
     let status = loop {
         tokio::select! {
             stop = signals.next() => match stop {
-                Stop::Signal(Signal::INT) => kill_process(child, interrupt)?,
+                Stop::Signal(signal) if parent.is_some() => kill_process(child, stand_in(signal))?,
                 Stop::Signal(signal) => kill_process(child, signal)?,
                 Stop::ParentExited => return clean_up(&children, &job.dir).map(|()| EXIT_ERROR),
             },

@@ -3,7 +3,7 @@
 //! ```text
 //!                                 process group
 //! stele dev                       the caller's
-//!   └─ stele guard-dev            its own, so that it survives a kill of the caller's group
+//!   └─ stele guard-dev            its own session, to survive a kill of the caller's group
 //!        └─ stele supervise-dev   the caller's, so that it can print and gets Ctrl-C
 //!             ├─ stele serve      its own, so that it still serves after Ctrl-C
 //!             └─ COMMAND          the caller's, so that it can use the terminal

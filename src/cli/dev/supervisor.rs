@@ -6,7 +6,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -26,15 +26,18 @@ use super::stderr::Stderr;
 use crate::cli::client::{put_all, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::parent::ProcessIds;
-use crate::cli::print;
 use crate::cli::signals::{Signals, Stop};
 
 /// The first argument of the supervisor's process.
 pub(in crate::cli) const SUPERVISOR_ARGUMENT: &str = "supervise-dev";
 
-/// Stands for a SIGINT that `stele dev` has received. A real SIGINT here was sent to the whole
-/// process group, as by Ctrl-C, and arrives before this one.
-pub(super) const FORWARDED_INTERRUPT: Signal = Signal::USR1;
+/// Each signal that stops `stele dev`, and the one that the guard passes on in its place. A real
+/// signal here was sent to the whole process group, as by Ctrl-C, and arrives before its stand-in.
+pub(super) const STAND_INS: [(Signal, Signal); 3] = [
+    (Signal::INT, Signal::USR1),
+    (Signal::TERM, Signal::USR2),
+    (Signal::HUP, Signal::ALARM),
+];
 
 /// A start takes about a second. This limit is for a machine that is busy with other tests.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -79,8 +82,8 @@ pub(super) fn clean_up(children: &Children, dir: &Path) -> Result<(), Failure> {
 
 async fn run(job: &Job, stderr: &Stderr) -> Result<u8, Failure> {
     let Job { dir, options, .. } = job;
-    let caught = [Signal::INT, FORWARDED_INTERRUPT, Signal::TERM, Signal::HUP];
-    let mut signals = Signals::listen(&caught, Some(job.parent()))?;
+    let caught = STAND_INS.map(<[Signal; 2]>::from);
+    let mut signals = Signals::listen(caught.as_flattened(), Some(job.parent()))?;
     let mut supervisor = Supervisor {
         job,
         chaos_seed: options.choose_seed(),
@@ -131,8 +134,9 @@ impl Supervisor<'_> {
         match (stop, command) {
             (Stop::ParentExited, _) => return Ok(EXIT_ERROR),
             (_, None) => return Ok(0),
-            // The command has got it too. Many programs skip their cleanup after a second Ctrl-C.
-            (Stop::Signal(Signal::INT), Some(command)) if group(command) == group(getpid()) => {}
+            // The command has got it too. Many programs skip their cleanup after a second one.
+            (Stop::Signal(signal), Some(command))
+                if signal == meaning(signal) && group(command) == group(getpid()) => {}
             (Stop::Signal(signal), Some(command)) => kill_process(command, meaning(signal))?,
         }
         let exited = timeout(COMMAND_STOP_LIMIT, self.wait_for(command)).await;
@@ -238,7 +242,7 @@ impl Supervisor<'_> {
         match has_command {
             true => self.stderr.tell_now(text).await,
             // stdout may be the same full pipe as stderr.
-            false => drop(std::thread::Builder::new().spawn(move || print(&text))?),
+            false => drop(std::thread::Builder::new().spawn(move || print_or_complain(&text))?),
         }
         Ok(())
     }
@@ -278,12 +282,23 @@ impl Supervisor<'_> {
     }
 }
 
+/// A test harness would wait for this output, so it must learn of a failure.
+fn print_or_complain(text: &str) {
+    if let Err(error) = io::stdout().write_all(text.as_bytes()) {
+        // If stderr fails too, there is nobody left to tell.
+        let _ = writeln!(io::stderr(), "cannot print the endpoints: {error}");
+    }
+}
+
 /// The signal that the user has sent.
 fn meaning(signal: Signal) -> Signal {
-    match signal {
-        FORWARDED_INTERRUPT => Signal::INT,
-        other => other,
-    }
+    let row = STAND_INS.iter().find(|(_, stand_in)| *stand_in == signal);
+    row.map_or(signal, |(real, _)| *real)
+}
+
+pub(super) fn stand_in(signal: Signal) -> Signal {
+    let row = STAND_INS.iter().find(|(real, _)| *real == signal);
+    row.map_or(signal, |(_, stand_in)| *stand_in)
 }
 
 /// After a signal, the exit code that a shell reports for a process that the signal has ended.
