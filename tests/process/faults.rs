@@ -19,6 +19,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_if_unchanged, put_request};
 use crate::support::wait::Wait;
+use crate::support::web::{Lines, Web};
 
 fn settings() -> Settings {
     let settings = Settings::new(Program::Stele).argument("--unsafe-no-fsync");
@@ -233,6 +234,28 @@ async fn a_cut_watch_can_resume_unless_the_history_is_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_consoles_watch_uses_up_no_rule() {
+    let server = Server::start(settings().argument("--stele-console=read")).await;
+    add(&server, "cut-watch");
+    let url = server.url();
+    let mut web = Web::connect(url.trim_start_matches("http://"))
+        .await
+        .unwrap();
+    let headers = [("stele-console".to_owned(), "1".to_owned())];
+    let body = r#"{"create_request":{"key":"YQ=="}}"#;
+    let response = web.send("POST", "/console/api/Watch.Watch", &headers, body);
+    let mut lines = Lines::new(response.await.unwrap().into_body());
+    let _created = lines.next().await.unwrap();
+    server.client().put("a", "").await;
+    let line = lines.next().await.unwrap().unwrap();
+    assert!(
+        String::from_utf8_lossy(&line).contains("events"),
+        "{line:?}"
+    );
+    assert!(stele(&url, "fault list").unwrap().contains("0 of 1"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_ends_at_once_or_when_it_gets_a_key() {
     let server = Server::start(settings()).await;
     let client = server.client();
@@ -380,6 +403,14 @@ async fn a_bad_rule_is_refused_with_its_cause() {
         (
             "lose-reply --method LeaseKeepAlive",
             "cannot lose one reply",
+        ),
+        (
+            "error --method Watch --error compacted",
+            "use the action compact",
+        ),
+        (
+            "error --method LeaseKeepAlive --error lease-not-found",
+            "use the action expire-lease",
         ),
         ("delay --duration 2h", "over an hour"),
         ("delay --duration 5", "such as 250ms"),

@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::json;
+use tonic::Status;
 
 use super::error::CallError;
 use super::{ClientOptions, Link};
@@ -69,9 +70,9 @@ impl FaultTool {
             FaultTool::Add(options) => options.add().map(|()| ok.to_owned()),
             FaultTool::List(client) => {
                 let list = async |link| {
-                    Ok(FaultsClient::new(link)
+                    FaultsClient::new(link)
                         .list_rules(ListRulesRequest {})
-                        .await?)
+                        .await
                 };
                 let mut text = match is_json {
                     true => String::new(),
@@ -87,9 +88,9 @@ impl FaultTool {
             }
             FaultTool::Clear(client) => {
                 let clear = async |link| {
-                    Ok(FaultsClient::new(link)
+                    FaultsClient::new(link)
                         .clear_rules(ClearRulesRequest {})
-                        .await?)
+                        .await
                 };
                 at_each(client, clear, |_| false).1.map(|()| ok.to_owned())
             }
@@ -122,7 +123,9 @@ impl RuleOptions {
 }
 
 pub(in crate::cli) fn mark(client: &ClientOptions, is_json: bool) -> Result<String, Failure> {
-    let mark = client.run(async |link| Ok(FaultsClient::new(link).mark(MarkRequest {}).await?))?;
+    let mark = call(client, async |link| {
+        FaultsClient::new(link).mark(MarkRequest {}).await
+    })?;
     let mark = mark.into_inner();
     let (revision, keys, leases) = (mark.revision, mark.keys, mark.leases);
     Ok(match is_json {
@@ -135,8 +138,9 @@ pub(in crate::cli) fn mark(client: &ClientOptions, is_json: bool) -> Result<Stri
 }
 
 pub(in crate::cli) fn reset(client: &ClientOptions, is_json: bool) -> Result<String, Failure> {
-    let reset =
-        client.run(async |link| Ok(FaultsClient::new(link).reset(ResetRequest {}).await?))?;
+    let reset = call(client, async |link| {
+        FaultsClient::new(link).reset(ResetRequest {}).await
+    })?;
     let reset = reset.into_inner();
     let (put, deleted) = (reset.keys_put, reset.keys_deleted);
     let (granted, revoked) = (reset.leases_granted, reset.leases_revoked);
@@ -156,18 +160,33 @@ pub(in crate::cli) fn reset(client: &ClientOptions, is_json: bool) -> Result<Str
     })
 }
 
+/// Runs `work`, and explains gRPC's error about an unknown service.
+fn call<T>(
+    client: &ClientOptions,
+    work: impl AsyncFn(Link) -> Result<T, Status>,
+) -> Result<T, Failure> {
+    let explain = |status: Status| match status.message().starts_with("unknown service") {
+        true => CallError::other(
+            "this server cannot inject faults; it is etcd or an older stele, so use another \
+             endpoint or upgrade it",
+        ),
+        false => status.into(),
+    };
+    client.run(async |link| work(link).await.map_err(explain))
+}
+
 /// Runs `work` at each endpoint in turn, also after a failure, because tests kill members. Returns
 /// the results, and an error that names the endpoints that have failed. A result that
 /// `is_enough` ends the calls with success.
 fn at_each<T>(
     mut client: ClientOptions,
-    work: impl AsyncFn(Link) -> Result<T, CallError>,
+    work: impl AsyncFn(Link) -> Result<T, Status>,
     is_enough: impl Fn(&T) -> bool,
 ) -> (Vec<(String, T)>, Result<(), Failure>) {
     let (mut results, mut failures) = (Vec::new(), Vec::new());
     for endpoint in std::mem::take(&mut client.endpoints) {
         client.endpoints = vec![endpoint.clone()];
-        match client.run(&work) {
+        match call(&client, &work) {
             Ok(result) if is_enough(&result) => return (vec![(endpoint, result)], Ok(())),
             Ok(result) => results.push((endpoint, result)),
             Err(failure) => failures.push(format!("{endpoint}: {}", failure.text)),

@@ -66,14 +66,19 @@ impl Faults {
         self.0.as_deref()
     }
 
-    /// Returns `None` if no fault can hit this call. The console and stele's own services get none.
+    /// The console gets no faults, so that it uses up no rule that is meant for a test.
+    pub(super) fn injector_for(&self, caller: &Caller) -> Option<&Injector> {
+        self.injector().filter(|_| !caller.is_console())
+    }
+
+    /// Returns `None` if no fault can hit this call. stele's own services get none.
     pub(super) fn trial(
         &self,
         path: &'static str,
         caller: &Caller,
         request: &dyn Any,
     ) -> Option<Box<Trial<'_>>> {
-        let injector = self.injector().filter(|_| !caller.is_console())?;
+        let injector = self.injector_for(caller)?;
         Trial::of(injector, path, request).map(Box::new)
     }
 

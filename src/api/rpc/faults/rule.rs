@@ -129,6 +129,20 @@ impl FaultRule {
                  watch at an event with cut-watch"
             ));
         }
+        let error = match rule.error.as_str() {
+            "" => ERRORS[0],
+            name => named(&ERRORS, "error", name)?,
+        };
+        for (stream, name, instead) in [
+            ("Watch", "compacted", "compact"),
+            ("LeaseKeepAlive", "lease-not-found", "expire-lease"),
+        ] {
+            if method.as_deref() == Some(stream) && error.0 == name {
+                return Err(format!(
+                    "etcd never ends a stream of {stream} with {name}; use the action {instead}"
+                ));
+            }
+        }
         if let Some(name) = &method
             && !rule.prefix.is_empty()
             && !METHODS_WITH_KEYS.contains(&name.as_str())
@@ -153,10 +167,7 @@ impl FaultRule {
             count: rule.count.unwrap_or(u64::from(!action.hits_calls())),
             probability: probability(&rule.probability)?,
             duration,
-            error: match rule.error.as_str() {
-                "" => ERRORS[0],
-                name => named(&ERRORS, "error", name)?,
-            },
+            error,
         })
     }
 

@@ -6,8 +6,10 @@ use tonic::{Result, Status};
 use super::kv::KvService;
 use super::lease::LeaseService;
 use crate::api::rpc::access::{Call, Caller};
+use crate::api::rpc::status::log_storage_error;
 use crate::api::undo::{Repair, Undo, UndoTarget, UndoTotals};
-use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, TxnRequest};
+use crate::proto::etcdserverpb::TxnRequest;
+use crate::state::lease::table;
 
 pub(crate) struct LocalUndo<'a> {
     pub(crate) kv: &'a KvService,
@@ -36,8 +38,8 @@ impl UndoTarget for LocalUndo<'_> {
         Ok(response.message.succeeded)
     }
 
+    /// Does not ask the leader. Short leases would expire during a round trip for each.
     async fn has_lease(&mut self, id: i64) -> Result<bool> {
-        let request = LeaseTimeToLiveRequest { id, keys: false };
-        Ok(self.lease.times.time_to_live(request).await?.ttl >= 0)
+        table::is_stored(&self.lease.engine, id).map_err(log_storage_error)
     }
 }

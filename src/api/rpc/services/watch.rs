@@ -60,7 +60,7 @@ impl WatchService {
                 biased;
                 never = receiving => never,
                 never = service.tick(&handle) => never,
-                ended = service.send_all(responses, &pipe) => ended,
+                ended = service.send_all(responses, &call.caller, &pipe) => ended,
             }
         }))
     }
@@ -71,11 +71,14 @@ impl WatchService {
             handle.room().await;
             match request_union {
                 Some(RequestUnion::CreateRequest(request)) => {
+                    let entry = auditor.and_then(|auditor| auditor.begin(PATH, caller, &request));
                     if let Err(fault) = self.faults.before_request(PATH, caller, &request).await {
+                        if let Some(entry) = entry {
+                            entry.finish(Err(&fault));
+                        }
                         pipe.fail(fault);
                         break;
                     }
-                    let entry = auditor.and_then(|auditor| auditor.begin(PATH, caller, &request));
                     let outcome = self.watches.create(handle, caller, request).await;
                     let outcome = outcome.inspect_err(|&refusal| handle.refuse(reason(refusal)));
                     if let Some(entry) = entry {
@@ -105,12 +108,12 @@ impl WatchService {
         }
     }
 
-    async fn send_all(&self, mut responses: Responses, pipe: &Pipe) -> Result<()> {
+    async fn send_all(&self, mut responses: Responses, caller: &Caller, pipe: &Pipe) -> Result<()> {
         let mut counts = [0; 3];
         loop {
             let response = responses.recv().await.map_err(end_status)?;
             if let (Some(injector), Body::Events { events, .. }) =
-                (self.faults.injector(), &response.body)
+                (self.faults.injector_for(caller), &response.body)
             {
                 Box::pin(injector.before_events(events)).await?;
             }
