@@ -418,6 +418,10 @@ metrics! {
         "stele_storage_value_bytes",
         "Bytes of the files that hold large values.",
     );
+    STELE_STORAGE_MOVED_VALUE_BYTES_TOTAL: IntCounter = metric(
+        "stele_storage_moved_value_bytes_total",
+        "Bytes of large values that were written again, to free files with much garbage.",
+    );
     STELE_STORAGE_MEMTABLE_BYTES: IntGauge = metric(
         "stele_storage_memtable_bytes",
         "Bytes allocated for RocksDB's memtables.",

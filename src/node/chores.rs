@@ -13,7 +13,7 @@ use crate::api::rpc::LocalPeerCalls;
 use crate::cluster::chores::{
     auto_compact, check_hash, checkpoint_leases, cluster_version, expire_leases, promote_learners,
 };
-use crate::cluster::space::{Disks, SpaceKeeper};
+use crate::cluster::space::{Disks, SpaceKeeper, collect_garbage};
 use crate::config::Config;
 
 /// The running chores and their supervisor.
@@ -76,6 +76,7 @@ impl Chores {
         };
         let limit = member.limit.clone();
         running.spawn(SpaceKeeper::of(limit, disks, config.compact_when_full).run());
+        running.spawn(collect_garbage(member.store.clone()));
         running.spawn(live_copy::watch(
             &member.data_dir,
             wal_dir,

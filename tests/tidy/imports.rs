@@ -152,6 +152,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::CommandError",
             "machine::Published",
             "machine::command",
+            "machine::prefetch",
             "machine::txn",
             "mvcc",
             "peers",
@@ -238,6 +239,7 @@ const NO_PROTO: &[&str] = &["bolt", "storage", "logging", "main"];
 /// External crates, each with the files and folders that may use it.
 const CRATES: &[(&str, &[&str])] = &[
     ("rocksdb", &["state/storage"]),
+    ("librocksdb_sys", &["state/storage"]),
     (
         "raft",
         &["cluster/consensus", "cluster/peers", "formats/wal"],

@@ -194,6 +194,7 @@ pub(super) fn log_storage_error(error: impl Into<StoreFailure>) -> Status {
 }
 
 /// Why an access to the store has failed.
+#[derive(Debug)]
 pub(super) enum StoreFailure {
     Refused(Status),
     Storage(StorageError),

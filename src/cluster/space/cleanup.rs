@@ -1,5 +1,5 @@
 //! The two ways to make room: compacting history, and rewriting the store's files. Without a
-//! rewrite, RocksDB frees space only as new writes arrive, and only on a disk with room to spare.
+//! rewrite, space is freed only slowly, and only on a disk with room to spare.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +16,7 @@ use crate::proto::etcdserverpb::CompactionRequest;
 use crate::state::machine::CommandError;
 use crate::state::machine::command::Origin;
 use crate::state::mvcc::Store;
-use crate::state::storage::RewriteScope;
+use crate::state::storage::{RewriteError, RewriteScope};
 
 /// The polling interval while a cleanup waits for a compaction or for running reads to finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -73,7 +73,8 @@ async fn compact(limit: &StoreLimit, revision: i64) -> Result<(), AnyError> {
 pub(super) async fn rewrite(limit: Arc<StoreLimit>) -> Option<i64> {
     let (store, free_bytes) = (&limit.store, || limit.free_bytes.load(Relaxed));
     let revision = store.compaction_finished_revision();
-    let Err(error) = try_rewrite(store).await else {
+    let rewrite = |store: &Store| store.rewrite_files(RewriteScope::Garbage);
+    let Err(error) = after_earlier_reads(store, rewrite).await else {
         let store_bytes = store.total_bytes();
         info!(revision, store_bytes, "cleaned up after a compaction");
         return Some(revision);
@@ -87,16 +88,19 @@ pub(super) async fn rewrite(limit: Arc<StoreLimit>) -> Option<i64> {
     None
 }
 
-async fn try_rewrite(store: &Store) -> Result<(), AnyError> {
-    // Wait for reads that began before the compacted rows were deleted. Their snapshots keep those
-    // rows on disk, so the rewrite would free nothing.
+/// Runs a rewrite when all reads that are running now have ended. Their snapshots keep deleted rows
+/// on disk, so an earlier rewrite would free nothing.
+pub(super) async fn after_earlier_reads<T: Send + 'static>(
+    store: &Store,
+    rewrite: impl FnOnce(&Store) -> Result<T, RewriteError> + Send + 'static,
+) -> Result<T, AnyError> {
     let has_earlier_readers = store.engine().generation().earlier_readers();
     while has_earlier_readers() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let (rewriting, (done, finished)) = (store.clone(), oneshot::channel());
+    let (store, (done, finished)) = (store.clone(), oneshot::channel());
     // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
     let thread = std::thread::Builder::new().name("stele-cleanup".into());
-    thread.spawn(move || done.send(rewriting.rewrite_files(RewriteScope::Garbage)))?;
+    thread.spawn(move || done.send(rewrite(&store)))?;
     Ok(finished.await??)
 }

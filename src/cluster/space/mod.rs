@@ -10,18 +10,21 @@
 //! | `limit` | admits writes; raises and clears this member's alarm |
 //! | `deletions` | admits large deletions; counts those that may cost history |
 //! | `cleanup` | compacts history and rewrites the store's files |
+//! | `garbage` | frees the space of deleted large values in the background |
 //! | `disk`, `forecast` | measure the disk; predict when it and the store are full |
 
 mod cleanup;
 mod deletions;
 mod disk;
 mod forecast;
+mod garbage;
 mod keeper;
 mod limit;
 mod rules;
 
 pub use deletions::{Deleter, Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};
+pub(crate) use garbage::collect_garbage;
 pub use keeper::SpaceKeeper;
 pub use limit::{NoSpace, StoreLimit};
 pub use rules::{CompactWhenFull, Fill};

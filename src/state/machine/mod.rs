@@ -17,6 +17,7 @@ mod imported;
 mod install;
 mod kv;
 pub mod members;
+pub(crate) mod prefetch;
 mod published;
 mod quotas;
 pub mod release;
@@ -112,6 +113,8 @@ fn is_etcd_format(header: Option<&Header>) -> bool {
 pub struct Machine {
     engine: Arc<Engine>,
     writer: mvcc::Writer,
+    /// Only for [`prefetch`]. Commands read through `writer`.
+    store: mvcc::Store,
     leases: LeaseTable,
     auth: AuthTable,
     alarms: Alarms,
@@ -140,6 +143,7 @@ impl Machine {
             published: Arc::default(),
             effects: Effects::default(),
             failed_compare: None,
+            store: store.clone(),
             engine,
             writer,
         };
@@ -159,6 +163,10 @@ impl Machine {
     #[doc(hidden)]
     pub fn applied(&self) -> (u64, u64) {
         self.last_applied().into()
+    }
+
+    pub(crate) fn store(&self) -> &mvcc::Store {
+        &self.store
     }
 
     /// Alarms, members and permissions, readable from any thread.

@@ -19,6 +19,7 @@ use super::rows::record::current_row;
 use super::shared::Shared;
 use super::whole_store::hash;
 use super::whole_store::scan::Changes;
+use super::writing::key_state::KeyState;
 use super::{EventsPage, EventsRequest, HashKv, KeyRange, RangeResult, ReadError, View, Writer};
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse};
@@ -251,6 +252,25 @@ impl Store {
             Err(ReadError::Storage(StorageError::Corrupt { .. })) => Ok(None),
             result => result.map(Some),
         }
+    }
+
+    /// Reads what the writer reads when it replaces `key`, only to fill the caches. It may fail if
+    /// the key changes meanwhile.
+    pub(crate) fn prefetch(&self, key: &[u8]) -> Result<(), StorageError> {
+        let committed = self.shared.load();
+        let stored = match committed.key_cache.get(key, committed.revision) {
+            Some((_, stored)) => Some(stored),
+            None => KeyState::load(&committed.generation, key)?
+                .stored()
+                .cloned(),
+        };
+        let values = Values::of(committed.generation.columns());
+        stored.map_or(Ok(()), |stored| values.whole(&stored).map(drop))
+    }
+
+    /// Whether a watcher has asked for previous values.
+    pub(crate) fn is_previous_wanted(&self) -> bool {
+        self.shared.is_previous_wanted()
     }
 
     /// Pins the current state for several reads.

@@ -117,6 +117,12 @@ impl Batch {
         self.buffer.len() + self.shared_bytes
     }
 
+    pub(super) fn deletes_values(&self) -> bool {
+        use OperationKind::{Delete, DeleteRange};
+        let mut operations = self.operations.iter();
+        operations.any(|it| it.column == Column::Values && matches!(it.kind, Delete | DeleteRange))
+    }
+
     fn push(&mut self, column: Column, kind: OperationKind, key: &[u8], parts: &[&[u8]]) {
         self.buffer.extend_from_slice(key);
         let value_start = self.buffer.len();

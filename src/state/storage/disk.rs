@@ -10,6 +10,9 @@ use std::{fs, io};
 /// would fail a log write or a flush and stop the member.
 pub(super) const SPARE_BYTES: u64 = if cfg!(test) { 1 } else { 512 << 20 };
 
+/// With this much free space, obsolete files may stay for a while, to be deleted slowly or reused.
+pub(crate) const ROOMY_BYTES: u64 = 2 << 30;
+
 /// A disk with less free space counts as full. The rest is for the raft log, for deletions, and for
 /// the writes that arrive before the member notices.
 pub(crate) const MIN_FREE_BYTES: u64 = 64 << 20;

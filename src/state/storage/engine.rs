@@ -34,6 +34,9 @@ pub struct Engine {
     /// A manual compaction holds this mutex while it runs. The flag inside is true once the
     /// engine is closed.
     compacting: Mutex<bool>,
+    /// Counts the batches that delete large values. It is locked while such a batch is written, so
+    /// that the collection of garbage cannot bring a deleted value back.
+    pub(super) value_deletions: Mutex<u64>,
     pub(super) sizes: Sizes,
     unflushed_bytes: AtomicU64,
     /// Disk space that running merges may still take, and that deletions have been promised.
@@ -79,6 +82,7 @@ impl Engine {
             write_options,
             failure: OnceLock::new(),
             compacting: Mutex::new(false),
+            value_deletions: Mutex::new(0),
             sizes: Sizes::new(),
             unflushed_bytes: AtomicU64::new(0),
             merging_bytes: AtomicU64::new(0),
@@ -111,7 +115,11 @@ impl Engine {
         if batch.is_empty() {
             return Ok(());
         }
-        self.check_not_failed()?;
+        let _deleting = batch.deletes_values().then(|| {
+            let mut deletions = self.value_deletions.lock();
+            *deletions += 1;
+            deletions
+        });
         self.write_to(&self.present(), &batch)?;
         let bytes = batch.byte_size() as u64;
         self.sizes.count_written(bytes);
@@ -119,7 +127,12 @@ impl Engine {
         Ok(())
     }
 
-    fn write_to(&self, generation: &Generation, batch: &Batch) -> Result<(), StorageError> {
+    pub(super) fn write_to(
+        &self,
+        generation: &Generation,
+        batch: &Batch,
+    ) -> Result<(), StorageError> {
+        self.check_not_failed()?;
         let rows = batch.to_rocksdb(|column| generation.handle(column));
         generation
             .db
@@ -202,9 +215,11 @@ impl Engine {
         self.memtable_bytes() + MARGIN_BYTES
     }
 
-    /// Pauses or resumes RocksDB's own compactions, so that they fit the free space.
+    /// Adapts RocksDB's own compactions, and its deletion of files, to the free space.
     pub(crate) fn fit_merges(&self) -> Result<(), RewriteError> {
-        let merging_bytes = self.generation().fit_merges(self.unpromised_bytes()?)?;
+        let (generation, free_bytes) = (self.generation(), self.unpromised_bytes()?);
+        generation.trash.pace(free_bytes);
+        let merging_bytes = generation.fit_merges(free_bytes)?;
         self.merging_bytes.store(merging_bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -239,7 +254,6 @@ impl Engine {
 
     /// Writes a batch to `next`, the state that is being installed, and flushes that state.
     pub(crate) fn write_next(&self, next: &NextState, batch: Batch) -> Result<(), StorageError> {
-        self.check_not_failed()?;
         self.write_to(&next.generation, &batch)?;
         next.generation
             .flush()
@@ -282,6 +296,20 @@ impl Engine {
     /// # Errors
     /// `NoRoom` if some files were skipped because their rewrite would have filled the disk.
     pub fn rewrite(&self, scope: RewriteScope, current_bytes: u64) -> Result<(), RewriteError> {
+        #[allow(
+            clippy::redundant_closure_for_method_calls,
+            reason = "the method has one lifetime"
+        )]
+        self.with_rewrite(scope, current_bytes, |rewrite| rewrite.run())
+    }
+
+    /// Flushes, and runs `work` as the only manual compaction. Does nothing in a closed engine.
+    pub(super) fn with_rewrite(
+        &self,
+        scope: RewriteScope,
+        current_bytes: u64,
+        work: impl FnOnce(&Rewrite<'_>) -> Result<(), RewriteError>,
+    ) -> Result<(), RewriteError> {
         let is_closed = self.compacting.lock();
         if *is_closed {
             return Ok(());
@@ -299,7 +327,7 @@ impl Engine {
             current_bytes,
             free_bytes: &|| self.unpromised_bytes(),
         };
-        let outcome = rewrite.run();
+        let outcome = work(&rewrite);
         self.sizes.forget();
         outcome
     }

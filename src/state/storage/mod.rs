@@ -9,12 +9,14 @@
 //! restores those batches, because an entry is not trimmed until its changes have been flushed.
 
 mod batch;
+mod cached;
 mod columns;
 mod copies;
 pub mod data_dir;
 mod disk;
 mod engine;
 mod error;
+mod garbage;
 mod generation;
 pub mod keys;
 mod loading;
@@ -29,13 +31,15 @@ mod tests;
 mod work;
 
 pub use batch::{Batch, MetaRows};
+pub(crate) use cached::if_cached;
 pub use columns::Column;
 pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
-pub(crate) use disk::{MIN_FREE_BYTES, free_bytes, used_bytes};
+pub(crate) use disk::{MIN_FREE_BYTES, ROOMY_BYTES, free_bytes, used_bytes};
 pub use engine::Engine;
 pub(crate) use engine::NextState;
 pub use error::{OpenError, StorageError};
+pub(crate) use garbage::Collection;
 pub(crate) use generation::Generation;
 pub(crate) use loading::bulk::Bulk;
 pub(crate) use loading::sorter::{RowHead, Sorted, Sorter};

@@ -4,21 +4,18 @@ use std::thread;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, InfoLogger, LogLevel,
-    Options, WriteBufferManager,
+    LruCacheOptions, Options, WriteBufferManager,
 };
 use rustix::process::{Resource, getrlimit};
 
 use super::Column;
-
-/// The fraction of the blob files, oldest first, that RocksDB's compactions garbage-collect.
-pub(super) const BLOB_GC_AGE_CUTOFF: f64 = 0.25;
 
 /// The columns whose new rows sort after all existing rows. Their files reach the last level
 /// without being rewritten.
 pub(super) const APPENDED: [Column; 2] = [Column::Log, Column::Values];
 
 /// The engine's resources. The engine uses `block_cache_bytes` of memory, another 50% of that for
-/// the key cache, and some tens of MB for table readers and compaction buffers.
+/// the key cache, 40% for large values, and some tens of MB for table readers and compactions.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The budget for blocks, indexes, filters and memtables.
@@ -71,6 +68,8 @@ pub(super) struct Memory {
     /// network listeners keep that many descriptors free for the store.
     pub(super) descriptors: u64,
     cache: Cache,
+    /// Large values have their own cache, or reading them would soon evict all blocks.
+    value_cache: Cache,
     write_buffers: WriteBufferManager,
 }
 
@@ -88,9 +87,18 @@ impl Memory {
             settings: settings.clone(),
             descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4,
             cache,
+            value_cache: value_cache(settings.block_cache_bytes / 5 * 2),
             write_buffers,
         }
     }
+}
+
+fn value_cache(bytes: usize) -> Cache {
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(bytes);
+    // A value must fit into a shard. RocksDB's default would make shards of half a megabyte.
+    options.set_num_shard_bits(2);
+    Cache::new_lru_cache_opts(&options)
 }
 
 /// Options of the database as a whole.
@@ -174,6 +182,7 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // fit in a cache shard, and would be read again for every key.
             table.set_partition_filters(true);
             table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+            keep_upper_levels_small(&mut options, 16 << 20);
             // Level 0 is not compressed, because it is rewritten within seconds.
             options.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
             // A put of a new key looks it up in `Current` and `Deleted`, and finds nothing. A Bloom
@@ -191,17 +200,14 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
         }
         Column::Values => {
             table.set_block_size(8 << 10);
-            keep_in_blob_files(&mut options);
+            keep_in_blob_files(&mut options, &memory.value_cache);
             // Compact files with many tombstones, to free the space of deleted values.
             options.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
         }
         Column::Meta => {
             table.set_block_size(4 << 10);
-            // Each flushed file spans the column's whole key range, so merging it rewrites the
-            // whole next level. Keep the upper levels small, so that the large rows of the history
-            // index (`mvcc::history_sizes`) move below them and are not rewritten every time.
-            options.set_max_bytes_for_level_base(8 << 20);
-            options.set_target_file_size_base(4 << 20);
+            // The large rows of the history index (`mvcc::history_sizes`) move below these levels.
+            keep_upper_levels_small(&mut options, 8 << 20);
         }
     }
     if APPENDED.contains(&column) {
@@ -228,16 +234,25 @@ pub(super) fn rewrites_after_reads(is_on: bool) -> (&'static str, &'static str) 
 }
 
 /// A flush writes each value to a blob file, and compactions move only a 30-byte reference.
-/// A deleted value takes space until its file is garbage-collected.
-fn keep_in_blob_files(options: &mut Options) {
+/// A deleted value takes space until its file is [collected](super::garbage).
+fn keep_in_blob_files(options: &mut Options, cache: &Cache) {
     options.set_enable_blob_files(true);
     options.set_min_blob_size(0);
-    options.set_blob_file_size(32 << 20);
+    // A file is the unit of collection and of deletion, and both delay the log's syncs.
+    options.set_blob_file_size(8 << 20);
     options.set_blob_compression_type(DBCompressionType::Lz4);
+    options.set_blob_cache(cache);
+    // RocksDB collects the oldest files, which mostly hold the values that never change. Only a
+    // rewrite raises the cutoff.
     options.set_enable_blob_gc(true);
-    options.set_blob_gc_age_cutoff(BLOB_GC_AGE_CUTOFF);
-    // Collect garbage even in ranges without new writes.
-    options.set_blob_gc_force_threshold(0.5);
+    options.set_blob_gc_age_cutoff(0.0);
+}
+
+/// Each flushed file spans the column's whole key range, so merging it rewrites the whole next
+/// level. RocksDB lets that level grow to 256 MB, although a flush may add only a few.
+fn keep_upper_levels_small(options: &mut Options, level_bytes: u64) {
+    options.set_max_bytes_for_level_base(level_bytes);
+    options.set_target_file_size_base(level_bytes / 2);
 }
 
 fn table_options(cache: &Cache) -> BlockBasedOptions {

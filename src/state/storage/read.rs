@@ -5,8 +5,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions};
+use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions, ReadTier};
 
+use super::cached::{is_cache_only, read_error};
 use super::engine::Engine;
 use super::generation::{Generation, LogPin};
 use super::{Column, Sorter, StorageError, keys};
@@ -49,18 +50,6 @@ impl Bounds {
             ..self
         }
     }
-
-    fn into_options(self) -> ReadOptions {
-        let mut options = ReadOptions::default();
-        if let Some(end) = self.end {
-            options.set_iterate_upper_bound(end);
-        }
-        if self.is_bulk {
-            options.fill_cache(false);
-            options.set_readahead_size(1 << 20);
-        }
-        options
-    }
 }
 
 /// Key and value.
@@ -86,7 +75,7 @@ impl Rows<'_> {
     /// until it moves.
     pub(crate) fn row(&self) -> Result<Option<Row<'_>>, StorageError> {
         match self.iterator.item() {
-            None => Ok(self.iterator.status().map(|()| None)?),
+            None => self.iterator.status().map(|()| None).map_err(read_error),
             row => Ok(row),
         }
     }
@@ -101,7 +90,6 @@ pub(crate) struct Snapshot {
     // Must be declared before `generation`: fields are dropped in order, and releasing the snapshot
     // needs the database.
     snapshot: rocksdb::Snapshot<'static>,
-    options: ReadOptions,
     generation: Arc<Generation>,
     _pin: Option<LogPin>,
 }
@@ -118,11 +106,8 @@ impl Snapshot {
         let snapshot = unsafe {
             std::mem::transmute::<rocksdb::Snapshot<'_>, rocksdb::Snapshot<'static>>(snapshot)
         };
-        let mut options = ReadOptions::default();
-        options.set_snapshot(&snapshot);
         Snapshot {
             snapshot,
-            options,
             generation: Arc::clone(generation),
             _pin: pin,
         }
@@ -149,6 +134,7 @@ impl Snapshot {
         Columns {
             generation: &self.generation,
             snapshot: Some(self),
+            is_bulk: false,
         }
     }
 }
@@ -158,14 +144,22 @@ impl Snapshot {
 pub(crate) struct Columns<'a> {
     generation: &'a Generation,
     snapshot: Option<&'a Snapshot>,
+    is_bulk: bool,
 }
 
 impl<'a> Columns<'a> {
+    /// For rows that are read only once: they evict nothing from the caches.
+    pub(crate) fn bulk(self) -> Columns<'a> {
+        Columns {
+            is_bulk: true,
+            ..self
+        }
+    }
+
     pub(crate) fn get(self, column: Column, key: &[u8]) -> Result<Option<Value<'a>>, StorageError> {
         let (db, handle) = (&self.generation.db, self.generation.handle(column));
-        Ok(db
-            .get_pinned_cf_opt(handle, key, self.options())?
-            .map(Value))
+        let found = db.get_pinned_cf_opt(handle, key, &self.options());
+        Ok(found.map_err(read_error)?.map(Value))
     }
 
     /// Looks up several keys, which must be in ascending order. This is cheaper than separate
@@ -175,31 +169,47 @@ impl<'a> Columns<'a> {
         column: Column,
         keys: &[impl AsRef<[u8]>],
     ) -> Result<Vec<Option<Value<'a>>>, StorageError> {
+        if is_cache_only() {
+            // RocksDB's batched look-up reads from files even if it is told not to.
+            return keys
+                .iter()
+                .map(|key| self.get(column, key.as_ref()))
+                .collect();
+        }
         let (db, handle) = (&self.generation.db, self.generation.handle(column));
-        let found = db.batched_multi_get_cf_opt(handle, keys, true, self.options());
+        let found = db.batched_multi_get_cf_opt(handle, keys, true, &self.options());
         let found = found.into_iter().map(|value| Ok(value?.map(Value)));
         found.collect()
     }
 
     pub(crate) fn rows(self, column: Column, bounds: Bounds) -> Rows<'a> {
         let (db, handle) = (&self.generation.db, self.generation.handle(column));
-        let mut options = bounds.into_options();
-        if let Some(snapshot) = self.snapshot {
-            options.set_snapshot(&snapshot.snapshot);
-            if column == Column::Current {
-                self.generation.is_listed.store(true, Ordering::Relaxed);
-            }
+        let mut options = self.options();
+        if let Some(end) = bounds.end {
+            options.set_iterate_upper_bound(end);
+        }
+        if bounds.is_bulk {
+            options.fill_cache(false);
+            options.set_readahead_size(1 << 20);
+        }
+        if self.snapshot.is_some() && column == Column::Current {
+            self.generation.is_listed.store(true, Ordering::Relaxed);
         }
         Rows {
             iterator: db.raw_iterator_cf_opt(handle, options),
         }
     }
 
-    fn options(self) -> &'a ReadOptions {
-        match self.snapshot {
-            Some(snapshot) => &snapshot.options,
-            None => &self.generation.read_options,
+    fn options(self) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        if let Some(snapshot) = self.snapshot {
+            options.set_snapshot(&snapshot.snapshot);
         }
+        options.fill_cache(!self.is_bulk);
+        if is_cache_only() {
+            options.set_read_tier(ReadTier::BlockCache);
+        }
+        options
     }
 }
 
@@ -275,6 +285,7 @@ impl Generation {
         Columns {
             generation: self,
             snapshot: None,
+            is_bulk: false,
         }
     }
 }

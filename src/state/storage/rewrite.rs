@@ -6,13 +6,13 @@
 //! slice, because a running read can keep old files there. A slice that does not fit is skipped and
 //! reported.
 
-use std::{fs, io};
+use std::io;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 use thiserror::Error;
 
 use super::disk::{SPARE_BYTES, working_room};
-use super::{Column, Generation, StorageError, keys, options};
+use super::{Column, Generation, StorageError, keys};
 
 /// A slice normally takes this fraction of the room, which leaves the rest to concurrent writes.
 const SLICES_PER_ROOM: u64 = 4;
@@ -108,16 +108,28 @@ impl Rewrite<'_> {
             (Column::Log, RewriteScope::Garbage) => self.generation.last_dead_log_key(),
             _ => tables.into_iter().map(|table| table.last).max(),
         };
-        let (mut from, mut outcome) = (Vec::new(), Ok(()));
-        while let Some(end) = end.as_ref().filter(|end| **end >= from) {
+        end.map_or(Ok(()), |end| self.tables_in(column, Vec::new(), &end))
+    }
+
+    /// Rewrites the files that overlap the keys `from..=end`.
+    pub(super) fn tables_in(
+        &self,
+        column: Column,
+        mut from: Vec<u8>,
+        end: &[u8],
+    ) -> Result<(), RewriteError> {
+        let mut outcome = Ok(());
+        while *from <= *end {
             let (tables, room_bytes) = (self.list(column)?, self.room()?);
             let live_bytes = match column {
                 Column::Current => self.current_bytes,
                 _ => u64::MAX,
             };
             let size = |to: &[u8]| output_bytes(&tables, &from, to, live_bytes);
-            let ends = tables.iter().map(|table| &table.last);
-            let mut ends: Vec<_> = ends.filter(|last| (&from..end).contains(last)).collect();
+            let ends = tables.iter().map(|table| &table.last[..]);
+            let mut ends: Vec<_> = ends
+                .filter(|last| (&from[..]..end).contains(last))
+                .collect();
             ends.sort_unstable();
             ends.push(end);
             let fitting = ends.partition_point(|to| size(to) <= room_bytes / SLICES_PER_ROOM);
@@ -134,14 +146,9 @@ impl Rewrite<'_> {
     /// First drops the references to dead values, which deletes the blob files without a live one.
     /// Then moves the live values of the other files to new ones, oldest file first.
     fn values(&self) -> Result<(), RewriteError> {
-        let rewrite = || {
-            self.generation.set_blob_gc_age_cutoff(0.0)?;
-            self.tables(Column::Values)?;
-            self.blob_files()
-        };
-        let outcome = rewrite();
-        self.generation
-            .set_blob_gc_age_cutoff(options::BLOB_GC_AGE_CUTOFF)?;
+        self.tables(Column::Values)?;
+        let outcome = self.blob_files();
+        self.generation.set_blob_gc_age_cutoff(0.0)?;
         outcome
     }
 
@@ -159,8 +166,8 @@ impl Rewrite<'_> {
             let room_bytes = self.room()?;
             let live_bytes = blobs.bytes.saturating_sub(blobs.garbage_bytes);
             let (mut files, mut bytes) = (0, 0);
-            for size in self.blob_file_sizes()?.into_iter().take(left as usize) {
-                let more = live_bytes.min(bytes + size);
+            for file in self.generation.blob_files()?.iter().take(left as usize) {
+                let more = live_bytes.min(bytes + file.bytes);
                 if files > 0 && more > room_bytes / SLICES_PER_ROOM {
                     break;
                 }
@@ -175,26 +182,6 @@ impl Rewrite<'_> {
             left = left.saturating_sub(files.max(1));
         }
         Ok(())
-    }
-
-    /// The sizes of the blob files, oldest first. RocksDB's C interface does not list them.
-    fn blob_file_sizes(&self) -> io::Result<Vec<u64>> {
-        let mut files = Vec::new();
-        for entry in fs::read_dir(self.generation.db.path())? {
-            let entry = entry?;
-            let name = entry.file_name();
-            let number = name.to_str().and_then(|name| name.strip_suffix(".blob"));
-            let Some(Ok(number)) = number.map(str::parse::<u64>) else {
-                continue;
-            };
-            match entry.metadata() {
-                // RocksDB has deleted the file since the directory was listed.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                file => files.push((number, file?.len())),
-            }
-        }
-        files.sort_unstable();
-        Ok(files.into_iter().map(|(_, bytes)| bytes).collect())
     }
 
     /// Compacts the files that overlap a range, or all files.

@@ -208,6 +208,11 @@ impl Sizes {
 
     pub(super) fn count_written(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.count_moved(bytes);
+    }
+
+    /// Counts a second copy of stored data, which takes space but is no growth.
+    pub(super) fn count_moved(&self, bytes: u64) {
         self.total.fetch_add(bytes, Ordering::Relaxed);
         self.buffered_bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -15,7 +15,7 @@ use super::blocking::spawn_on;
 use super::fields::{field_bytes, put_field_head};
 use crate::api::rpc::grpc::Pipe;
 use crate::api::rpc::status::log_storage_error;
-use crate::state::mvcc::Unread;
+use crate::state::mvcc::{ReadError, Unread};
 
 /// Large values are read in blocks of this size, which take a few milliseconds each.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -63,8 +63,8 @@ impl Deferred {
     }
 
     /// Reads the next list into memory, on the caller's thread.
-    pub(super) fn read_next(&mut self) -> Result<Vec<Bytes>> {
-        self.next().read_all().map_err(log_storage_error)
+    pub(super) fn read_next(&mut self) -> Result<Vec<Bytes>, ReadError> {
+        self.next().read_all()
     }
 
     /// Like [`Deferred::read_next`], but in the pool for long reads.

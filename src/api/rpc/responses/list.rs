@@ -18,12 +18,13 @@ use super::deferred::Deferred;
 use super::fields::{field_bytes, put_field_head};
 use super::reservation::{LARGE_BYTES, Reservation};
 use crate::api::rpc::grpc::{self, CallReply, IntoReply, Pipe, Streaming};
+use crate::api::rpc::status::log_storage_error;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::proto::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
     RangeStreamResponse, ResponseOp, TxnResponse, WatchResponse,
 };
-use crate::state::mvcc::Unread;
+use crate::state::mvcc::{ReadError, Unread};
 
 /// Records are copied into slices of this size, to avoid small frames. If a large record overflows
 /// its slice, the remainder is sent without copying.
@@ -61,7 +62,7 @@ impl<M: Message> ListResponse<M> {
     ) -> Result<ListResponse<M>> {
         let mut deferred = Deferred::new([unread], long_reads);
         if !deferred.is_large(LARGE_BYTES) {
-            *list(&mut message) = deferred.read_next()?;
+            *list(&mut message) = deferred.read_next().map_err(log_storage_error)?;
             return Ok(ListResponse::new(message));
         }
         let mut response = ListResponse::new(message);
@@ -78,7 +79,7 @@ impl ListResponse<TxnResponse> {
         mut message: TxnResponse,
         mut lists: Deferred,
         min_deferred_bytes: usize,
-    ) -> Result<Self> {
+    ) -> Result<Self, ReadError> {
         if !lists.is_large(min_deferred_bytes.max(LARGE_BYTES)) {
             for op in &mut message.responses {
                 if let Some(OpResponse::ResponseRange(range)) = &mut op.response {

@@ -7,9 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 
-use tonic::Result;
-
-use crate::api::rpc::status::log_storage_error;
+use crate::api::rpc::status::StoreFailure;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::machine::txn;
@@ -44,9 +42,9 @@ pub(super) fn read_txn(
     store: &Store,
     request: &TxnRequest,
     is_too_much: impl Fn(Usage) -> bool,
-) -> Result<Result<UnreadTxn, Usage>> {
+) -> Result<Result<UnreadTxn, Usage>, StoreFailure> {
     let view = MeteredView {
-        view: store.view().map_err(log_storage_error)?,
+        view: store.view()?,
         is_too_much,
         usage: Cell::default(),
         stopped_at: Cell::default(),
@@ -56,7 +54,7 @@ pub(super) fn read_txn(
     Ok(match view.stopped_at.get() {
         // The outcome is wrong, because the view returned no keys once it reached its limit.
         Some(usage) => Err(usage),
-        None => Ok((outcome.map_err(log_storage_error)?, view.lists.take())),
+        None => Ok((outcome?, view.lists.take())),
     })
 }
 

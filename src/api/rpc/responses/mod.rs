@@ -20,5 +20,5 @@ pub(super) use fields::field_bytes;
 pub(super) use list::{ListResponse, visit_records};
 pub(super) use memory::{HoldError, MemoryBudget};
 pub(super) use metered::stop_if;
-pub(super) use reader::KvReader;
+pub(super) use reader::{KvReader, MAX_DISK_READS};
 pub(super) use reservation::Reservation;

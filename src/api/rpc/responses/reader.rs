@@ -2,7 +2,7 @@
 //!
 //! | attempt | thread | gives up at |
 //! |---|---|---|
-//! | 1, if the request names few keys | the serving thread | [`IN_PLACE`] |
+//! | 1, if the request names few keys | the serving thread; the blocking pool if it needs the disk | [`IN_PLACE`] |
 //! | 2 | the blocking pool | [`IN_POOL`] |
 //! | 3, once its memory is reserved | the low-priority pool for long reads | the largest message |
 //!
@@ -12,20 +12,26 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::Result;
 
-use super::blocking::{run_blocking, spawn_on};
+use super::blocking::{in_turn, run_blocking, spawn_on};
 use super::deferred::Deferred;
 use super::list::ListResponse;
 use super::memory::MemoryBudget;
 use super::metered::{UnreadTxn, Usage, read_txn, stop_if};
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::status::{self, log_storage_error};
+use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::api::rpc::timing::{Timer, read_clock};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 use crate::state::mvcc::{RangeProgress, RangeResult, ReadError, Store};
+use crate::state::storage::if_cached;
+
+/// This many short reads may wait for the disk at once. That keeps a fast disk busy, and leaves
+/// most of the blocking pool's threads to other work.
+pub(crate) const MAX_DISK_READS: usize = 64;
 
 /// Reading this many cached keys takes at most a millisecond.
 const SHORT_RANGE_KEYS: i64 = 1000;
@@ -65,13 +71,18 @@ pub(crate) struct KvReader {
     pub(crate) max_response_bytes: usize,
     /// The pool for long reads. It has few threads, so its jobs must block on nothing but the disk.
     pub(crate) long_reads: Handle,
+    /// Has [`MAX_DISK_READS`] permits.
+    pub(crate) disk_reads: Arc<Semaphore>,
 }
 
 impl KvReader {
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<ListResponse<RangeResponse>> {
         let timer = Timer::range();
         let attempt = match is_short(&request, || self.store.revision()) {
-            true => self.try_range(&request, IN_PLACE)?,
+            true => {
+                let read = |reader: &Self, request: &_| reader.try_range(request, IN_PLACE);
+                self.short_read(&request, read).await?
+            }
             false => Err(0),
         };
         let response = match attempt {
@@ -86,10 +97,10 @@ impl KvReader {
 
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
         let attempt = if is_short_txn(&request) {
-            self.try_txn(&request)?
+            self.short_read(&request, Self::try_txn).await?
         } else {
             let (reader, request) = (self.clone(), request.clone());
-            run_blocking(move || reader.try_txn(&request)).await?
+            run_blocking(move || reader.try_txn(&request).map_err(log_storage_error)).await?
         };
         read_clock();
         let expected_bytes = match attempt {
@@ -104,11 +115,34 @@ impl KvReader {
         Box::pin(self.long_txn(request, expected_bytes)).await
     }
 
+    /// Runs a read of a few rows on the serving thread. If it needs the disk, it starts over in the
+    /// blocking pool, so that the thread's other connections do not wait.
+    pub(in crate::api::rpc) async fn short_read<R, T>(
+        &self,
+        request: &R,
+        read: fn(&KvReader, &R) -> Result<T, StoreFailure>,
+    ) -> Result<T>
+    where
+        R: Clone + Send + 'static,
+        T: Send + 'static,
+    {
+        if let Some(outcome) = if_cached(|| read(self, request)) {
+            return outcome.map_err(log_storage_error);
+        }
+        let from_disk = || {
+            let (reader, request) = (self.clone(), request.clone());
+            let read = move || read(&reader, &request).map_err(log_storage_error);
+            // Boxed, to keep the futures of cached reads small.
+            Box::pin(in_turn(&self.disk_reads, read))
+        };
+        from_disk().await
+    }
+
     fn try_range(
         &self,
         request: &RangeRequest,
         limits: ReadLimits,
-    ) -> Result<Attempt<RangeResponse>> {
+    ) -> Result<Attempt<RangeResponse>, StoreFailure> {
         let (mut expected, mut memory) = (None, None);
         let result = self.store.range_while(request, &mut |so_far| {
             if so_far.bytes < limits.free_bytes {
@@ -120,12 +154,11 @@ impl KvReader {
                 memory = self.memory.try_reserve(limits.bytes);
             }
             stop_if(memory.is_none() || so_far.bytes >= limits.bytes)
-        });
-        let result = result.map_err(log_storage_error)?;
+        })?;
         if result.is_cut
             && let Some(bytes) = expected
         {
-            return Ok(Err(bytes.map_err(log_storage_error)?));
+            return Ok(Err(bytes?));
         }
         let mut response = ListResponse::new(self.respond(result));
         response.memory = memory.unwrap_or_default();
@@ -139,7 +172,12 @@ impl KvReader {
     ) -> Result<ListResponse<RangeResponse>> {
         if expected_bytes <= IN_POOL.bytes {
             let (reader, request) = (self.clone(), request.clone());
-            match run_blocking(move || reader.try_range(&request, IN_POOL)).await? {
+            let read = move || {
+                reader
+                    .try_range(&request, IN_POOL)
+                    .map_err(log_storage_error)
+            };
+            match run_blocking(read).await? {
                 Ok(response) => return Ok(response),
                 Err(bytes) => expected_bytes = bytes,
             }
@@ -178,7 +216,7 @@ impl KvReader {
     }
 
     /// Returns `None` if the attempt reached its limit before the response size was known.
-    fn try_txn(&self, request: &TxnRequest) -> Result<Option<Attempt<TxnResponse>>> {
+    fn try_txn(&self, request: &TxnRequest) -> Result<Option<Attempt<TxnResponse>>, StoreFailure> {
         let is_too_much = |usage: Usage| usage.work_bytes > IN_PLACE.bytes;
         let Ok(reply) = read_txn(&self.store, request, is_too_much)? else {
             return Ok(None);
@@ -197,8 +235,8 @@ impl KvReader {
             let max_bytes = reader.max_response_bytes.min(MAX_MESSAGE_BYTES);
             let is_too_much =
                 |usage: Usage| usage.held_bytes > max_bytes || given_up.is_cancelled();
-            match read_txn(&reader.store, &request, is_too_much)? {
-                Ok(reply) => reader.respond_txn(reply),
+            match read_txn(&reader.store, &request, is_too_much).map_err(log_storage_error)? {
+                Ok(reply) => reader.respond_txn(reply).map_err(log_storage_error),
                 Err(usage) => Err(reader.refusal(usage.held_bytes, MAX_MESSAGE_BYTES)),
             }
         };
@@ -230,7 +268,10 @@ impl KvReader {
 
     /// Blocks while it reads up to [`IN_POOL`] bytes. A longer response reads its large values
     /// while it is sent.
-    fn respond_txn(&self, (mut reply, lists): UnreadTxn) -> Result<ListResponse<TxnResponse>> {
+    fn respond_txn(
+        &self,
+        (mut reply, lists): UnreadTxn,
+    ) -> Result<ListResponse<TxnResponse>, ReadError> {
         self.header.fill(&mut reply.header);
         let lists = Deferred::new(lists, self.long_reads.clone());
         ListResponse::of_ranges(reply, lists, IN_POOL.bytes)
@@ -317,6 +358,8 @@ fn expected_bytes(
 mod tests {
     use std::time::Duration;
 
+    use futures_util::FutureExt as _;
+
     use super::*;
     use crate::api::rpc::responses::list::Split as _;
     use crate::api::rpc::tests::{Fixture, filled_range, filled_store};
@@ -366,6 +409,31 @@ mod tests {
             assert!(response.bytes > 2000 * limit as usize);
             assert_eq!(response.message.records(), held);
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_short_read_leaves_the_serving_thread_only_for_the_disk() {
+        let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(10, 2000));
+        let reader = KvReader {
+            store,
+            disk_reads: Arc::new(Semaphore::new(0)),
+            ..fixture.services.api.kv.reader.clone()
+        };
+        reader.store.engine().flush().unwrap();
+        let request = Some(Request::RequestRange(filled_range(5)));
+        let txn = TxnRequest {
+            success: vec![RequestOp { request }],
+            ..TxnRequest::default()
+        };
+        let mut range = Box::pin(reader.range(filled_range(10)));
+        assert!(range.as_mut().now_or_never().is_none());
+        assert!(reader.txn(txn.clone()).now_or_never().is_none());
+
+        reader.disk_reads.add_permits(1);
+        assert_eq!(range.await.unwrap().message.kvs.len(), 10);
+        assert_eq!(reader.disk_reads.forget_permits(1), 1);
+        let cached = reader.txn(txn).now_or_never().unwrap();
+        assert_eq!(cached.unwrap().message.records(), 5);
     }
 
     #[test]

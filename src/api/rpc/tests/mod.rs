@@ -1,6 +1,7 @@
 //! Tests the services in process. Only one member runs, even in the tests of learners, leader loss
 //! and membership changes.
 
+mod cold;
 mod interrupted;
 mod large_calls;
 mod leases;

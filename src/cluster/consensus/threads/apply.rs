@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::apply_times::ApplyTimes;
+use super::prefetch::prefetch;
 use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::queues::channel::Sender;
 use crate::cluster::consensus::queues::inbox::DriveEvent;
@@ -50,6 +51,10 @@ const BYTES_PER_FLUSH: usize = 32 << 20;
 /// Under load, one step of background work runs after this many batches. This lets a compaction
 /// finish even if the queue is never empty.
 const BATCHES_PER_BACKGROUND_STEP: u32 = 4;
+
+/// The old values of this many batches are read together. That is enough to keep a disk busy, even
+/// if each batch has only one entry.
+const PREFETCHED_BATCHES: usize = 64;
 
 pub(super) type ApplyBatch = ApplyWork<Waiter, Reader>;
 
@@ -161,16 +166,18 @@ impl Applier {
         self.permits = None;
     }
 
-    /// Applies batches until enough changes are staged, and then commits them in one write.
+    /// Applies batches until none is left. Their changes share as few writes as possible.
     pub(super) fn apply_group(
         &mut self,
         batches: impl IntoIterator<Item = ApplyBatch>,
     ) -> Result<(), ApplyFailure> {
-        for batch in batches {
-            self.apply_batch(batch)?;
-            if self.machine.staged_bytes() >= MAX_STAGED_BYTES {
-                break;
-            }
+        let mut batches = batches.into_iter();
+        while let next = Vec::from_iter(batches.by_ref().take(PREFETCHED_BATCHES))
+            && !next.is_empty()
+        {
+            prefetch(&self.machine, &self.decoder, &next);
+            next.into_iter()
+                .try_for_each(|batch| self.apply_batch(batch))?;
         }
         self.commit()?;
         self.batches_since_step += 1;

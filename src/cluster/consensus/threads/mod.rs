@@ -18,6 +18,7 @@ mod apply_times;
 pub(super) mod assembly;
 mod drive;
 mod log_writer;
+mod prefetch;
 mod trim;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

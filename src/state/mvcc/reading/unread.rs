@@ -52,10 +52,10 @@ impl Unread {
         self.stored.iter().any(|stored| record::is_stub(stored))
     }
 
-    /// Reads, visits and removes up to `count` records.
+    /// Reads, visits and removes up to `count` records. They evict nothing from the caches.
     pub fn visit(&mut self, count: usize, visit: &mut dyn FnMut(&[u8])) -> Result<(), ReadError> {
         let next: Vec<_> = self.stored.drain(..count.min(self.stored.len())).collect();
-        let values = Values::of(self.snapshot.columns());
+        let values = Values::of(self.snapshot.columns().bulk());
         Ok(values.visit_all(&next, &mut |_, record| visit(record))?)
     }
 

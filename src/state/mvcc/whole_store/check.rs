@@ -215,7 +215,7 @@ impl Check {
     /// If `stored` is a stub (a record without its large value), checks that the whole record
     /// exists.
     fn whole(&self, stored: &[u8]) -> Result<(), StorageError> {
-        Values::of(self.generation.columns()).whole(stored)?;
+        Values::of(self.generation.columns().bulk()).whole(stored)?;
         Ok(())
     }
 }

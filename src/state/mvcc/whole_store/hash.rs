@@ -139,7 +139,7 @@ pub(crate) fn hash(shared: &Shared) -> Result<u32, ReadError> {
             hash = crc32c::crc32c_append(hash, value);
         } else {
             let (sub, stored) = current_row::parse(key, value)?;
-            let record = Values::of(snapshot.columns()).whole(stored)?;
+            let record = Values::of(snapshot.columns().bulk()).whole(stored)?;
             hash = crc32c::crc32c_append(hash, &sub.to_be_bytes());
             hash = crc32c::crc32c_append(hash, &record);
         }

@@ -240,7 +240,7 @@ impl Changes {
             main: at.main,
             sub: at.sub,
             is_tombstone,
-            record: &Values::of(self.snapshot.columns()).whole(stored)?,
+            record: &Values::of(self.snapshot.columns().bulk()).whole(stored)?,
         })
     }
 

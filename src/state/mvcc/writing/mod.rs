@@ -4,7 +4,7 @@
 //! commits them as one batch. `key_state` is one key as these three see it. `sweep` deletes very
 //! many keys in bounded memory, and `quotas` refuses a command that would overfill a prefix.
 
-mod key_state;
+pub(super) mod key_state;
 mod pending;
 pub(super) mod quotas;
 pub(super) mod staged;

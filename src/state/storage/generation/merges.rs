@@ -5,11 +5,11 @@
 //! 0 and reads get slower, but writes never stall. A rewrite still frees its garbage.
 
 use super::Generation;
+use crate::state::storage::Column;
 use crate::state::storage::disk::{SPARE_BYTES, working_room};
-use crate::state::storage::{Column, options};
 
 /// `Log` is missing, because its files only move to lower levels. RocksDB rewrites them only if
-/// [`options::rewrites_after_reads`] is on, so a tight disk turns that off.
+/// [`Generation::set_rewrites_after_reads`] is on, so a tight disk turns that off.
 pub(super) const PAUSABLE: [Column; 4] = [
     Column::Current,
     Column::Deleted,
@@ -47,7 +47,7 @@ impl Generation {
             false => Ok(()),
         };
         for column in PAUSABLE {
-            let bytes = self.largest_merge_bytes(column);
+            let bytes = self.table_bytes(column).min(MAX_MERGE_BYTES);
             let fits = bytes < working_room(free_bytes) / 2;
             if fits {
                 merges.largest_bytes = merges.largest_bytes.max(bytes);
@@ -64,14 +64,6 @@ impl Generation {
             }
         }
         outcome.map(|()| if is_merging { merges.largest_bytes } else { 0 })
-    }
-
-    fn largest_merge_bytes(&self, column: Column) -> u64 {
-        let moved_blob_bytes = match column {
-            Column::Values => self.blobs().bytes as f64 * options::BLOB_GC_AGE_CUTOFF,
-            _ => 0.0,
-        };
-        self.table_bytes(column).min(MAX_MERGE_BYTES) + moved_blob_bytes as u64
     }
 }
 

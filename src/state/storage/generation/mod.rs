@@ -4,7 +4,9 @@
 //! only to the current one. An older one stays open until its last reader is done.
 //! [`super::state_dirs`] manages their directories.
 
+pub(super) mod blob_files;
 mod merges;
+mod trash;
 
 use super::disk::{SPARE_BYTES, free_bytes};
 use super::options::{self, Memory};
@@ -13,16 +15,16 @@ use merges::{AMPLE_BYTES, Merges, PAUSABLE};
 use parking_lot::Mutex;
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, CompactionDecision, DB, FlushOptions, Options,
-    ReadOptions,
 };
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use trash::Trash;
 
 pub(crate) struct Generation {
     pub(super) db: DB,
-    pub(super) read_options: ReadOptions,
+    pub(super) trash: Trash,
     droppable: Mutex<Droppable>,
     last_dead_log_key: LastDeadKey,
     merges: Mutex<Merges>,
@@ -75,7 +77,8 @@ impl Drop for LogPin {
 impl Generation {
     /// Opens the database in `dir`, creating it when the directory is empty.
     pub(super) fn open(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
-        let database = options::database(memory)?;
+        let mut database = options::database(memory)?;
+        let trash = Trash::of(&mut database)?;
         // RocksDB starts merges while it opens, so they must be paused from the start. The
         // directory of a new store cannot be measured yet, and has nothing to merge.
         let scarce_bytes = free_bytes(dir).ok();
@@ -85,7 +88,7 @@ impl Generation {
         let last_dead_log_key = LastDeadKey::default();
         let columns = descriptors(memory, paused, &last_dead_log_key)?;
         let db = DB::open_cf_descriptors(&database, dir, columns)?;
-        let generation = Generation::new(db, last_dead_log_key);
+        let generation = Generation::new(db, trash, last_dead_log_key);
         if let Some(free_bytes) = scarce_bytes {
             generation.merges.lock().paused = PAUSABLE.to_vec();
             generation.fit_merges(free_bytes)?;
@@ -98,6 +101,7 @@ impl Generation {
         let mut database = Options::default();
         // Open files on demand, because little will be read.
         options::limit_open_files(&mut database, 20);
+        let trash = Trash::of(&mut database)?;
         let names = DB::list_cf(&database, dir)?;
         let values = Column::Values.name();
         let mut columns = descriptors(memory, &[], &LastDeadKey::default())?;
@@ -105,13 +109,13 @@ impl Generation {
             columns.retain(|column| column.name() != values);
         }
         let db = DB::open_cf_descriptors_read_only(&database, dir, columns, false)?;
-        Ok(Generation::new(db, LastDeadKey::default()))
+        Ok(Generation::new(db, trash, LastDeadKey::default()))
     }
 
-    fn new(db: DB, last_dead_log_key: LastDeadKey) -> Generation {
+    fn new(db: DB, trash: Trash, last_dead_log_key: LastDeadKey) -> Generation {
         Generation {
             db,
-            read_options: ReadOptions::default(),
+            trash,
             droppable: Mutex::default(),
             last_dead_log_key,
             merges: Mutex::default(),

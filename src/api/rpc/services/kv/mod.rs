@@ -14,7 +14,7 @@ use super::contention::ContentionRecorder;
 use crate::api::rpc::access::{Authorizer, Call, Caller, WriteRefusal, guarded_read};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::quota;
-use crate::api::rpc::responses::{KvReader, ListResponse, run_blocking};
+use crate::api::rpc::responses::{KvReader, ListResponse, in_turn, run_blocking};
 use crate::api::rpc::status::{self, log_storage_error};
 use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::api::rpc::validate;
@@ -26,8 +26,10 @@ use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::state::auth::Check;
+use crate::state::auth::{Access, Check};
+use crate::state::machine::prefetch::{self, Write};
 use crate::state::machine::{CommandError, txn};
+use crate::state::mvcc::QuotaError;
 
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
 
@@ -87,6 +89,7 @@ impl KvService {
         if self.reader.store.may_exceed_quota(&[&message]) {
             Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
         }
+        self.prefetch(&caller, &message).await?;
         let (key, value_bytes) = (message.key.clone(), message.value.len());
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
         let mut reply = proposal.await.inspect_err(count_quota_refusal)?;
@@ -105,6 +108,7 @@ impl KvService {
         let _deleting = self
             .watch_deletion(&caller, &[&message], Deleter::MayCompact)
             .await?;
+        self.prefetch(&caller, &message).await?;
         let deletion = self
             .authorizer
             .propose(&caller, kind, message.clone())
@@ -171,6 +175,7 @@ impl KvService {
         let _deleting = self
             .watch_deletion(&caller, &deletes, Deleter::MayCompactInTxn)
             .await?;
+        self.prefetch(&caller, &message).await?;
         let proposal = self
             .authorizer
             .propose_reported(&caller, RequestKind::Txn, message);
@@ -191,7 +196,7 @@ impl KvService {
     async fn admit(&self, caller: &Caller, write: TxnRequest, cost: u64) -> Result<(), NoSpace> {
         let principal = self.authorizer.recognise(caller).await;
         let is_permitted = principal.is_ok_and(|it| it.check(|check| check.txn(&write)).is_ok());
-        let exceeded = txn::exceeded_quota(&self.reader.store, &write);
+        let exceeded = self.exceeded_quota(&write).await;
         if !is_permitted
             || write.encoded_len() > self.max_request_bytes
             || matches!(exceeded, Ok(Some(_)))
@@ -233,21 +238,51 @@ impl KvService {
     /// refuse it too, but only after every member has synced it to disk, which delays other
     /// clients.
     async fn check_prefix_quotas(&self, caller: &Caller, write: TxnRequest) -> Result<()> {
-        let store = &self.reader.store;
-        let exceeded = txn::exceeded_quota(store, &write).map_err(log_storage_error)?;
-        if exceeded.is_none() {
+        if self.exceeded_quota(&write).await?.is_none() {
             return Ok(());
         }
         // This member may not have applied a deletion that has made room. Check again
         // after a read barrier.
-        let read = |write| ready(txn::exceeded_quota(store, &write));
+        let read = |write| async move { self.exceeded_quota(&write).await };
         let (exceeded, _) =
             guarded_read(&self.consensus, &self.authorizer, caller, write, read).await?;
-        let Some(error) = exceeded.map_err(log_storage_error)? else {
+        let Some(error) = exceeded? else {
             return Ok(());
         };
         metrics::STELE_QUOTA_REFUSALS_TOTAL.inc();
         Err(error.into())
+    }
+
+    async fn exceeded_quota(&self, write: &TxnRequest) -> Result<Option<QuotaError>> {
+        let read = |reader: &KvReader, write: &_| Ok(txn::exceeded_quota(&reader.store, write)?);
+        self.reader.short_read(write, read).await
+    }
+
+    /// Brings the values that a write will need into the cache. Otherwise all later writes would
+    /// wait while the apply thread reads them from disk.
+    async fn prefetch(&self, caller: &Caller, write: &impl Write) -> Result<()> {
+        let keys = prefetch::uncached_keys(&self.reader.store, write);
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let fetch = async {
+            let may_write = |check: &Check<'_>| {
+                let mut keys = keys.iter();
+                keys.try_for_each(|key| check.keys(Access::Write, key, b""))
+            };
+            // The machine refuses such a caller, who must not keep the disk busy meanwhile.
+            let principal = self.authorizer.recognise(caller).await;
+            if !principal.is_ok_and(|principal| principal.check(may_write).is_ok()) {
+                return Ok(());
+            }
+            let store = self.reader.store.clone();
+            let fetch = move || {
+                prefetch::fetch(&store, &keys);
+                Ok(())
+            };
+            in_turn(&self.reader.disk_reads, fetch).await
+        };
+        Box::pin(fetch).await
     }
 
     pub(crate) async fn compact(

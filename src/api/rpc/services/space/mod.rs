@@ -25,7 +25,7 @@ use crate::state::auth::{Access, Check, Denied};
 use crate::state::machine::Published;
 use crate::state::machine::command::Request;
 use crate::state::mvcc::{Store, prefix_range};
-use crate::state::storage::StorageError;
+use crate::state::storage::{StorageError, if_cached};
 use growth::GrowthSamples;
 
 /// A quota's prefix must be short, because it is kept in memory and used as a metric label.
@@ -49,8 +49,8 @@ impl SpaceService {
     pub(crate) async fn usage(&self, call: Call<UsageRequest>) -> Result<UsageResponse> {
         let (store, prefix) = (&self.store, call.message.prefix.clone());
         let measure = async |request: UsageRequest| {
-            let quick = store.measure_if_quick(&request.prefix);
-            match quick.map_err(log_storage_error)? {
+            let quick = if_cached(|| store.measure_if_quick(&request.prefix));
+            match quick.unwrap_or(Ok(None)).map_err(log_storage_error)? {
                 Some(response) => Ok(response),
                 None => {
                     self.in_pool(move |store| store.measure(&request.prefix))

@@ -1,0 +1,177 @@
+//! Frees the space of deleted large values.
+//!
+//! RocksDB deletes a blob file when all its values are dead. For the other files the rule is:
+//! **while more than a fifth of their bytes are garbage, empty the file with the largest share of
+//! garbage.** Values that never change therefore stay where they are.
+//!
+//! To empty a file, a [`Collection`] puts its live values again, under the same keys. The next flush
+//! writes them to a new file, and a merge drops the references to the old one. The state is the
+//! same after every step, so a crash or an abandoned collection loses only work.
+
+#[cfg(test)]
+mod tests;
+
+use std::fs::File;
+use std::sync::Arc;
+
+use super::disk::SPARE_BYTES;
+use super::generation::blob_files::BlobFile;
+use super::{Batch, Column, Engine, Generation, RewriteError, RewriteScope, StorageError};
+
+/// One byte in this many may be garbage.
+const BYTES_PER_GARBAGE_BYTE: u64 = 5;
+
+/// Less garbage is not worth a flush and a merge.
+const MIN_GARBAGE_BYTES: u64 = if cfg!(test) { 1 } else { 4 << 20 };
+
+/// A collection keeps its files open until it ends.
+const MAX_FILES: usize = 32;
+
+/// Moved values are on disk twice until a collection ends. This is a quarter of [`SPARE_BYTES`].
+const MAX_MOVED_BYTES: u64 = 128 << 20;
+
+/// A step writes this much. The apply thread may have to wait for that write.
+const STEP_BYTES: usize = 256 << 10;
+
+/// A step looks up at most this many keys, which takes a few milliseconds.
+const STEP_KEYS: usize = 1024;
+
+/// The emptying of some blob files.
+pub(crate) struct Collection {
+    generation: Arc<Generation>,
+    waiting: Vec<BlobFile>,
+    /// The keys of the last opened file that are still to be moved.
+    keys: Vec<Vec<u8>>,
+    /// These stay open to the end. Closing a file that still exists is a sign of a live copy.
+    opened: Vec<(u64, File)>,
+    /// The lowest and the highest key of the opened files.
+    span: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Collection {
+    /// Chooses the files to empty. `None` if there is little garbage, or little free space. A tight
+    /// disk needs a rewrite, which measures before each slice.
+    pub(crate) fn begin(engine: &Engine) -> Result<Option<Collection>, RewriteError> {
+        let generation = engine.generation();
+        let blobs = generation.blobs();
+        if !is_too_much(blobs.garbage_bytes, blobs.bytes) || engine.spare_bytes()? < SPARE_BYTES {
+            return Ok(None);
+        }
+        let waiting = choose(generation.blob_files()?);
+        Ok((!waiting.is_empty()).then(|| Collection {
+            generation,
+            waiting,
+            keys: Vec::new(),
+            opened: Vec::new(),
+            span: None,
+        }))
+    }
+
+    /// Opens the next file, or moves a few values. Returns the moved bytes, or `None` at the end.
+    pub(crate) fn step(&mut self, engine: &Engine) -> Result<Option<u64>, StorageError> {
+        if !self.is_current(engine) {
+            return Ok(None);
+        }
+        if !self.keys.is_empty() {
+            let values = self.read_values(engine)?;
+            return self.put_values(engine, values).map(Some);
+        }
+        let Some(blob) = self.waiting.pop() else {
+            return Ok(None);
+        };
+        if let Some((file, keys)) = self.generation.open_blob_file(&blob)? {
+            let ends = self.span.take().map(<[_; 2]>::from);
+            let all = || keys.iter().chain(ends.iter().flatten()).cloned();
+            self.span = all().min().zip(all().max());
+            self.opened.push((blob.number, file));
+            self.keys = keys;
+        }
+        Ok(Some(0))
+    }
+
+    /// Flushes the moved values and drops their old references, on the caller's thread. Reads that
+    /// began before the last step must have ended, because they keep those references.
+    ///
+    /// # Errors
+    /// `Failed` if a file is still in use afterwards.
+    pub(crate) fn finish(self, engine: &Engine) -> Result<(), RewriteError> {
+        let Some((first, last)) = self.span.clone().filter(|_| self.is_current(engine)) else {
+            return Ok(());
+        };
+        engine.with_rewrite(RewriteScope::Garbage, u64::MAX, |rewrite| {
+            rewrite.tables_in(Column::Values, first, &last)?;
+            let is_opened = |blob: &BlobFile| self.opened.iter().any(|it| it.0 == blob.number);
+            match self.is_current(engine) && self.generation.blob_files()?.iter().any(is_opened) {
+                true => Err(RewriteError::Failed),
+                false => Ok(()),
+            }
+        })
+    }
+
+    /// False once a raft snapshot has replaced the state.
+    fn is_current(&self, engine: &Engine) -> bool {
+        Arc::ptr_eq(&self.generation, &engine.present())
+    }
+
+    fn read_values(&self, engine: &Engine) -> Result<LiveValues, StorageError> {
+        let mut values = LiveValues {
+            deletions: *engine.value_deletions.lock(),
+            batch: Batch::new(),
+            keys: 0,
+        };
+        for key in self.keys.iter().take(STEP_KEYS) {
+            if let Some(value) = self.generation.columns().bulk().get(Column::Values, key)? {
+                values.batch.put(Column::Values, key, &value);
+            }
+            values.keys += 1;
+            if values.batch.byte_size() >= STEP_BYTES {
+                break;
+            }
+        }
+        Ok(values)
+    }
+
+    /// Writes nothing if any value was deleted since these were read. The next step reads again.
+    fn put_values(&mut self, engine: &Engine, values: LiveValues) -> Result<u64, StorageError> {
+        let deletions = engine.value_deletions.lock();
+        if *deletions != values.deletions {
+            return Ok(0);
+        }
+        engine.write_to(&self.generation, &values.batch)?;
+        drop(deletions);
+        self.keys.drain(..values.keys);
+        let bytes = values.batch.byte_size() as u64;
+        engine.sizes.count_moved(bytes);
+        Ok(bytes)
+    }
+}
+
+/// The live values among the next few keys.
+struct LiveValues {
+    /// [`Engine::value_deletions`] before the first key was read.
+    deletions: u64,
+    batch: Batch,
+    keys: usize,
+}
+
+fn is_too_much(garbage_bytes: u64, bytes: u64) -> bool {
+    garbage_bytes >= MIN_GARBAGE_BYTES && garbage_bytes > bytes / BYTES_PER_GARBAGE_BYTE
+}
+
+/// The files that the rule selects, up to the limits of one collection.
+fn choose(mut files: Vec<BlobFile>) -> Vec<BlobFile> {
+    let share = |file: &BlobFile| file.garbage_bytes as f64 / file.bytes as f64;
+    files.sort_by(|a, b| share(b).total_cmp(&share(a)));
+    let mut bytes: u64 = files.iter().map(|file| file.bytes).sum();
+    let mut garbage_bytes: u64 = files.iter().map(|file| file.garbage_bytes).sum();
+    let mut moved_bytes = 0;
+    let is_needed = |file: &BlobFile| {
+        let is_needed = is_too_much(garbage_bytes, bytes) && moved_bytes < MAX_MOVED_BYTES;
+        bytes -= file.garbage_bytes;
+        garbage_bytes -= file.garbage_bytes;
+        moved_bytes += file.live_bytes();
+        is_needed
+    };
+    let chosen = files.into_iter().take(MAX_FILES).take_while(is_needed);
+    chosen.collect()
+}

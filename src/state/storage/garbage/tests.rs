@@ -1,0 +1,135 @@
+//! Tests of the collection of garbage, against a real RocksDB.
+
+use std::ops::Range;
+
+use super::*;
+use crate::state::storage::Lookup as _;
+use crate::state::storage::tests::open;
+
+fn value(key: [u8; 2]) -> Vec<u8> {
+    key.repeat(1000)
+}
+
+/// Writes one file of ten values for each element, and deletes that many of the values.
+fn fill(engine: &Engine, deleted: &[u8]) {
+    for file in 0..deleted.len() as u8 {
+        let mut batch = Batch::new();
+        for key in (0..10).map(|index| [file, index]) {
+            batch.put(Column::Values, &key, &value(key));
+        }
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+    }
+    for (file, count) in (0..).zip(deleted) {
+        delete(engine, file, 0..*count);
+    }
+    let merge = |rewrite: &crate::state::storage::rewrite::Rewrite<'_>| {
+        rewrite.tables_in(Column::Values, Vec::new(), &[u8::MAX])
+    };
+    engine.with_rewrite(RewriteScope::All, 0, merge).unwrap();
+}
+
+fn delete(engine: &Engine, file: u8, indexes: Range<u8>) {
+    let mut batch = Batch::new();
+    indexes.for_each(|index| batch.delete(Column::Values, &[file, index]));
+    engine.write(batch).unwrap();
+}
+
+fn assert_has_all_but(engine: &Engine, deleted: &[u8]) {
+    for (file, count) in (0..).zip(deleted) {
+        for key in (0..10).map(|index| [file, index]) {
+            let expected = (key[1] >= *count).then(|| value(key));
+            assert_eq!(engine.get(Column::Values, &key), Ok(expected), "{key:?}");
+        }
+    }
+}
+
+fn move_all(engine: &Engine) -> Collection {
+    let mut collection = Collection::begin(engine).unwrap().unwrap();
+    while collection.step(engine).unwrap().is_some() {}
+    collection
+}
+
+fn numbers(engine: &Engine) -> Vec<u64> {
+    let files = engine.generation().blob_files().unwrap();
+    files.iter().map(|file| file.number).collect()
+}
+
+#[test]
+fn the_files_with_the_most_garbage_are_chosen_until_a_fifth_is_left() {
+    let chosen = |garbage: &[u64]| {
+        let file = |(number, garbage_bytes): (u64, &u64)| BlobFile {
+            number,
+            records: 1,
+            bytes: 100,
+            garbage_bytes: *garbage_bytes,
+        };
+        let files = choose((0..).zip(garbage).map(file).collect());
+        Vec::from_iter(files.iter().map(|file| file.number))
+    };
+    assert_eq!(chosen(&[]), [0; 0]);
+    assert_eq!(chosen(&[20, 20, 20]), [0; 0]);
+    assert_eq!(chosen(&[0, 0, 0, 0, 90]), [0; 0]);
+    assert_eq!(chosen(&[10, 50, 90, 10]), [2, 1]);
+    assert_eq!(chosen(&[50; 100]).len(), MAX_FILES);
+}
+
+#[test]
+fn old_files_stay_and_files_with_garbage_go() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, deleted) = (open(dir.path()), [0, 1, 9, 0, 8]);
+    fill(&engine, &deleted);
+    let before = numbers(&engine);
+    move_all(&engine).finish(&engine).unwrap();
+    let after = numbers(&engine);
+    assert_eq!(after[..3], [before[0], before[1], before[3]]);
+    assert!(after.len() == 4 && after[3] > before[4], "{after:?}");
+    assert!(Collection::begin(&engine).unwrap().is_none());
+    drop(engine);
+    assert_has_all_but(&open(dir.path()), &deleted);
+}
+
+#[test]
+fn a_value_that_is_deleted_while_it_moves_stays_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    fill(&engine, &[5]);
+    let mut collection = Collection::begin(&engine).unwrap().unwrap();
+    collection.step(&engine).unwrap();
+    let values = collection.read_values(&engine).unwrap();
+    delete(&engine, 0, 5..7);
+    assert_eq!(collection.put_values(&engine, values), Ok(0));
+    while collection.step(&engine).unwrap().is_some() {}
+    collection.finish(&engine).unwrap();
+    assert_has_all_but(&engine, &[7]);
+}
+
+#[test]
+fn a_crash_during_a_collection_loses_nothing() {
+    for has_flushed in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        fill(&engine, &[5, 6]);
+        drop(move_all(&engine));
+        if has_flushed {
+            engine.flush().unwrap();
+        }
+        drop(engine);
+        let engine = open(dir.path());
+        assert_has_all_but(&engine, &[5, 6]);
+        move_all(&engine).finish(&engine).unwrap();
+        assert_has_all_but(&engine, &[5, 6]);
+    }
+}
+
+#[test]
+fn an_earlier_reader_keeps_its_values_and_their_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    fill(&engine, &[5]);
+    let snapshot = engine.generation().snapshot();
+    let finished = move_all(&engine).finish(&engine);
+    assert!(matches!(finished, Err(RewriteError::Failed)));
+    let found = snapshot.get(Column::Values, &[0, 9]).unwrap();
+    assert_eq!(*found.unwrap(), value([0, 9]));
+}
