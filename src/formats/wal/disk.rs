@@ -4,7 +4,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::state::storage::data_dir::{create_dir_durably, sync_dir};
+use crate::state::storage::{ROOMY_BYTES, free_bytes};
 
 /// The directory of a log. Creating, renaming or removing a file is durable after
 /// [`Directory::sync`].
@@ -30,6 +31,10 @@ pub trait Directory: Send + Sync {
     fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Whether an obsolete file may be kept and overwritten.
+    fn is_reusable(&self, _name: &str) -> io::Result<bool> {
+        Ok(false)
+    }
     fn sync(&self) -> io::Result<()>;
 }
 
@@ -42,6 +47,10 @@ pub trait SegmentFile: Send + Sync {
     /// Grows the file with zeros, and reserves their space.
     fn allocate(&self, size: u64) -> io::Result<()>;
     fn truncate(&self, size: u64) -> io::Result<()>;
+    /// Makes the whole file read as zeros, without writing them. Returns false if it cannot.
+    fn zero(&self) -> io::Result<bool> {
+        Ok(false)
+    }
     fn sync(&self) -> io::Result<()>;
 }
 
@@ -99,6 +108,12 @@ impl Directory for DiskDirectory {
         fs::remove_file(self.0.join(name))
     }
 
+    /// A second link to the file may belong to a backup.
+    fn is_reusable(&self, name: &str) -> io::Result<bool> {
+        let links = fs::metadata(self.0.join(name))?.nlink();
+        Ok(links == 1 && free_bytes(&self.0)? >= ROOMY_BYTES)
+    }
+
     fn sync(&self) -> io::Result<()> {
         sync_dir(&self.0)
     }
@@ -128,6 +143,12 @@ impl SegmentFile for File {
 
     fn truncate(&self, size: u64) -> io::Result<()> {
         self.set_len(size)
+    }
+
+    fn zero(&self) -> io::Result<bool> {
+        let size = self.size()?;
+        // File systems refuse this with several codes. A broken disk fails the log's next write.
+        Ok(retry_on_intr(|| fallocate(self, FallocateFlags::ZERO_RANGE, 0, size)).is_ok())
     }
 
     fn sync(&self) -> io::Result<()> {

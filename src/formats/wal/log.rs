@@ -2,6 +2,7 @@
 //!
 //! One thread may write while others read, trim and purge. Only the writer waits for a sync.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use super::record::{Envelope, Metadata, Record};
 use super::recovery::recover;
 use super::scan::CRC_MISMATCH;
 use super::segment::{self, Segment, SegmentId};
+use super::spares::{self, Spares};
 use super::writer::{SegmentWriter, WalSettings};
 use crate::proto::peer::RaftSnapshotMetadata;
 use crate::state::log_id::LogId;
@@ -51,7 +53,7 @@ pub(crate) fn create_for_etcd(
     entries: &[Entry],
 ) -> Result<(), WalError> {
     let settings = WalSettings::on_disk(dir);
-    let mut writer = SegmentWriter::begin(settings, metadata, SegmentId::default(), 0)?;
+    let mut writer = SegmentWriter::begin(settings, metadata, SegmentId::default(), 0, None)?;
     let base = LogId {
         index: snapshot.index,
         term: snapshot.term,
@@ -68,6 +70,7 @@ pub struct Wal {
     writer: Mutex<Option<SegmentWriter>>,
     /// Never locked during I/O.
     durable: Mutex<Durable>,
+    spares: Spares,
 }
 
 /// The log as of the last completed write.
@@ -98,7 +101,7 @@ impl Wal {
         entries: &[Entry],
     ) -> Result<Wal, WalError> {
         let id = SegmentId::default();
-        let mut writer = SegmentWriter::begin(settings.clone(), metadata, id, 0)?;
+        let mut writer = SegmentWriter::begin(settings.clone(), metadata, id, 0, None)?;
         writer.encoder().snapshot(base, None);
         writer.write(entries, hard_state)?;
         let mut index = Index::after(base);
@@ -128,6 +131,7 @@ impl Wal {
         }
         let oldest = applied.saturating_sub(history_entries);
         let (writer, index, hard_state) = recover(settings, &ids, member_id, applied, oldest)?;
+        spares::remove_stale(&*settings.dir)?;
         Ok(Some(Wal::new(settings, ids, writer, index, hard_state)))
     }
 
@@ -148,6 +152,7 @@ impl Wal {
             dir: settings.dir.clone(),
             writer: Mutex::new(Some(writer)),
             durable: Mutex::new(durable),
+            spares: Spares::default(),
         }
     }
 
@@ -211,7 +216,7 @@ impl Wal {
             .check_write(snapshot, entries, &hard_state);
         if snapshot.is_some() || writer.is_full() {
             let first_index = snapshot.map_or_else(|| self.last_index() + 1, |id| id.index);
-            let mut next = writer.begin_next(first_index)?;
+            let mut next = writer.begin_next(first_index, self.spares.take())?;
             match snapshot {
                 Some(snapshot) => next.encoder().snapshot(snapshot, None),
                 None => next.encoder().state(&self.hard_state()),
@@ -265,23 +270,33 @@ impl Wal {
         self.durable.lock().index.trim(index);
     }
 
-    /// Deletes the segments that contain only entries before the base.
+    /// Deletes the segments that contain only entries before the base, and all spare files.
     pub fn purge(&self) -> Result<(), WalError> {
-        self.purge_all_but(0)
+        self.purge_with(0, |id| self.dir.remove(&id.name()))?;
+        self.remove_spares()
     }
 
-    /// Like [`Wal::purge`], but keeps the newest `spared` of those segments.
-    pub(crate) fn purge_all_but(&self, spared: usize) -> Result<(), WalError> {
+    /// Like [`Wal::purge`], but leaves the newest `kept` of those segments, and keeps some files of
+    /// the others for new segments.
+    pub(crate) fn recycle_all_but(&self, kept: usize) -> Result<(), WalError> {
+        self.purge_with(kept, |id| self.spares.add(&*self.dir, id))
+    }
+
+    pub(crate) fn remove_spares(&self) -> Result<(), WalError> {
+        self.spares.remove_all(&*self.dir)
+    }
+
+    fn purge_with(
+        &self,
+        kept: usize,
+        purge: impl Fn(SegmentId) -> io::Result<()>,
+    ) -> Result<(), WalError> {
         let mut durable = self.durable.lock();
         let unneeded = segment::first_needed(&durable.ids, durable.index.base().index).unwrap_or(0);
-        let purged: Vec<_> = durable
-            .ids
-            .drain(..unneeded.saturating_sub(spared))
-            .collect();
+        let purged: Vec<_> = durable.ids.drain(..unneeded.saturating_sub(kept)).collect();
         drop(durable);
         for id in purged {
-            let removed = self.dir.remove(&id.name());
-            removed.map_err(WalError::io("purge", id.path(&*self.dir)))?;
+            purge(id).map_err(WalError::io("purge", id.path(&*self.dir)))?;
         }
         Ok(())
     }

@@ -25,6 +25,7 @@
 //! | `record` | the bytes of a record |
 //! | `segment` | file names, and which segment contains an entry |
 //! | `writer` | appending, preallocating, starting a segment |
+//! | `spares` | reusing the files of trimmed segments |
 //! | `scan` | reading segments in order; telling a torn write from damage |
 //! | `recovery` | opening an existing log |
 //! | `index` | where each entry is |
@@ -41,6 +42,7 @@ mod record;
 mod recovery;
 mod scan;
 mod segment;
+mod spares;
 #[cfg(test)]
 pub(crate) mod tests;
 mod writer;

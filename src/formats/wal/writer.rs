@@ -32,9 +32,12 @@ const ALLOCATIONS_PER_SEGMENT: u64 = 4;
 /// The number of bytes that are filled with zeros at a time.
 const ZEROED_BYTES: u64 = 256 << 10;
 
-/// Space is zeroed in advance only for small writes. For writes above this size, zeroing costs more
-/// time than it saves.
-const SMALL_WRITE_BYTES: u64 = 32 << 10;
+/// Space is zeroed in advance only while the mean write is at most this large. Zeroing writes every
+/// byte twice, and saves time only if a block gets several syncs.
+const SMALL_WRITE_BYTES: u64 = 2 << 10;
+
+/// The mean size of a write follows about this many writes.
+const MEAN_WRITES: u64 = 32;
 
 /// Zeros are written page by page. Linux would cache a larger block of zeros as one unit, and every
 /// later append would mark that whole unit dirty.
@@ -77,7 +80,9 @@ pub(super) struct SegmentWriter {
     file_size: u64,
     /// The file offset up to which zeros have been written in advance.
     zeroed: u64,
-    is_temporary: bool,
+    mean_write_bytes: u64,
+    /// The file's name until its first write is durable.
+    temporary: Option<String>,
     encoder: Encoder,
     /// The locations of the entries of the last write.
     pub(super) locations: Vec<Location>,
@@ -99,7 +104,8 @@ impl SegmentWriter {
             segment: Arc::new(segment),
             offset,
             zeroed: offset,
-            is_temporary: false,
+            mean_write_bytes: 0,
+            temporary: None,
             encoder: Encoder {
                 buffer: Vec::new(),
                 crc,
@@ -108,32 +114,47 @@ impl SegmentWriter {
         })
     }
 
-    /// Begins a segment. It becomes part of the log with its first write.
+    /// Begins a segment, in the file `spare` if given. It becomes part of the log with its first
+    /// write.
     pub(super) fn begin(
         settings: WalSettings,
         metadata: Metadata,
         id: SegmentId,
         crc: u32,
+        spare: Option<String>,
     ) -> Result<SegmentWriter, WalError> {
-        let path = id.path(&*settings.dir);
-        let file = settings
-            .dir
-            .create(TEMPORARY)
-            .map_err(WalError::io("create", &path))?;
+        let (dir, path) = (&settings.dir, id.path(&*settings.dir));
+        // If somebody has deleted the spare, a new file serves as well.
+        let (file, name) = match spare.and_then(|name| Some((dir.lock(&name).ok()?, name))) {
+            Some(spare) => spare,
+            None => {
+                let file = dir
+                    .create(TEMPORARY)
+                    .map_err(WalError::io("create", &path))?;
+                (file, TEMPORARY.to_owned())
+            }
+        };
         let mut writer =
             SegmentWriter::resume(settings, metadata, Segment { id, path, file }, 0, crc)?;
-        writer.is_temporary = true;
+        writer.temporary = Some(name);
         writer.encoder.segment_header(&metadata);
         Ok(writer)
     }
 
     /// Begins the segment after this one.
-    pub(super) fn begin_next(&self, first_index: u64) -> Result<SegmentWriter, WalError> {
+    pub(super) fn begin_next(
+        &self,
+        first_index: u64,
+        spare: Option<String>,
+    ) -> Result<SegmentWriter, WalError> {
         let id = SegmentId {
             sequence: self.segment.id.sequence + 1,
             first_index,
         };
-        SegmentWriter::begin(self.settings.clone(), self.metadata, id, self.encoder.crc)
+        let settings = self.settings.clone();
+        let mut next = SegmentWriter::begin(settings, self.metadata, id, self.encoder.crc, spare)?;
+        next.mean_write_bytes = self.mean_write_bytes;
+        Ok(next)
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -153,7 +174,7 @@ impl SegmentWriter {
         let sync_began = Instant::now();
         metrics::DISK_WAL_WRITE_BYTES_TOTAL.add((self.offset - start) as i64);
         metrics::DISK_WAL_WRITE_DURATION_SECONDS.observe((sync_began - began).as_secs_f64());
-        if self.is_temporary || !self.settings.unsafe_no_fsync {
+        if self.temporary.is_some() || !self.settings.unsafe_no_fsync {
             self.sync()
                 .map_err(WalError::io("sync", &self.segment.path))?;
             metrics::DISK_WAL_FSYNC_DURATION_SECONDS.observe(sync_began.elapsed().as_secs_f64());
@@ -185,7 +206,9 @@ impl SegmentWriter {
         }
         self.encoder.state(state);
         self.write_buffer()?;
-        if self.offset >= self.zeroed && self.offset - start <= SMALL_WRITE_BYTES {
+        let earlier_bytes = self.mean_write_bytes * (MEAN_WRITES - 1);
+        self.mean_write_bytes = (earlier_bytes + self.offset - start) / MEAN_WRITES;
+        if self.offset >= self.zeroed && self.mean_write_bytes <= SMALL_WRITE_BYTES {
             self.write_zeros()?;
         }
         debug_assert!(self.offset < self.file_size, "the segment ends in zeros");
@@ -197,6 +220,9 @@ impl SegmentWriter {
         let end = self.offset + self.encoder.buffer.len() as u64;
         if end >= self.file_size {
             let step = self.settings.segment_bytes / ALLOCATIONS_PER_SEGMENT;
+            // A full segment takes no further write, so more space would only be freed again.
+            let is_last = end >= self.settings.segment_bytes;
+            let step = if is_last { step.min(PAGE_BYTES) } else { step };
             self.file_size = (end + 1).next_multiple_of(step);
             self.segment.file.allocate(self.file_size)?;
         }
@@ -223,10 +249,8 @@ impl SegmentWriter {
 
     fn sync(&mut self) -> io::Result<()> {
         self.segment.file.sync()?;
-        if std::mem::take(&mut self.is_temporary) {
-            self.settings
-                .dir
-                .rename(TEMPORARY, &self.segment.id.name())?;
+        if let Some(name) = self.temporary.take() {
+            self.settings.dir.rename(&name, &self.segment.id.name())?;
             self.settings.dir.sync()?;
         }
         Ok(())

@@ -2,9 +2,9 @@
 //!
 //! It flushes the store when the apply thread asks. Entries that were applied before the flush
 //! began are then durable without the log (invariant 9 in ARCHITECTURE.md). The drive loop, which
-//! runs raft, trims these entries unless a peer needs them. This thread deletes their segments at
-//! once. Each deletion can delay a sync of the log by milliseconds. If the deletions came some time
-//! after a burst of writes, they would delay the next client.
+//! runs raft, trims these entries unless a peer needs them. This thread recycles or deletes their
+//! segments at once. That can delay a sync of the log by milliseconds. If it came some time after a
+//! burst of writes, it would delay the next client.
 //!
 //! A flush writes some tens of megabytes. It blocks neither the apply thread nor log writes.
 
@@ -84,8 +84,12 @@ impl Trimmer {
     fn serve(&self) -> Result<(), TrimFailure> {
         let mut checks = IdleChecks::default();
         loop {
-            if !self.engine.is_log_held() {
-                self.log.purge_all_but(self.engine.spared_log_segments())?;
+            match self.engine.is_log_held() {
+                // A spare file disappears when it is reused, which would make a copy fail.
+                true => self.log.remove_spares()?,
+                false => self
+                    .log
+                    .recycle_all_but(self.engine.spared_log_segments())?,
             }
             match self.requests.recv_until(Instant::now() + IDLE_CHECK) {
                 Ok(applied) => self.flush_and_trim(applied)?,
@@ -162,7 +166,8 @@ mod tests {
         let serving = std::thread::spawn(move || trimmer.serve());
         let mut segments = Vec::new();
         while let Ok(DriveEvent::Flushed { applied, pending }) = events.recv() {
-            segments.push(settings.dir.list().unwrap().len());
+            let names = settings.dir.list().unwrap();
+            segments.push(names.iter().filter(|name| name.ends_with(".wal")).count());
             log.trim(applied);
             drop(pending);
         }
