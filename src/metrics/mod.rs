@@ -458,6 +458,12 @@ metrics! {
         metric("stele_quota_used_bytes", "Live bytes under a prefix.").by(&["prefix"]);
     STELE_QUOTA_MAX_BYTES: IntGaugeVec =
         metric("stele_quota_max_bytes", "Byte quota of a prefix.").by(&["prefix"]);
+    STELE_WRITE_RATE_MAX_BYTES_PER_SECOND: IntGaugeVec =
+        metric("stele_write_rate_max_bytes_per_second", "Write rate of a prefix.").by(&["prefix"]);
+    STELE_WRITE_RATE_REFUSALS_TOTAL: IntCounterVec = metric(
+        "stele_write_rate_refusals_total",
+        "Writes that this member refused for the write rate of a prefix.",
+    ).by(&["prefix"]);
 
     STELE_SPACE_USED_BYTES: Gauge = metric(
         "stele_space_used_bytes",

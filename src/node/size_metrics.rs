@@ -1,9 +1,9 @@
-//! Updates the gauges of sizes and quotas for a scrape.
+//! Updates the metrics of sizes, quotas and write rates for a scrape.
 
 use std::collections::HashMap;
 
 use prometheus::IntGaugeVec;
-use prometheus::core::Collector as _;
+use prometheus::core::{Collector as _, MetricVec, MetricVecBuilder};
 use prometheus::proto::MetricFamily;
 
 use crate::metrics;
@@ -36,6 +36,25 @@ pub(super) fn refresh(store: &Store) {
     show(&metrics::STELE_QUOTA_USED_BYTES, |_, it| Some(it.bytes));
     show(&metrics::STELE_QUOTA_MAX_KEYS, |it, _| limit(it.max_keys));
     show(&metrics::STELE_QUOTA_MAX_BYTES, |it, _| limit(it.max_bytes));
+    show_write_rates(store);
+}
+
+fn show_write_rates(store: &Store) {
+    let rates = store.write_rates().into_iter();
+    let rates = rates.map(|rate| {
+        (
+            rate.prefix.escape_ascii().to_string(),
+            rate.bytes_per_second,
+        )
+    });
+    let rates = rates.collect();
+    replace(&metrics::STELE_WRITE_RATE_MAX_BYTES_PER_SECOND, &rates);
+    let refusals = &*metrics::STELE_WRITE_RATE_REFUSALS_TOTAL;
+    remove_others(refusals, &rates);
+    // Each counter starts at 0, so that a query sees the first refusals as an increase.
+    for prefix in rates.keys() {
+        refusals.with_label_values(&[prefix]);
+    }
 }
 
 /// Returns `None` for no limit. The series is then omitted, so that alerts never divide by zero.
@@ -46,14 +65,18 @@ fn limit(max: i64) -> Option<i64> {
 /// Sets the series in `values` and removes all others. Resetting `gauges` first would be simpler,
 /// but a concurrent scrape could then find no series.
 fn replace(gauges: &IntGaugeVec, values: &HashMap<String, i64>) {
-    for series in gauges.collect().iter().flat_map(MetricFamily::get_metric) {
-        let prefix = series.get_label()[0].value();
-        if !values.contains_key(prefix) {
-            // An error only means that another scrape has removed it first.
-            let _ = gauges.remove_label_values(&[prefix]);
-        }
-    }
+    remove_others(gauges, values);
     for (prefix, value) in values {
         gauges.with_label_values(&[prefix]).set(*value);
+    }
+}
+
+fn remove_others(family: &MetricVec<impl MetricVecBuilder>, kept: &HashMap<String, i64>) {
+    for series in family.collect().iter().flat_map(MetricFamily::get_metric) {
+        let prefix = series.get_label()[0].value();
+        if !kept.contains_key(prefix) {
+            // An error only means that another scrape has removed it first.
+            let _ = family.remove_label_values(&[prefix]);
+        }
     }
 }

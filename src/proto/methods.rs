@@ -112,6 +112,10 @@ macro_rules! with_methods {
                 // Any user; lists only readable prefixes.
                 Unary "QuotaList" => quota_list: InMethod, audit Read, console Read, ["stele/quota/list"];
                 Unary "Capacity" => capacity: User, audit Read, console Read, ["stele/capacity"];
+                Unary "WriteRateSet" => write_rate_set: RootAtApply, audit Admin, console Never, ["stele/write-rate/set"];
+                Unary "WriteRateRemove" => write_rate_remove: RootAtApply, audit Admin, console Never, ["stele/write-rate/remove"];
+                // Any user; lists only readable prefixes.
+                Unary "WriteRateList" => write_rate_list: InMethod, audit Read, console Read, ["stele/write-rate/list"];
             }
             "stele.contention.Contention" contention {
                 // Both list only readable keys.

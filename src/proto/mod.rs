@@ -11,6 +11,7 @@ pub mod cost;
 mod json_member;
 mod methods;
 mod wire_types;
+mod write_rate;
 
 use std::sync::LazyLock;
 

@@ -8,8 +8,10 @@ use crate::refusal;
 use crate::support::client::Client;
 use crate::support::client::keeper::Keeper;
 use crate::support::cluster::Cluster;
+use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server, Settings};
-use crate::support::wait::PATIENCE;
+use crate::support::requests::put_request;
+use crate::support::wait::{PATIENCE, Wait};
 use crate::writers::{Writers, check_acknowledged};
 
 /// Long enough for a renewal to be repeated on another member, on a busy machine.
@@ -56,6 +58,50 @@ async fn a_rolling_upgrade_loses_nothing() {
     } else {
         refusal(&mut members[0]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs the former release: make upgrade"]
+async fn a_member_enforces_the_write_rates_that_were_set_before_its_upgrade() {
+    let (old, new) = (Program::FormerStele, Program::Stele);
+    let mut cluster = Cluster::start(&[new, old, old], Settings::new(old)).await;
+    let urls = cluster.urls();
+    let quota = async |number: usize, words: &str| {
+        printed(&run_stele(&format!("quota {words}"), &urls[number..=number], false).await)
+    };
+    cluster.lead(1).await;
+    let wait = Wait::until("member 0 knows that all members run stele");
+    while quota(0, "set /gone/ --write-rate 1").await != "OK\n" {
+        wait.again("the rate is refused").await;
+    }
+    assert_eq!(quota(0, "set /a/ --write-rate 1").await, "OK\n");
+    assert_eq!(quota(0, "remove /gone/").await, "OK\n");
+    // The tool still manages quotas through a member without write rates.
+    assert_eq!(quota(1, "set /b/ --keys 1").await, "OK\n");
+    assert!(quota(1, "list").await.contains(" /b/\n"));
+    assert_eq!(quota(1, "remove /b/").await, "OK\n");
+    for server in &cluster.servers[1..] {
+        let put = put_request(&"/a/1".into(), &vec![0; 10_000].into(), 0);
+        server.client().must(put).await;
+    }
+    cluster.assert_agreement().await;
+
+    // Member 0 goes back to the former release, and opens a directory that has rates.
+    let listed = quota(0, "list").await;
+    assert!(listed.ends_with("1 B/s  /a/\n"), "{listed}");
+    let is_reversible = format_of(&cluster.servers[0]) == format_of(&cluster.servers[1]);
+    let back = is_reversible.then_some((0, old));
+    for (number, program) in back.into_iter().chain([(1, new), (2, new), (0, new)]) {
+        restart_as(program, &mut cluster.servers[number..=number]).await;
+    }
+    for (number, server) in cluster.servers.iter().enumerate() {
+        assert_eq!(quota(number, "list").await, listed);
+        let put = put_request(&"/a/1".into(), &vec![0; 10_000].into(), 0);
+        server.client().must(put.clone()).await;
+        let refusal = server.client().call(put).await.unwrap_err();
+        assert_eq!(refusal.message(), "etcdserver: too many requests");
+    }
+    cluster.assert_agreement().await;
 }
 
 fn format_of(member: &Server) -> String {

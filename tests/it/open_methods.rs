@@ -22,7 +22,8 @@ const OPEN_TO_ANYBODY: &[&str] = &[
     "Health.Watch",
 ];
 
-/// `Locks`, `QuotaList`, `Conflicts` and `HotKeys` return only the items that the user may read.
+/// `Locks`, `QuotaList`, `WriteRateList`, `Conflicts` and `HotKeys` return only the items that the
+/// user may read.
 const OPEN_TO_USERS: &[&str] = &[
     "Cluster.MemberList",
     "Console.Health",
@@ -32,6 +33,7 @@ const OPEN_TO_USERS: &[&str] = &[
     "Maintenance.Status",
     "Space.Capacity",
     "Space.QuotaList",
+    "Space.WriteRateList",
     "Contention.Conflicts",
     "Contention.HotKeys",
 ];
@@ -59,7 +61,7 @@ const FIELDS: &str = r#"{
     "password": "p", "peerURLs": ["http://127.0.0.1:1"], "perm": {"key": "YS83"},
     "success": [{"request_put": {"key": "YS83"}}], "create_request": {"key": "YS83"},
     "leader": {"name": "YQ==", "key": "YS83", "rev": 2, "lease": 7},
-    "quota": {"prefix": "YQ==", "max_keys": 5},
+    "quota": {"prefix": "YQ==", "max_keys": 5}, "rate": {"prefix": "YQ==", "bytes_per_second": 5},
     "differences": {"key": "YS83", "from_revision": 1, "to_revision": 2}
 }"#;
 

@@ -27,6 +27,7 @@ async fn quotas_wait_until_no_etcd_is_left() {
     for leader in [2, 1, 0] {
         cluster.lead(leader).await;
         assert_refused(&run(&cluster, SET).await);
+        assert_refused(&run(&cluster, "quota set /a/ --write-rate 5MB").await);
     }
     cluster.assert_agreement().await;
     cluster.remove(2, 0).await;

@@ -23,3 +23,4 @@ mod start;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;
+mod write_rates;

@@ -7,7 +7,7 @@ use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{delete_request, put_request};
 
 /// Runs a stele command. Returns stdout, or stderr if it fails. Repeated spaces are collapsed.
-fn stele(server: &Server, line: &str) -> Result<String, String> {
+pub fn stele(server: &Server, line: &str) -> Result<String, String> {
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n";
     let text = |text: String| text.lines().map(words).collect();
     calls::stele(&server.url(), line).map(text).map_err(text)

@@ -290,6 +290,7 @@ impl Handles {
             limit: self.limit.clone(),
             authorizer: self.authorizer(),
             contention: Arc::new(ContentionRecorder::new()),
+            write_limiter: Default::default(),
             max_request_bytes: self.settings.max_request_bytes,
             max_txn_ops: self.settings.max_txn_ops,
         }

@@ -154,6 +154,10 @@ refusals! {
     INVALID_QUOTA = InvalidArgument, "stele: a quota needs a positive max_keys or max_bytes, \
         and neither may be negative";
     QUOTA_PREFIX_TOO_LONG = InvalidArgument, "stele: the prefix of a quota can have at most 1024 bytes";
+    INVALID_WRITE_RATE = InvalidArgument, "stele: a write rate needs a positive bytes_per_second; \
+        to lift the limit, remove the rate";
+    NO_WRITE_RATE = NotFound, "stele: this prefix has no write rate; the prefix must match exactly \
+        (see `stele quota list`)";
     SEPARATOR_TOO_LONG = InvalidArgument, "stele: a separator can have at most 16 bytes";
     QUOTAS_NOT_SUPPORTED = FailedPrecondition, "stele: not every member supports quotas; \
         start or upgrade all members first";

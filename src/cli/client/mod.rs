@@ -21,7 +21,7 @@ use tokio::runtime::Runtime;
 pub(super) use self::check::CheckTool;
 use self::error::CallError;
 pub(super) use self::fill::put_all;
-pub(super) use self::quota::{QuotaTool, quota_table};
+pub(super) use self::quota::{QuotaRows, QuotaTool, quota_table};
 pub(super) use self::restore_range::RestoreRangeOptions;
 pub(super) use self::save::SaveOptions;
 pub(super) use self::top::TopOptions;

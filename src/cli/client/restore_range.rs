@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgAction, Args};
@@ -29,6 +30,12 @@ const PAGE_KEYS: i64 = 200;
 /// Limits for one transaction. They are below etcd's defaults of 128 operations and 1.5 MB.
 const TXN_OPS: usize = 100;
 const TXN_BYTES: usize = 500_000;
+
+/// A transaction that is refused with this error has had no effect. It is sent again for a minute,
+/// which lets a restore finish under a write rate of 10 kB per second or more.
+const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+const RETRIES: usize = 600;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RestoreRangeOptions {
@@ -122,7 +129,15 @@ impl UndoTarget for RemoteTarget<'_> {
         if self.options.overwrite {
             request.compare.clear();
         }
-        let response = self.kv.txn(convert::<TxnRequest>(&request)).await;
+        let request = convert::<TxnRequest>(&request);
+        let mut response = self.kv.txn(request.clone()).await;
+        for _ in 0..RETRIES {
+            if !matches!(&response, Err(status) if status.message() == TOO_MANY_REQUESTS) {
+                break;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            response = self.kv.txn(request.clone()).await;
+        }
         Ok(response?.into_inner().succeeded)
     }
 

@@ -18,10 +18,10 @@ use clap::{Args, Subcommand};
 use serde::{Serialize, Serializer};
 
 use self::source::InspectSource;
-use super::client::quota_table;
+use super::client::{QuotaRows, quota_table};
 use super::failure::{EXIT_ERROR, Failure};
 use super::print::printable;
-use crate::proto::client::space::{Quota, QuotaStatus};
+use crate::proto::space::WriteRate;
 use crate::state::mvcc::FoundChange;
 
 #[derive(Debug, Args)]
@@ -329,22 +329,24 @@ impl<W: Write> Printer<W> {
 
     fn quotas(&mut self, source: &InspectSource) -> Result<(), Stopped> {
         let live = live(source, b"", source.revision())?;
-        let quotas = source.quotas()?.into_iter().map(|quota| {
-            let sizes = live
-                .range(Box::<[u8]>::from(&quota.prefix[..])..)
-                .take_while(|(key, _)| key.starts_with(&quota.prefix))
-                .map(|(key, found)| (key.len() + found.value_bytes) as i64);
-            QuotaStatus {
-                keys: sizes.clone().count() as i64,
-                bytes: sizes.sum(),
-                quota: Some(Quota {
-                    prefix: quota.prefix,
-                    max_keys: quota.max_keys,
-                    max_bytes: quota.max_bytes,
-                }),
+        let mut rows = QuotaRows::new();
+        for quota in source.quotas()? {
+            if let Some(rate) = WriteRate::from_stored(&quota) {
+                let row = rows.entry(rate.prefix).or_default();
+                row.write_bytes_per_second = rate.bytes_per_second;
+            } else {
+                let row = rows.entry(quota.prefix).or_default();
+                (row.max_keys, row.max_bytes) = (quota.max_keys, quota.max_bytes);
             }
-        });
-        let table = quota_table(quotas.collect(), self.is_json);
+        }
+        for (prefix, row) in &mut rows {
+            let sizes = live
+                .range(Box::<[u8]>::from(&prefix[..])..)
+                .take_while(|(key, _)| key.starts_with(prefix))
+                .map(|(key, found)| (key.len() + found.value_bytes) as i64);
+            (row.keys, row.bytes) = (sizes.clone().count() as i64, sizes.sum());
+        }
+        let table = quota_table(&rows, self.is_json);
         Ok(self.out.write_all(table.as_bytes())?)
     }
 

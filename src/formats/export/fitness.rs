@@ -8,6 +8,7 @@ use thiserror::Error;
 use crate::formats::entries::{EntryDecoder, EntryError, check_shape, etcd_hazard};
 use crate::formats::wal::Entry;
 use crate::proto::authpb::Permission;
+use crate::proto::space::WriteRate;
 use crate::state::machine::Contents;
 use crate::state::machine::command::{AuthChange, AuthChangeKind, Body};
 use crate::state::machine::version::ETCD_FORMAT;
@@ -74,7 +75,8 @@ pub(super) fn check_state(
         return Err(Unfit::Joining);
     }
     if let Some(quota) = state.quotas.first() {
-        return Err(Unfit::Quota(String::from_utf8_lossy(&quota.prefix).into()));
+        let prefix = WriteRate::from_stored(quota).map_or(quota.prefix.clone(), |it| it.prefix);
+        return Err(Unfit::Quota(String::from_utf8_lossy(&prefix).into()));
     }
     let Some(version) = state.version else {
         return Ok(());

@@ -24,6 +24,7 @@ use super::schema::{self, Lease};
 use super::{ClusterRows, FileError, HashError, SnapshotFile};
 use crate::proto::authpb::Role;
 use crate::proto::etcdserverpb::Member;
+use crate::proto::space::WriteRate;
 use crate::state::auth::table::StoredUser;
 use crate::state::auth::table::has_no_password;
 
@@ -174,6 +175,11 @@ fn items_of(
         );
     }
     for quota in quotas(file)? {
+        if let Some(rate) = WriteRate::from_stored(&quota) {
+            let limit = format!("{} bytes per second", rate.bytes_per_second);
+            add(format!("write rate {}", rate.prefix.escape_ascii()), limit);
+            continue;
+        }
         let limits = format!("{} keys, {} bytes", quota.max_keys, quota.max_bytes);
         add(format!("quota {}", quota.prefix.escape_ascii()), limits);
     }

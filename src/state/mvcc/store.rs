@@ -22,7 +22,9 @@ use super::whole_store::scan::Changes;
 use super::writing::key_state::KeyState;
 use super::{EventsPage, EventsRequest, HashKv, KeyRange, RangeResult, ReadError, View, Writer};
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
-use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse};
+use crate::proto::space::{
+    ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse, WriteRate,
+};
 use crate::state::storage::{
     Batch, Bounds, Column, Engine, EngineStats, RewriteError, RewriteScope, StorageError, keys,
 };
@@ -129,6 +131,20 @@ impl Store {
     /// The quotas and their usage, sorted by prefix.
     pub fn quotas(&self) -> Vec<QuotaStatus> {
         self.shared.load().quotas.list()
+    }
+
+    /// The write rates, sorted by prefix.
+    pub(crate) fn write_rates(&self) -> Vec<WriteRate> {
+        self.shared.load().quotas.write_rates()
+    }
+
+    pub(crate) fn has_write_rates(&self) -> bool {
+        self.shared.load().quotas.has_write_rates()
+    }
+
+    /// The write rates of the prefixes that cover `key`.
+    pub(crate) fn write_rates_of(&self, key: &[u8]) -> Vec<WriteRate> {
+        self.shared.load().quotas.write_rates_of(key)
     }
 
     pub fn has_quotas(&self) -> bool {

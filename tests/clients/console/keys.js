@@ -8,6 +8,7 @@ inBothSetups("the tree shows exact sizes, pages and growth, by keyboard", {}, as
   await server.fill(150, (number) => [`/a/${1000 + number}`, "abc"]);
   await server.put("/b/c", "value of c");
   await server.call("stele/quota/set", { quota: { prefix: base64("/b/"), max_keys: 5000 } });
+  await server.call("stele/write-rate/set", { rate: { prefix: base64("/b/"), bytes_per_second: 1500000 } });
   await tab.open();
   await page.getByRole("treeitem", { name: "a/ 150 keys 1.5 kB" }).waitFor();
   await page.getByLabel("Show deleted").focus();
@@ -17,7 +18,7 @@ inBothSetups("the tree shows exact sizes, pages and growth, by keyboard", {}, as
     ["ArrowDown Enter", "h2", "/a/1100"],
     ["ArrowUp Enter", ":focus", "1000"],
     ["ArrowLeft ArrowLeft ArrowDown Enter", "[aria-level='3']", "c"],
-    ["ArrowRight", "dl", "Key quota5,000"],
+    ["ArrowRight", "dl", "Key quota5,000Write rate limit1.5 MB/s per member"],
     ["Space", "pre", "value of c"],
   ]) {
     for (const key of keys.split(" ")) await page.keyboard.press(key);

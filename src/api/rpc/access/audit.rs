@@ -202,6 +202,10 @@ fn describe(message: &dyn Any, line: &mut Line) {
             line.uses_prefix("quota", &quota.prefix);
         };
         space::QuotaRemoveRequest(quota) => line.uses_prefix("quota", &quota.prefix);
+        space::WriteRateSetRequest(set) => if let Some(rate) = &set.rate {
+            line.uses_prefix("quota", &rate.prefix);
+        };
+        space::WriteRateRemoveRequest(rate) => line.uses_prefix("quota", &rate.prefix);
         contention::HotKeysRequest(hot) => line.uses_prefix("read", &hot.prefix);
         contention::ConflictsRequest(conflicts) => line.uses_prefix("read", &conflicts.prefix);
         console::SearchRequest(search) => line.uses("read", &search.key, &search.range_end);
@@ -270,7 +274,7 @@ mod tests {
             reads.join(" "),
             "Capacity Children Conflicts Differences Hash HashKV Health HotKeys Leader LeaseLeases \
              LeaseTimeToLive Leases Locks MemberList Observe QuotaList Range RangeStream Search \
-             Session SlowCalls Status Usage Versions Watch"
+             Session SlowCalls Status Usage Versions Watch WriteRateList"
         );
         unaudited.retain(|name| !name.starts_with("grpc.health."));
         assert_eq!(unaudited, [""; 0]);

@@ -235,7 +235,7 @@ impl Contenders {
 
     pub(crate) async fn txn(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse> {
         let caller = caller.clone();
-        let reply = self.kv.own_txn(Call { caller, message }).await?;
+        let reply = self.kv.contender_txn(Call { caller, message }).await?;
         Ok(reply.message)
     }
 

@@ -2,6 +2,9 @@
 //!
 //! The quotas are replicated rows of `Meta`. Their usage is measured when a state is opened or a
 //! quota is set, and then updated by each command, so checking a quota needs no storage reads.
+//!
+//! Some of the quotas store a [`WriteRate`]. They refuse nothing here, because `rpc` enforces the
+//! rates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use prost::Message as _;
 use thiserror::Error;
 
 use crate::proto::etcdserverpb::PutRequest;
-use crate::proto::space::{Quota, QuotaStatus};
+use crate::proto::space::{Quota, QuotaStatus, WriteRate};
 use crate::state::mvcc::indexes::counts::Counts;
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::{KeyRange, prefix_range};
@@ -72,7 +75,25 @@ impl Quotas {
             keys: used.keys,
             bytes: used.bytes,
         };
-        self.quotas.iter().zip(&*self.used).map(status).collect()
+        let all = self.quotas.iter().zip(&*self.used);
+        let of_sizes = all.filter(|(quota, _)| WriteRate::from_stored(quota).is_none());
+        of_sizes.map(status).collect()
+    }
+
+    pub(crate) fn write_rates(&self) -> Vec<WriteRate> {
+        let rates = self.quotas.iter().filter_map(WriteRate::from_stored);
+        rates.collect()
+    }
+
+    pub(crate) fn has_write_rates(&self) -> bool {
+        WriteRate::may_be_among(&self.quotas)
+    }
+
+    pub(crate) fn write_rates_of(&self, key: &[u8]) -> Vec<WriteRate> {
+        let key = WriteRate::stored_prefix(key);
+        let end = self.quotas.partition_point(|quota| quota.prefix <= key);
+        let covering = self.covering(&key, end).map(|at| &self.quotas[at]);
+        covering.filter_map(WriteRate::from_stored).collect()
     }
 
     /// The usage of the quota on `prefix`, or `None` if the prefix has no quota.

@@ -2,12 +2,13 @@
 //! the wait that makes a read linearizable.
 
 mod range_stream;
+mod write_limiter;
 
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message as _;
+use prost::Message;
 use tonic::Result;
 
 use super::contention::ContentionRecorder;
@@ -26,12 +27,23 @@ use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::state::auth::{Access, Check};
+use crate::state::auth::{Access, Check, Denied};
 use crate::state::machine::prefetch::{self, Write};
 use crate::state::machine::{CommandError, txn};
 use crate::state::mvcc::QuotaError;
+use write_limiter::{WriteCharges, WriteLimiter};
 
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
+
+/// Who has made a transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TxnAuthor {
+    Client,
+    /// The server, for a client's lock or election.
+    Contender,
+    /// The server, for an undo or an injected rival.
+    Server,
+}
 
 pub(crate) struct KvService {
     pub(crate) consensus: Consensus,
@@ -39,6 +51,7 @@ pub(crate) struct KvService {
     pub(crate) limit: Arc<StoreLimit>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) contention: Arc<ContentionRecorder>,
+    pub(crate) write_limiter: WriteLimiter,
     /// The limit on a write (LIM-1), and the target size of RangeStream's chunks (RST-5).
     pub(crate) max_request_bytes: usize,
     /// The limit on a transaction's operations (TXN-20).
@@ -89,6 +102,11 @@ impl KvService {
         if self.reader.store.may_exceed_quota(&[&message]) {
             Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
         }
+        if self.reader.store.has_write_rates() {
+            let charges = WriteCharges::of_put(&self.reader.store, &message);
+            let permit = |check: &Check<'_>| check.put(&message);
+            Box::pin(self.check_write_rates(&caller, &message, charges, permit)).await?;
+        }
         self.prefetch(&caller, &message).await?;
         let (key, value_bytes) = (message.key.clone(), message.value.len());
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
@@ -130,22 +148,31 @@ impl KvService {
     }
 
     pub(crate) async fn txn(&self, call: Call<TxnRequest>) -> Result<ListResponse<TxnResponse>> {
-        self.run_txn(call, true).await
+        self.run_txn(call, TxnAuthor::Client).await
     }
 
-    /// Runs a transaction that the server has made, such as that of a lock or of an injected rival.
-    /// Its compares are not counted, because no client has sent them.
+    /// Runs the transaction of a lock or an election. Its compares are not counted, because no
+    /// client has sent them.
+    pub(crate) async fn contender_txn(
+        &self,
+        call: Call<TxnRequest>,
+    ) -> Result<ListResponse<TxnResponse>> {
+        self.run_txn(call, TxnAuthor::Contender).await
+    }
+
+    /// Runs the transaction of an undo or of an injected rival. Its compares are not counted, and
+    /// no write rate applies, because a refusal would leave an undo half done.
     pub(crate) async fn own_txn(
         &self,
         call: Call<TxnRequest>,
     ) -> Result<ListResponse<TxnResponse>> {
-        self.run_txn(call, false).await
+        self.run_txn(call, TxnAuthor::Server).await
     }
 
     async fn run_txn(
         &self,
         call: Call<TxnRequest>,
-        counts_compares: bool,
+        author: TxnAuthor,
     ) -> Result<ListResponse<TxnResponse>> {
         let Call { caller, message } = call;
         if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
@@ -171,6 +198,11 @@ impl KvService {
         if txn::may_exceed_quota(&self.reader.store, &message) {
             Box::pin(self.check_prefix_quotas(&caller, message.clone())).await?;
         }
+        if author != TxnAuthor::Server && self.reader.store.has_write_rates() {
+            let charges = WriteCharges::of_txn(&self.reader.store, &message);
+            let permit = |check: &Check<'_>| check.txn(&message);
+            Box::pin(self.check_write_rates(&caller, &message, charges, permit)).await?;
+        }
         let deletes = quota::deletes(&message);
         let _deleting = self
             .watch_deletion(&caller, &deletes, Deleter::MayCompactInTxn)
@@ -182,7 +214,7 @@ impl KvService {
         let (mut reply, report) = proposal.await.inspect_err(count_quota_refusal)?;
         let report = report.expect("the machine reports on each transaction");
         self.contention.branch(&report.request, &reply);
-        if counts_compares {
+        if author == TxnAuthor::Client {
             self.contention.compares(&self.authorizer, &caller, &report);
         }
         drop(report);
@@ -283,6 +315,26 @@ impl KvService {
             in_turn(&self.reader.disk_reads, fetch).await
         };
         Box::pin(fetch).await
+    }
+
+    /// Charges a write to the rates of its prefixes, or refuses it. A write that is too large or
+    /// not permitted costs nothing, and gets its usual error later.
+    async fn check_write_rates(
+        &self,
+        caller: &Caller,
+        write: &impl Message,
+        charges: WriteCharges,
+        permit: impl FnOnce(&Check<'_>) -> Result<(), Denied>,
+    ) -> Result<()> {
+        if charges.is_empty() || write.encoded_len() > self.max_request_bytes {
+            return Ok(());
+        }
+        let principal = self.authorizer.recognise(caller).await?;
+        let is_permitted = principal.check(permit).is_ok();
+        if is_permitted && !self.write_limiter.admit(&self.reader.store, &charges) {
+            return Err(status::TOO_MANY_REQUESTS.into());
+        }
+        Ok(())
     }
 
     pub(crate) async fn compact(

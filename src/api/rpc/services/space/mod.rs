@@ -1,5 +1,5 @@
-//! The Space service, which etcd does not have: sizes and quotas of prefixes, and how full
-//! the store is.
+//! The Space service, which etcd does not have: sizes, quotas and write rates of prefixes, and how
+//! full the store is.
 
 mod growth;
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::Semaphore;
-use tonic::Result;
+use tonic::{Code, Result};
 
 use crate::api::rpc::access::{Authorizer, Call, Caller, ReadRequest, guarded_read};
 use crate::api::rpc::header::HeaderSource;
@@ -19,7 +19,8 @@ use crate::cluster::space::{Fill, StoreLimit};
 use crate::proto::space::{
     CapacityRequest, CapacityResponse, ChildrenRequest, ChildrenResponse, QuotaListRequest,
     QuotaListResponse, QuotaRemoveRequest, QuotaRemoveResponse, QuotaSetRequest, QuotaSetResponse,
-    UsageRequest, UsageResponse,
+    UsageRequest, UsageResponse, WriteRate, WriteRateListRequest, WriteRateListResponse,
+    WriteRateRemoveRequest, WriteRateRemoveResponse, WriteRateSetRequest, WriteRateSetResponse,
 };
 use crate::state::auth::{Access, Check, Denied};
 use crate::state::machine::Published;
@@ -118,6 +119,49 @@ impl SpaceService {
         Ok(QuotaListResponse { header, quotas })
     }
 
+    pub(crate) async fn write_rate_set(
+        &self,
+        call: Call<WriteRateSetRequest>,
+    ) -> Result<WriteRateSetResponse> {
+        let rate = call.message.rate.unwrap_or_default();
+        if rate.bytes_per_second <= 0 {
+            return Err(status::INVALID_WRITE_RATE.into());
+        }
+        if rate.prefix.len() > MAX_QUOTA_PREFIX_BYTES {
+            return Err(status::QUOTA_PREFIX_TOO_LONG.into());
+        }
+        self.propose(&call.caller, rate.to_stored()).await?;
+        let header = self.header.current();
+        Ok(WriteRateSetResponse { header })
+    }
+
+    pub(crate) async fn write_rate_remove(
+        &self,
+        call: Call<WriteRateRemoveRequest>,
+    ) -> Result<WriteRateRemoveResponse> {
+        let prefix = WriteRate::stored_prefix(&call.message.prefix);
+        let removal = self.propose(&call.caller, QuotaRemoveRequest { prefix });
+        removal.await.map_err(|error| match error.code() {
+            Code::NotFound => status::NO_WRITE_RATE.into(),
+            _ => error,
+        })?;
+        let header = self.header.current();
+        Ok(WriteRateRemoveResponse { header })
+    }
+
+    pub(crate) async fn write_rate_list(
+        &self,
+        call: Call<WriteRateListRequest>,
+    ) -> Result<WriteRateListResponse> {
+        let Call { caller, message } = call;
+        let read = |_| ready(self.store.write_rates());
+        let (mut rates, principal) =
+            guarded_read(&self.consensus, &self.authorizer, &caller, message, read).await?;
+        rates.retain(|rate| principal.check(|it| check_prefix(it, &rate.prefix)).is_ok());
+        let header = self.header.current();
+        Ok(WriteRateListResponse { header, rates })
+    }
+
     pub(crate) async fn capacity(&self, _: Call<CapacityRequest>) -> Result<CapacityResponse> {
         let fill = self.limit.fill();
         // `u64::MAX` means unlimited.
@@ -190,6 +234,16 @@ impl ReadRequest for ChildrenRequest {
 }
 
 impl ReadRequest for QuotaListRequest {
+    fn is_serializable(&self) -> bool {
+        self.serializable
+    }
+
+    fn check(&self, check: &Check<'_>) -> Result<(), Denied> {
+        check.user()
+    }
+}
+
+impl ReadRequest for WriteRateListRequest {
     fn is_serializable(&self) -> bool {
         self.serializable
     }

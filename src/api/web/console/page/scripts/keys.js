@@ -73,11 +73,13 @@ async function treePanel(tree, session) {
 async function prefixPanel(prefix, onChange, signal) {
   const figures = el("div", "large");
   async function refresh() {
-    const [{ usage = {}, growth }, { quotas }] = await Promise.all([
+    const [{ usage = {}, growth }, { quotas }, { rates }] = await Promise.all([
       call("Space.Usage", { prefix: btoa(prefix) }, signal),
       call("Space.QuotaList", {}, signal),
+      call("Space.WriteRateList", {}, signal),
     ]);
     const quota = quotas?.find((each) => atob(each.quota.prefix ?? "") === prefix)?.quota;
+    const writeRate = rates?.find((each) => atob(each.prefix ?? "") === prefix);
     const values = {
       Keys: count(usage.keys),
       Size: size(usage.bytes),
@@ -85,6 +87,7 @@ async function prefixPanel(prefix, onChange, signal) {
       History: `${size(usage.history_bytes)} in ${plural(usage.history_versions, "version")}`,
       "Key quota": quota?.max_keys && count(quota.max_keys),
       "Size quota": quota?.max_bytes && size(quota.max_bytes),
+      "Write rate limit": writeRate && `${size(writeRate.bytes_per_second)}/s per member`,
     };
     fill(figures, facts(values));
   }

@@ -1,0 +1,323 @@
+//! Enforces the write rates of prefixes on this member, before a write is proposed.
+//!
+//! Each rate has a token bucket. A write passes unless one of its buckets is empty, and is then
+//! charged in full, even if that puts a bucket into debt. So a large write is as likely to pass as
+//! a small one, and the debt keeps the average at the rate. The buckets are not replicated, and are
+//! full after a restart.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::metrics;
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::{PutRequest, TxnRequest};
+use crate::proto::space::WriteRate;
+use crate::state::mvcc::Store;
+
+/// A bucket holds the bytes of this much time. Other clients' writes wait behind a burst in the
+/// raft log, so it is short.
+const BURST: Duration = Duration::from_millis(100);
+
+/// A runaway client is refused thousands of times a second. The member logs one of the refusals in
+/// this time, and the metric counts all of them.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The bytes that one request writes under each prefix that has a rate.
+#[derive(Default)]
+pub(super) struct WriteCharges(BTreeMap<Bytes, WriteCharge>);
+
+struct WriteCharge {
+    bytes_per_second: i64,
+    bytes: usize,
+}
+
+impl WriteCharges {
+    pub(super) fn of_put(store: &Store, put: &PutRequest) -> WriteCharges {
+        let mut charges = WriteCharges::default();
+        charges.add_put(store, put);
+        charges
+    }
+
+    /// Counts the puts of both branches, because both are written to the raft log.
+    pub(super) fn of_txn(store: &Store, txn: &TxnRequest) -> WriteCharges {
+        let mut charges = WriteCharges::default();
+        charges.add_txn(store, txn);
+        charges
+    }
+
+    fn add_txn(&mut self, store: &Store, txn: &TxnRequest) {
+        for op in txn.success.iter().chain(&txn.failure) {
+            match &op.request {
+                Some(Op::RequestPut(put)) => self.add_put(store, put),
+                Some(Op::RequestTxn(nested)) => self.add_txn(store, nested),
+                _ => {}
+            }
+        }
+    }
+
+    fn add_put(&mut self, store: &Store, put: &PutRequest) {
+        for rate in store.write_rates_of(&put.key) {
+            self.add(rate, put.key.len() + put.value.len());
+        }
+    }
+
+    fn add(&mut self, rate: WriteRate, bytes: usize) {
+        let first = WriteCharge {
+            bytes_per_second: rate.bytes_per_second,
+            bytes: 0,
+        };
+        self.0.entry(rate.prefix).or_insert(first).bytes += bytes;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct WriteLimiter {
+    buckets: Mutex<WriteBuckets>,
+}
+
+impl WriteLimiter {
+    /// Charges a write and returns true, or counts a refusal and returns false.
+    pub(super) fn admit(&self, store: &Store, charges: &WriteCharges) -> bool {
+        let mut buckets = self.buckets.lock();
+        let (now, count) = (Instant::now(), buckets.by_prefix.len());
+        let taken = buckets.take(charges, now);
+        if buckets.by_prefix.len() > count {
+            buckets.keep_only(&store.write_rates());
+        }
+        let Err(exceeded) = taken else {
+            return true;
+        };
+        let should_warn = buckets.is_warning_due(now);
+        drop(buckets);
+        let prefix = exceeded.prefix.escape_ascii().to_string();
+        metrics::STELE_WRITE_RATE_REFUSALS_TOTAL
+            .with_label_values(&[&prefix])
+            .inc();
+        if should_warn {
+            tracing::warn!(
+                prefix,
+                bytes_per_second = exceeded.bytes_per_second,
+                "refused a write with \"too many requests\" because its prefix is above its write \
+                 rate (see `stele quota list`); this is logged at most once a minute"
+            );
+        }
+        false
+    }
+}
+
+/// The limiter's state. It reads no clock.
+#[derive(Default)]
+struct WriteBuckets {
+    by_prefix: BTreeMap<Bytes, WriteBucket>,
+    warned_at: Option<Instant>,
+}
+
+impl WriteBuckets {
+    /// Charges all buckets or none, so that refused writes under an inner prefix do not use up the
+    /// rate of an outer one. The error is the outermost rate that is exceeded.
+    fn take(&mut self, charges: &WriteCharges, now: Instant) -> Result<(), WriteRate> {
+        for (prefix, charge) in &charges.0 {
+            let bucket = self.refilled(prefix, charge.bytes_per_second, now);
+            if bucket.balance_bytes <= 0.0 {
+                return Err(WriteRate {
+                    prefix: prefix.clone(),
+                    bytes_per_second: charge.bytes_per_second,
+                });
+            }
+        }
+        for (prefix, charge) in &charges.0 {
+            let bucket = self.refilled(prefix, charge.bytes_per_second, now);
+            bucket.balance_bytes -= charge.bytes as f64;
+        }
+        Ok(())
+    }
+
+    /// A changed rate starts with a full bucket, so that raising a rate helps at once.
+    fn refilled(&mut self, prefix: &Bytes, rate: i64, now: Instant) -> &mut WriteBucket {
+        let burst_bytes = rate as f64 * BURST.as_secs_f64();
+        let full = WriteBucket {
+            bytes_per_second: rate,
+            balance_bytes: burst_bytes,
+            refilled_at: now,
+        };
+        let bucket = self.by_prefix.entry(prefix.clone()).or_insert(full);
+        if bucket.bytes_per_second != rate {
+            *bucket = full;
+        }
+        let earned_bytes = rate as f64 * (now - bucket.refilled_at).as_secs_f64();
+        bucket.balance_bytes = burst_bytes.min(bucket.balance_bytes + earned_bytes);
+        bucket.refilled_at = now;
+        bucket
+    }
+
+    /// Drops the buckets of removed rates. `rates` is sorted by prefix.
+    fn keep_only(&mut self, rates: &[WriteRate]) {
+        let has_rate = |prefix: &Bytes| rates.binary_search_by(|it| it.prefix.cmp(prefix)).is_ok();
+        self.by_prefix.retain(|prefix, _| has_rate(prefix));
+    }
+
+    fn is_warning_due(&mut self, now: Instant) -> bool {
+        let is_due = self.warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL);
+        if is_due {
+            self.warned_at = Some(now);
+        }
+        is_due
+    }
+}
+
+#[derive(Clone, Copy)]
+struct WriteBucket {
+    bytes_per_second: i64,
+    /// Negative while the bucket is in debt.
+    balance_bytes: f64,
+    refilled_at: Instant,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::proto::etcdserverpb::{DeleteRangeRequest, RequestOp};
+    use crate::proto::space::Quota;
+    use crate::state::storage::{Engine, Settings};
+
+    const MILLISECOND: Duration = Duration::from_millis(1);
+
+    fn rate(prefix: &'static str, bytes_per_second: i64) -> WriteRate {
+        WriteRate {
+            prefix: prefix.into(),
+            bytes_per_second,
+        }
+    }
+
+    fn write(rates: &[&WriteRate], bytes: usize) -> WriteCharges {
+        let mut charges = WriteCharges::default();
+        for &rate in rates {
+            charges.add(rate.clone(), bytes);
+        }
+        charges
+    }
+
+    #[test]
+    fn writes_of_any_size_pass_at_the_average_rate() {
+        let (limit, start) = (rate("a", 1_000_000), Instant::now());
+        for bytes in [2000, 99_000, 1_500_000] {
+            let (mut buckets, charges) = (WriteBuckets::default(), write(&[&limit], bytes));
+            let attempts = (0..60_000).map(|at| buckets.take(&charges, start + MILLISECOND * at));
+            let passed = attempts.flatten().count() * bytes;
+            let expected = 60_000_000..=60_100_000 + bytes;
+            assert!(expected.contains(&passed), "{passed} in writes of {bytes}");
+        }
+    }
+
+    #[test]
+    fn a_long_pause_earns_only_the_burst() {
+        let (mut buckets, start) = (WriteBuckets::default(), Instant::now());
+        let charges = write(&[&rate("a", 1_000_000)], 30_000);
+        for now in [start, start + Duration::from_secs(3600)] {
+            let passed = (0..100).filter(|_| buckets.take(&charges, now).is_ok());
+            assert_eq!(passed.count(), 4);
+        }
+    }
+
+    #[test]
+    fn a_large_write_passes_as_soon_as_a_small_one_would() {
+        let (mut buckets, start) = (WriteBuckets::default(), Instant::now());
+        let limit = rate("a", 1000);
+        buckets.take(&write(&[&limit], 110), start).unwrap();
+        let large = write(&[&limit], 1_000_000);
+        buckets.take(&large, start + MILLISECOND * 9).unwrap_err();
+        buckets.take(&large, start + MILLISECOND * 11).unwrap();
+    }
+
+    #[test]
+    fn a_write_needs_all_its_buckets_and_a_refused_one_costs_nothing() {
+        let (mut buckets, now) = (WriteBuckets::default(), Instant::now());
+        let (outer, inner, other) = (rate("a", 2500), rate("ab", 10), rate("ac", 9000));
+        let mut take = |rates: &[&WriteRate]| buckets.take(&write(rates, 100), now);
+        assert_eq!(take(&[&outer, &inner]), Ok(()));
+        for _ in 0..10 {
+            assert_eq!(take(&[&outer, &inner]), Err(inner.clone()));
+        }
+        assert_eq!(take(&[&outer]), Ok(()));
+        assert_eq!(take(&[&outer, &other]), Ok(()));
+        assert_eq!(take(&[&outer, &other]), Err(outer.clone()));
+    }
+
+    #[test]
+    fn a_changed_rate_has_no_debt() {
+        let (mut buckets, now) = (WriteBuckets::default(), Instant::now());
+        let mut take = |limit| buckets.take(&write(&[&rate("a", limit)], 1000), now);
+        let passed = [1, 1, 2, 2].map(|limit| take(limit).is_ok());
+        assert_eq!(passed, [true, false, true, false]);
+    }
+
+    #[test]
+    fn a_warning_is_due_once_a_minute() {
+        let (mut buckets, start) = (WriteBuckets::default(), Instant::now());
+        let due = (0..150).filter(|&at| buckets.is_warning_due(start + Duration::from_secs(at)));
+        assert_eq!(Vec::from_iter(due), [0, 60, 120]);
+    }
+
+    #[test]
+    fn each_put_is_charged_to_every_rate_that_covers_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
+        let (store, mut writer) = Store::open(Arc::new(engine)).unwrap();
+        let size_quota = Quota {
+            max_keys: 1,
+            ..Quota::default()
+        };
+        writer.set_quota(&size_quota).unwrap().unwrap();
+        writer.commit(1, 1).unwrap();
+        assert!(!store.has_write_rates());
+        for (index, prefix) in (2..).zip(["", "a", "ab", "b", "d"]) {
+            let stored = rate(prefix, 1).to_stored();
+            writer.set_quota(&stored).unwrap().unwrap();
+            writer.commit(index, 1).unwrap();
+        }
+        assert!(store.has_write_rates());
+
+        let op = |op| RequestOp { request: Some(op) };
+        let put = |key: &'static str, value_bytes| {
+            op(Op::RequestPut(PutRequest {
+                key: key.into(),
+                value: vec![0; value_bytes].into(),
+                ..PutRequest::default()
+            }))
+        };
+        let delete = op(Op::RequestDeleteRange(DeleteRangeRequest {
+            key: "d".into(),
+            ..DeleteRangeRequest::default()
+        }));
+        let txn = |success, failure| TxnRequest {
+            success,
+            failure,
+            ..TxnRequest::default()
+        };
+        let nested = op(Op::RequestTxn(txn(vec![put("b", 99)], vec![put("c", 999)])));
+        let txn = txn(vec![put("ab", 0), delete], vec![put("ac", 8), nested]);
+        let charges = WriteCharges::of_txn(&store, &txn);
+        let found = Vec::from_iter(charges.0.iter().map(|(prefix, it)| (&**prefix, it.bytes)));
+        let expected = [("", 1112), ("a", 12), ("ab", 2), ("b", 100)];
+        assert_eq!(found, expected.map(|(it, bytes)| (it.as_bytes(), bytes)));
+
+        // The bucket of a removed rate is dropped when the next bucket is created.
+        let limiter = WriteLimiter::default();
+        assert!(limiter.admit(&store, &write(&[&rate("a", 1)], 1)));
+        let stored = WriteRate::stored_prefix(b"a");
+        writer.remove_quota(&stored).unwrap();
+        writer.commit(7, 1).unwrap();
+        assert!(limiter.admit(&store, &write(&[&rate("b", 1)], 1)));
+        let buckets = limiter.buckets.lock();
+        assert_eq!(Vec::from_iter(buckets.by_prefix.keys()), ["b"]);
+    }
+}
