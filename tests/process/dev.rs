@@ -426,7 +426,12 @@ async fn a_terminal_with_tostop_shows_the_output_and_the_command_ignores_no_stop
     sandbox.wait_for_text("screen", "Endpoints:").await;
     assert!(terminal.wait().unwrap().success());
     let screen = sandbox.read("screen");
-    assert!(screen.contains(sandbox.read("before").trim()), "{screen}");
+    // Only SIGTSTP, SIGTTIN and SIGTTOU count. A test that runs in the background ignores SIGINT.
+    let ignored = |text: &str| {
+        let mask = text.split_once("SigIgn:\t").unwrap().1;
+        u64::from_str_radix(&mask[..16], 16).unwrap() & (0b111 << 19)
+    };
+    assert_eq!(ignored(&screen), ignored(&sandbox.read("before")));
     assert!(screen.contains("SigBlk:\t0000000000000000"), "{screen}");
     sandbox.assert_empty();
 }
