@@ -15,7 +15,7 @@ use super::reading::events;
 use super::reading::select::{self, OnProgress};
 use super::reading::values::Values;
 use super::revision::FIRST_MAIN;
-use super::rows::record::current_row;
+use super::rows::record::{self, current_row};
 use super::shared::Shared;
 use super::whole_store::hash;
 use super::whole_store::scan::Changes;
@@ -282,6 +282,13 @@ impl Store {
         };
         let values = Values::of(committed.generation.columns());
         stored.map_or(Ok(()), |stored| values.whole(&stored).map(drop))
+    }
+
+    /// The size of a key's record, if the key was recently changed or read. Reads no row.
+    pub(crate) fn recent_record_bytes(&self, key: &[u8]) -> Option<usize> {
+        let committed = self.shared.load();
+        let (_, stored) = committed.key_cache.get(key, committed.revision)?;
+        Some(record::whole_len(&stored))
     }
 
     /// Whether a watcher has asked for previous values.

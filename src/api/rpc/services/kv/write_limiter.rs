@@ -59,8 +59,14 @@ impl WriteCharges {
     }
 
     fn add_put(&mut self, store: &Store, put: &PutRequest) {
+        // With `ignore_value`, the store writes the old value again. A client that repeats such
+        // puts keeps its keys in the cache.
+        let kept = put
+            .ignore_value
+            .then(|| store.recent_record_bytes(&put.key));
+        let bytes = kept.flatten().unwrap_or(put.key.len() + put.value.len());
         for rate in store.write_rates_of(&put.key) {
-            self.add(rate, put.key.len() + put.value.len());
+            self.add(rate, bytes);
         }
     }
 
@@ -185,7 +191,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::proto::etcdserverpb::{DeleteRangeRequest, RequestOp};
+    use crate::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp};
     use crate::proto::space::Quota;
     use crate::state::storage::{Engine, Settings};
 
@@ -310,12 +316,29 @@ mod tests {
         let expected = [("", 1112), ("a", 12), ("ab", 2), ("b", 100)];
         assert_eq!(found, expected.map(|(it, bytes)| (it.as_bytes(), bytes)));
 
+        let mut staged = writer.begin();
+        staged.put("d".into(), vec![0; 500].into(), 0).unwrap();
+        staged.finish();
+        writer.commit(7, 1).unwrap();
+        let again = PutRequest {
+            key: "d".into(),
+            ignore_value: true,
+            ..PutRequest::default()
+        };
+        store
+            .range(&RangeRequest {
+                key: "d".into(),
+                ..RangeRequest::default()
+            })
+            .unwrap();
+        assert!(WriteCharges::of_put(&store, &again).0[&b"d"[..]].bytes > 500);
+
         // The bucket of a removed rate is dropped when the next bucket is created.
         let limiter = WriteLimiter::default();
         assert!(limiter.admit(&store, &write(&[&rate("a", 1)], 1)));
         let stored = WriteRate::stored_prefix(b"a");
         writer.remove_quota(&stored).unwrap();
-        writer.commit(7, 1).unwrap();
+        writer.commit(8, 1).unwrap();
         assert!(limiter.admit(&store, &write(&[&rate("b", 1)], 1)));
         let buckets = limiter.buckets.lock();
         assert_eq!(Vec::from_iter(buckets.by_prefix.keys()), ["b"]);
