@@ -5,6 +5,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
@@ -273,7 +274,7 @@ impl Wal {
     /// Deletes the segments that contain only entries before the base, and all spare files.
     pub fn purge(&self) -> Result<(), WalError> {
         self.purge_with(0, |id| self.dir.remove(&id.name()))?;
-        self.remove_spares()
+        self.spares.remove_all(&*self.dir)
     }
 
     /// Like [`Wal::purge`], but leaves the newest `kept` of those segments, and keeps some files of
@@ -282,8 +283,10 @@ impl Wal {
         self.purge_with(kept, |id| self.spares.add(&*self.dir, id))
     }
 
-    pub(crate) fn remove_spares(&self) -> Result<(), WalError> {
-        self.spares.remove_all(&*self.dir)
+    /// Suspends or resumes the reuse of spare files. A copy of the directory fails if a file that it
+    /// has listed is renamed.
+    pub(crate) fn hold_spares(&self, is_held: bool) {
+        self.spares.is_held.store(is_held, Relaxed);
     }
 
     fn purge_with(

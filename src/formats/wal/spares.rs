@@ -8,6 +8,8 @@
 //! copy that was made while the file came into use.
 
 use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 
@@ -21,15 +23,19 @@ const MAX_SPARES: usize = 6;
 /// etcd and its tools ignore a file whose name ends in `.tmp`.
 const SUFFIX: &str = ".spare.tmp";
 
-/// The names of the spares that are ready.
 #[derive(Default)]
-pub(super) struct Spares(Mutex<Vec<String>>);
+pub(super) struct Spares {
+    /// The names of the spares that are ready.
+    names: Mutex<Vec<String>>,
+    /// While this is true, the spares keep their names.
+    pub(super) is_held: AtomicBool,
+}
 
 impl Spares {
     /// Makes a trimmed segment a spare, or else deletes it.
     pub(super) fn add(&self, dir: &dyn Directory, id: SegmentId) -> io::Result<()> {
         let name = id.name();
-        if self.0.lock().len() >= MAX_SPARES || !dir.is_reusable(&name)? {
+        if self.names.lock().len() >= MAX_SPARES || !dir.is_reusable(&name)? {
             return dir.remove(&name);
         }
         let spare = format!("{:016x}{SUFFIX}", id.sequence);
@@ -44,17 +50,18 @@ impl Spares {
         file.sync()?;
         // Closing the file later would release the lock that the writer takes on it.
         drop(file);
-        self.0.lock().push(spare);
+        self.names.lock().push(spare);
         Ok(())
     }
 
     pub(super) fn take(&self) -> Option<String> {
-        self.0.lock().pop()
+        self.names.lock().pop_if(|_| !self.is_held.load(Relaxed))
     }
 
     /// Deletes the spares that are ready.
     pub(super) fn remove_all(&self, dir: &dyn Directory) -> Result<(), WalError> {
-        std::iter::from_fn(|| self.take()).try_for_each(|name| remove(dir, &name))
+        let names = std::mem::take(&mut *self.names.lock());
+        names.iter().try_for_each(|name| remove(dir, name))
     }
 }
 
@@ -134,13 +141,18 @@ mod tests {
         let spares = Vec::from_iter(files(dir, SUFFIX).iter().map(inode));
         assert_eq!(spares.len(), expected_spares(dir));
 
+        log.hold_spares(true);
+        append(&log, 5000);
+        assert_eq!(files(dir, SUFFIX).len(), spares.len());
+        log.hold_spares(false);
+
         let entry = append(&log, 10);
         let segments = files(dir, ".wal");
-        assert_eq!(segments.len(), 2);
-        assert!(spares.last().is_none_or(|it| *it == inode(&segments[1])));
+        assert_eq!(segments.len(), 3);
+        assert!(spares.last().is_none_or(|it| *it == inode(&segments[2])));
         drop(log);
         let log = Wal::open(&settings(dir), OWNER.member_id, 10, 0).unwrap();
-        assert_eq!(log.unwrap().read(11, 12, u64::MAX).unwrap(), [entry]);
+        assert_eq!(log.unwrap().read(12, 13, u64::MAX).unwrap(), [entry]);
         assert_eq!(files(dir, ".broken").len(), 0);
         assert_eq!(files(dir, SUFFIX).len(), 0, "an earlier process made them");
     }

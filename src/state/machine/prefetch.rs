@@ -65,6 +65,7 @@ impl Write for TxnRequest {
                 Some(Op::RequestPut(put)) => put.visit_needed(is_watched, visit),
                 Some(Op::RequestDeleteRange(delete)) => delete.visit_needed(is_watched, visit),
                 Some(Op::RequestTxn(txn)) => txn.visit_needed(is_watched, visit),
+                Some(Op::RequestRange(range)) if range.keys_only || range.count_only => {}
                 Some(Op::RequestRange(range)) if range.range_end.is_empty() => visit(&range.key),
                 Some(Op::RequestRange(_)) | None => {}
             }

@@ -218,7 +218,10 @@ impl Engine {
     /// Adapts RocksDB's own compactions, and its deletion of files, to the free space.
     pub(crate) fn fit_merges(&self) -> Result<(), RewriteError> {
         let (generation, free_bytes) = (self.generation(), self.unpromised_bytes()?);
-        generation.trash.pace(free_bytes);
+        // RocksDB cannot pause the deletion of trash, so get it over with before a copy retries.
+        generation
+            .trash
+            .pace(if self.is_log_held() { 0 } else { free_bytes });
         let merging_bytes = generation.fit_merges(free_bytes)?;
         self.merging_bytes.store(merging_bytes, Ordering::Relaxed);
         Ok(())

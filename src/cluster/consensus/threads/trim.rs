@@ -84,12 +84,11 @@ impl Trimmer {
     fn serve(&self) -> Result<(), TrimFailure> {
         let mut checks = IdleChecks::default();
         loop {
-            match self.engine.is_log_held() {
-                // A spare file disappears when it is reused, which would make a copy fail.
-                true => self.log.remove_spares()?,
-                false => self
-                    .log
-                    .recycle_all_but(self.engine.spared_log_segments())?,
+            let is_held = self.engine.is_log_held();
+            self.log.hold_spares(is_held);
+            if !is_held {
+                self.log
+                    .recycle_all_but(self.engine.spared_log_segments())?;
             }
             match self.requests.recv_until(Instant::now() + IDLE_CHECK) {
                 Ok(applied) => self.flush_and_trim(applied)?,

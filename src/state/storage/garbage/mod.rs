@@ -50,11 +50,13 @@ pub(crate) struct Collection {
 
 impl Collection {
     /// Chooses the files to empty. `None` if there is little garbage, or little free space. A tight
-    /// disk needs a rewrite, which measures before each slice.
+    /// disk needs a rewrite, which measures before each slice. Also `None` during a live copy, which
+    /// keeps the emptied files.
     pub(crate) fn begin(engine: &Engine) -> Result<Option<Collection>, RewriteError> {
         let generation = engine.generation();
         let blobs = generation.blobs();
-        if !is_too_much(blobs.garbage_bytes, blobs.bytes) || engine.spare_bytes()? < SPARE_BYTES {
+        let is_useful = is_too_much(blobs.garbage_bytes, blobs.bytes) && !engine.is_log_held();
+        if !is_useful || engine.spare_bytes()? < SPARE_BYTES {
             return Ok(None);
         }
         let waiting = choose(generation.blob_files()?);

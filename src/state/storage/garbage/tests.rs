@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use super::*;
-use crate::state::storage::Lookup as _;
+use crate::state::storage::rewrite::Rewrite;
 use crate::state::storage::tests::open;
+use crate::state::storage::{HeldFiles, Lookup as _};
 
 fn value(key: [u8; 2]) -> Vec<u8> {
     key.repeat(1000)
@@ -23,9 +24,7 @@ fn fill(engine: &Engine, deleted: &[u8]) {
     for (file, count) in (0..).zip(deleted) {
         delete(engine, file, 0..*count);
     }
-    let merge = |rewrite: &crate::state::storage::rewrite::Rewrite<'_>| {
-        rewrite.tables_in(Column::Values, Vec::new(), &[u8::MAX])
-    };
+    let merge = |rewrite: &Rewrite<'_>| rewrite.tables_in(Column::Values, Vec::new(), &[u8::MAX]);
     engine.with_rewrite(RewriteScope::All, 0, merge).unwrap();
 }
 
@@ -80,6 +79,9 @@ fn old_files_stay_and_files_with_garbage_go() {
     let (engine, deleted) = (open(dir.path()), [0, 1, 9, 0, 8]);
     fill(&engine, &deleted);
     let before = numbers(&engine);
+    let hold = engine.hold(HeldFiles::RaftLog).unwrap();
+    assert!(Collection::begin(&engine).unwrap().is_none());
+    drop(hold);
     move_all(&engine).finish(&engine).unwrap();
     let after = numbers(&engine);
     assert_eq!(after[..3], [before[0], before[1], before[3]]);

@@ -79,11 +79,10 @@ mod tests {
 
     use super::*;
     use crate::state::storage::tests::{open, put};
-    use crate::state::storage::{Column, Engine};
+    use crate::state::storage::{Column, Engine, HeldFiles};
 
     /// Makes files of 24 MiB obsolete, which takes three seconds to delete at the lowest rate.
-    fn replace_files(engine: &Engine, free_bytes: u64) {
-        engine.generation().trash.pace(free_bytes);
+    fn replace_files(engine: &Engine) {
         let value = Vec::from_iter(rand::random_iter::<u8>().take(8 << 20));
         for _ in 0..4 {
             put(engine, Column::Values, b"key", &value);
@@ -101,12 +100,25 @@ mod tests {
     fn files_are_deleted_gradually_unless_the_disk_needs_their_space() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
-        replace_files(&engine, ROOMY_BYTES - 1);
+        engine.generation().trash.pace(ROOMY_BYTES - 1);
+        replace_files(&engine);
         assert!(!has_trash(dir.path()));
-        replace_files(&engine, ROOMY_BYTES);
+        engine.generation().trash.pace(ROOMY_BYTES);
+        replace_files(&engine);
         assert!(has_trash(dir.path()));
         drop(engine);
         drop(open(dir.path()));
+        assert!(!has_trash(dir.path()));
+    }
+
+    #[test]
+    fn a_live_copy_ends_the_pacing() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        engine.generation().trash.pace(ROOMY_BYTES);
+        let _hold = engine.hold(HeldFiles::RaftLog).unwrap();
+        engine.fit_merges().unwrap();
+        replace_files(&engine);
         assert!(!has_trash(dir.path()));
     }
 }
