@@ -40,6 +40,7 @@ chosen_etcd := STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd}
 own_mounts := unshare --mount $$([[ $$EUID == 0 ]] || echo --map-root-user) env
 conditions := $(real_servers) $(own_mounts) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
+kubeload_go := "$$(scripts/install-go.sh)/go" -C benches/kubernetes
 
 everyday := run test lint fmt diff sim compat bench-quick server install
 
@@ -226,10 +227,34 @@ bench-cluster: server etcd ## three members of etcd and of stele: puts, gets, fa
 bench-etcd: server etcd ## etcd's own load generator on etcd and on stele: 15 minutes
 	scripts/etcd-benchmark.sh $(reference) $(server)
 
+.PHONY: bench-kubernetes
+bench-kubernetes: server etcd ## the load of a Kubernetes cluster on etcd and stele, over time: 5 minutes; OPTIONS=--help
+	@[[ -n "$${STELE_NOTHING_BINARY:-}" || '$(findstring nothing,$(OPTIONS))' == '' ]] || $(MAKE) nothing
+	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
+	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
+	    STELE_NOTHING_BINARY=$${STELE_NOTHING_BINARY:-$(target)/bench/nothing} \
+	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/kubernetes' $(OPTIONS)
+
+.PHONY: nothing
+nothing: prerequisites ## the benchmarks' server that stores nothing: bench/nothing in the target directory
+	built=$$($(cargo) bench $(cargo_flags) $(test_features) --bench load --no-run --message-format json-render-diagnostics | \
+	    sed -n 's/.*"executable":"\([^"]*\/load-[^"/]*\)".*/\1/p'); \
+	install -D "$$built" '$(target)/bench/nothing'
+
+.PHONY: kubernetes-samples
+kubernetes-samples: etcd ## record the values of `make bench-kubernetes` from a real kube-apiserver
+	apiserver=$$(CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/apiserver.sh); \
+	PYTHONPATH=tests/clients/kubernetes python3 -B benches/kubernetes/samples/record.py \
+	    --etcd $(reference)/etcd --etcdctl $(reference)/etcdctl --apiserver "$$apiserver" \
+	    --first-port "$$(scripts/free-ports.sh 7)" --out benches/kubernetes/samples/samples.json.gz
+
 .PHONY: lint
 lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
 	scripts/lint-scripts.sh $(target)/tools
 	tests/clients/console/lint.sh $(target)/tools
+	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes | diff /dev/null -
+	$(kubeload_go) vet .
+	$(kubeload_go) test .
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
 	$(cargo) clippy $(cargo_flags) $(incremental) $(test_features) --all-targets -- -D warnings

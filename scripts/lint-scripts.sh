@@ -20,5 +20,6 @@ go=$(scripts/install-go.sh)
 git grep -lzE '^#!.*\b(ba)?sh$|^# shellcheck shell=' -- ':!*.md' ':!*.go' ':!*.rs' |
     xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR --severity=warning
 git ls-files -z '*.py' | xargs -0 "$tools/python/bin/ruff" check --no-cache
-"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" scripts/*.py tests/clients/kubernetes/*.py
+"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" scripts/*.py tests/clients/kubernetes/*.py \
+    benches/kubernetes/samples/*.py
 "$tools/bin/actionlint" .github/workflows/*

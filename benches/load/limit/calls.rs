@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message;
 use stele::net::h2::{Head, Service, Stream};
 use stele::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    RangeResponse, RangeStreamResponse,
+    CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse, RangeResponse, RangeStreamResponse,
 };
 
 use super::content::Content;
@@ -28,6 +28,7 @@ pub(super) enum Method {
     RangeStream,
     Put,
     Txn,
+    Compact,
     Grant,
     KeepAlive,
     Watch(WatchCall),
@@ -42,6 +43,7 @@ impl Service for Nothing {
             b"/etcdserverpb.KV/RangeStream" => Method::RangeStream,
             b"/etcdserverpb.KV/Put" => Method::Put,
             b"/etcdserverpb.KV/Txn" => Method::Txn,
+            b"/etcdserverpb.KV/Compact" => Method::Compact,
             b"/etcdserverpb.Lease/LeaseGrant" => Method::Grant,
             b"/etcdserverpb.Lease/LeaseKeepAlive" => Method::KeepAlive,
             b"/etcdserverpb.Watch/Watch" => Method::Watch(WatchCall::new()),
@@ -86,8 +88,9 @@ impl Nothing {
                     send(stream, &RangeStreamResponse { range_response });
                 }
             }
-            Method::Put => send(stream, &content.put(&decode(message))),
+            Method::Put => send(stream, &content.put(&decode(message), false)),
             Method::Txn => send(stream, &content.txn(&decode(message))),
+            Method::Compact => send(stream, &CompactionResponse { header }),
             Method::Grant => {
                 let LeaseGrantRequest { ttl, .. } = decode(message);
                 let id = content.revision.fetch_add(1, Ordering::Relaxed);
@@ -107,7 +110,7 @@ impl Nothing {
             }
             Method::Watch(watch) => send(
                 stream,
-                &watch.create(decode(message), &content.watches, header),
+                &watch.respond(decode(message), &content.watches, header),
             ),
         }
     }

@@ -8,10 +8,11 @@ use prost::Message as _;
 use stele::proto::etcdserverpb::request_op::Request as Operation;
 use stele::proto::etcdserverpb::response_op::Response as Outcome;
 use stele::proto::etcdserverpb::{
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
-    TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use stele::proto::mvccpb::KeyValue;
+use stele::proto::mvccpb::event::EventType;
+use stele::proto::mvccpb::{Event, KeyValue};
 
 use super::watches::Watches;
 use crate::keys::KeySpace;
@@ -23,6 +24,8 @@ pub(super) struct Content {
     record: Bytes,
     /// The encoded fields that follow the key in a record.
     after_key: Bytes,
+    /// The value that every deleted key had.
+    value: Bytes,
     pub(super) revision: AtomicI64,
     pub(super) watches: Watches,
 }
@@ -44,18 +47,14 @@ impl Content {
             keys,
             record: record.encode_to_vec().into(),
             after_key: without_key.encode_to_vec().into(),
+            value: without_key.value,
             revision: AtomicI64::new(3),
             watches: Watches::default(),
         }
     }
 
     pub(super) fn header(&self) -> Option<ResponseHeader> {
-        Some(ResponseHeader {
-            cluster_id: 1,
-            member_id: 1,
-            revision: self.revision.load(Ordering::Relaxed),
-            raft_term: 2,
-        })
+        Some(header_at(self.revision.load(Ordering::Relaxed)))
     }
 
     pub(super) fn range(&self, request: &RangeRequest) -> RangeResponse {
@@ -85,27 +84,87 @@ impl Content {
         }
     }
 
-    pub(super) fn put(&self, request: &PutRequest) -> PutResponse {
-        let revision = self.revision.fetch_add(1, Ordering::Relaxed) + 1;
-        self.watches.send(request, revision, self.header());
+    /// A put that replaces a value shows its own value as the previous one.
+    pub(super) fn put(&self, request: &PutRequest, is_replacing: bool) -> PutResponse {
+        let header = self.next_header();
+        self.watches.send(&request.key, header, || {
+            let record = KeyValue {
+                key: request.key.clone(),
+                value: request.value.clone(),
+                create_revision: header.revision - i64::from(is_replacing),
+                mod_revision: header.revision,
+                version: 1,
+                lease: 0,
+            };
+            Event {
+                prev_kv: is_replacing.then(|| record.clone()),
+                kv: Some(record),
+                ..Event::default()
+            }
+        });
         PutResponse {
-            header: self.header(),
+            header: Some(header),
             ..PutResponse::default()
         }
     }
 
+    fn delete(&self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+        let header = self.next_header();
+        let record = |value| KeyValue {
+            key: request.key.clone(),
+            value,
+            mod_revision: header.revision,
+            ..KeyValue::default()
+        };
+        self.watches.send(&request.key, header, || Event {
+            r#type: EventType::Delete.into(),
+            kv: Some(record(Bytes::new())),
+            prev_kv: Some(record(self.value.clone())),
+        });
+        DeleteRangeResponse {
+            header: Some(header),
+            deleted: 1,
+            ..DeleteRangeResponse::default()
+        }
+    }
+
+    /// Every compare succeeds. Kubernetes adds a failure branch only if it replaces a value.
     pub(super) fn txn(&self, request: &TxnRequest) -> TxnResponse {
+        let is_replacing = !request.failure.is_empty();
+        let mut header = self.header();
         let respond = |operation: &RequestOp| ResponseOp {
             response: Some(match &operation.request {
                 Some(Operation::RequestRange(range)) => Outcome::ResponseRange(self.range(range)),
-                Some(Operation::RequestPut(put)) => Outcome::ResponsePut(self.put(put)),
+                Some(Operation::RequestPut(put)) => {
+                    let response = self.put(put, is_replacing);
+                    header = response.header;
+                    Outcome::ResponsePut(response)
+                }
+                Some(Operation::RequestDeleteRange(delete)) => {
+                    let response = self.delete(delete);
+                    header = response.header;
+                    Outcome::ResponseDeleteRange(response)
+                }
                 other => panic!("the limit does not serve {other:?}"),
             }),
         };
         TxnResponse {
             responses: request.success.iter().map(respond).collect(),
-            header: self.header(),
+            header,
             succeeded: true,
         }
+    }
+
+    fn next_header(&self) -> ResponseHeader {
+        header_at(self.revision.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+}
+
+fn header_at(revision: i64) -> ResponseHeader {
+    ResponseHeader {
+        cluster_id: 1,
+        member_id: 1,
+        revision,
+        raft_term: 2,
     }
 }

@@ -4,7 +4,7 @@
 //! The server is this same binary, started with [`ARGUMENT`] and the same flags as the other
 //! benchmarked servers. A list returns fixed records. A get returns a record with the requested
 //! key, so that the client's check passes. A write returns only a header, and a watch gets the
-//! events of puts.
+//! events of puts and deletions. `benches/kubernetes` starts this server too.
 
 mod calls;
 mod content;

@@ -8,13 +8,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use stele::proto::etcdserverpb::watch_request::RequestUnion;
-use stele::proto::etcdserverpb::{PutRequest, ResponseHeader, WatchRequest, WatchResponse};
-use stele::proto::mvccpb::{Event, KeyValue};
+use stele::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
+use stele::proto::mvccpb::Event;
 use tokio::sync::mpsc;
 
 /// The capacity of a stream's queue. A full queue causes a panic. That should not happen, because
 /// the benchmark has only a few puts in flight.
 const STREAM_QUEUE: usize = 1 << 14;
+
+/// The id in the answer to a progress request.
+const ALL_WATCHERS: i64 = -1;
 
 #[derive(Default)]
 pub(super) struct Watches {
@@ -33,30 +36,18 @@ struct Watcher {
 }
 
 impl Watches {
-    /// Sends the event of a put to its watchers.
-    pub(super) fn send(&self, put: &PutRequest, revision: i64, header: Option<ResponseHeader>) {
+    /// Sends an event to the key's watchers, with its `prev_kv` whether they asked for it or not.
+    pub(super) fn send(&self, key: &Bytes, header: ResponseHeader, event: impl FnOnce() -> Event) {
         let mut watchers = self.by_key.lock();
         let Watchers { single, ranges } = &mut *watchers;
         if single.is_empty() && ranges.is_empty() {
             return;
         }
-        let event: Bytes = Event {
-            kv: Some(KeyValue {
-                key: put.key.clone(),
-                value: put.value.clone(),
-                create_revision: revision,
-                mod_revision: revision,
-                version: 1,
-                lease: 0,
-            }),
-            ..Event::default()
-        }
-        .encode_to_vec()
-        .into();
+        let event: Bytes = event().encode_to_vec().into();
         // `deliver` returns false if the watcher's stream is closed, which removes the watcher.
         let deliver = |watcher: &Watcher| {
             let response = WatchResponse {
-                header,
+                header: Some(header),
                 watch_id: watcher.id,
                 events: vec![event.clone()],
                 ..WatchResponse::default()
@@ -67,11 +58,10 @@ impl Watches {
                 Err(mpsc::error::TrySendError::Full(_)) => panic!("a watch queue is full"),
             }
         };
-        if let Some(watchers) = single.get_mut(&put.key) {
+        if let Some(watchers) = single.get_mut(key) {
             watchers.retain(deliver);
         }
-        ranges
-            .retain(|(key, end, watcher)| !(*key <= put.key && put.key < *end) || deliver(watcher));
+        ranges.retain(|(start, end, watcher)| !(*start <= *key && *key < *end) || deliver(watcher));
     }
 
     fn add(&self, key: Bytes, end: Bytes, watcher: Watcher) {
@@ -101,14 +91,22 @@ impl WatchCall {
         }
     }
 
-    pub(super) fn create(
+    pub(super) fn respond(
         &mut self,
         request: WatchRequest,
         watches: &Watches,
         header: Option<ResponseHeader>,
     ) -> WatchResponse {
-        let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
-            panic!("the limit only creates watchers");
+        let create = match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => create,
+            Some(RequestUnion::ProgressRequest(_)) => {
+                return WatchResponse {
+                    header,
+                    watch_id: ALL_WATCHERS,
+                    ..WatchResponse::default()
+                };
+            }
+            other => panic!("the limit does not serve {other:?}"),
         };
         let id = match create.watch_id {
             0 => self.next_id,

@@ -1,0 +1,162 @@
+// What an operator needs from a full store, measured after the load has stopped.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+type afterwards struct {
+	// From kill -9 of all members until each answers a linearizable get.
+	RestartSeconds  float64 `json:"restart_seconds"`
+	SnapshotSeconds float64 `json:"snapshot_seconds"`
+	SnapshotBytes   float64 `json:"snapshot_bytes"`
+	// From the start of a new learner until it serves the last revision.
+	JoinSeconds float64 `json:"join_seconds"`
+	// The store without history, after a defragmentation.
+	CompactedBytes float64 `json:"compacted_bytes"`
+}
+
+func measureAfterwards(ctx context.Context, c *cluster, acknowledged int64, isCold bool) (*afterwards, error) {
+	a := &afterwards{}
+	if err := c.stop(0, syscall.SIGKILL); err != nil {
+		return nil, err
+	}
+	if isCold {
+		if err := errors.Join(c.syncFiles(), c.evict()); err != nil {
+			return nil, err
+		}
+	}
+	begun := time.Now()
+	if err := c.start(ctx); err != nil {
+		return nil, err
+	}
+	a.RestartSeconds = time.Since(begun).Seconds()
+	revision, err := c.awaitGet(ctx, 0, 0)
+	if err != nil {
+		return nil, err
+	}
+	if revision < acknowledged {
+		return nil, fmt.Errorf("revision %d was acknowledged, but after kill -9 the store has %d", acknowledged, revision)
+	}
+	client, err := c.connect(ctx, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	if err := a.snapshot(ctx, client); err != nil {
+		return nil, fmt.Errorf("reading a snapshot: %w", err)
+	}
+	if err := a.join(ctx, c, client, revision); err != nil {
+		return nil, fmt.Errorf("adding a member: %w", err)
+	}
+	if err := a.compact(ctx, c, client); err != nil {
+		return nil, fmt.Errorf("compacting the store: %w", err)
+	}
+	return a, nil
+}
+
+func (a *afterwards) snapshot(ctx context.Context, client *clientv3.Client) error {
+	begun := time.Now()
+	response, err := client.SnapshotWithVersion(ctx)
+	if err != nil {
+		return err
+	}
+	defer response.Snapshot.Close()
+	length, err := io.Copy(io.Discard, response.Snapshot)
+	a.SnapshotSeconds, a.SnapshotBytes = time.Since(begun).Seconds(), float64(length)
+	return err
+}
+
+func (a *afterwards) join(ctx context.Context, c *cluster, client *clientv3.Client, revision int64) error {
+	joiner := c.size
+	var added *clientv3.MemberAddResponse
+	// A cluster refuses new members until its own have been connected for five seconds.
+	err := retry(ctx, callTimeout, func(ctx context.Context) (err error) {
+		added, err = client.MemberAddAsLearner(ctx, []string{"http://" + c.peerAddress(joiner)})
+		return err
+	})
+	// The learner may ask any member for the list, so each must have applied the change.
+	for member := 0; member < c.size && err == nil; member++ {
+		_, err = c.awaitGet(ctx, member, 0)
+	}
+	if err != nil {
+		return err
+	}
+	begun := time.Now()
+	if err := c.spawn(joiner, c.size+1, "existing"); err != nil {
+		return err
+	}
+	if _, err := c.awaitGet(ctx, joiner, revision, clientv3.WithSerializable()); err != nil {
+		return err
+	}
+	a.JoinSeconds = time.Since(begun).Seconds()
+	if err := errors.Join(c.stop(joiner, syscall.SIGKILL), os.RemoveAll(c.dataDir(joiner))); err != nil {
+		return err
+	}
+	_, err = client.MemberRemove(ctx, added.Member.ID)
+	return err
+}
+
+func (a *afterwards) compact(ctx context.Context, c *cluster, client *clientv3.Client) error {
+	// A new revision, so that this compaction cannot repeat the last one of the load.
+	put, err := client.Put(ctx, "health", "")
+	if err != nil {
+		return err
+	}
+	if _, err := client.Compact(ctx, put.Header.Revision, clientv3.WithCompactPhysical()); err != nil {
+		return err
+	}
+	if err := c.awaitIdle(ctx); err != nil {
+		return err
+	}
+	for member := range c.size {
+		if _, err := client.Defragment(ctx, c.clientAddress(member)); err != nil {
+			return err
+		}
+		// stele responds at once, and works in the background.
+		err := retry(ctx, startPatience, func(ctx context.Context) error { return checkDefragmented(ctx, c.clientAddress(member)) })
+		if err != nil {
+			return err
+		}
+	}
+	// A server may delete the old files gradually.
+	return retry(ctx, startPatience, func(ctx context.Context) (err error) {
+		before := a.CompactedBytes
+		sleep(ctx, 5*time.Second)
+		if a.CompactedBytes, err = c.usedBytes(storeFolder); err == nil && (before == 0 || a.CompactedBytes < before) {
+			return errors.New("the store is still shrinking")
+		}
+		return err
+	})
+}
+
+func checkDefragmented(ctx context.Context, address string) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/metrics", nil)
+	if err != nil {
+		return err
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		return err
+	}
+	count, err := numberAfter(string(text), "\netcd_disk_backend_defrag_duration_seconds_count ", 0)
+	if err == nil && count == 0 {
+		return errors.New("the defragmentation has not finished")
+	}
+	return err
+}

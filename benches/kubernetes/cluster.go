@@ -1,0 +1,185 @@
+// Starts and stops the servers of one run. They listen on loopback, and end with this program.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+)
+
+// etcd reads its whole database before it serves, and a join copies all of it.
+const startPatience = 20 * time.Minute
+
+type cluster struct {
+	target target
+	size   int
+	port   int
+	flags  []string
+	// Has one data directory for each member.
+	dir string
+	// A member's log file is this path with the member's name added.
+	logStem string
+	// Ends the run, if a member exits by itself.
+	abort   context.CancelCauseFunc
+	running []*process
+}
+
+type process struct {
+	*os.Process
+	isStopping atomic.Bool
+	exited     chan struct{}
+}
+
+func serverFlags(o options, p profile, t target) []string {
+	// Enough for the largest profile with its history and a neighbour.
+	flags := []string{"--quota-backend-bytes=68719476736"}
+	if t.isStele() {
+		flags = append(flags, p.steleFlags...)
+	}
+	switch t.name {
+	case "stele":
+		flags = append(flags, o.steleFlags...)
+	case "nothing":
+		flags = append(flags, "--serve-nothing", fmt.Sprint("--keys=", p.pods), fmt.Sprint("--value-bytes=", p.podBytes))
+	}
+	return flags
+}
+
+// environment leaves out the variables of etcd and etcdctl, which would change the servers.
+func environment() []string {
+	return slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "ETCD") })
+}
+
+func memberName(member int) string { return fmt.Sprint("member-", member) }
+
+func (c *cluster) clientAddress(member int) string { return fmt.Sprint("127.0.0.1:", c.port+2*member) }
+func (c *cluster) peerAddress(member int) string   { return fmt.Sprint("127.0.0.1:", c.port+2*member+1) }
+func (c *cluster) dataDir(member int) string       { return filepath.Join(c.dir, memberName(member)) }
+
+// start returns when every member has answered a linearizable get.
+func (c *cluster) start(ctx context.Context) error {
+	for member := range c.size {
+		if err := c.spawn(member, c.size, "new"); err != nil {
+			return err
+		}
+	}
+	for member := range c.size {
+		if _, err := c.awaitGet(ctx, member, 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *cluster) spawn(member, size int, state string) error {
+	// Otherwise the load could reach a server that this program did not start.
+	for _, address := range []string{c.clientAddress(member), c.peerAddress(member)} {
+		listener, err := net.Listen("tcp", address)
+		if err != nil {
+			return fmt.Errorf("%w; choose other ports with --port", err)
+		}
+		listener.Close()
+	}
+	var everyone []string
+	for other := range size {
+		everyone = append(everyone, memberName(other)+"=http://"+c.peerAddress(other))
+	}
+	log, err := os.OpenFile(c.logStem+"-"+memberName(member)+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	command := exec.Command(c.target.binary, append([]string{
+		"--name=" + memberName(member),
+		"--data-dir=" + c.dataDir(member),
+		"--listen-client-urls=http://" + c.clientAddress(member),
+		"--advertise-client-urls=http://" + c.clientAddress(member),
+		"--listen-peer-urls=http://" + c.peerAddress(member),
+		"--initial-advertise-peer-urls=http://" + c.peerAddress(member),
+		"--initial-cluster=" + strings.Join(everyone, ","),
+		"--initial-cluster-state=" + state,
+	}, c.flags...)...)
+	command.Env, command.Stdout, command.Stderr = environment(), log, log
+	// In its own process group, the server does not get the terminal's Ctrl-C.
+	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	if err := command.Start(); err != nil {
+		return err
+	}
+	p := &process{Process: command.Process, exited: make(chan struct{})}
+	c.running = append(c.running, p)
+	go func() {
+		if err := command.Wait(); !p.isStopping.Load() {
+			c.abort(fmt.Errorf("%s has exited (%v); see %s", memberName(member), err, log.Name()))
+		}
+		close(p.exited)
+	}()
+	return nil
+}
+
+// stop ends the members from this one on.
+func (c *cluster) stop(first int, signal syscall.Signal) error {
+	var failure error
+	for _, p := range c.running[first:] {
+		p.isStopping.Store(true)
+		if err := p.Signal(signal); err != nil && !errors.Is(err, os.ErrProcessDone) {
+			failure = err
+		}
+	}
+	for _, p := range c.running[first:] {
+		select {
+		case <-p.exited:
+		case <-time.After(2 * time.Minute):
+			failure = errors.Join(fmt.Errorf("process %d ignores the signal %q", p.Pid, signal), p.Kill())
+		}
+	}
+	c.running = c.running[:first]
+	return failure
+}
+
+// connect opens a connection to one member. Its calls end with the context.
+func (c *cluster) connect(ctx context.Context, member int) (*clientv3.Client, error) {
+	return clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{c.clientAddress(member)}, Logger: zap.NewNop()})
+}
+
+// awaitGet waits until the member answers a get with at least this revision, and returns the revision.
+func (c *cluster) awaitGet(ctx context.Context, member int, atLeast int64, options ...clientv3.OpOption) (int64, error) {
+	var revision int64
+	err := retry(ctx, startPatience, func(ctx context.Context) error {
+		// gRPC would wait a second after a refused connection.
+		probe, err := net.Dial("tcp", c.clientAddress(member))
+		if err != nil {
+			return err
+		}
+		probe.Close()
+		client, err := c.connect(ctx, member)
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		response, err := client.Get(ctx, "health", options...)
+		if err != nil {
+			return err
+		}
+		if revision = response.Header.Revision; revision < atLeast {
+			return fmt.Errorf("it has revision %d of %d", revision, atLeast)
+		}
+		return nil
+	})
+	if err != nil {
+		return 0, fmt.Errorf("%s does not serve: %w", memberName(member), err)
+	}
+	return revision, nil
+}

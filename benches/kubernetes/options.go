@@ -1,0 +1,195 @@
+// Reads and checks the command line.
+
+package main
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+)
+
+const usage = `Puts the load of a Kubernetes cluster on etcd and on stele. Without options: 1,500 nodes, five minutes.
+
+  --target LIST          etcd, former, stele, nothing (default: etcd,stele at 1500, else stele)
+                         Their binaries: STELE_REFERENCE_ETCD, STELE_FORMER_BINARY, STELE_BINARY,
+                         STELE_NOTHING_BINARY. etcd and stele are also looked for in PATH.
+  --profile LIST         1500, 5000, million (default 1500)
+  --members 1|3          the size of the cluster (default 1)
+  --runs N               the targets take turns N times, and the summary has medians (default 1)
+  --duration TIME        of one run, without loading (default 2m)
+  --window TIME          (default 30s)
+  --compaction TIME      between compactions, 0 for none (default 30s at 1500, else 1m)
+  --list TIME            between paged lists of all pods, 0 for none (default 150s at 5000, else 0)
+  --event-ttl TIME       events expire after this time (default 5m)
+  --cold                 evict the servers' files from the page cache every 3 s
+  --threads              report CPU time by thread name
+  --neighbour            a runaway client overwrites its own keys in the second half of each run
+  --neighbour-rate RATE  the same, and stele limits it to RATE, such as 5MB
+  --afterwards           then time a restart after kill -9, a snapshot and a join, and compact fully
+  --keep DIR             keep the loaded data there, and start each run from a copy of it
+  --stele-flag FLAG      one more flag for the target stele; may be repeated
+  --scale FACTOR         multiply the numbers of nodes and pods, and so all rates (default 1)
+  --port N               the first of 8 ports on 127.0.0.1 (default 12700)
+  --data DIR             for the servers' temporary data, on a real disk (default: TMPDIR)
+  --out DIR              for the results and the servers' logs (default kubernetes-results)
+`
+
+type options struct {
+	targets                        map[string][]target
+	profiles                       []profile
+	members, runs, port            int
+	duration, window, eventTTL     time.Duration
+	isCold, hasThreads             bool
+	hasNeighbour, hasAfterwards    bool
+	neighbourRate, keep, data, out string
+	steleFlags                     []string
+}
+
+// target is a kind of server, and the binary that runs it.
+type target struct{ name, binary string }
+
+func (t target) stores() bool  { return t.name != "nothing" }
+func (t target) isStele() bool { return t.name == "stele" || t.name == "former" }
+
+var binaryVariables = map[string]string{
+	"etcd":    "STELE_REFERENCE_ETCD",
+	"former":  "STELE_FORMER_BINARY",
+	"stele":   "STELE_BINARY",
+	"nothing": "STELE_NOTHING_BINARY",
+}
+
+func readOptions(arguments []string) (options, error) {
+	o := options{targets: map[string][]target{}}
+	set := flag.NewFlagSet("kubeload", flag.ContinueOnError)
+	set.SetOutput(io.Discard)
+	targets, names := set.String("target", "", ""), set.String("profile", "1500", "")
+	compaction, list := set.Duration("compaction", 0, ""), set.Duration("list", 0, "")
+	scale := set.Float64("scale", 1, "")
+	set.IntVar(&o.members, "members", 1, "")
+	set.IntVar(&o.runs, "runs", 1, "")
+	set.IntVar(&o.port, "port", 12700, "")
+	set.DurationVar(&o.duration, "duration", 2*time.Minute, "")
+	set.DurationVar(&o.window, "window", 30*time.Second, "")
+	set.DurationVar(&o.eventTTL, "event-ttl", 5*time.Minute, "")
+	set.BoolVar(&o.isCold, "cold", false, "")
+	set.BoolVar(&o.hasThreads, "threads", false, "")
+	set.BoolVar(&o.hasNeighbour, "neighbour", false, "")
+	set.BoolVar(&o.hasAfterwards, "afterwards", false, "")
+	set.StringVar(&o.neighbourRate, "neighbour-rate", "", "")
+	set.StringVar(&o.keep, "keep", "", "")
+	set.StringVar(&o.data, "data", os.TempDir(), "")
+	set.StringVar(&o.out, "out", "kubernetes-results", "")
+	set.Func("stele-flag", "", func(text string) error {
+		o.steleFlags = append(o.steleFlags, text)
+		return nil
+	})
+	if err := set.Parse(arguments); err != nil {
+		if errors.Is(err, flag.ErrHelp) {
+			fmt.Print(usage)
+		}
+		return o, err
+	}
+	given := map[string]bool{}
+	set.Visit(func(f *flag.Flag) { given[f.Name] = true })
+	o.hasNeighbour = o.hasNeighbour || o.neighbourRate != ""
+	o.window = min(o.window, o.duration)
+	switch {
+	case set.NArg() > 0:
+		return o, fmt.Errorf("%q is not an option; options begin with --", set.Arg(0))
+	case !(*scale >= 0.01 && *scale <= 10):
+		return o, fmt.Errorf("--scale %v: choose a factor from 0.01 to 10", *scale)
+	case *compaction < 0 || *list < 0:
+		return o, fmt.Errorf("--compaction %v, --list %v: neither may be negative", *compaction, *list)
+	}
+	for name := range strings.SplitSeq(*names, ",") {
+		at := slices.IndexFunc(profiles, func(p profile) bool { return p.name == name })
+		if at < 0 {
+			return o, fmt.Errorf("--profile %q: choose from 1500, 5000 and million", name)
+		}
+		p := profiles[at]
+		p.nodes, p.pods = int(float64(p.nodes)**scale), int(float64(p.pods)**scale)
+		if given["compaction"] {
+			p.compaction = *compaction
+		}
+		if given["list"] {
+			p.list = *list
+		}
+		p.targets = cmp.Or(*targets, p.targets)
+		o.profiles = append(o.profiles, p)
+	}
+	if err := o.check(); err != nil {
+		return o, err
+	}
+	return o, o.findTargets()
+}
+
+func (o options) check() error {
+	switch {
+	case o.members != 1 && o.members != 3:
+		return fmt.Errorf("--members %d: choose 1 or 3", o.members)
+	case o.runs < 1:
+		return fmt.Errorf("--runs %d: choose at least 1", o.runs)
+	case o.port < 1 || o.port > 65528:
+		return fmt.Errorf("--port %d: choose a port from 1 to 65528", o.port)
+	case o.window < time.Second || o.duration%o.window != 0:
+		return fmt.Errorf("--duration %v must be a multiple of --window %v, and both at least 1s", o.duration, o.window)
+	case o.eventTTL < 10*time.Second:
+		return fmt.Errorf("--event-ttl %v: choose at least 10s", o.eventTTL)
+	case o.hasNeighbour && o.windows() < 2:
+		return fmt.Errorf("a neighbour needs two windows: make --duration %v longer or --window shorter", o.duration)
+	}
+	return nil
+}
+
+func (o options) findTargets() error {
+	for _, p := range o.profiles {
+		var found []target
+		for name := range strings.SplitSeq(p.targets, ",") {
+			variable, isKnown := binaryVariables[name]
+			if !isKnown {
+				return fmt.Errorf("--target %q: choose from etcd, former, stele and nothing", name)
+			}
+			if name == "nothing" && o.members > 1 {
+				return errors.New("the target nothing is a single server: leave it out, or use --members 1")
+			}
+			binary, err := exec.LookPath(cmp.Or(os.Getenv(variable), name))
+			if err != nil {
+				return fmt.Errorf("set %s to the binary of the target %s: %w", variable, name, err)
+			}
+			found = append(found, target{name, binary})
+		}
+		o.targets[p.name] = found
+	}
+	return nil
+}
+
+func (o options) targetsOf(p profile) []target { return o.targets[p.name] }
+
+func (o options) windows() int { return int(o.duration / o.window) }
+
+// caption describes the conditions, for the chart.
+func (o options) caption() string {
+	var parts []string
+	for _, p := range o.profiles {
+		parts = append(parts, p.title())
+	}
+	parts = append(parts, map[int]string{1: "one member", 3: "three members"}[o.members])
+	if o.isCold {
+		parts = append(parts, "cold page cache")
+	}
+	if o.hasNeighbour {
+		parts = append(parts, "a runaway writer in the second half")
+	}
+	parts = append(parts, fmt.Sprintf("windows of %.0f s", o.window.Seconds()))
+	if o.runs > 1 {
+		parts = append(parts, fmt.Sprintf("medians of %d runs", o.runs))
+	}
+	return strings.Join(parts, "; ")
+}
