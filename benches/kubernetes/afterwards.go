@@ -59,7 +59,7 @@ func measureAfterwards(ctx context.Context, c *cluster, acknowledged int64, isCo
 	if err := a.join(ctx, c, client, revision); err != nil {
 		return nil, fmt.Errorf("adding a member: %w", err)
 	}
-	if err := a.compact(ctx, c, client); err != nil {
+	if err := a.compact(ctx, c); err != nil {
 		return nil, fmt.Errorf("compacting the store: %w", err)
 	}
 	return a, nil
@@ -107,7 +107,19 @@ func (a *afterwards) join(ctx context.Context, c *cluster, client *clientv3.Clie
 	return err
 }
 
-func (a *afterwards) compact(ctx context.Context, c *cluster, client *clientv3.Client) error {
+func (a *afterwards) compact(ctx context.Context, c *cluster) error {
+	// A start removes the snapshot that stele has kept from the join, which would count as store.
+	if err := c.stop(0, syscall.SIGKILL); err != nil {
+		return err
+	}
+	if err := c.start(ctx); err != nil {
+		return err
+	}
+	client, err := c.connect(ctx, 0)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
 	// A new revision, so that this compaction cannot repeat the last one of the load.
 	put, err := client.Put(ctx, "health", "")
 	if err != nil {

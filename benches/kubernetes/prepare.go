@@ -5,6 +5,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,8 +14,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 func prepare(ctx context.Context, o options, p profile, c *cluster, d *dataset) error {
@@ -72,8 +76,28 @@ func loadAndStop(ctx context.Context, c *cluster, d *dataset) error {
 		}
 	}
 	fmt.Printf("loaded in %.0f s\n", time.Since(begun).Seconds())
+	if err := pushOutOfLog(ctx, client); err != nil {
+		return err
+	}
 	if err := c.awaitIdle(ctx); err != nil {
 		return err
 	}
 	return c.stop(0, syscall.SIGTERM)
+}
+
+// pushOutOfLog makes etcd take a raft snapshot, which it does every 10,000 entries. Until then it
+// would keep the large batches of the loading in memory, also after a restart.
+func pushOutOfLog(ctx context.Context, client *clientv3.Client) error {
+	const writers, putsPerWriter = 100, 110
+	var group sync.WaitGroup
+	failures := make([]error, writers)
+	for writer := range writers {
+		group.Go(func() {
+			for put := 0; put < putsPerWriter && failures[writer] == nil; put++ {
+				_, failures[writer] = client.Put(ctx, "health", "")
+			}
+		})
+	}
+	group.Wait()
+	return cmp.Or(failures...)
 }
