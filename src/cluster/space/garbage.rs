@@ -1,4 +1,4 @@
-//! Runs the collections of the store's garbage, slowly enough that clients do not notice.
+//! Runs the collections of the store's garbage, with rests that leave the disk to the clients.
 
 use std::time::{Duration, Instant};
 

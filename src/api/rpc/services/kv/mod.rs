@@ -35,7 +35,7 @@ use write_limiter::{WriteCharges, WriteLimiter};
 
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
 
-/// Who has made a transaction.
+/// The source of a transaction. It decides whether compares are counted and write rates apply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TxnAuthor {
     Client,
