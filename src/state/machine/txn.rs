@@ -205,6 +205,7 @@ impl<'a> Path<'a> {
         let mut nested = self.nested.iter();
         let mut run = |op: &Op| match op {
             Op::RequestRange(range) => {
+                metrics::MVCC_RANGE_TOTAL.inc();
                 execute_range(&command.staged, range).map(Response::ResponseRange)
             }
             Op::RequestPut(put) => command.put(put).map(Response::ResponsePut),
@@ -244,7 +245,6 @@ fn check_range(reads: &impl Reads, range: &RangeRequest) -> Result<(), ApplyErro
 }
 
 fn execute_range(reads: &impl Reads, range: &RangeRequest) -> Result<RangeResponse, ApplyError> {
-    metrics::MVCC_RANGE_TOTAL.inc();
     let result = reads.range(range)?;
     Ok(RangeResponse {
         header: header(reads.revision()),

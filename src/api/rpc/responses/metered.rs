@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 
 use crate::api::rpc::status::StoreFailure;
+use crate::metrics;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::machine::txn;
@@ -51,11 +52,14 @@ pub(super) fn read_txn(
         lists: RefCell::default(),
     };
     let outcome = txn::read_only(&view, request);
-    Ok(match view.stopped_at.get() {
+    if let Some(usage) = view.stopped_at.get() {
         // The outcome is wrong, because the view returned no keys once it reached its limit.
-        Some(usage) => Err(usage),
-        None => Ok((outcome?, view.lists.take())),
-    })
+        return Ok(Err(usage));
+    }
+    let (response, lists) = (outcome?, view.lists.take());
+    // Counted only now, because an attempt that stops or misses the cache is repeated.
+    metrics::MVCC_RANGE_TOTAL.inc_by(lists.len() as u64);
+    Ok(Ok((response, lists)))
 }
 
 pub(crate) fn stop_if(condition: bool) -> ControlFlow<()> {
