@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::calls::{self, http, post};
+use crate::support::client::PASSWORD;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{delete_request, put_request};
 
@@ -11,6 +12,24 @@ pub fn stele(server: &Server, line: &str) -> Result<String, String> {
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n";
     let text = |text: String| text.lines().map(words).collect();
     calls::stele(&server.url(), line).map(text).map_err(text)
+}
+
+/// Adds root, and the user "a" who may read and write "/a/".
+pub async fn enable_auth(server: &Server) {
+    // "/a/" and "/a0" in base64.
+    let perm = json!({"permType": "READWRITE", "key": "L2Ev", "range_end": "L2Ew"});
+    for (path, body) in [
+        ("user/add", json!({"name": "root", "password": PASSWORD})),
+        ("user/grant", json!({"user": "root", "role": "root"})),
+        ("user/add", json!({"name": "a", "password": PASSWORD})),
+        ("role/add", json!({"name": "a"})),
+        ("role/grant", json!({"name": "a", "perm": perm})),
+        ("user/grant", json!({"user": "a", "role": "a"})),
+        ("enable", json!({})),
+    ] {
+        let response = post(server, &format!("auth/{path}"), body).await;
+        assert!(response["header"].is_object(), "{response}");
+    }
 }
 
 async fn put(server: &Server, key: &'static str) -> tonic::Result<()> {
@@ -129,26 +148,14 @@ async fn sizes_are_shown_to_the_users_who_may_read_the_prefix() {
          3 27 B 9 B 0 (all keys)\n3 27 B 9 B 0 /\n2 18 B 9 B 0 /b/\n1 9 B 0 B 0 /a/\n"
     );
     put(&server, "/a/2").await.unwrap();
-    // "/a/" and "/a0" in base64.
-    let (key, range_end) = ("L2Ev", "L2Ew");
+    // "/a/" in base64.
+    let key = "L2Ev";
     let response = post(&server, "stele/usage", json!({"prefix": key})).await;
     assert_eq!(response["usage"], json!({"keys": "2", "bytes": "18"}));
     assert_eq!(response["growth"]["change"]["bytes"], "9");
 
-    let perm = json!({"permType": "READWRITE", "key": key, "range_end": range_end});
-    for (path, body) in [
-        ("user/add", json!({"name": "root", "password": "p"})),
-        ("user/grant", json!({"user": "root", "role": "root"})),
-        ("user/add", json!({"name": "a", "password": "p"})),
-        ("role/add", json!({"name": "a"})),
-        ("role/grant", json!({"name": "a", "perm": perm})),
-        ("user/grant", json!({"user": "a", "role": "a"})),
-        ("enable", json!({})),
-    ] {
-        let response = post(&server, &format!("auth/{path}"), body).await;
-        assert!(response["header"].is_object(), "{response}");
-    }
-    let by = |user, line| stele(&server, &format!("{line} --user {user}:p"));
+    enable_auth(&server).await;
+    let by = |user, line| stele(&server, &format!("{line} --user {user}:{PASSWORD}"));
     by("root", "quota set /a/ --keys 5").unwrap();
     by("root", "quota set /b/ --keys 5").unwrap();
     by("a", "top /a/ --interval 0s").unwrap();

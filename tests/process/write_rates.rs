@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use crate::calls::{http, post};
-use crate::quotas::stele;
+use crate::quotas::{enable_auth, stele};
 use crate::support::client::{Client, PASSWORD};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
@@ -176,22 +176,22 @@ async fn restore_range_waits_for_the_rate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compared_value_counts_if_the_transaction_writes() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    stele(&server, "quota set /a/ --write-rate 1").unwrap();
+    // "/a/2" and "/b/2" in base64.
+    let compare = json!([{"key": "L2EvMg==", "target": "VALUE", "value": "A".repeat(100_000)}]);
+    let write = json!({"compare": compare, "failure": [{"request_put": {"key": "L2IvMg=="}}]});
+    let txn = async |body| post(&server, "kv/txn", body).await["message"].clone();
+    assert_eq!(txn(write.clone()).await, Value::Null);
+    assert_eq!(txn(write).await, REFUSAL);
+    assert_eq!(txn(json!({"compare": compare})).await, Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_permitted_writes_count_and_only_root_changes_a_rate() {
     let server = Server::start(Settings::new(Program::Stele).argument("--bcrypt-cost=4")).await;
-    // "/a/" and "/a0" in base64.
-    let perm = json!({"permType": "READWRITE", "key": "L2Ev", "range_end": "L2Ew"});
-    for (path, body) in [
-        ("user/add", json!({"name": "root", "password": PASSWORD})),
-        ("user/grant", json!({"user": "root", "role": "root"})),
-        ("user/add", json!({"name": "a", "password": PASSWORD})),
-        ("role/add", json!({"name": "a"})),
-        ("role/grant", json!({"name": "a", "perm": perm})),
-        ("user/grant", json!({"user": "a", "role": "a"})),
-        ("enable", json!({})),
-    ] {
-        let response = post(&server, &format!("auth/{path}"), body).await;
-        assert!(response["header"].is_object(), "{response}");
-    }
+    enable_auth(&server).await;
     let by = |user, line| stele(&server, &format!("quota {line} --user {user}:{PASSWORD}"));
     by("root", "set /a/ --write-rate 1").unwrap();
     by("root", "set /b/ --write-rate 1").unwrap();

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::metrics;
+use crate::proto::etcdserverpb::compare::TargetUnion;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{PutRequest, TxnRequest};
 use crate::proto::space::WriteRate;
@@ -41,7 +42,8 @@ impl WriteCharges {
         charges
     }
 
-    /// Counts the puts of both branches, because both are written to the raft log.
+    /// Counts the compared values and the puts of both branches, because all of them are written to
+    /// the raft log.
     pub(super) fn of_txn(store: &Store, txn: &TxnRequest) -> WriteCharges {
         let mut charges = WriteCharges::default();
         charges.add_txn(store, txn);
@@ -49,6 +51,11 @@ impl WriteCharges {
     }
 
     fn add_txn(&mut self, store: &Store, txn: &TxnRequest) {
+        for compare in &txn.compare {
+            if let Some(TargetUnion::Value(value)) = &compare.target_union {
+                self.add_key(store, &compare.key, value.len());
+            }
+        }
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
                 Some(Op::RequestPut(put)) => self.add_put(store, put),
@@ -65,7 +72,11 @@ impl WriteCharges {
             .ignore_value
             .then(|| store.recent_record_bytes(&put.key));
         let bytes = kept.flatten().unwrap_or(put.key.len() + put.value.len());
-        for rate in store.write_rates_of(&put.key) {
+        self.add_key(store, &put.key, bytes);
+    }
+
+    fn add_key(&mut self, store: &Store, key: &[u8], bytes: usize) {
+        for rate in store.write_rates_of(key) {
             self.add(rate, bytes);
         }
     }
