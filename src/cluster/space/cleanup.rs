@@ -22,6 +22,9 @@ use crate::state::storage::{RewriteError, RewriteScope};
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// A snapshot of 20 GB takes a few minutes, so a longer read has probably stalled.
+const LONG_READ: Duration = Duration::from_secs(600);
+
 /// Returns the compacted revision, or `None` after a failure.
 pub(super) async fn discard(limit: Arc<StoreLimit>, discard: Discard) -> Option<i64> {
     if let Err(error) = try_discard(&limit, discard).await {
@@ -95,8 +98,16 @@ pub(super) async fn after_earlier_reads<T: Send + 'static>(
     rewrite: impl FnOnce(&Store) -> Result<T, RewriteError> + Send + 'static,
 ) -> Result<T, AnyError> {
     let has_earlier_readers = store.engine().generation().earlier_readers();
-    while has_earlier_readers() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let ended = async || {
+        while has_earlier_readers() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    while tokio::time::timeout(LONG_READ, ended()).await.is_err() {
+        warn!(
+            "the space of deleted data cannot be freed until a long read ends; look for a client \
+             that has stopped reading a snapshot or a large list"
+        );
     }
     let (store, (done, finished)) = (store.clone(), oneshot::channel());
     // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
