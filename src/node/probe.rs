@@ -40,25 +40,15 @@ impl web::MemberProbe for Probe {
     }
 
     fn read_local(&self) -> Result<(), String> {
-        let any_key = RangeRequest {
-            key: Bytes::from_static(&[0]),
-            range_end: Bytes::from_static(&[0]),
-            limit: 1,
-            keys_only: true,
-            ..RangeRequest::default()
-        };
-        match self.store.range(&any_key) {
-            Ok(_) => Ok(()),
-            Err(error) => Err(error.to_string()),
-        }
+        read_any_key(&self.store)
     }
 
     fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
-            match self.consensus.read_barrier().await {
-                Ok(()) => self.read_local(),
-                Err(error) => Err(status::text(error)),
-            }
+            self.consensus.read_barrier().await.map_err(status::text)?;
+            let store = self.store.clone();
+            let read = tokio::task::spawn_blocking(move || read_any_key(&store));
+            read.await.map_err(|error| error.to_string())?
         })
     }
 
@@ -96,4 +86,16 @@ impl web::MemberProbe for Probe {
         metrics::DEBUGGING_MVCC_COMPACT_REVISION.set(self.store.compacted_revision());
         super::size_metrics::refresh(&self.store);
     }
+}
+
+fn read_any_key(store: &Store) -> Result<(), String> {
+    let any_key = RangeRequest {
+        key: Bytes::from_static(&[0]),
+        range_end: Bytes::from_static(&[0]),
+        limit: 1,
+        keys_only: true,
+        ..RangeRequest::default()
+    };
+    let outcome = store.range(&any_key);
+    outcome.map(drop).map_err(|error| error.to_string())
 }

@@ -4,6 +4,8 @@
 //! of which also has its own path. Metrics ports open before the store does, and every check fails
 //! until the member has started. Paths, texts and status codes follow etcd's `etcdhttp/health.go`.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse as _, Response};
@@ -38,7 +40,7 @@ static CHECKS: [(&str, HealthCheck); 4] = [
 ];
 
 impl HealthCheck {
-    async fn run(self, member: Option<&dyn MemberProbe>) -> Result<(), String> {
+    async fn run(self, member: Option<&Arc<dyn MemberProbe>>) -> Result<(), String> {
         let member = member.ok_or(STARTING)?;
         match self {
             HealthCheck::DataCorruption if member.alarms().contains(&AlarmType::Corrupt) => {
@@ -48,10 +50,16 @@ impl HealthCheck {
                 Err("not supported for learner".to_owned())
             }
             HealthCheck::DataCorruption | HealthCheck::NonLearner => Ok(()),
-            HealthCheck::SerializableRead => member.read_local(),
+            HealthCheck::SerializableRead => read_local(member).await,
             HealthCheck::LinearizableRead => member.read_linearizable().await,
         }
     }
+}
+
+async fn read_local(member: &Arc<dyn MemberProbe>) -> Result<(), String> {
+    let member = member.clone();
+    let read = tokio::task::spawn_blocking(move || member.read_local());
+    read.await.map_err(|error| error.to_string())?
 }
 
 pub(super) fn routes() -> Router<RouteState> {
@@ -130,7 +138,7 @@ async fn health(_: GetOnly, state: State<RouteState>, query: QueryPairs) -> Resp
 
 /// Checks for alarms, checks for a leader and tries a read. Returns the first failure.
 async fn examine(
-    member: Option<&dyn MemberProbe>,
+    member: Option<&Arc<dyn MemberProbe>>,
     query: &[(String, String)],
 ) -> Result<(), String> {
     let member = member.ok_or(STARTING)?;
@@ -146,7 +154,7 @@ async fn examine(
     }
     let serializable = query.iter().find(|(key, _)| key == "serializable");
     let read = if serializable.is_some_and(|(_, value)| value == "true") {
-        member.read_local()
+        read_local(member).await
     } else if member.status().leader == 0 {
         return Err("RAFT NO LEADER".to_owned());
     } else {

@@ -14,7 +14,8 @@ pub trait MemberProbe: Send + Sync + 'static {
     /// The active alarms, in any order. An alarm of an unknown type is [`AlarmType::None`].
     fn alarms(&self) -> Vec<AlarmType>;
 
-    /// Reads one key locally, without a barrier. The error text appears in the probe's response.
+    /// Reads one key locally, without a barrier. It may wait for the disk. The error text appears
+    /// in the probe's response.
     fn read_local(&self) -> Result<(), String>;
 
     /// Waits for a read barrier, then reads one key.
@@ -71,7 +72,7 @@ impl RouteState {
         let _ = self.member.set(member);
     }
 
-    pub(super) fn member(&self) -> Option<&dyn MemberProbe> {
-        self.member.get().map(|member| &**member)
+    pub(super) fn member(&self) -> Option<&Arc<dyn MemberProbe>> {
+        self.member.get()
     }
 }

@@ -9,7 +9,7 @@ use axum::routing::any;
 use http::{Method, StatusCode, Uri, header};
 use tower::ServiceExt as _;
 
-use super::{Console, Gateway, MemberProbe, RouteState, health, paths};
+use super::{Console, Gateway, RouteState, health, paths};
 use crate::metrics;
 use crate::net::response::{GetOnly, error, json, method_not_allowed, not_found};
 use crate::net::{AllowLists, ClientInfo, GrpcChannel, access};
@@ -62,7 +62,7 @@ fn probes() -> Router<RouteState> {
 
 async fn version(_: GetOnly, State(state): State<RouteState>) -> Response {
     let (server, storage) = (state.server_version, state.storage_version);
-    let cluster = state.member().and_then(MemberProbe::cluster_version);
+    let cluster = state.member().and_then(|it| it.cluster_version());
     let cluster = cluster.as_deref().unwrap_or("not_decided");
     // The keys are in etcd's order. Versions need no escaping.
     let body =
@@ -99,7 +99,7 @@ async fn scrape(State(state): State<RouteState>, method: Method) -> Response {
 
 /// Reports a few process variables, under the names that etcd publishes with Go's `expvar`.
 async fn debug_vars(_: GetOnly, State(state): State<RouteState>) -> Response {
-    let status = state.member().map(MemberProbe::status).unwrap_or_default();
+    let status = state.member().map(|it| it.status()).unwrap_or_default();
     let body = serde_json::json!({
         "cmdline": std::env::args_os()
             .map(|arg| arg.to_string_lossy().into_owned())
@@ -127,7 +127,7 @@ async fn call_gateway(gateway: Gateway, state: State<RouteState>, request: Reque
     let client = request.extensions().get::<Arc<ClientInfo>>();
     let common_name = client.and_then(|client| client.common_name.as_deref());
     if common_name.is_some_and(|name| !name.is_empty())
-        && state.member().is_some_and(MemberProbe::is_auth_enabled)
+        && state.member().is_some_and(|it| it.is_auth_enabled())
     {
         let text = "CommonName of client sending a request against gateway will be ignored and \
                     not used as expected";

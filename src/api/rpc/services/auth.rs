@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::api::rpc::access::{Authorizer, Call, Caller, Principal, Right};
 use crate::api::rpc::header::HeaderSource;
+use crate::api::rpc::responses::run_blocking;
 use crate::api::rpc::status::{self, log_storage_error, refuse_if};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::proto::authpb::{Permission, permission};
@@ -21,7 +22,7 @@ use crate::proto::etcdserverpb as pb;
 use crate::state::auth::{Passwords, ROOT, Tokens, table, token};
 use crate::state::machine::CommandError;
 use crate::state::machine::command::{AuthChange, AuthChangeKind, Login, Origin};
-use crate::state::storage::Engine;
+use crate::state::storage::{Engine, StorageError};
 
 pub(crate) struct AuthService {
     pub(crate) consensus: Consensus,
@@ -117,7 +118,7 @@ impl AuthService {
         if principal.user().as_deref().unwrap_or_default() != name {
             principal.require(Right::Root)?;
         }
-        let user = table::user(&self.engine, &name).map_err(log_storage_error)?;
+        let user = self.read(move |engine| table::user(engine, &name)).await?;
         let roles = user.ok_or(status::USER_NOT_FOUND)?.roles;
         Ok(pb::AuthUserGetResponse {
             header: self.header.current(),
@@ -130,10 +131,9 @@ impl AuthService {
         call: Call<pb::AuthUserListRequest>,
     ) -> Result<pb::AuthUserListResponse> {
         self.recognise(&call.caller).await?.require(Right::Root)?;
-        Ok(pb::AuthUserListResponse {
-            header: self.header.current(),
-            users: table::user_names(&self.engine).map_err(log_storage_error)?,
-        })
+        let users = self.read(table::user_names).await?;
+        let header = self.header.current();
+        Ok(pb::AuthUserListResponse { header, users })
     }
 
     /// Users may read the roles that they have. Reading other roles requires root (AUT-21).
@@ -150,9 +150,10 @@ impl AuthService {
                 _ => check.root(),
             }
         })?;
-        let role = table::role(&self.engine, &name).map_err(log_storage_error)?;
+        let is_root = name == ROOT;
+        let role = self.read(move |engine| table::role(engine, &name)).await?;
         let mut perm = role.ok_or(status::ROLE_NOT_FOUND)?.key_permission;
-        if name == ROOT {
+        if is_root {
             perm = vec![Permission {
                 perm_type: permission::Type::Readwrite.into(),
                 key: Bytes::new(),
@@ -168,10 +169,9 @@ impl AuthService {
         call: Call<pb::AuthRoleListRequest>,
     ) -> Result<pb::AuthRoleListResponse> {
         self.recognise(&call.caller).await?.require(Right::Root)?;
-        Ok(pb::AuthRoleListResponse {
-            header: self.header.current(),
-            roles: table::role_names(&self.engine).map_err(log_storage_error)?,
-        })
+        let roles = self.read(table::role_names).await?;
+        let header = self.header.current();
+        Ok(pb::AuthRoleListResponse { header, roles })
     }
 
     /// Verifies a password and issues a token (AUT-23). Retries if users or roles change meanwhile,
@@ -187,7 +187,8 @@ impl AuthService {
         loop {
             let permissions = self.authorizer.permissions();
             refuse_if(!permissions.is_enabled(), status::AUTH_NOT_ENABLED)?;
-            let user = table::user(&self.engine, &name).map_err(log_storage_error)?;
+            let key = name.clone();
+            let user = self.read(move |engine| table::user(engine, &key)).await?;
             if user.as_ref().is_some_and(table::has_no_password) {
                 return Err(status::NO_PASSWORD_USER.into());
             }
@@ -226,6 +227,15 @@ impl AuthService {
             Err(ProposeError::Rejected(CommandError::LoginOutdated)) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Reads users or roles in the blocking pool, because their rows may be on disk.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Engine) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T> {
+        let engine = self.engine.clone();
+        run_blocking(move || read(&engine).map_err(log_storage_error)).await
     }
 
     /// Hashes a password. Hashing is expensive, so callers other than root are refused first.
