@@ -285,7 +285,7 @@ impl Handles {
                 memory,
                 max_response_bytes: self.settings.max_response_bytes,
                 long_reads: self.long_reads.clone(),
-                disk_reads: Arc::new(Semaphore::new(responses::MAX_DISK_READS)),
+                disk_reads: responses::DiskReads::default(),
             },
             limit: self.limit.clone(),
             authorizer: self.authorizer(),

@@ -83,10 +83,8 @@ impl Marker {
             now = self.read().await?;
         }
 
-        let (kv, lease) = (&*self.kv, &*self.lease);
-        let totals = LocalUndo { kv, lease, caller }
-            .run(marked.repairs(&now))
-            .await?;
+        let kv = &*self.kv;
+        let totals = LocalUndo { kv, caller }.run(marked.repairs(&now)).await?;
         let is_disturbed = totals.changed_meanwhile + totals.lease_ended > 0;
         status::refuse_if(is_disturbed, status::RESET_DISTURBED)?;
         Ok(ResetResponse {

@@ -4,16 +4,14 @@
 use tonic::{Result, Status};
 
 use super::kv::KvService;
-use super::lease::LeaseService;
 use crate::api::rpc::access::{Call, Caller};
-use crate::api::rpc::status::log_storage_error;
+use crate::api::rpc::responses::KvReader;
 use crate::api::undo::{Repair, Undo, UndoTarget, UndoTotals};
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::state::lease::table;
 
 pub(crate) struct LocalUndo<'a> {
     pub(crate) kv: &'a KvService,
-    pub(crate) lease: &'a LeaseService,
     pub(crate) caller: &'a Caller,
 }
 
@@ -40,6 +38,7 @@ impl UndoTarget for LocalUndo<'_> {
 
     /// Does not ask the leader. Short leases would expire during a round trip for each.
     async fn has_lease(&mut self, id: i64) -> Result<bool> {
-        table::is_stored(&self.lease.engine, id).map_err(log_storage_error)
+        let read = |reader: &KvReader, id: &_| Ok(table::is_stored(reader.store.engine(), *id)?);
+        self.kv.reader.short_read(&id, true, read).await
     }
 }

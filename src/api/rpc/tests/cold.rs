@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::FutureExt as _;
 
 use super::*;
-use crate::api::rpc::responses::MAX_DISK_READS;
 use crate::state::machine::prefetch::uncached_keys;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -24,7 +23,8 @@ async fn a_write_that_waits_for_the_disk_delays_no_other_write() {
     assert_eq!(uncached_keys(&reader.store, &plain), ["cold"]);
     reader.store.previous_wanted().fetch_sub(1, Relaxed);
 
-    let busy_disk = reader.disk_reads.acquire_many(MAX_DISK_READS as u32).await;
+    let turns = &reader.disk_reads.turns;
+    let busy_disk = turns.acquire_many(turns.available_permits() as u32).await;
     let request = PutRequest {
         prev_kv: true,
         ..put("cold", "new")

@@ -49,8 +49,8 @@ impl ConsoleService {
     pub(crate) async fn restore(&self, call: Call<RestoreRequest>) -> Result<RestoreResponse> {
         let (caller, request) = (call.caller, call.message.differences.unwrap_or_default());
         let (repairs, next) = self.repairs(&caller, request, RESTORE_KEYS).await?;
-        let (kv, lease, caller) = (&*self.kv, &*self.lease, &caller);
-        let totals = LocalUndo { kv, lease, caller }.run(repairs).await?;
+        let (kv, caller) = (&*self.kv, &caller);
+        let totals = LocalUndo { kv, caller }.run(repairs).await?;
         Ok(RestoreResponse {
             put: totals.put,
             deleted: totals.deleted,
