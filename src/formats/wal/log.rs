@@ -278,8 +278,9 @@ impl Wal {
     }
 
     /// Like [`Wal::purge`], but leaves the newest `kept` of those segments, and keeps some files of
-    /// the others for new segments.
+    /// the others for new segments, as long as the disk has room for them.
     pub(crate) fn recycle_all_but(&self, kept: usize) -> Result<(), WalError> {
+        self.spares.remove_unless_reusable(&*self.dir)?;
         self.purge_with(kept, |id| self.spares.add(&*self.dir, id))
     }
 

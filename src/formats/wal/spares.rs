@@ -58,6 +58,16 @@ impl Spares {
         self.names.lock().pop_if(|_| !self.is_held.load(Relaxed))
     }
 
+    /// A full disk stops the writes that would use the spares up, so they must be deleted.
+    pub(super) fn remove_unless_reusable(&self, dir: &dyn Directory) -> Result<(), WalError> {
+        let oldest = self.names.lock().first().cloned();
+        match oldest.map(|name| dir.is_reusable(&name)) {
+            None | Some(Ok(true)) => Ok(()),
+            // After an error too: the file may just have come into use, and no spare is needed.
+            Some(_) => self.remove_all(dir),
+        }
+    }
+
     /// Deletes the spares that are ready.
     pub(super) fn remove_all(&self, dir: &dyn Directory) -> Result<(), WalError> {
         let names = std::mem::take(&mut *self.names.lock());
@@ -167,6 +177,22 @@ mod tests {
         log.recycle_all_but(0).unwrap();
         assert_eq!(files(dir, ".wal").len(), 1);
         assert_eq!(fs::read(&backup).unwrap(), content);
+    }
+
+    /// A second link has the same effect as a disk that has filled up.
+    #[test]
+    fn spares_go_when_they_may_no_longer_be_kept() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, log) = (root.path(), trimmed_log(root.path()));
+        for _ in 0..2 {
+            log.recycle_all_but(0).unwrap();
+            assert_eq!(files(dir, SUFFIX).len(), expected_spares(dir));
+        }
+        for spare in files(dir, SUFFIX) {
+            fs::hard_link(&spare, spare.with_extension("link")).unwrap();
+        }
+        log.recycle_all_but(0).unwrap();
+        assert_eq!(files(dir, SUFFIX).len(), 0);
     }
 
     #[test]
