@@ -70,13 +70,15 @@ impl Collection {
     }
 
     /// Opens the next file, or moves a few values. Returns the moved bytes, or `None` at the end.
-    pub(crate) fn step(&mut self, engine: &Engine) -> Result<Option<u64>, StorageError> {
-        if !self.is_current(engine) {
+    /// The collection is abandoned if the disk has filled up since it began.
+    pub(crate) fn step(&mut self, engine: &Engine) -> Result<Option<u64>, RewriteError> {
+        if !self.is_current(engine) || engine.spare_bytes()? <= SPARE_BYTES / 2 {
+            self.span = None;
             return Ok(None);
         }
         if !self.keys.is_empty() {
             let values = self.read_values(engine)?;
-            return self.put_values(engine, values).map(Some);
+            return Ok(Some(self.put_values(engine, values)?));
         }
         let Some(blob) = self.waiting.pop() else {
             return Ok(None);

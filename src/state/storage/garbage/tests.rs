@@ -1,6 +1,7 @@
 //! Tests of the collection of garbage, against a real RocksDB.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::*;
 use crate::state::storage::rewrite::Rewrite;
@@ -104,6 +105,23 @@ fn a_value_that_is_deleted_while_it_moves_stays_deleted() {
     while collection.step(&engine).unwrap().is_some() {}
     collection.finish(&engine).unwrap();
     assert_has_all_but(&engine, &[7]);
+}
+
+#[test]
+fn a_collection_ends_when_the_disk_fills_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    fill(&engine, &[8, 9]);
+    let (files, mut collection) = (
+        numbers(&engine),
+        Collection::begin(&engine).unwrap().unwrap(),
+    );
+    assert_eq!(collection.step(&engine).unwrap(), Some(0));
+    engine.promised_bytes.store(1 << 60, Relaxed);
+    assert_eq!(collection.step(&engine).unwrap(), None);
+    collection.finish(&engine).unwrap();
+    assert_eq!(numbers(&engine), files);
+    assert_has_all_but(&engine, &[8, 9]);
 }
 
 #[test]
