@@ -272,7 +272,7 @@ fn parse_bytes(text: &str) -> Result<i64, &'static str> {
 /// Also accepts `5MB/s`, as `quota list` prints it.
 fn parse_rate(text: &str) -> Result<i64, &'static str> {
     parse_bytes(text.strip_suffix("/s").unwrap_or(text)).map_err(|_| {
-        "expected a positive number of bytes per second, such as 500kB or 5MB; to lift the limit, \
-         run `stele quota remove PREFIX --only write-rate`"
+        "expected a positive number of bytes per second below 8EiB, such as 500kB or 5MB; to lift \
+         the limit, run `stele quota remove PREFIX --only write-rate`"
     })
 }
