@@ -189,8 +189,10 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // filter lets such look-ups skip the memtable.
             options.set_memtable_prefix_bloom_ratio(0.02);
             options.set_memtable_whole_key_filtering(true);
-            // Compact files with many tombstones, or every list would have to step over them.
-            options.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
+            // Compact files with many tombstones, or every list would have to step over them. Such
+            // a compaction rewrites the whole column, so the threshold is well above the thousand
+            // keys that expire with one of Kubernetes' leases. Stepping over 8,192 takes about 1 ms.
+            options.add_compact_on_deletion_collector_factory(16_384, 8192, 0.5);
         }
         Column::Log => {
             // The log is mostly read in order, so it has large blocks and no filter. With
