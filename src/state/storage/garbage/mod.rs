@@ -72,7 +72,7 @@ impl Collection {
     /// Opens the next file, or moves a few values. Returns the moved bytes, or `None` at the end.
     /// The collection is abandoned if the disk has filled up since it began.
     pub(crate) fn step(&mut self, engine: &Engine) -> Result<Option<u64>, RewriteError> {
-        if !self.is_current(engine) || engine.spare_bytes()? <= SPARE_BYTES / 2 {
+        if !self.is_current(engine) || engine.spare_bytes()? < SPARE_BYTES.div_ceil(2) {
             self.span = None;
             return Ok(None);
         }
