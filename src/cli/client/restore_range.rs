@@ -1,11 +1,13 @@
 //! `restore-range`: resets the keys under a prefix to an earlier revision, on a running cluster.
 //!
 //! It lists the prefix at the old and the current revision in parallel, and passes the differences
-//! to [`crate::api::undo`]. It uses only etcd's API. The old revision must not be compacted.
+//! to [`crate::api::undo`]. It uses only etcd's API. The old keys come from the cluster's history,
+//! or from a snapshot file.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +16,10 @@ use prost::Message;
 
 use super::{CallError, ClientOptions, Link};
 use crate::api::undo::{Repair, RepairOutcome, Undo, UndoTarget, UndoTotals};
-use crate::cli::failure::{EXIT_ERROR, Failure};
+use crate::cli::failure::{EXIT_ERROR, Failure, check_exists};
 use crate::cli::print;
 use crate::cli::print::printable;
+use crate::formats::snapshot::SnapshotFile;
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::client::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, TxnRequest};
@@ -41,9 +44,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(in crate::cli) struct RestoreRangeOptions {
     /// Prefix of the keys; '' for all
     prefix: OsString,
-    /// The revision to reset them to
-    #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
-    revision: i64,
+    /// The revision to reset them to [default with --from: the file's last]
+    #[arg(long, required_unless_present = "from", value_parser = clap::value_parser!(i64).range(1..))]
+    revision: Option<i64>,
+    /// Take the old values from this snapshot file, and not from the member's history
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
     /// Print the changes without making them
     #[arg(long, action = ArgAction::SetTrue)]
     dry_run: bool,
@@ -57,7 +63,14 @@ pub(in crate::cli) struct RestoreRangeOptions {
 impl RestoreRangeOptions {
     /// Returns the summary to print.
     pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
-        let totals = self.client.run(async |link| self.restore(link).await)?;
+        let prefix = Bytes::from(self.prefix.clone().into_vec());
+        let mut then = Pages::new(prefix.clone(), self.revision.unwrap_or(0));
+        if let Some(path) = &self.from {
+            (then.page, then.next) = (keys_in_file(path, &prefix, self.revision)?, None);
+        }
+        let totals = self
+            .client
+            .run(async |link| self.restore(link, prefix, then).await)?;
         let summary = self.summary(&totals);
         match totals.changed_meanwhile {
             0 => Ok(summary),
@@ -65,7 +78,12 @@ impl RestoreRangeOptions {
         }
     }
 
-    async fn restore(&self, link: Link) -> Result<UndoTotals, CallError> {
+    async fn restore(
+        &self,
+        link: Link,
+        prefix: Bytes,
+        mut then: Pages,
+    ) -> Result<UndoTotals, CallError> {
         let mut kv = KvClient::new(link.clone()).max_decoding_message_size(usize::MAX);
         let target = RemoteTarget {
             options: self,
@@ -73,11 +91,7 @@ impl RestoreRangeOptions {
             leases: LeaseClient::new(link),
         };
         let mut undo = Undo::new(target, TXN_OPS, TXN_BYTES);
-        let prefix = Bytes::from(self.prefix.clone().into_vec());
-        let mut then = Pages::new(prefix.clone(), self.revision);
-        then.fill(&mut kv).await?;
-        // Read the current keys at a fixed revision too, so that all pages are consistent.
-        let mut now = Pages::new(prefix, then.store_revision);
+        let mut now = Pages::new(prefix, 0);
         loop {
             then.fill(&mut kv).await?;
             now.fill(&mut kv).await?;
@@ -111,6 +125,40 @@ impl RestoreRangeOptions {
         }
         text + "\n"
     }
+}
+
+/// The keys below a prefix in a snapshot file, in order. They are all kept in memory.
+fn keys_in_file(
+    path: &Path,
+    prefix: &[u8],
+    revision: Option<i64>,
+) -> Result<VecDeque<KeyValue>, Failure> {
+    check_exists(path)?;
+    let file = SnapshotFile::open(path, false)?;
+    let (oldest, newest) = (file.compacted_revision().max(1), file.revision());
+    let revision = revision.unwrap_or(newest);
+    if !(oldest..=newest).contains(&revision) {
+        let text = format!("{path:?} has the revisions {oldest} to {newest}, but not {revision}");
+        return Err(Failure::new(EXIT_ERROR, text));
+    }
+    let mut keys = BTreeMap::new();
+    file.visit(|found| {
+        if found.change.main > revision || !found.user_key.starts_with(prefix) {
+            return;
+        }
+        let key = Bytes::copy_from_slice(found.user_key);
+        match found.change.is_tombstone {
+            true => keys.remove(&key),
+            false => keys.insert(key, (Bytes::copy_from_slice(found.value), found.lease)),
+        };
+    })?;
+    let record = |(key, (value, lease))| KeyValue {
+        key,
+        value,
+        lease,
+        ..KeyValue::default()
+    };
+    Ok(keys.into_iter().map(record).collect())
 }
 
 struct RemoteTarget<'a> {
@@ -169,10 +217,9 @@ struct Pages {
     /// The first key of the next page, or `None` after the last page.
     next: Option<Bytes>,
     end: Bytes,
+    /// If this is 0, the first page sets it, so that all pages are consistent.
     revision: i64,
     page: VecDeque<KeyValue>,
-    /// The store's revision in the last response.
-    store_revision: i64,
 }
 
 impl Pages {
@@ -188,7 +235,6 @@ impl Pages {
             }),
             revision,
             page: VecDeque::new(),
-            store_revision: 0,
         }
     }
 
@@ -205,7 +251,9 @@ impl Pages {
             ..RangeRequest::default()
         };
         let answer = kv.range(request).await?.into_inner();
-        self.store_revision = answer.header.map_or(0, |header| header.revision);
+        if self.revision == 0 {
+            self.revision = answer.header.map_or(0, |header| header.revision);
+        }
         self.page = answer.kvs.iter().map(convert).collect();
         self.next = self.page.back().filter(|_| answer.more).map(|last| {
             let after = [&last.key[..], &[0]].concat();
