@@ -7,6 +7,7 @@
 //! cli, config, node     the process: options, wiring, start and stop
 //!
 //! api                   what clients call            --+
+//! archive               the continuous backup          |
 //! cluster               how members agree            --+--> net    sockets, TLS, HTTP
 //! formats               etcd's bytes and files
 //! state                 the data, and how commands change it
@@ -23,6 +24,7 @@ pub mod config;
 pub mod node;
 
 pub mod api;
+mod archive;
 pub mod cluster;
 pub mod formats;
 pub mod state;

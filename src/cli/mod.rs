@@ -4,6 +4,7 @@
 //! ([`tools`]) work on snapshots, on data directories and on running members. When invoked as
 //! `etcdutl`, the program never serves and acts like etcdutl, so existing scripts run unchanged.
 
+mod archive;
 mod client;
 mod convert;
 mod dev;

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use super::archive::ArchiveTool;
 use super::client::fault::{self, FaultTool};
 use super::client::{
     CheckTool, ClientOptions, QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions,
@@ -46,6 +47,9 @@ enum Tool {
     /// Saves, checks and restores snapshots
     #[command(subcommand, infer_subcommands = true)]
     Snapshot(SnapshotTool),
+    /// Lists, restores and verifies the continuous backup of --stele-archive
+    #[command(subcommand)]
+    Archive(ArchiveTool),
     /// Prints the hash of the keys and their history in a snapshot file
     #[command(alias = "h")]
     Hashkv {
@@ -190,6 +194,7 @@ impl Tools {
                 Ok(form?.status(&SnapshotFile::open(path, false)?.status()?))
             }
             Tool::Snapshot(SnapshotTool::Restore(options)) => options.run(),
+            Tool::Archive(tool) => tool.run(is_json(form?, "archive")?),
             Tool::Hashkv { file, rev } => {
                 check_exists(&file)?;
                 Ok(form?.hash_kv(&snapshot::hash_kv(&SnapshotFile::open(&file, false)?, rev)?))

@@ -36,6 +36,7 @@ pub use effect::{WithoutEffect, without_effect};
 pub use features::Feature;
 use flags::Key;
 pub use help::{USAGE, help};
+pub use options::archive::ArchiveOptions;
 pub use options::auth::{Auth, AuthToken, Password};
 pub use options::cluster::Cluster;
 pub use options::discovery::{Discovery, DnsDiscovery, ServiceDiscovery};
@@ -118,6 +119,7 @@ pub struct Config {
     pub audit: Option<logging::AuditSettings>,
     pub traces: Option<TraceSettings>,
     pub testing: Testing,
+    pub archive: Option<ArchiveOptions>,
     /// The options that the user set, formatted as a command line with secrets hidden.
     pub given: String,
     /// Warnings about the options. The caller logs them once logging is set up.
@@ -270,6 +272,7 @@ impl Config {
             features,
             traces: options::traces::settings(values)?,
             testing: options::testing::testing(values)?,
+            archive: options::archive::archive(values, &mut notices)?,
             log: options::logs::logs(values, &mut notices)?,
             audit: options::logs::audit(values, &mut notices)?,
             listen,

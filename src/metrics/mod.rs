@@ -499,6 +499,20 @@ metrics! {
         "Writing transactions sent to this member in which a compare failed.",
     );
 
+    STELE_ARCHIVE_ENABLED: IntGauge =
+        metric("stele_archive_enabled", "1 if this member has --stele-archive, else 0.");
+    STELE_ARCHIVE_AGE_SECONDS: Gauge = metric(
+        "stele_archive_age_seconds",
+        "On the leader, the time since the archive last had every write. 0 on other members.",
+    );
+    STELE_ARCHIVE_WRITTEN_BYTES_TOTAL: IntCounter = metric(
+        "stele_archive_written_bytes_total",
+        "Bytes of the bases and segments that this member has written to the archive.",
+    );
+    STELE_ARCHIVE_FAILURES_TOTAL: IntCounter = metric(
+        "stele_archive_failures_total",
+        "Failed attempts to write, list or expire the archive.",
+    );
     STELE_AUDIT_LINES_LOST_TOTAL: IntCounter = metric(
         "stele_audit_lines_lost_total",
         "Lines of the audit log that were lost because its disk was full or slow.",

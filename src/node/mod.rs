@@ -13,6 +13,7 @@
 //! Finally the node applies the remaining committed entries and flushes the state.
 
 mod admission;
+mod archiving;
 mod chores;
 mod clients;
 mod directory;
@@ -60,6 +61,7 @@ use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
 use crate::state::storage::{Engine, OpenError, StorageError};
 use crate::state::watch::Hub;
 pub use admission::{AdmissionError, comparable_hash};
+use archiving::Archiving;
 use chores::Chores;
 use clients::Clients;
 pub use discovery::DiscoveryError;
@@ -147,6 +149,7 @@ pub struct Node {
     /// user cannot be created.
     unfit: CancellationToken,
     chores: Chores,
+    archiving: Option<Archiving>,
     /// The listeners of the client and metrics ports.
     listeners: Listeners,
     peer_listeners: Listeners,
@@ -180,6 +183,7 @@ impl Node {
         // directory before binding, because Unix sockets may be in it.
         let data_dir = lock_directory(&config).await?;
         let audit_log = open_audit_log(&config)?;
+        let bucket = archiving::open_bucket(&config)?;
         let ports = Ports::bind(&config)?;
         if data_dir.content() == DirContent::Etcd {
             drop(bind(&config, &config.listen.peer)?);
@@ -223,6 +227,7 @@ impl Node {
         let unfit = CancellationToken::new();
         let (ready, is_ready) = value::channel(false);
         let chores = Chores::start(&config, &member, peer_service, unfit.clone(), &is_ready);
+        let archiving = Archiving::start(&config, bucket, &member).map_err(StartError::Threads)?;
         let clients = Clients {
             check_first: config
                 .cluster
@@ -251,6 +256,7 @@ impl Node {
             is_ready,
             unfit,
             chores,
+            archiving,
             listeners,
             peer_listeners,
             engine: member.engine,
@@ -308,6 +314,7 @@ impl Node {
             outgoing,
             hub,
             chores,
+            archiving,
             listeners,
             peer_listeners,
             engine,
@@ -321,6 +328,9 @@ impl Node {
         // Drain client requests before closing the peer connections, which the requests need.
         listeners.drain().await;
         chores.stop().await;
+        if let Some(archiving) = archiving {
+            archiving.stop().await;
+        }
         // End snapshot transfers, because they keep the store open.
         outgoing.close();
         peers.close();

@@ -15,6 +15,7 @@ use super::founding::Opened;
 use super::probe::Probe;
 use super::{StartError, settings};
 use crate::api::rpc;
+use crate::archive::kept_log_segments;
 use crate::cluster::chores::check_hash;
 use crate::cluster::consensus::{self, Consensus, Links};
 use crate::cluster::peers::transfer::{self, IncomingSnapshots, OutgoingSnapshots};
@@ -105,13 +106,19 @@ impl Participant {
             source: Box::new(outgoing.clone()),
             installer: Box::new(incoming.clone()),
         };
-        let (consensus, threads) = consensus::start(
-            settings::consensus(config, &data_dir, identity),
+        let raft = settings::consensus(config, &data_dir, identity);
+        let kept_segments = config
+            .archive
+            .as_ref()
+            .map_or(0, |_| kept_log_segments(&raft.raft_dir));
+        let (consensus, threads) = consensus::start_keeping(
+            raft,
             machine,
             engine.clone(),
             events,
             links,
             Box::new(move |effects| listeners.notify(effects)),
+            kept_segments,
         )?;
         let limit = StoreLimit::new(
             config.quota_bytes,

@@ -30,7 +30,7 @@ pub(super) fn import(config: &Config) -> import::ImportSettings {
     }
 }
 
-fn decoder(config: &Config) -> EntryDecoder {
+pub(super) fn decoder(config: &Config) -> EntryDecoder {
     EntryDecoder {
         min_ttl_seconds: Lessor::min_ttl_for(config.election_timeout),
         max_learners: config.cluster.max_learners,

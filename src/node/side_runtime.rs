@@ -19,13 +19,18 @@ impl SideRuntime {
     /// Client reads can block their threads on the disk. If heartbeats waited behind them,
     /// followers would start an election. Nothing on this runtime may wait for the disk.
     pub(super) fn for_peers() -> io::Result<SideRuntime> {
-        let runtime = Builder::new_multi_thread()
-            // One thread is enough, because it only forwards messages.
-            .worker_threads(1)
-            .thread_name("stele-peers")
-            .enable_all()
-            .build()?;
-        Ok(SideRuntime(Some(runtime)))
+        // One thread is enough, because it only forwards messages.
+        SideRuntime::of_one_thread("stele-peers")
+    }
+
+    pub(super) fn for_archive() -> io::Result<SideRuntime> {
+        SideRuntime::of_one_thread("stele-archive")
+    }
+
+    fn of_one_thread(name: &str) -> io::Result<SideRuntime> {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1).thread_name(name).enable_all();
+        Ok(SideRuntime(Some(builder.build()?)))
     }
 
     /// A pool for long reads. It uses at most half of the processors, at a lower priority than

@@ -8,17 +8,18 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
-            "node", "config", "api", "formats", "state", "net", "logging",
+            "node", "config", "api", "archive", "formats", "state", "net", "logging",
         ],
     ),
     (
         "node",
         &[
-            "config", "api", "cluster", "formats", "state", "net", "logging",
+            "config", "api", "archive", "cluster", "formats", "state", "net", "logging",
         ],
     ),
     ("config", &["api", "cluster", "state", "net", "logging"]),
     ("api", &["cluster", "formats", "state", "net", "logging"]),
+    ("archive", &["cluster", "formats", "state"]),
     ("cluster", &["formats", "state", "net"]),
     ("formats", &["state"]),
     ("state", &[]),
@@ -131,6 +132,18 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "storage",
         ],
     ),
+    (
+        "archive",
+        &[
+            "consensus::Consensus",
+            "entries",
+            "machine",
+            "mvcc",
+            "snapshot",
+            "storage",
+            "wal",
+        ],
+    ),
     // `rpc` needs `storage` only for `Defragment`, for the error type, and to pass the engine to
     // the functions that read the auth and lease tables.
     (
@@ -187,6 +200,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "archive",
             "auth",
             "chores",
             "config",
@@ -211,6 +225,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "archive",
             "config",
             "export",
             "net",
@@ -266,7 +281,14 @@ const CRATES: &[(&str, &[&str])] = &[
     ("tonic_reflection", &["api/rpc"]),
     (
         "http",
-        &["api", "cli", "cluster/peers", "net", "node/discovery"],
+        &[
+            "api",
+            "archive/bucket.rs",
+            "cli",
+            "cluster/peers",
+            "net",
+            "node/discovery",
+        ],
     ),
     ("axum", &["api/web", "net"]),
     ("hyper", &["net"]),
@@ -276,7 +298,11 @@ const CRATES: &[(&str, &[&str])] = &[
     ("webpki", &["net"]),
     ("x509_cert", &["net", "state/auth/jwt"]),
     ("rcgen", &["net"]),
-    ("aws_lc_rs", &["net", "state/auth/jwt"]),
+    (
+        "aws_lc_rs",
+        &["archive/format/seal.rs", "net", "state/auth/jwt"],
+    ),
+    ("object_store", &["archive/bucket.rs"]),
     ("bcrypt", &["state/auth/password.rs"]),
     ("dns_lookup", &["net"]),
     ("simple_dns", &["net"]),

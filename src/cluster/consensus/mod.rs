@@ -61,4 +61,5 @@ pub use snapshot::{SnapshotInstaller, SnapshotSource};
 #[cfg(test)]
 pub(crate) use tests::fixture::NoSnapshots;
 pub use threads::assembly::Links;
+pub(crate) use threads::start_keeping;
 pub use threads::{Threads, start};

@@ -2,6 +2,7 @@
 //!
 //! The rules that involve several flags are checked here.
 
+pub(super) mod archive;
 pub(super) mod auth;
 pub(super) mod cluster;
 pub(super) mod discovery;

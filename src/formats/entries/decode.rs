@@ -249,6 +249,15 @@ pub fn proposal_id(entry: &Entry) -> Option<u64> {
 /// The protobuf key (field 1, varint) that precedes the id in an encoded header.
 const ID_KEY: u8 = 1 << 3;
 
+/// Whether an entry of either format is a login, and so has the secret of a token.
+pub(crate) fn is_login(entry: &Entry) -> bool {
+    /// `Command.login` of the first format.
+    const LOGIN: u32 = 1305;
+    let mut found = fields::delimited(&entry.data).map_while(Result::ok);
+    entry.entry_type == EntryType::EntryNormal
+        && found.any(|(number, _)| matches!(number, field::AUTHENTICATE | LOGIN))
+}
+
 /// Whether an entry from etcd's log may change the list of members or the cluster version. Such an
 /// entry changes no other data.
 pub fn is_about_members(entry: &Entry) -> bool {

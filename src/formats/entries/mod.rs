@@ -39,6 +39,7 @@ mod txn;
 
 pub(crate) use beside_etcd::check_shape;
 pub use beside_etcd::{check_beside_etcd, check_beside_etcd_3_5};
+pub(crate) use decode::is_login;
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
 pub use encode::{adding_founder, encode, in_first_format};
 pub use error::EntryError;

@@ -22,6 +22,9 @@ use super::writer::{SegmentWriter, WalSettings};
 use crate::proto::peer::RaftSnapshotMetadata;
 use crate::state::log_id::LogId;
 
+/// The index of this many entries takes 20 MB of memory.
+pub(crate) const MAX_KEPT_ENTRIES: u64 = 400_000;
+
 #[doc(hidden)]
 pub fn create(
     dir: &Path,
@@ -89,6 +92,10 @@ struct Durable {
     /// The last segment. Readers share the writer's file descriptor, because closing a second
     /// descriptor would release the file lock.
     last: Arc<Segment>,
+    /// The highest index that was passed to [`Wal::trim`].
+    trimmable: u64,
+    /// See [`Wal::keep_segments`].
+    kept_segments: usize,
 }
 
 impl Wal {
@@ -148,6 +155,8 @@ impl Wal {
             hard_state,
             ids,
             last: writer.segment.clone(),
+            trimmable: 0,
+            kept_segments: 0,
         };
         Wal {
             dir: settings.dir.clone(),
@@ -244,12 +253,13 @@ impl Wal {
     }
 
     /// Reads and verifies the entries `[low, high)`. Stops before exceeding `max_bytes`, but always
-    /// returns at least one entry. The caller must not trim these entries during the call.
+    /// returns at least one entry. If they are trimmed during the call, it may fail, or return
+    /// other entries.
     pub fn read(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError> {
         let locations = self.locate(low, high, max_bytes)?;
         let mut entries = Vec::with_capacity(locations.len());
         for run in locations.chunk_by(|a, b| a.sequence == b.sequence) {
-            let segment = self.segment(run[0].sequence)?;
+            let segment = self.segment(run[0].sequence, low)?;
             let start = run[0].offset;
             let bytes = segment.read(start, run[run.len() - 1].end())?;
             for location in run {
@@ -268,7 +278,19 @@ impl Wal {
     /// Makes entry `index` the base, if the log contains it. The store must be durable up
     /// to that entry. Nothing changes on disk until [`Wal::purge`].
     pub fn trim(&self, index: u64) {
-        self.durable.lock().index.trim(index);
+        let mut durable = self.durable.lock();
+        durable.trimmable = durable.trimmable.max(index);
+        durable.trim(index);
+    }
+
+    /// Exempts the entries in the newest `count` segments from trimming, up to
+    /// [`MAX_KEPT_ENTRIES`]. With a lower count, the trims that were held back take effect.
+    pub(crate) fn keep_segments(&self, count: usize) {
+        let mut durable = self.durable.lock();
+        if std::mem::replace(&mut durable.kept_segments, count) > count {
+            let index = durable.trimmable;
+            durable.trim(index);
+        }
     }
 
     /// Deletes the segments that contain only entries before the base, and all spare files.
@@ -323,13 +345,16 @@ impl Wal {
     }
 
     /// Returns a segment. Older ones are reopened for each read, to keep few descriptors open.
-    fn segment(&self, sequence: u64) -> Result<Arc<Segment>, WalError> {
+    fn segment(&self, sequence: u64, index: u64) -> Result<Arc<Segment>, WalError> {
         let durable = self.durable.lock();
         if durable.last.id.sequence == sequence {
             return Ok(durable.last.clone());
         }
         let id = durable.ids.iter().rfind(|id| id.sequence == sequence);
-        let id = *id.expect("segments with indexed entries are not purged");
+        let Some(&id) = id else {
+            let dir = self.dir.path().to_owned();
+            return Err(WalError::MissingEntry { dir, index });
+        };
         drop(durable);
         Segment::open(&*self.dir, id).map(Arc::new)
     }
@@ -365,6 +390,15 @@ impl Wal {
 }
 
 impl Durable {
+    fn trim(&mut self, mut index: u64) {
+        if self.kept_segments > 0 {
+            let oldest = self.ids[self.ids.len().saturating_sub(self.kept_segments)];
+            let by_count = self.index.last_index().saturating_sub(MAX_KEPT_ENTRIES);
+            index = index.min(by_count.max(oldest.first_index.saturating_sub(1)));
+        }
+        self.index.trim(index);
+    }
+
     /// Asserts that a write keeps the invariants. After a write that breaks one of the first three
     /// checks, the log could not be opened again, or would have lost committed entries.
     fn check_write(&self, snapshot: Option<LogId>, entries: &[Entry], next: &HardState) {

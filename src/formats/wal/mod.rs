@@ -49,11 +49,12 @@ mod writer;
 
 pub use disk::{Directory, DiskDirectory, SegmentFile};
 pub use error::WalError;
-pub(crate) use log::create_for_etcd;
+pub(crate) use log::{MAX_KEPT_ENTRIES, create_for_etcd};
 pub use log::{Wal, create, create_on_disk};
 pub use raft::eraftpb::{Entry, EntryType, HardState};
 pub use reader::{LogContents, WalReader, first_index, metadata};
 pub use record::Metadata;
+pub(crate) use writer::SEGMENT_BYTES;
 pub use writer::WalSettings;
 
 use raft::eraftpb::SnapshotMetadata;

@@ -182,6 +182,24 @@ fn trimmed_entries_stay_on_disk_until_a_purge() {
 }
 
 #[test]
+fn kept_segments_hold_a_trim_back_until_fewer_are_kept() {
+    let (fixture, wal) = Fixture::with_entries(300);
+    assert!(fixture.segments().len() > 4);
+    wal.keep_segments(3);
+    wal.trim(299);
+    let kept = wal.base_id().index;
+    wal.purge().unwrap();
+    // The base entry is in the segment before them.
+    assert_eq!(fixture.segments().len(), 4);
+    assert_eq!(read_all(&wal), entries(kept + 1..301, 2));
+    assert!(wal.read(kept, kept + 1, 0).is_err());
+    wal.keep_segments(2);
+    assert!((kept + 1..299).contains(&wal.base_id().index));
+    wal.keep_segments(0);
+    assert_eq!(wal.base_id().index, 299);
+}
+
+#[test]
 fn a_snapshot_replaces_all_entries() {
     for index in [20, 1000] {
         let (fixture, wal) = Fixture::with_entries(100);

@@ -24,7 +24,7 @@ use crate::metrics;
 
 /// Segments are smaller than etcd's 64 MB, because startup reads whole segments and a purge deletes
 /// only whole segments. Starting a new segment costs one extra sync.
-const SEGMENT_BYTES: u64 = 8 << 20;
+pub(crate) const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// A segment grows in steps of 2 MB, so a new member uses little disk space.
 const ALLOCATIONS_PER_SEGMENT: u64 = 4;

@@ -165,6 +165,11 @@ impl Machine {
         self.last_applied().into()
     }
 
+    /// The store's revision, including staged changes.
+    pub(crate) fn revision(&self) -> i64 {
+        self.writer.revision()
+    }
+
     pub(crate) fn store(&self) -> &mvcc::Store {
         &self.store
     }

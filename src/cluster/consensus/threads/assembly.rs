@@ -65,6 +65,17 @@ pub fn open_log(
     machine: &Machine,
     engine: &Engine,
 ) -> Result<Arc<Wal>, ConsensusStartError> {
+    open_log_keeping(settings, wal, machine, engine, 0)
+}
+
+/// Like [`open_log`], but the log keeps at least `kept_entries` applied entries that are on disk.
+pub(super) fn open_log_keeping(
+    settings: &ConsensusSettings,
+    wal: &WalSettings,
+    machine: &Machine,
+    engine: &Engine,
+    kept_entries: u64,
+) -> Result<Arc<Wal>, ConsensusStartError> {
     let owner = Metadata {
         member_id: settings.member_id,
         cluster_id: Identity::load(engine)?.map_or(0, |identity| identity.cluster_id),
@@ -82,7 +93,7 @@ pub fn open_log(
         owner,
         machine.last_applied(),
         &members,
-        history_entries,
+        history_entries.max(kept_entries),
     )
     .map(Arc::new)
 }

@@ -32,10 +32,10 @@ use super::queues::inbox::{DriveEvent, Events};
 use super::settings::ConsensusSettings;
 use super::shared::SharedState;
 use crate::formats::entries::MAX_ENTRY_TXN_DEPTH;
-use crate::formats::wal::{Wal, WalSettings};
+use crate::formats::wal::{MAX_KEPT_ENTRIES, Wal, WalSettings};
 use crate::state::machine::{Effects, Machine};
 use crate::state::storage::Engine;
-use assembly::{Assembled, Links, MemberParts, assemble, open_log};
+use assembly::{Assembled, Links, MemberParts, assemble, open_log_keeping};
 use trim::Trimmer;
 
 /// The stack size of each thread. Applying a transaction recurses once per level of nesting, and
@@ -70,11 +70,30 @@ pub fn start(
     links: Links,
     on_effects: Box<dyn FnMut(&Effects) + Send>,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
+    start_keeping(settings, machine, engine, events, links, on_effects, 0)
+}
+
+/// Like [`start`], but the log [keeps](Wal::keep_segments) this many segments from the beginning.
+pub(crate) fn start_keeping(
+    settings: ConsensusSettings,
+    machine: Machine,
+    engine: Arc<Engine>,
+    events: Events,
+    links: Links,
+    on_effects: Box<dyn FnMut(&Effects) + Send>,
+    kept_segments: usize,
+) -> Result<(Consensus, Threads), ConsensusStartError> {
     let wal = WalSettings {
         unsafe_no_fsync: settings.unsafe_no_fsync,
         ..WalSettings::on_disk(&settings.raft_dir)
     };
-    let log = open_log(&settings, &wal, &machine, &engine)?;
+    let kept_entries = if kept_segments > 0 {
+        MAX_KEPT_ENTRIES
+    } else {
+        0
+    };
+    let log = open_log_keeping(&settings, &wal, &machine, &engine, kept_entries)?;
+    log.keep_segments(kept_segments);
     let config = settings.raft_config(machine.last_applied().index);
     let parts = MemberParts {
         machine,
@@ -131,6 +150,10 @@ impl Threads {
         self.log_writer = Some(spawn("stele-log", &shared, write_log)?);
         self.drive = Some(spawn("stele-drive", &shared, || drive.run())?);
         Ok(self)
+    }
+
+    pub(crate) fn log(&self) -> Arc<Wal> {
+        self.log.clone()
     }
 
     /// Refuses new proposals, finishes those in flight, flushes the store and joins the

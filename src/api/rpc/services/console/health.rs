@@ -9,6 +9,7 @@ use tonic::{Code, Result};
 
 use super::ConsoleService;
 use crate::api::rpc::access::{Call, Right};
+use crate::metrics;
 use crate::proto::console::{HealthRequest, HealthResponse, MemberHealth};
 use crate::proto::etcdserverpb::Member;
 
@@ -23,6 +24,8 @@ impl ConsoleService {
         Ok(HealthResponse {
             members: join_all(members.into_iter().map(|member| self.probe(member))).await,
             alarms: published.alarms().to_vec(),
+            has_archive: metrics::STELE_ARCHIVE_ENABLED.get() == 1,
+            archive_age_seconds: metrics::STELE_ARCHIVE_AGE_SECONDS.get() as i64,
         })
     }
 

@@ -3,7 +3,7 @@
 import { call, stream } from "./api.js";
 import { toArray } from "./bytes.js";
 import { badge, button, card, el, facts, fill, note, poll, row, statusLine, table } from "./dom.js";
-import { count, fullness, hexId, size } from "./format.js";
+import { count, duration, fullness, hexId, size } from "./format.js";
 
 /** @typedef {Responses["Console.Health"]} Health @typedef {Responses["Maintenance.Status"]} Status */
 
@@ -42,7 +42,8 @@ export async function clusterView({ signal, ...visit }) {
 }
 
 /** @param {Health} health @param {Status} status @param {Responses["Space.Capacity"]} capacity */
-function overviewOf({ members, alarms = [] }, status, capacity) {
+function overviewOf(health, status, capacity) {
+  const { members, alarms = [] } = health;
   const nameOf = (/** @type {Int64} */ id = "0") =>
     members.find(({ member }) => member.ID === id)?.member.name ?? hexId(id);
   const voters = members.filter(({ member }) => !member.isLearner);
@@ -60,8 +61,17 @@ function overviewOf({ members, alarms = [] }, status, capacity) {
     Store: fullness(capacity),
     "Database files": size(status.dbSize),
     "Free on disk": capacity.disk_free_bytes && size(capacity.disk_free_bytes),
+    Archive: archiveState(health, status),
     "etcd API": status.version,
   });
+}
+
+/** Only the leader knows the archive's age. @param {Health} health @param {Status} status */
+function archiveState({ has_archive, archive_age_seconds = "0" }, status) {
+  if (!has_archive) return "off";
+  if (status.leader !== status.header.member_id) return "on; the leader's console shows its age";
+  const text = `${duration(archive_age_seconds)} behind`;
+  return Number(archive_age_seconds) < 60 ? text : badge(text, "bad");
 }
 
 /** @param {Health} health @param {Status} status */

@@ -48,6 +48,8 @@ type Responses = {
   "Console.Differences": { differences?: Difference[]; next?: Base64 };
   "Console.Health": {
     members: { member: Member; is_reachable?: true; applied_index?: Int64 }[];
+    has_archive?: true;
+    archive_age_seconds?: Int64;
     alarms?: { memberID?: Int64; alarm: string }[];
   };
   "Console.Leases": {

@@ -1,0 +1,365 @@
+//! The place of an archive: a directory, or a prefix in S3, Google Cloud Storage or Azure.
+//!
+//! Objects are encrypted and decrypted here. A failed request is not repeated for long, because the
+//! writer has its own retries and a person at a terminal wants an answer.
+
+use std::error::Error;
+use std::fs::{DirBuilder, File};
+use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as ObjectPath;
+use object_store::prefix::PrefixStore;
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use prost::Message;
+
+use super::ArchiveError;
+use super::format::{ArchiveKey, Opener, RunName, Sealer, pack, unpack};
+
+/// A base is downloaded in ranges of this size, so that no request runs into its timeout.
+const RANGE_BYTES: u64 = 8 << 20;
+
+const URL_FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or \
+    file:///DIRECTORY; another S3 server goes into AWS_ENDPOINT_URL";
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Bucket {
+    url: Arc<str>,
+    store: Arc<dyn ObjectStore>,
+    key: Option<Arc<ArchiveKey>>,
+    directory: Option<Arc<Path>>,
+}
+
+impl Bucket {
+    /// Checks the URL and reads the key, but sends no request. A plain path names a directory.
+    pub(crate) fn open(url: &str, key_file: Option<&Path>) -> Result<Bucket, ArchiveError> {
+        let key = key_file.map(ArchiveKey::read).transpose();
+        let key = key.map_err(ArchiveError::Settings)?.map(Arc::new);
+        let url = url.trim();
+        let may_have_secret = url.contains("://") && url.contains(['@', '?']);
+        let shown = if may_have_secret {
+            "the URL".to_owned()
+        } else {
+            format!("{url:?}")
+        };
+        let (store, directory) = connect(url).map_err(|error| {
+            ArchiveError::Settings(format!(
+                "{shown} is no usable archive: {}",
+                text_of(&*error)
+            ))
+        })?;
+        Ok(Bucket {
+            url: url.trim_end_matches('/').into(),
+            store,
+            key,
+            directory: directory.map(Arc::from),
+        })
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Creates a missing directory so that only its owner can read it, and tries a listing.
+    pub(super) async fn prepare(&self) -> Result<(), ArchiveError> {
+        if let Some(directory) = self.directory.clone() {
+            let create = move || {
+                DirBuilder::new()
+                    .recursive(true)
+                    .mode(0o700)
+                    .create(directory)
+            };
+            let created = tokio::task::spawn_blocking(create).await?;
+            created.map_err(|error| self.refused("create", "", error.to_string()))?;
+        }
+        self.runs().await.map(drop)
+    }
+
+    /// The runs, oldest first. Other folders are ignored.
+    pub(super) async fn runs(&self) -> Result<Vec<RunName>, ArchiveError> {
+        let listed = self.store.list_with_delimiter(None).await;
+        let folders = listed.map_err(self.failed("list", ""))?.common_prefixes;
+        let mut runs = Vec::from_iter(folders.iter().filter_map(|it| RunName::parse(it.as_ref())));
+        runs.sort();
+        Ok(runs)
+    }
+
+    /// The names and sizes of the objects below `folder` that sort after `offset`, in any order.
+    pub(super) fn list<'a>(
+        &'a self,
+        folder: &'a str,
+        offset: Option<&str>,
+    ) -> BoxStream<'a, Result<(String, u64), ArchiveError>> {
+        let objects = match offset {
+            Some(offset) => self
+                .store
+                .list_with_offset(Some(&folder.into()), &offset.into()),
+            None => self.store.list(Some(&folder.into())),
+        };
+        let named = objects.map_ok(|object| (object.location.into(), object.size));
+        named.map_err(self.failed("list", folder)).boxed()
+    }
+
+    /// The stored bytes of a start or a segment.
+    pub(super) fn encode(&self, name: &str, message: &impl Message) -> Bytes {
+        let mut sealer = self.sealer(name);
+        sealer.push(&pack(name, message));
+        sealer.finish().into()
+    }
+
+    pub(super) fn sealer(&self, name: &str) -> Sealer {
+        Sealer::new(self.key.as_deref(), name)
+    }
+
+    pub(super) async fn put(&self, name: &str, stored: Bytes) -> Result<(), ArchiveError> {
+        let outcome = self.store.put(&name.into(), stored.into()).await;
+        outcome.map(drop).map_err(self.failed("write", name))
+    }
+
+    pub(super) async fn begin_upload(&self, name: String) -> Result<Upload<'_>, ArchiveError> {
+        let parts = self.store.put_multipart(&name.as_str().into()).await;
+        Ok(Upload {
+            parts: Some(parts.map_err(self.failed("write", &name))?),
+            bucket: self,
+            name,
+        })
+    }
+
+    /// Reads a start or a segment.
+    pub(super) async fn get<M: Message + Default>(&self, name: &str) -> Result<M, ArchiveError> {
+        let stored = async { self.store.get(&name.into()).await?.bytes().await };
+        let stored = stored.await.map_err(self.failed("read", name))?;
+        let decode = || {
+            let (mut opener, rest) = Opener::new(self.key.as_deref(), name, &stored)?;
+            let mut content = opener.push(rest)?;
+            content.extend(opener.finish()?);
+            unpack(name, &content)
+        };
+        decode().map_err(|problem: String| self.bad(name, problem))
+    }
+
+    /// Writes the content of an object of `size` bytes to `file`. `report` gets the part done.
+    pub(super) async fn download(
+        &self,
+        name: &str,
+        size: u64,
+        file: &mut File,
+        mut report: impl FnMut(f64),
+    ) -> Result<(), ArchiveError> {
+        let bad = |problem| self.bad(name, problem);
+        let range = async |start: u64| match start < size {
+            true => {
+                let (path, end) = (name.into(), size.min(start + RANGE_BYTES));
+                let bytes = self.store.get_range(&path, start..end).await;
+                bytes.map_err(self.failed("read", name))
+            }
+            false => Ok(Bytes::new()),
+        };
+        let first = range(0).await?;
+        let (mut opener, rest) = Opener::new(self.key.as_deref(), name, &first).map_err(bad)?;
+        file.write_all(&opener.push(rest).map_err(bad)?)?;
+        for start in (RANGE_BYTES..size).step_by(RANGE_BYTES as usize) {
+            report(start as f64 / size as f64);
+            file.write_all(&opener.push(&range(start).await?).map_err(bad)?)?;
+        }
+        Ok(file.write_all(&opener.finish().map_err(bad)?)?)
+    }
+
+    /// An object that is already gone is no error, because two leaders may expire at once.
+    pub(super) async fn delete(&self, names: Vec<String>) -> Result<(), ArchiveError> {
+        let paths = stream::iter(names).map(|name| Ok(name.into()));
+        let mut outcomes = self.store.delete_stream(paths.boxed());
+        while let Some(outcome) = outcomes.next().await {
+            if !matches!(outcome, Err(object_store::Error::NotFound { .. })) {
+                outcome.map_err(self.failed("delete objects in", ""))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn bad(&self, name: &str, problem: impl ToString) -> ArchiveError {
+        ArchiveError::Object {
+            object: format!("{}/{name}", self.url),
+            problem: problem.to_string(),
+        }
+    }
+
+    fn refused(&self, verb: &'static str, name: &str, reason: String) -> ArchiveError {
+        let object = format!("{}/{name}", self.url);
+        ArchiveError::Request {
+            verb,
+            object,
+            reason,
+        }
+    }
+
+    /// Explains the usual errors. The library reports those of a listing only as text.
+    fn failed(
+        &self,
+        verb: &'static str,
+        name: &str,
+    ) -> impl Fn(object_store::Error) -> ArchiveError {
+        move |error| {
+            let text = text_of(&error);
+            let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
+            let advice = if has(&["NoSuchBucket", "ContainerNotFound"]) {
+                "the bucket does not exist; create it, or correct the URL"
+            } else if has(&[
+                "InvalidAccessKeyId",
+                "SignatureDoesNotMatch",
+                "401 Unauthorized",
+            ]) {
+                "the credentials are wrong"
+            } else if has(&["403 Forbidden"]) {
+                "the credentials are wrong, or lack a permission"
+            } else if has(&[
+                "/latest/api/token",
+                "/computeMetadata/",
+                "/metadata/identity/",
+            ]) {
+                "found no credentials; for S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+            } else if verb == "read" && matches!(error, object_store::Error::NotFound { .. }) {
+                return self.bad(name, "is missing");
+            } else {
+                return self.refused(verb, name, text);
+            };
+            self.refused(verb, name, format!("{advice} ({text})"))
+        }
+    }
+}
+
+/// An object that is written in parts. If it is dropped unfinished, its parts are deleted.
+pub(super) struct Upload<'a> {
+    bucket: &'a Bucket,
+    name: String,
+    parts: Option<Box<dyn MultipartUpload>>,
+}
+
+impl Upload<'_> {
+    pub(super) async fn put(&mut self, part: Vec<u8>) -> Result<(), ArchiveError> {
+        let parts = self.parts.as_mut().expect("only the end takes them");
+        let outcome = parts.put_part(part.into()).await;
+        outcome.map_err(self.bucket.failed("write", &self.name))
+    }
+
+    pub(super) async fn finish(mut self) -> Result<(), ArchiveError> {
+        let parts = self.parts.as_mut().expect("only the end takes them");
+        let outcome = parts.complete().await;
+        outcome.map_err(self.bucket.failed("write", &self.name))?;
+        self.parts = None;
+        Ok(())
+    }
+}
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        if let (Some(mut parts), Ok(runtime)) =
+            (self.parts.take(), tokio::runtime::Handle::try_current())
+        {
+            runtime.spawn(async move {
+                if let Err(error) = parts.abort().await {
+                    tracing::debug!(%error, "cannot delete the parts of an unfinished base");
+                }
+            });
+        }
+    }
+}
+
+type Connection = (Arc<dyn ObjectStore>, Option<PathBuf>);
+
+fn connect(url: &str) -> Result<Connection, Box<dyn Error>> {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+    let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    let retry = RetryConfig {
+        max_retries: 3,
+        retry_timeout: Duration::from_secs(10),
+        ..RetryConfig::default()
+    };
+    let is_name = !name.is_empty() && !name.contains([':', '@', ' ']) && !rest.contains('?');
+    let store: Box<dyn ObjectStore> = match &*scheme.to_ascii_lowercase() {
+        "" if !url.is_empty() && !name.ends_with(':') => return directory(rest),
+        "file" if rest.starts_with('/') => return directory(rest),
+        "s3" if is_name => {
+            let builder = AmazonS3Builder::from_env().with_bucket_name(name);
+            let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
+            let endpoint = endpoints
+                .iter()
+                .find_map(|key| builder.get_config_value(key));
+            let is_plain = endpoint
+                .as_ref()
+                .is_some_and(|it| it.starts_with("http://"));
+            if let Some(endpoint) = endpoint
+                && !is_url(&endpoint)
+            {
+                return Err(format!(
+                    "the endpoint {endpoint:?} is no URL such as https://HOST:PORT"
+                )
+                .into());
+            }
+            Box::new(
+                builder
+                    .with_allow_http(is_plain)
+                    .with_retry(retry)
+                    .build()?,
+            )
+        }
+        "gs" if is_name => {
+            let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
+            Box::new(builder.with_retry(retry).build()?)
+        }
+        "az" if is_name => {
+            let builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
+            Box::new(builder.with_retry(retry).build()?)
+        }
+        _ => return Err(URL_FORMS.into()),
+    };
+    Ok((
+        Arc::new(PrefixStore::new(store, ObjectPath::parse(prefix)?)),
+        None,
+    ))
+}
+
+fn is_url(endpoint: &str) -> bool {
+    let uri = endpoint.parse::<http::Uri>();
+    uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
+}
+
+fn directory(path: &str) -> Result<Connection, Box<dyn Error>> {
+    // Only a path that exists can have its `..` and its links resolved.
+    let path = std::fs::canonicalize(path).or_else(|_| resolved(Path::new(path)))?;
+    let files = LocalFileSystem::new()
+        .with_fsync(true)
+        .with_automatic_cleanup(true);
+    let store = PrefixStore::new(files, ObjectPath::from_absolute_path(&path)?);
+    Ok((Arc::new(store), Some(path)))
+}
+
+/// An absolute form of a path that does not exist yet.
+fn resolved(path: &Path) -> std::io::Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for component in std::path::absolute(path)?.components() {
+        resolved.push(component);
+        resolved = std::fs::canonicalize(&resolved).unwrap_or(resolved);
+    }
+    Ok(resolved)
+}
+
+/// An error with its root cause, on one line. A server's response may have control characters.
+fn text_of(error: &(dyn Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    let (mut text, cause) = (error.to_string(), causes.last().map(ToString::to_string));
+    if let Some(cause) = cause.filter(|cause| !text.contains(cause)) {
+        text = format!("{text}: {cause}");
+    }
+    text.replace(char::is_control, " ")
+}

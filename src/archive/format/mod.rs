@@ -1,0 +1,13 @@
+//! The archive's stored format: the `names` of objects, their `contents`, and the `seal` that
+//! encrypts them. docs/internals/archive.md describes it. Every later release must read it.
+
+mod contents;
+mod names;
+mod seal;
+
+pub(super) use contents::{
+    ArchiveSegment, ArchivedEntry, ParentRun, Rules, RunStart, pack, unpack,
+};
+pub(super) use names::{BaseName, RunName, SegmentName};
+pub(crate) use names::{Moment, Time};
+pub(super) use seal::{ArchiveKey, Opener, Sealer};

@@ -1,0 +1,37 @@
+//! The continuous backup: the leader copies its state and its applied entries to a bucket, from
+//! which any moment can be restored.
+//!
+//! ```text
+//!  run A (one leadership)   base ── segment ── segment ─┬─ segment
+//!  run B continues run A                                └─ segment ── base ── segment
+//!  run C, a foreign cluster                base ── segment
+//! ```
+//!
+//! A *base* is a snapshot file, and a *segment* holds applied entries. A *run* is the folder of one
+//! leadership. It has a random name, so no two writers share an object and none needs a lock. A
+//! *line* is a chain of runs that continue each other: A and B above are one line, and C is another.
+//!
+//! | module | job |
+//! |---|---|
+//! | `format/` | the names and bytes of the objects, and their encryption |
+//! | `bucket` | reads and writes objects in a directory or an object store |
+//! | `reading/` | finds the lines, and replays one |
+//! | `writing/` | the tasks of a running member |
+//!
+//! No other part of a member waits for the archive. docs/internals/archive.md has the format.
+
+mod bucket;
+mod error;
+mod format;
+mod reading;
+#[cfg(test)]
+mod tests;
+mod writing;
+
+pub(crate) use bucket::Bucket;
+pub(crate) use error::ArchiveError;
+pub(crate) use format::{Moment, Time};
+pub(crate) use reading::{
+    Line, REPLAY_STACK_BYTES, Stretch, Target, choose, read_lines, restore, verify,
+};
+pub(crate) use writing::{ArchiveSettings, Archiver, LocalHistory, kept_log_segments};

@@ -1,0 +1,223 @@
+//! Chains runs into lines. A line is one history.
+//!
+//! Each run with its ancestors is a candidate. A candidate is no line of its own if a longer line
+//! has its last proposal. That is how a deposed leader's late segments differ from a real fork,
+//! such as a cluster that was started from a copy of the data directory.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::runs::{Run, read_runs};
+use crate::archive::error::unless_bad_object;
+use crate::archive::format::{ArchiveSegment, BaseName, Moment, SegmentName};
+use crate::archive::{ArchiveError, Bucket};
+
+#[derive(Debug)]
+pub(crate) struct Line {
+    /// Each run, oldest first, with its last entry that belongs to this line.
+    pub(in crate::archive) parts: Vec<(Arc<Run>, u64)>,
+    /// Other runs that have nothing but copies of this line's entries.
+    pub(in crate::archive) repeats: Vec<Arc<Run>>,
+}
+
+/// A base and the segments that follow it without a gap. All moments in it can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stretch {
+    pub(crate) from: Moment,
+    pub(crate) to: Moment,
+}
+
+impl Line {
+    fn ending_in(run: &Arc<Run>, runs: &HashMap<&str, &Arc<Run>>) -> Line {
+        let parent_of = |(run, _): &(Arc<Run>, u64)| {
+            let parent = run.parent()?;
+            Some((Arc::clone(runs.get(parent.run.as_str())?), parent.last))
+        };
+        let chain = std::iter::successors(Some((run.clone(), u64::MAX)), parent_of);
+        // The limit ends a cycle, which only a forged archive has.
+        let mut parts = Vec::from_iter(chain.take(runs.len()));
+        parts.reverse();
+        let repeats = Vec::new();
+        Line { parts, repeats }
+    }
+
+    pub(in crate::archive) fn newest_run(&self) -> &Arc<Run> {
+        &self.parts.last().expect("a line has a run").0
+    }
+
+    /// The short name of the newest run.
+    pub(crate) fn name(&self) -> &str {
+        self.newest_run().name.short()
+    }
+
+    pub(crate) fn cluster_id(&self) -> u64 {
+        self.newest_run().name.cluster_id
+    }
+
+    pub(in crate::archive) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
+        self.repeats
+            .iter()
+            .chain(self.parts.iter().map(|(run, _)| run))
+    }
+
+    pub(in crate::archive) fn has(&self, name: &str) -> bool {
+        self.runs().any(|run| run.name.text == name)
+    }
+
+    pub(in crate::archive) fn bases(&self) -> impl DoubleEndedIterator<Item = (&Run, &BaseName)> {
+        self.parts.iter().flat_map(|(run, last)| {
+            let count = run.bases.partition_point(|it| it.moment.index <= *last);
+            run.bases[..count].iter().map(move |base| (&**run, base))
+        })
+    }
+
+    /// In the order of their last entries. A run's first segment overlaps its parent's last.
+    pub(in crate::archive) fn segments(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = (&Run, &SegmentName)> {
+        self.parts.iter().flat_map(|(run, last)| {
+            let count = run.segments.partition_point(|it| it.end.index <= *last);
+            run.segments[..count]
+                .iter()
+                .map(move |segment| (&**run, segment))
+        })
+    }
+
+    /// The first and the last moment of which the line has an object, restorable or not.
+    pub(crate) fn span(&self) -> Stretch {
+        let (mut bases, mut segments) = (self.bases(), self.segments());
+        let bases = [bases.next(), bases.next_back()].into_iter().flatten();
+        let segments = [segments.next(), segments.next_back()]
+            .into_iter()
+            .flatten();
+        let ends = segments
+            .map(|(_, it)| it.end)
+            .chain(bases.map(|(_, it)| it.moment));
+        let order = |moment: &Moment| (moment.index, moment.time_ms);
+        Stretch {
+            from: ends.clone().min_by_key(order).unwrap_or_default(),
+            to: ends.max_by_key(order).unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn stretches(&self) -> Vec<Stretch> {
+        let mut stretches: Vec<Stretch> = Vec::new();
+        let mut segments = self.segments().map(|(_, segment)| segment).peekable();
+        for (_, base) in self.bases() {
+            let from = base.moment;
+            let earlier = stretches.pop_if(|stretch| from.index <= stretch.to.index);
+            let mut stretch = earlier.unwrap_or(Stretch { from, to: from });
+            stretch.to.time_ms = stretch.to.time_ms.max(from.time_ms);
+            while let Some(segment) = segments.next_if(|it| it.first <= stretch.to.index + 1) {
+                stretch.to = Moment {
+                    index: stretch.to.index.max(segment.end.index),
+                    revision: stretch.to.revision.max(segment.end.revision),
+                    time_ms: stretch.to.time_ms.max(segment.end.time_ms),
+                };
+            }
+            stretches.push(stretch);
+        }
+        stretches
+    }
+
+    /// The numbers of bases and of segments, and their total size.
+    pub(crate) fn size(&self) -> (usize, usize, u64) {
+        let bases = self.bases().map(|(_, base)| base.bytes);
+        let bytes = bases.chain(self.segments().map(|(_, segment)| segment.bytes));
+        (self.bases().count(), self.segments().count(), bytes.sum())
+    }
+
+    /// Why the start of a run cannot be read.
+    pub(crate) fn problem(&self) -> Option<&str> {
+        let mut problems = self
+            .parts
+            .iter()
+            .filter_map(|(run, _)| run.start.as_ref().err());
+        problems.next_back().map(String::as_str)
+    }
+
+    /// The last moment that both lines have, if one has forked from the other.
+    pub(crate) fn shared_with(&self, other: &Line) -> Option<Moment> {
+        let pairs = self.parts.iter().zip(&other.parts);
+        let shared = pairs.take_while(|(own, other)| Arc::ptr_eq(&own.0, &other.0));
+        let ((run, own_last), (_, other_last)) = shared.last()?;
+        let mut ends = run.segments.iter().map(|segment| segment.end);
+        ends.rfind(|end| end.index <= *own_last.min(other_last))
+    }
+
+    /// Whether `other` adds nothing to this line.
+    async fn includes(&self, bucket: &Bucket, other: &Line) -> Result<bool, ArchiveError> {
+        let run = other.newest_run();
+        let is_part =
+            |(part, last): &(Arc<Run>, u64)| Arc::ptr_eq(part, run) && run.last_index() <= *last;
+        if self.parts.iter().any(is_part) {
+            return Ok(true);
+        }
+        let Some(tail) = run.segments.last() else {
+            return Ok(run.bases.is_empty() && run.parent().is_some_and(|it| self.has(&it.run)));
+        };
+        let first_base = |line: &Line| line.bases().next().map_or(u64::MAX, |it| it.1.moment.index);
+        if self.cluster_id() != other.cluster_id() || first_base(other) < first_base(self) {
+            return Ok(false);
+        }
+        let compare = async {
+            let tail: ArchiveSegment = bucket.get(&run.name.segment(tail)).await?;
+            let Some(index) = tail.anchor() else {
+                return Ok(false);
+            };
+            let mut segments = self.segments();
+            match segments.find(|(_, it)| (it.first..=it.end.index).contains(&index)) {
+                Some((run, name)) => {
+                    let own: ArchiveSegment = bucket.get(&run.name.segment(name)).await?;
+                    Ok(own.entry(index) == tail.entry(index))
+                }
+                None => Ok(false),
+            }
+        };
+        // A line that cannot be compared stays apart. Its replay will name the bad object.
+        Ok(unless_bad_object(compare.await)?.unwrap_or(false))
+    }
+}
+
+/// All lines, oldest first. Fails if there is none, or if no run can be read.
+pub(crate) async fn read_lines(bucket: &Bucket) -> Result<Vec<Line>, ArchiveError> {
+    let runs = read_runs(bucket, None).await?;
+    let lines = lines_of(bucket, &runs).await?;
+    match lines.last().map(Line::problem) {
+        None => Err(ArchiveError::Target(format!(
+            "there is no archive at {}",
+            bucket.url()
+        ))),
+        Some(Some(problem)) if runs.iter().all(|run| run.start.is_err()) => {
+            Err(ArchiveError::Target(problem.to_owned()))
+        }
+        Some(_) => Ok(lines),
+    }
+}
+
+pub(in crate::archive) async fn lines_of(
+    bucket: &Bucket,
+    runs: &[Arc<Run>],
+) -> Result<Vec<Line>, ArchiveError> {
+    let by_name = HashMap::from_iter(runs.iter().map(|run| (run.name.text.as_str(), run)));
+    let mut longest_first = Vec::from_iter(runs);
+    longest_first.sort_by_key(|run| Reverse((run.last_index(), &run.name)));
+    let mut lines: Vec<Line> = Vec::new();
+    'runs: for run in longest_first {
+        let candidate = Line::ending_in(run, &by_name);
+        for line in &mut lines {
+            if line.includes(bucket, &candidate).await? {
+                if !line.has(&run.name.text) {
+                    line.repeats.push(run.clone());
+                }
+                continue 'runs;
+            }
+        }
+        if run.last_index() > 0 {
+            lines.push(candidate);
+        }
+    }
+    lines.sort_by_key(|line| (line.span().from.time_ms, line.span().to.time_ms));
+    Ok(lines)
+}

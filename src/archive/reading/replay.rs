@@ -1,0 +1,234 @@
+//! Loads a base into a temporary store, and applies segments to it.
+//!
+//! The real state machine applies the entries. After each entry for which the segment has a
+//! [`Moment`], the revision must be the one that the cluster had.
+//!
+//! These functions block their thread. Only the downloads run on the runtime's other threads.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures_util::stream::{self, StreamExt as _};
+use tempfile::TempDir;
+
+use super::runs::Run;
+use crate::archive::format::{ArchiveSegment, BaseName, Moment, SegmentName};
+use crate::archive::{ArchiveError, Bucket};
+use crate::formats::entries::{EntryDecoder, MAX_ENTRY_TXN_DEPTH};
+use crate::formats::snapshot::{self, ClusterRows, RestoreError, SnapshotFile};
+use crate::formats::wal::Entry;
+use crate::state::machine::{ApplyFault, Body, Machine, put_quota};
+use crate::state::mvcc::{Changes, Store};
+use crate::state::storage::{Batch, Engine, Settings};
+
+/// The stack that the replaying thread needs for the most deeply nested transaction.
+pub(crate) const REPLAY_STACK_BYTES: usize = MAX_ENTRY_TXN_DEPTH * (16 << 10);
+
+/// With a round trip of 50 ms, this many downloads fetch 80 times faster than a cluster writes.
+const CONCURRENT_SEGMENTS: usize = 8;
+
+/// Staged changes are written to the store when they reach this size.
+const MAX_STAGED_BYTES: usize = 1 << 20;
+
+/// Receives the current step, and the part of it that is done.
+pub(super) type Report<'a> = &'a mut dyn FnMut(&str, f64);
+
+/// Where a replay takes its result.
+#[derive(Clone, Copy)]
+pub(super) enum Until {
+    Index(u64),
+    Revision(i64),
+}
+
+pub(super) struct Replay {
+    machine: Machine,
+    store: Store,
+    /// The last moment that the replay has confirmed.
+    pub(super) checked: Moment,
+    /// Dropped last.
+    _dir: TempDir,
+}
+
+impl Replay {
+    /// The store is made below `scratch`.
+    pub(super) async fn load(
+        bucket: &Bucket,
+        (run, base): (&Run, &BaseName),
+        scratch: &Path,
+        report: Report<'_>,
+    ) -> Result<Replay, ArchiveError> {
+        let (name, dir) = (run.name.base(base.moment), tempfile::tempdir_in(scratch)?);
+        let (path, state_dir) = (dir.path().join("base"), dir.path().join("state"));
+        let downloaded = |part| report("downloading the base", part);
+        bucket
+            .download(&name, base.bytes, &mut File::create(&path)?, downloaded)
+            .await?;
+
+        let damaged = |error| bucket.bad(&name, format!("is damaged: {error}"));
+        let file = SnapshotFile::open(&path, true).map_err(damaged)?;
+        let cluster = ClusterRows::read(&file).map_err(damaged)?.cluster;
+        let index = cluster.last_applied().index;
+        if index != base.moment.index {
+            return Err(bucket.bad(
+                &name,
+                format!("has the wrong name: it ends at entry {index}"),
+            ));
+        }
+        let engine = Arc::new(Engine::open(&state_dir, &Settings::default())?);
+        let loaded = |part| report("loading the base", part);
+        match snapshot::load(&file, &engine, &state_dir, 0, loaded) {
+            Ok(_) => {}
+            Err(RestoreError::File(error)) => return Err(damaged(error)),
+            Err(error) => return Err(std::io::Error::other(error).into()),
+        }
+        // Without its quotas and members, the store would accept writes that the cluster refused.
+        let mut rows = Batch::new();
+        for quota in snapshot::quotas(&file).map_err(damaged)? {
+            put_quota(&mut rows, &quota);
+        }
+        engine.write(rows)?;
+        cluster.write(&engine, None)?;
+        drop(file);
+        std::fs::remove_file(path)?;
+
+        let (machine, store) = Machine::open(engine)?;
+        let mut replay = Replay {
+            machine,
+            store,
+            checked: base.moment,
+            _dir: dir,
+        };
+        replay
+            .check(base.moment)
+            .map_err(|problem| bucket.bad(&name, problem))?;
+        Ok(replay)
+    }
+
+    /// Returns the state at `until`, or at the end of the segments. The replay goes on to the next
+    /// moment in the same segment, so that the last entries are checked too.
+    pub(super) async fn apply(
+        &mut self,
+        bucket: &Bucket,
+        segments: &[(&Run, &SegmentName)],
+        until: Until,
+        report: Report<'_>,
+    ) -> Result<Changes, ArchiveError> {
+        let download = |(run, segment): &(&Run, &SegmentName)| {
+            let (bucket, name) = (bucket.clone(), run.name.segment(segment));
+            tokio::spawn(async move { bucket.get::<ArchiveSegment>(&name).await })
+        };
+        let mut downloads = stream::iter(segments)
+            .map(download)
+            .buffered(CONCURRENT_SEGMENTS);
+        for (done, (run, name)) in segments.iter().enumerate() {
+            if self.has_reached(until) {
+                break;
+            }
+            report("replaying", done as f64 / segments.len() as f64);
+            let start = run
+                .start
+                .as_ref()
+                .map_err(|it| ArchiveError::Target(it.clone()))?;
+            let segment = downloads.next().await.expect("each segment has one")??;
+            let bad = |problem| bucket.bad(&run.name.segment(name), problem);
+            if let Some(state) =
+                self.apply_segment(&segment, &start.rules.decoder(), until, &bad)?
+            {
+                return Ok(state);
+            }
+        }
+        self.state()
+    }
+
+    fn apply_segment(
+        &mut self,
+        segment: &ArchiveSegment,
+        decoder: &EntryDecoder,
+        until: Until,
+        bad: &dyn Fn(String) -> ArchiveError,
+    ) -> Result<Option<Changes>, ArchiveError> {
+        let (mut result, applied) = (None, self.machine.last_applied().index);
+        let mut moments = segment
+            .moments
+            .iter()
+            .filter(|it| it.index > applied)
+            .peekable();
+        for (index, entry) in segment.indexed().filter(|(index, _)| *index > applied) {
+            let last = self.machine.last_applied();
+            if index != last.index + 1 || entry.term < last.term {
+                return Err(bad(format!("does not follow entry {last}")));
+            }
+            match entry.at(index) {
+                Some(entry) => self.apply_entry(&entry, decoder, bad)?,
+                None => self.machine.skip(index, entry.term),
+            }
+            if result.is_none() && self.has_reached(until) {
+                result = Some(self.state()?);
+            }
+            if let Some(moment) = moments.next_if(|moment| moment.index == index) {
+                self.check(*moment).map_err(bad)?;
+            }
+            if result.is_some() && (self.checked.index == index || moments.peek().is_none()) {
+                break;
+            }
+        }
+        Ok(result)
+    }
+
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        decoder: &EntryDecoder,
+        bad: &dyn Fn(String) -> ArchiveError,
+    ) -> Result<(), ArchiveError> {
+        let (index, term) = (entry.index, entry.term);
+        let unknown = |error: &dyn std::error::Error| {
+            bad(format!("has an unreadable entry {index}: {error}"))
+        };
+        let Some(command) = decoder.command(entry).map_err(|error| unknown(&error))? else {
+            self.machine.skip(index, term);
+            return Ok(());
+        };
+        match self.machine.apply(index, term, &command) {
+            // The cluster has rejected the same commands.
+            Ok(_reply_or_rejection) => {}
+            Err(ApplyFault::Storage(error)) => return Err(error.into()),
+            Err(ApplyFault::Unknown(error)) => return Err(unknown(&error)),
+        }
+        let is_compaction = matches!(command.body, Some(Body::Compaction(_)));
+        if is_compaction || self.machine.staged_bytes() >= MAX_STAGED_BYTES {
+            self.machine.commit()?;
+            while self.machine.compaction_step()? {}
+            while self.machine.can_merge() {
+                self.machine.merge_step()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, moment: Moment) -> Result<(), String> {
+        let found = self.machine.revision();
+        if found != moment.revision {
+            return Err(format!(
+                "does not replay as it was applied: after entry {} the cluster had revision {}, but \
+                 the replay has {found}; use the release of stele that wrote it, or another moment",
+                moment.index, moment.revision
+            ));
+        }
+        self.checked = moment;
+        Ok(())
+    }
+
+    fn has_reached(&self, until: Until) -> bool {
+        match until {
+            Until::Index(index) => self.machine.last_applied().index >= index,
+            Until::Revision(revision) => self.machine.revision() >= revision,
+        }
+    }
+
+    pub(super) fn state(&mut self) -> Result<Changes, ArchiveError> {
+        self.machine.commit()?;
+        Ok(self.store.changes()?)
+    }
+}

@@ -1,0 +1,86 @@
+//! Lists the objects of each run, and reads its `start`.
+
+use std::sync::Arc;
+
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+
+use crate::archive::error::unless_bad_object;
+use crate::archive::format::{BaseName, ParentRun, RunName, RunStart, SegmentName};
+use crate::archive::{ArchiveError, Bucket};
+
+const CONCURRENT_RUNS: usize = 8;
+
+/// One leadership's objects. A week of constant writes is 1.2 million segments, or 50 MB here.
+#[derive(Debug)]
+pub(in crate::archive) struct Run {
+    pub(in crate::archive) name: RunName,
+    /// The error says why the object cannot be read.
+    pub(in crate::archive) start: Result<RunStart, String>,
+    /// Sorted by index.
+    pub(in crate::archive) bases: Vec<BaseName>,
+    /// Sorted by index.
+    pub(in crate::archive) segments: Vec<SegmentName>,
+}
+
+impl Run {
+    pub(in crate::archive) fn parent(&self) -> Option<&ParentRun> {
+        self.start.as_ref().ok()?.parent.as_ref()
+    }
+
+    /// The last entry in a segment, or else in a base. 0 if there is neither.
+    pub(in crate::archive) fn last_index(&self) -> u64 {
+        let of_base = self.bases.last().map_or(0, |base| base.moment.index);
+        self.segments
+            .last()
+            .map_or(of_base, |segment| segment.end.index)
+    }
+
+    fn has_hole(&self) -> bool {
+        let mut pairs = self.segments.windows(2);
+        pairs.any(|pair| pair[1].first > pair[0].end.index + 1)
+    }
+
+    /// Adds the listed objects that are new, but no segment beyond `last`.
+    async fn list(&mut self, bucket: &Bucket, last: u64) -> Result<(), ArchiveError> {
+        let mut objects = bucket.list(&self.name.text, None);
+        while let Some((object, bytes)) = objects.try_next().await? {
+            self.bases.extend(BaseName::parse(&object, bytes));
+            let segment = SegmentName::parse(&object, bytes);
+            self.segments
+                .extend(segment.filter(|it| it.end.index <= last));
+        }
+        self.bases
+            .sort_unstable_by_key(|it| (it.moment.index, it.moment.time_ms));
+        self.bases.dedup();
+        self.segments.sort_unstable_by_key(|it| it.end.index);
+        self.segments.dedup();
+        self.segments.shrink_to_fit();
+        Ok(())
+    }
+}
+
+/// The runs of one cluster id, or of all.
+pub(in crate::archive) async fn read_runs(
+    bucket: &Bucket,
+    cluster_id: Option<u64>,
+) -> Result<Vec<Arc<Run>>, ArchiveError> {
+    let mut names = bucket.runs().await?;
+    names.retain(|name| cluster_id.is_none_or(|id| id == name.cluster_id));
+    let runs = stream::iter(names).map(|name| read_run(bucket, name));
+    runs.buffered(CONCURRENT_RUNS).try_collect().await
+}
+
+async fn read_run(bucket: &Bucket, name: RunName) -> Result<Arc<Run>, ArchiveError> {
+    let mut run = Run {
+        start: unless_bad_object(bucket.get(&name.start()).await)?,
+        name,
+        bases: Vec::new(),
+        segments: Vec::new(),
+    };
+    run.list(bucket, u64::MAX).await?;
+    // The listing of a directory can miss a file that is being added, and show the next one.
+    if run.has_hole() {
+        run.list(bucket, run.last_index()).await?;
+    }
+    Ok(Arc::new(run))
+}

@@ -1,0 +1,322 @@
+//! Tests of lines, replays and expiry on archives that are written by hand, for the cases that real
+//! members produce only by chance.
+
+use tempfile::TempDir;
+
+use super::format::{
+    ArchiveSegment, ArchivedEntry, ParentRun, Rules, RunName, RunStart, SegmentName, pack, unpack,
+};
+use super::writing::expired;
+use super::*;
+use crate::formats::entries::{encode, in_first_format};
+use crate::formats::snapshot::{self, Piece};
+use crate::formats::wal::Entry;
+use crate::proto::etcdserverpb::PutRequest;
+use crate::state::machine::command::{Header, Login};
+use crate::state::machine::members::{self, Identity};
+use crate::state::machine::{Body, Machine};
+use crate::state::storage::{Engine, Settings};
+
+struct Sample {
+    bucket: Bucket,
+    _dir: TempDir,
+}
+
+/// Entry `index` is applied at that many milliseconds, and makes that revision.
+fn moment(index: u64) -> Moment {
+    Moment {
+        index,
+        revision: index as i64,
+        time_ms: index as i64,
+    }
+}
+
+fn run_name(letter: char) -> RunName {
+    let random = String::from_iter([letter; 16]);
+    RunName::parse(&format!("20261228T000000Z-{:016x}-{random}", 7)).unwrap()
+}
+
+fn put(history: u64, index: u64) -> ArchivedEntry {
+    let key = index.to_string().into();
+    let header = Header {
+        id: history,
+        ..Header::default()
+    };
+    let body = Body::Put(PutRequest {
+        key,
+        ..PutRequest::default()
+    });
+    ArchivedEntry::of(Entry {
+        term: 1,
+        ..encode(header, body, || None)
+    })
+}
+
+impl Sample {
+    fn new() -> Sample {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = Bucket::open(dir.path().to_str().unwrap(), None).unwrap();
+        Sample { bucket, _dir: dir }
+    }
+
+    /// Writes a run with one segment for each pair of neighbours in `ends`. Its bases are empty.
+    async fn run(
+        &self,
+        letter: char,
+        parent: Option<char>,
+        history: u64,
+        ends: &[u64],
+        bases: &[u64],
+    ) {
+        let (name, bucket) = (run_name(letter), &self.bucket);
+        let parent = parent.map(|it| ParentRun {
+            run: run_name(it).text,
+            last: ends[0],
+        });
+        let start = RunStart {
+            parent,
+            first: ends[0] + 1,
+            rules: Rules::default(),
+        };
+        bucket
+            .put(&name.start(), bucket.encode(&name.start(), &start))
+            .await
+            .unwrap();
+        for pair in ends.windows(2) {
+            let (first, end) = (pair[0] + 1, moment(pair[1]));
+            let entries = Vec::from_iter((first..=end.index).map(|index| put(history, index)));
+            let object = name.segment(&SegmentName {
+                first,
+                end,
+                bytes: 0,
+            });
+            let segment = ArchiveSegment {
+                first,
+                entries,
+                moments: vec![end],
+            };
+            bucket
+                .put(&object, bucket.encode(&object, &segment))
+                .await
+                .unwrap();
+        }
+        for index in bases {
+            bucket
+                .put(&name.base(moment(*index)), "".into())
+                .await
+                .unwrap();
+        }
+    }
+
+    /// Each line's name, and the revisions that it restores.
+    async fn lines(&self) -> Vec<String> {
+        let stretch = |it: Stretch| format!(" {}-{}", it.from.revision, it.to.revision);
+        let describe = |line: &Line| {
+            line.name()[..1].to_owned()
+                + &String::from_iter(line.stretches().into_iter().map(stretch))
+        };
+        read_lines(&self.bucket)
+            .await
+            .unwrap()
+            .iter()
+            .map(describe)
+            .collect()
+    }
+
+    /// Expires the line of a run, and checks after each group that the archive has as many lines.
+    async fn expire(&self, letter: char, oldest_ms: i64) {
+        let lines = read_lines(&self.bucket).await.unwrap();
+        let own = lines.iter().find(|line| line.has(&run_name(letter).text));
+        for group in expired(&lines, own.unwrap(), Time(oldest_ms)) {
+            self.bucket.delete(group.collect()).await.unwrap();
+            assert_eq!(self.lines().await.len(), lines.len());
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_late_segments_of_a_deposed_leader_are_no_fork() {
+    let sample = Sample::new();
+    sample.run('a', None, 1, &[0, 10, 20, 30], &[10]).await;
+    sample.run('b', Some('a'), 1, &[20, 25], &[]).await;
+    assert_eq!(sample.lines().await, ["a 10-30"]);
+    sample.run('c', Some('a'), 1, &[20, 40], &[]).await;
+    sample.run('d', Some('c'), 1, &[40], &[]).await;
+    assert_eq!(sample.lines().await, ["c 10-40"]);
+    sample.run('e', Some('a'), 2, &[20, 35], &[]).await;
+    assert_eq!(sample.lines().await, ["e 10-35", "c 10-40"]);
+}
+
+#[tokio::test]
+async fn expiry_keeps_the_base_before_the_oldest_time_and_what_other_lines_use() {
+    let sample = Sample::new();
+    sample.run('a', None, 1, &[0, 10, 20, 25], &[10]).await;
+    sample.run('b', Some('a'), 1, &[20, 22], &[]).await;
+    sample
+        .run('c', Some('a'), 1, &[20, 30, 40, 50], &[35, 50])
+        .await;
+    sample.run('d', Some('c'), 1, &[50, 60, 70], &[70]).await;
+    sample.run('e', Some('c'), 2, &[50, 55], &[]).await;
+    sample.expire('d', 100).await;
+    assert_eq!(sample.lines().await, ["e 10-55", "d 10-50 70-70"]);
+
+    let fork = run_name('e');
+    let segment = SegmentName {
+        first: 51,
+        end: moment(55),
+        bytes: 0,
+    };
+    sample
+        .bucket
+        .delete(vec![fork.segment(&segment), fork.start()])
+        .await
+        .unwrap();
+    for (oldest_ms, left) in [
+        (9, "d 10-50 70-70"),
+        (34, "d 10-50 70-70"),
+        (49, "d 35-50 70-70"),
+        (70, "d 70-70"),
+    ] {
+        sample.expire('d', oldest_ms).await;
+        assert_eq!(sample.lines().await, [left]);
+    }
+    assert_eq!(sample.bucket.runs().await.unwrap(), [run_name('d')]);
+}
+
+#[tokio::test]
+async fn a_time_between_two_lines_of_a_cluster_is_a_question() {
+    let sample = Sample::new();
+    sample.run('a', None, 1, &[0, 10, 20], &[10]).await;
+    sample.run('b', None, 1, &[30, 40, 50], &[40]).await;
+    let lines = read_lines(&sample.bucket).await.unwrap();
+    let chosen = |name, time| choose(&lines, name, Target::Time(Time(time))).map(Line::name);
+    assert_eq!(chosen(None, 20).unwrap(), "aaaaaaaa");
+    assert!(
+        chosen(None, 21)
+            .unwrap_err()
+            .to_string()
+            .contains("between two lines")
+    );
+    assert_eq!(chosen(Some("aaaaaaaa"), 21).unwrap(), "aaaaaaaa");
+}
+
+#[tokio::test]
+async fn a_base_with_a_time_far_in_the_past_expires_nothing() {
+    let sample = Sample::new();
+    sample.run('a', None, 1, &[0, 10, 20, 30], &[10]).await;
+    let name = run_name('a').base(Moment {
+        time_ms: 1,
+        ..moment(20)
+    });
+    sample.bucket.put(&name, "".into()).await.unwrap();
+    sample.expire('a', 5).await;
+    assert_eq!(sample.lines().await, ["a 10-30"]);
+}
+
+#[test]
+fn an_object_under_another_name_or_of_a_newer_format_is_refused() {
+    let start = RunStart {
+        first: 7,
+        ..RunStart::default()
+    };
+    let mut bytes = pack("a", &start);
+    assert_eq!(unpack("a", &bytes), Ok(start));
+    assert!(
+        unpack::<RunStart>("b", &bytes)
+            .unwrap_err()
+            .contains("is damaged")
+    );
+    bytes.truncate(bytes.len() - 4);
+    bytes["stele-archive-".len()] = b'2';
+    bytes.extend(crc32c::crc32c(&[b"a", &bytes[..]].concat()).to_le_bytes());
+    assert!(
+        unpack::<RunStart>("a", &bytes)
+            .unwrap_err()
+            .contains("newer format")
+    );
+}
+
+#[test]
+fn a_login_of_either_format_is_withheld() {
+    let login = Body::Login(Login {
+        user: "root".into(),
+        secret: "hidden".into(),
+        auth_revision: 1,
+    });
+    for entry in [
+        encode(Header::default(), login.clone(), || None),
+        in_first_format(Header::default(), login),
+    ] {
+        let archived = ArchivedEntry::of(entry);
+        assert!(archived.at(1).is_none() && archived.is_proposal());
+        assert!(
+            !prost::Message::encode_to_vec(&archived)
+                .windows(6)
+                .any(|it| it == b"hidden")
+        );
+    }
+    assert!(put(1, 1).at(1).is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_that_differs_stops() {
+    let (sample, dir) = (Sample::new(), tempfile::tempdir().unwrap());
+    let engine = Engine::open(&dir.path().join("state"), &Settings::default()).unwrap();
+    let identity = Identity {
+        cluster_id: 7,
+        member_id: 1,
+    };
+    identity
+        .bootstrap(&engine, &[], members::Start::NewCluster)
+        .unwrap();
+    let (_machine, store) = Machine::open(engine.into()).unwrap();
+    let mut base = Vec::new();
+    let collect = |piece: Piece| {
+        base.extend(piece.bytes);
+        true
+    };
+    snapshot::stream(&store.changes().unwrap(), || true, collect).unwrap();
+    let (bucket, name) = (&sample.bucket, run_name('a'));
+    sample.run('a', None, 1, &[0, 1, 5], &[]).await;
+    bucket
+        .put(&name.base(moment(1)), base.clone().into())
+        .await
+        .unwrap();
+    let restored = async |target| {
+        let (lines, file) = (read_lines(bucket).await?, tempfile::tempfile()?);
+        restore(bucket, &lines[0], target, &file, dir.path(), &mut |_, _| {}).await
+    };
+    assert_eq!(restored(Target::Newest).await.unwrap(), moment(5));
+    assert_eq!(restored(Target::Time(Time(4))).await.unwrap(), moment(1));
+
+    // The cluster has refused one of these puts.
+    let end = Moment {
+        revision: 7,
+        ..moment(8)
+    };
+    let object = name.segment(&SegmentName {
+        first: 6,
+        end,
+        bytes: 0,
+    });
+    let entries = Vec::from_iter((6..=8).map(|index| put(1, index)));
+    let segment = ArchiveSegment {
+        first: 6,
+        entries,
+        moments: vec![moment(5), end],
+    };
+    bucket
+        .put(&object, bucket.encode(&object, &segment))
+        .await
+        .unwrap();
+    for target in [Target::Newest, Target::Revision(6)] {
+        let error = restored(target).await.unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("{object} does not replay as it was applied")),
+            "{error}"
+        );
+    }
+    // A base at the wanted revision is not used, so it does not matter that this one is empty.
+    bucket.put(&name.base(moment(5)), "".into()).await.unwrap();
+    assert_eq!(restored(Target::Revision(5)).await.unwrap(), moment(5));
+}

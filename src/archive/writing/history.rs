@@ -1,0 +1,157 @@
+//! What a member can archive: its raft log, its store, and the moments at which it applied entries.
+//!
+//! Followers keep this history too, because the next leader must archive what the last one has not.
+//! All functions here may wait for the disk.
+
+use std::cmp::max_by_key;
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::archive::ArchiveError;
+use crate::archive::format::{ArchivedEntry, Moment, Time};
+use crate::formats::wal::{SEGMENT_BYTES, Wal};
+use crate::state::machine::Contents;
+use crate::state::mvcc::{Changes, Store, applied_in};
+use crate::state::storage::free_bytes;
+
+/// The raft log keeps this much for the archive. That is 45 s of a cluster of 5,000 nodes.
+const MAX_KEPT_BYTES: u64 = 512 << 20;
+
+/// It keeps at most this part of the free space, so that the archive never fills a disk.
+const FREE_BYTES_PER_KEPT_BYTE: u64 = 8;
+
+/// The moments of 14 hours, in 2.4 MB. Older entries get the time of the oldest moment.
+const MAX_MOMENTS: usize = 100_000;
+
+/// An observation waits this long for a sync of the log. The next one follows soon.
+const MAX_LOG_WAIT: Duration = Duration::from_millis(400);
+
+/// A proposal is looked for among this many entries. Only elections add other entries.
+const MAX_EMPTY_ENTRIES: u64 = 1000;
+
+/// How many segments the raft log in `dir` keeps after the store no longer needs them.
+pub(crate) fn kept_log_segments(dir: &Path) -> usize {
+    // A directory that cannot be measured does not exist yet, or is measured at the next tick.
+    let spare_bytes = free_bytes(dir).map_or(u64::MAX, |free| free / FREE_BYTES_PER_KEPT_BYTE);
+    (spare_bytes.min(MAX_KEPT_BYTES) / SEGMENT_BYTES) as usize
+}
+
+pub(crate) struct LocalHistory {
+    log: Arc<Wal>,
+    wal_dir: PathBuf,
+    store: Store,
+    /// Sorted by index.
+    moments: Mutex<VecDeque<Moment>>,
+    /// The last observation. The log has its entry, or has trimmed it.
+    pub(super) observed: watch::Sender<Moment>,
+}
+
+impl LocalHistory {
+    pub(crate) fn new(log: Arc<Wal>, wal_dir: PathBuf, store: Store) -> LocalHistory {
+        LocalHistory {
+            log,
+            wal_dir,
+            store,
+            moments: Mutex::default(),
+            observed: watch::Sender::default(),
+        }
+    }
+
+    /// The store's state now.
+    pub(super) fn state(&self) -> Result<(Changes, Moment), ArchiveError> {
+        let changes = self.store.changes()?;
+        let moment = Moment {
+            index: applied_in(changes.snapshot())?.index,
+            revision: changes.revision(),
+            time_ms: Time::now().0,
+        };
+        Ok((changes, moment))
+    }
+
+    /// Notes the present moment. Returns false if the log does not have the last applied entry yet.
+    pub(super) fn observe(&self) -> Result<bool, ArchiveError> {
+        self.log.keep_segments(kept_log_segments(&self.wal_dir));
+        let (changes, moment) = self.state()?;
+        let applied = applied_in(changes.snapshot())?;
+        drop(changes);
+        self.note(moment);
+        // A member can apply an entry that other members have made durable. Its own log may still
+        // have another entry at that index.
+        let began = Instant::now();
+        while !self.log.contains(applied) && applied.index >= self.oldest_index() {
+            if began.elapsed() > MAX_LOG_WAIT {
+                return Ok(false);
+            }
+            thread::sleep(MAX_LOG_WAIT / 100);
+        }
+        self.observed.send_modify(|observed| {
+            *observed = max_by_key(*observed, moment, |it| it.index);
+        });
+        Ok(true)
+    }
+
+    fn note(&self, moment: Moment) {
+        let (mut moments, oldest) = (self.moments.lock(), self.log.base_id().index);
+        while moments.len() >= MAX_MOMENTS || moments.front().is_some_and(|it| it.index < oldest) {
+            moments.pop_front();
+        }
+        if moments.back().is_none_or(|last| last.index < moment.index) {
+            moments.push_back(moment);
+        }
+    }
+
+    /// The free space on the store's disk.
+    pub(super) fn free_bytes(&self) -> std::io::Result<u64> {
+        self.store.engine().free_bytes()
+    }
+
+    /// The first entry that the log still has.
+    pub(super) fn oldest_index(&self) -> u64 {
+        self.log.base_id().index + 1
+    }
+
+    /// Reads from `first` to `last`, but stops early at `max_bytes`. `None` if `first` is trimmed.
+    pub(super) fn entries(
+        &self,
+        first: u64,
+        last: u64,
+        max_bytes: u64,
+    ) -> Result<Option<Vec<ArchivedEntry>>, ArchiveError> {
+        let entries = self.log.read(first, last + 1, max_bytes);
+        // If the entries were trimmed during the read, their file may have been reused.
+        if first < self.oldest_index() {
+            return Ok(None);
+        }
+        Ok(Some(entries?.into_iter().map(ArchivedEntry::of).collect()))
+    }
+
+    pub(super) fn moments(&self, first: u64, last: u64) -> Vec<Moment> {
+        let moments = self.moments.lock();
+        let later = moments.range(moments.partition_point(|it| it.index < first)..);
+        later.copied().take_while(|it| it.index <= last).collect()
+    }
+
+    /// The last observed proposal, or else the last observed entry. A run begins with it, so that the
+    /// next leader can recognise the run even if nothing else is written.
+    pub(super) fn newest_anchor(&self) -> Result<u64, ArchiveError> {
+        let applied = self.observed.borrow().index;
+        for index in (applied.saturating_sub(MAX_EMPTY_ENTRIES)..=applied).rev() {
+            match self.entries(index, index, 0)? {
+                Some(entries) if entries[0].is_proposal() => return Ok(index),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        Ok(applied.max(self.oldest_index()))
+    }
+
+    pub(super) fn forced_term(&self) -> Result<u64, ArchiveError> {
+        Ok(Contents::read(&self.store.changes()?)?.forced_term)
+    }
+}

@@ -1,0 +1,106 @@
+//! Finds the run that a new leader continues.
+//!
+//! **A leader continues a run only if its own log has that run's last proposal, byte for byte.** A
+//! restored or foreign cluster has no such entry, whatever its id, and starts a line of its own.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use futures_util::TryStreamExt as _;
+use futures_util::future::try_join_all;
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::history::LocalHistory;
+use crate::archive::error::unless_bad_object;
+use crate::archive::format::{ArchiveSegment, Moment, ParentRun, RunName, SegmentName};
+use crate::archive::{ArchiveError, Bucket};
+
+/// The newest runs are examined in groups of this size. The first group nearly always has the last
+/// leader's run, unless clocks differ much or another cluster has the same id.
+const RUNS_PER_GROUP: usize = 8;
+
+/// Limits the time that a new line needs to begin.
+const MAX_GROUPS: usize = 16;
+
+pub(super) struct Resumed {
+    pub(super) parent: ParentRun,
+    /// The parent's last proposal, with which the new run begins.
+    pub(super) anchor: u64,
+    pub(super) last_moment: Option<Moment>,
+}
+
+/// The history must have observed an entry of this leader's term.
+pub(super) async fn find(
+    bucket: &Bucket,
+    cluster_id: u64,
+    history: &Arc<LocalHistory>,
+) -> Result<Option<Resumed>, ArchiveError> {
+    let mut runs = bucket.runs().await?;
+    runs.retain(|run| run.cluster_id == cluster_id);
+    for group in runs.rchunks(RUNS_PER_GROUP).take(MAX_GROUPS) {
+        let tails =
+            try_join_all(group.iter().map(|run| last_segment(bucket, run, history))).await?;
+        let mut tails = Vec::from_iter(tails.into_iter().flatten());
+        tails.sort_by_key(|(run, tail)| Reverse((tail.end.index, *run)));
+        for (run, tail) in tails {
+            match unless_bad_object(bucket.get(&run.segment(&tail)).await)? {
+                Ok(segment) => {
+                    let (history, run) = (history.clone(), run.text.clone());
+                    let compare = move || compare(&history, run, &segment);
+                    if let Some(resumed) = spawn_blocking(compare).await?? {
+                        return Ok(Some(resumed));
+                    }
+                }
+                Err(error) => warn!(error, "cannot continue a run of the archive"),
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// `None` if the run does not end within this member's log.
+async fn last_segment<'a>(
+    bucket: &Bucket,
+    run: &'a RunName,
+    history: &LocalHistory,
+) -> Result<Option<(&'a RunName, SegmentName)>, ArchiveError> {
+    let applied = history.observed.borrow().index;
+    let (folder, offset) = (run.log(), run.segments_from(history.oldest_index()));
+    let (mut objects, mut last) = (bucket.list(&folder, Some(&offset)), None::<SegmentName>);
+    while let Some((object, bytes)) = objects.try_next().await? {
+        match SegmentName::parse(&object, bytes) {
+            Some(segment) if segment.end.index > applied => return Ok(None),
+            Some(segment) if last.is_none_or(|it| it.end.index < segment.end.index) => {
+                last = Some(segment);
+            }
+            _ => {}
+        }
+    }
+    Ok(last.map(|last| (run, last)))
+}
+
+fn compare(
+    history: &LocalHistory,
+    run: String,
+    segment: &ArchiveSegment,
+) -> Result<Option<Resumed>, ArchiveError> {
+    let Some(anchor) = segment.anchor() else {
+        return Ok(None);
+    };
+    let mut last = anchor;
+    for (index, entry) in segment.indexed().filter(|(index, _)| *index >= anchor) {
+        if history
+            .entries(index, index, 0)?
+            .is_none_or(|own| own[0] != *entry)
+        {
+            return Ok(None);
+        }
+        last = index;
+    }
+    Ok(Some(Resumed {
+        parent: ParentRun { run, last },
+        anchor,
+        last_moment: segment.moments.last().copied(),
+    }))
+}

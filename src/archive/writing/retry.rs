@@ -1,0 +1,37 @@
+//! Repeats a failed step of the writer, and reports the failure without flooding the log.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::archive::ArchiveError;
+use crate::metrics;
+
+/// A failure that goes on is logged once in this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Repeats `attempt` after each `pause` until it succeeds.
+pub(super) async fn insist<T, F>(pause: Duration, mut attempt: impl FnMut() -> F) -> T
+where
+    F: Future<Output = Result<T, ArchiveError>>,
+{
+    let mut warned_at: Option<Instant> = None;
+    loop {
+        let error = match attempt().await {
+            Ok(value) => {
+                if warned_at.is_some() {
+                    info!("the archive works again");
+                }
+                return value;
+            }
+            Err(error) => error,
+        };
+        metrics::STELE_ARCHIVE_FAILURES_TOTAL.inc();
+        if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+            warned_at = Some(Instant::now());
+            warn!(%error, "failed to write the archive, will retry");
+        }
+        sleep(pause).await;
+    }
+}

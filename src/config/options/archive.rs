@@ -1,0 +1,51 @@
+//! The options of the continuous backup.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::config::sources::precedence::FlagValues;
+use crate::config::{ConfigError, flags, invalid, path};
+
+/// Bases and listings come twice within the retention, and segments twice a second.
+const MIN_RETENTION: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ArchiveOptions {
+    pub url: String,
+    pub retention: Duration,
+    pub key_file: Option<PathBuf>,
+}
+
+pub(crate) fn archive(
+    values: &FlagValues,
+    notices: &mut Vec<String>,
+) -> Result<Option<ArchiveOptions>, ConfigError> {
+    let url = values.get(flags::STELE_ARCHIVE).trim().to_owned();
+    let key_file = path(values, flags::STELE_ARCHIVE_KEY_FILE);
+    if url.is_empty() {
+        if key_file.is_some() || values.is_given(flags::STELE_ARCHIVE_RETENTION.flag) {
+            notices
+                .push("the options of the archive have no effect without --stele-archive".into());
+        }
+        return Ok(None);
+    }
+    // Refuse this before the options are logged.
+    if !url.starts_with("file:") && url.contains("://") && url.contains('@') {
+        return invalid(
+            "--stele-archive must not contain credentials; set AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY, or the variables of your cloud",
+        );
+    }
+    let text = values.get(flags::STELE_ARCHIVE_RETENTION);
+    match humantime::parse_duration(text.trim()) {
+        Ok(retention) if retention >= MIN_RETENTION => Ok(Some(ArchiveOptions {
+            url,
+            retention,
+            key_file,
+        })),
+        _ => invalid(format!(
+            "--stele-archive-retention is {text:?}, must be a duration of at least 2s, such as 12h or 30d"
+        )),
+    }
+}

@@ -1,0 +1,71 @@
+//! Runs the archive's writer on a thread of its own, so that its requests and its encryption never
+//! delay a client.
+
+use std::sync::Arc;
+
+use tokio::task::JoinHandle;
+use tracing::error;
+
+use super::participant::Participant;
+use super::settings;
+use super::side_runtime::SideRuntime;
+use crate::archive::{ArchiveSettings, Archiver, Bucket, LocalHistory};
+use crate::config::{Config, ConfigError};
+
+/// Checks the archive's URL and key. A bucket that cannot be reached does not prevent the start,
+/// because the cluster must not depend on it.
+pub(super) fn open_bucket(config: &Config) -> Result<Option<Bucket>, ConfigError> {
+    let Some(options) = &config.archive else {
+        return Ok(None);
+    };
+    let bucket = Bucket::open(&options.url, options.key_file.as_deref());
+    let invalid = |error| ConfigError::Invalid(format!("--stele-archive: {error}"));
+    bucket.map(Some).map_err(invalid)
+}
+
+pub(super) struct Archiving {
+    archiver: Arc<Archiver>,
+    task: JoinHandle<()>,
+    _runtime: SideRuntime,
+}
+
+impl Archiving {
+    /// `None` without a bucket.
+    pub(super) fn start(
+        config: &Config,
+        bucket: Option<Bucket>,
+        member: &Participant,
+    ) -> std::io::Result<Option<Archiving>> {
+        let Some((options, bucket)) = config.archive.as_ref().zip(bucket) else {
+            return Ok(None);
+        };
+        let commit = option_env!("STELE_GIT_SHA").unwrap_or_default();
+        let settings = ArchiveSettings {
+            bucket,
+            retention: options.retention,
+            cluster_id: member.identity.cluster_id,
+            release: format!("{} {commit}", env!("CARGO_PKG_VERSION")),
+            decoder: settings::decoder(config),
+        };
+        let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
+        let history = LocalHistory::new(member.threads.log(), wal_dir, member.store.clone());
+        let archiver = Archiver::new(settings, member.consensus.clone(), history);
+        let runtime = SideRuntime::for_archive()?;
+        Ok(Some(Archiving {
+            task: runtime.handle().spawn(archiver.clone().run()),
+            archiver,
+            _runtime: runtime,
+        }))
+    }
+
+    /// Waits briefly for the last segment. The task must end, because it keeps the store open.
+    pub(super) async fn stop(self) {
+        self.archiver.finish().await;
+        self.task.abort();
+        if let Err(error) = self.task.await
+            && error.is_panic()
+        {
+            error!(%error, "the archive's writer did not stop cleanly");
+        }
+    }
+}
