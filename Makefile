@@ -138,6 +138,11 @@ crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 fo
 space: server etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
 	$(real_servers) $(own_mounts) $(cargo_test) --test space -- --ignored --nocapture $(OPTIONS)
 
+.PHONY: archive
+archive: server ## the continuous backup with a real S3 server and faults; tests/archive/main.rs lists the settings
+	STELE_MINIO=$$(CARGO_TARGET_DIR=$(target) scripts/install-s3.sh) STELE_BINARY=$${STELE_BINARY:-$(server)} \
+	    $(cargo_test) --test archive -- --ignored --nocapture --test-threads 1 $(OPTIONS)
+
 .PHONY: sim
 sim: prerequisites ## simulated clusters; STELE_SIM_SEEDS=10000 for more
 	$(cargo_test) --test sim

@@ -1,0 +1,109 @@
+//! A damaged archive gives an error that names the object, and never a wrong state.
+
+use std::fs;
+
+use crate::place::{Place, state};
+use crate::support::process::Server;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_bad_object_is_named() {
+    for place in [Place::directory(), Place::directory().encrypted()] {
+        let mut server = Server::start(place.settings()).await;
+        place.wait_for(1).await;
+        for _ in 0..2 {
+            place.wait_for(server.client().put("key", "").await).await;
+        }
+        server.stop().await;
+        server.restart().await;
+        place.wait_for(server.client().put("key", "").await).await;
+        let expected = state(&server.client()).await;
+        server.stop().await;
+
+        let objects = place.objects();
+        let mut named = 0;
+        for object in &objects {
+            let content = fs::read(object).unwrap();
+            let name = object
+                .strip_prefix(place.path("archive"))
+                .unwrap()
+                .to_str()
+                .unwrap();
+            // Of a missing segment, only the last index is known. Of a base, only the run.
+            let known = match (name.split_once("/log/"), name.split_once("/bases/")) {
+                (Some((run, rest)), _) => format!("{run}/log/{}", &rest[..20]),
+                (_, Some((run, _))) => format!("{run}/bases"),
+                _ => name.to_owned(),
+            };
+            let mut flipped = content.clone();
+            flipped[content.len() / 2] ^= 1;
+            let halved = content[..content.len() / 2].to_vec();
+            for damaged in [Some(flipped), Some(halved), Some(Vec::new()), None] {
+                match &damaged {
+                    Some(bytes) => fs::write(object, bytes).unwrap(),
+                    None => fs::remove_file(object).unwrap(),
+                }
+                match place.restore(&[]) {
+                    // Nothing shows that the newest segment ever existed.
+                    Ok(_) if damaged.is_none() && expected.0 == end_revision(name) => {}
+                    // The restore has not needed the object.
+                    Ok(state) => assert_eq!(state, expected, "{name}"),
+                    Err(error) => {
+                        let words = if damaged.is_some() { name } else { &known };
+                        assert!(error.contains(words), "{name}: {error}");
+                        assert!(place.tool("verify", &[]).unwrap_err().contains(words));
+                        named += 1;
+                    }
+                }
+            }
+            fs::write(object, content).unwrap();
+        }
+        // Two starts, the base and three segments are needed. Two of these may be missing unnoticed:
+        // the newest segment, and the one whose only entry the second run repeats.
+        assert!(named >= 22, "{named} errors for {objects:?}");
+        assert_eq!(place.restore(&[]), Ok(expected));
+    }
+}
+
+fn end_revision(name: &str) -> i64 {
+    let revision = name
+        .split_once("/log/")
+        .and_then(|(_, it)| it.split('-').nth(2));
+    revision.map_or(0, |revision| revision.parse().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_or_missing_key_is_named() {
+    let mut place = Place::directory().encrypted();
+    let mut server = Server::start(place.settings()).await;
+    place.wait_for(1).await;
+    server.stop().await;
+    place.set_key(&"b".repeat(32));
+    let error = place.restore(&[]).unwrap_err();
+    assert!(
+        error.contains("/start cannot be decrypted: the key is wrong"),
+        "{error}"
+    );
+
+    // After a change of the key, each key reads only its own line.
+    server.restart().await;
+    let expected = (
+        server.client().put("key", "").await,
+        state(&server.client()).await.1,
+    );
+    place.wait_for(expected.0).await;
+    server.stop().await;
+    assert!(
+        place
+            .restore(&[])
+            .unwrap_err()
+            .contains("cannot be decrypted")
+    );
+    assert_eq!(place.restore_revision(expected.0), Ok(expected));
+    place.variables.clear();
+    assert!(
+        place
+            .restore(&[])
+            .unwrap_err()
+            .contains("/start is encrypted; pass its key")
+    );
+}

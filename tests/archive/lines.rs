@@ -1,0 +1,125 @@
+//! Several histories in one archive never mix, and a change of leader makes no new one.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::place::{Place, State, state};
+use crate::support::cluster::Cluster;
+use crate::support::process::{Program, Server};
+use crate::support::requests::put_request;
+use crate::support::wait::Wait;
+
+/// Writes `count` keys, stops the server, and returns its state.
+async fn write_and_stop(place: &Place, server: &mut Server, prefix: &str, count: usize) -> State {
+    for number in 0..count {
+        server.client().put(format!("{prefix}{number}"), "").await;
+    }
+    let state = state(&server.client()).await;
+    place.wait_for(state.0).await;
+    server.stop().await;
+    state
+}
+
+/// The restore asks which line is meant, and gives each state for its line.
+async fn assert_apart(place: &Place, states: &[State]) -> Vec<Value> {
+    assert_eq!(place.lines().len(), states.len(), "{:?}", place.lines());
+    let (question, mut lines) = (place.restore(&[]).unwrap_err(), Vec::new());
+    assert!(question.contains("choose one with --line"), "{question}");
+    for state in states {
+        let line = place.wait_for(state.0).await;
+        let name = line["line"].as_str().unwrap();
+        assert!(question.contains(name), "{question}");
+        assert_eq!(place.restore(&["--line", name]), Ok(*state));
+        lines.push(line);
+    }
+    lines
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_foreign_and_a_restored_cluster_with_the_same_id_have_their_own_lines() {
+    let place = Place::directory();
+    let mut server = Server::start(place.settings()).await;
+    place.wait_for(1).await;
+    let first = write_and_stop(&place, &mut server, "first", 3).await;
+    let middle = place.restore_revision(3).unwrap();
+    place.seed(&mut server);
+    server.restart().await;
+    assert_eq!(state(&server.client()).await, middle);
+    let restored = write_and_stop(&place, &mut server, "restored", 3).await;
+    server.wipe().unwrap();
+    server.restart().await;
+    let foreign = write_and_stop(&place, &mut server, "foreign", 4).await;
+
+    let lines = assert_apart(&place, &[first, restored, foreign]).await;
+    assert!(
+        lines
+            .iter()
+            .all(|it| it["cluster_id"] == lines[0]["cluster_id"])
+    );
+    assert!(
+        place
+            .restore_revision(first.0)
+            .unwrap_err()
+            .contains("--line")
+    );
+    assert_eq!(place.restore_revision(restored.0), Ok(restored));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_the_data_directory_is_a_fork() {
+    let place = Place::directory();
+    let mut server = Server::start(place.settings()).await;
+    let shared = write_and_stop(&place, &mut server, "shared", 2).await;
+    let mut command = Command::new("cp");
+    let copied = command
+        .arg("-a")
+        .arg(server.data_dir())
+        .arg(place.path("copy"));
+    assert!(copied.status().unwrap().success());
+    server.restart().await;
+    let original = write_and_stop(&place, &mut server, "original", 3).await;
+    server.wipe().unwrap();
+    fs::rename(place.path("copy"), server.data_dir()).unwrap();
+    server.restart().await;
+    let copy = write_and_stop(&place, &mut server, "copy", 2).await;
+
+    let lines = assert_apart(&place, &[original, copy]).await;
+    assert_eq!(lines[0]["forks"][0]["line"], lines[1]["line"]);
+    assert_eq!(lines[0]["forks"][0]["after"]["revision"], shared.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_leader_continues_the_line_and_a_forced_cluster_writes_a_base() {
+    let place = Place::directory();
+    let mut cluster = Cluster::start(&[Program::Stele; 3], place.settings()).await;
+    place.wait_for(1).await;
+    for number in [0, 1, 2, 0] {
+        cluster.lead(number).await;
+        place
+            .wait_for(cluster.servers[number].client().put("key", "").await)
+            .await;
+    }
+    let bases = place.lines()[0]["bases"].as_u64().unwrap();
+    cluster.kill_all();
+    let server = &mut cluster.servers[0];
+    server
+        .settings_mut()
+        .arguments
+        .push("--force-new-cluster".into());
+    server.restart().await;
+    let wait = Wait::until("there is a new base");
+    while place.lines()[0]["bases"].as_u64() <= Some(bases) {
+        wait.again(place.lines()).await;
+    }
+    // A replay with the former members would refuse this quota, and accept the put.
+    let endpoints = format!("--endpoints={}", server.url());
+    place
+        .stele(&["quota", "set", "k", "--keys=1", &endpoints])
+        .unwrap();
+    let put = put_request(&"k2".into(), &"".into(), 0);
+    server.client().call(put).await.unwrap_err();
+    let last = write_and_stop(&place, server, "last", 1).await;
+    assert_eq!(place.restore(&[]), Ok(last));
+}
