@@ -46,7 +46,12 @@ FROM ${GO_IMAGE} AS tools
 ARG PREBUILT_ETCDCTL=
 WORKDIR /src
 COPY . .
-RUN mkdir -p /out /licences && \
+RUN mkdir -p /out /licences /certificates && \
+    if [ -e /etc/ssl/certs/ca-certificates.crt ]; then \
+        cp /etc/ssl/certs/ca-certificates.crt /certificates/; \
+    else \
+        echo 'warning: the Go image has no root certificates to put into the image' >&2; \
+    fi && \
     if [ -n "$PREBUILT_ETCDCTL" ]; then \
         install -m 0755 "$PREBUILT_ETCDCTL" /out/etcdctl; \
     else \
@@ -70,6 +75,9 @@ RUN if ! command -v wget && command -v apt-get; then \
         ln -s "$(command -v busybox)" /usr/bin/wget && \
         apt-get clean && rm -rf /var/lib/apt/lists/*; \
     fi
+# The archive needs root certificates to reach a bucket. They are taken from the Go image, so that
+# the runtime image needs no OpenSSL.
+COPY --from=tools /certificates/ /etc/ssl/certs/
 COPY --from=tools /out/ /usr/local/bin/
 COPY --from=tools /licences/ /usr/share/doc/stele/
 COPY --from=build /out/ /usr/local/bin/

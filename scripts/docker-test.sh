@@ -76,7 +76,8 @@ make_base_image() {
     (
         # shellcheck source=/dev/null
         source /etc/os-release
-        debootstrap --variant=minbase "$VERSION_CODENAME" "$scratch/root" >"$scratch/debootstrap.log" ||
+        debootstrap --variant=minbase --include=ca-certificates "$VERSION_CODENAME" "$scratch/root" \
+            >"$scratch/debootstrap.log" ||
             { tail -n 30 "$scratch/debootstrap.log" >&2 && exit 1; }
     )
     rm -rf "$scratch"/root/var/cache/apt/archives/*.deb

@@ -36,6 +36,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the disk of {{ $labels.instance }} does not keep up with what is written"
+      - alert: SteleArchiveBehind
+        expr: max by (job) (stele_archive_age_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the archive lacks the writes of the last {{ $value | humanizeDuration }}: see the leader's log"
+      - alert: SteleArchiveWithoutWriter
+        expr: >-
+          max by (job) (stele_archive_enabled) == 1
+          unless max by (job) (stele_archive_enabled * etcd_server_is_leader) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "no member with --stele-archive is the leader, so nothing is archived"
       - alert: SteleStorageErrors
         expr: stele_storage_background_errors > 0
         labels: {severity: critical}

@@ -75,6 +75,16 @@ extraEnvVarsSecret: ""
 command: []
 args: []
 
+# A continuous backup; see docs/archive.md. The secrets must exist.
+archive:
+  # Such as s3://BUCKET/PREFIX. Empty: no archive.
+  url: ""
+  retention: 7d
+  # Its keys become variables, such as AWS_ACCESS_KEY_ID. Not needed with a workload identity.
+  credentialsSecret: ""
+  # Its entry `key` encrypts the archive.
+  keySecret: ""
+
 # A member without data starts from this snapshot file.
 startFromSnapshot:
   enabled: false

@@ -35,6 +35,7 @@ var variants = [][]string{
 	{"auth.rbac.existingSecret=mine", "auth.rbac.existingSecretPasswordKey=password", "auth.token.type=simple"},
 	{"auth.client.secureTransport=true", "auth.client.existingSecret=certs", "auth.client.enableAuthentication=true",
 		"auth.peer.secureTransport=true", "auth.peer.useAutoTLS=true"},
+	{"archive.url=s3://backup/etcd", "archive.credentialsSecret=aws", "archive.keySecret=archive"},
 	{"startFromSnapshot.enabled=true", "startFromSnapshot.existingClaim=old", "startFromSnapshot.snapshotFilename=db"},
 	{"metrics.enabled=true", "metrics.podMonitor.enabled=true", "commonLabels.team=a", "podAnnotations.b=c",
 		"extraEnvVars[0].name=ETCD_CFG_MAX_TXN_OPS", "extraEnvVars[0].value=\"200\"", "image.digest=sha256:0",

@@ -113,9 +113,23 @@ spec:
             - name: ETCD_INIT_SNAPSHOT_FILENAME
               value: {{ required "startFromSnapshot needs a snapshotFilename" .Values.startFromSnapshot.snapshotFilename }}
             {{- end }}
+            {{- with .Values.archive.url }}
+            - name: ETCD_STELE_ARCHIVE
+              value: {{ . | quote }}
+            - name: ETCD_STELE_ARCHIVE_RETENTION
+              value: {{ $.Values.archive.retention | quote }}
+            {{- end }}
+            {{- if .Values.archive.keySecret }}
+            - name: ETCD_STELE_ARCHIVE_KEY_FILE
+              value: /opt/etcd/archive/key
+            {{- end }}
             {{- with .Values.extraEnvVars }}{{ toYaml . | nindent 12 }}{{ end }}
-          {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret }}
+          {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret .Values.archive.credentialsSecret }}
           envFrom:
+            {{- with .Values.archive.credentialsSecret }}
+            - secretRef:
+                name: {{ . }}
+            {{- end }}
             {{- with .Values.extraEnvVarsCM }}
             - configMapRef:
                 name: {{ . }}
@@ -164,6 +178,11 @@ spec:
               mountPath: /init-snapshot
               readOnly: true
             {{- end }}
+            {{- if .Values.archive.keySecret }}
+            - name: archive-key
+              mountPath: /opt/etcd/archive
+              readOnly: true
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
         {{- with .Values.sidecars }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
@@ -181,6 +200,12 @@ spec:
           persistentVolumeClaim:
             claimName: {{ required "startFromSnapshot needs an existingClaim" .Values.startFromSnapshot.existingClaim }}
             readOnly: true
+        {{- end }}
+        {{- with .Values.archive.keySecret }}
+        - name: archive-key
+          secret:
+            secretName: {{ . }}
+            defaultMode: 0440
         {{- end }}
         {{- if not .Values.persistence.enabled }}
         - name: data

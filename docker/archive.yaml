@@ -1,0 +1,41 @@
+# One member with a continuous backup, and an S3 server to try it with. In production, the bucket
+# belongs on other machines than the cluster.
+#
+#   docker compose -f docker/archive.yaml up --detach
+#   docker compose -f docker/archive.yaml exec stele stele archive list s3://backup/stele
+services:
+  stele:
+    image: ${STELE_IMAGE:-stele}
+    command:
+      - --data-dir=/var/lib/etcd
+      - --stele-archive=s3://backup/stele
+    environment:
+      AWS_ENDPOINT_URL: http://s3:9000
+      AWS_ACCESS_KEY_ID: stele
+      AWS_SECRET_ACCESS_KEY: ${S3_SECRET:-only-for-trying}
+    ports:
+      - "127.0.0.1:2379:2379"
+    volumes:
+      - data:/var/lib/etcd
+    depends_on:
+      s3:
+        condition: service_healthy
+
+  s3:
+    image: ${S3_IMAGE:-minio/minio:RELEASE.2025-01-20T14-49-07Z}
+    # A folder that exists at the start becomes a bucket.
+    entrypoint: [sh, -c, "mkdir -p /data/backup && exec minio server /data"]
+    environment:
+      MINIO_ROOT_USER: stele
+      MINIO_ROOT_PASSWORD: ${S3_SECRET:-only-for-trying}
+      MINIO_UPDATE: "off"
+    healthcheck:
+      test: [CMD, mc, ready, local]
+      interval: 1s
+      retries: 30
+    volumes:
+      - bucket:/data
+
+volumes:
+  data:
+  bucket:
