@@ -14,7 +14,7 @@ pub fn stele(server: &Server, line: &str) -> Result<String, String> {
     calls::stele(&server.url(), line).map(text).map_err(text)
 }
 
-/// Adds root, and the user "a" who may read and write "/a/".
+/// Adds root and the user "a", and turns auth on. That user may read and write "/a/".
 pub async fn enable_auth(server: &Server) {
     // "/a/" and "/a0" in base64.
     let perm = json!({"permType": "READWRITE", "key": "L2Ev", "range_end": "L2Ew"});

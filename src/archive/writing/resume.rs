@@ -1,7 +1,7 @@
 //! Finds the run that a new leader continues.
 //!
 //! **A leader continues a run only if its own log has that run's last proposal, byte for byte.** A
-//! restored or foreign cluster has no such entry, whatever its id, and starts a line of its own.
+//! restored or foreign cluster lacks that entry, even if it has the same id. It starts a new line.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
