@@ -21,6 +21,7 @@ mod generation;
 pub mod keys;
 mod loading;
 mod options;
+mod parallel;
 mod read;
 mod rewrite;
 mod sizes;

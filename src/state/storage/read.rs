@@ -10,6 +10,7 @@ use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions, ReadTier};
 use super::cached::{is_cache_only, read_error};
 use super::engine::Engine;
 use super::generation::{Generation, LogPin};
+use super::parallel::read_in_parts;
 use super::{Column, Sorter, StorageError, keys};
 
 type KeyAndValue = (Vec<u8>, Vec<u8>);
@@ -163,11 +164,11 @@ impl<'a> Columns<'a> {
     }
 
     /// Looks up several keys, which must be in ascending order. This is cheaper than separate
-    /// look-ups if the rows are close together.
+    /// look-ups if the rows are close together, and faster if they are not cached.
     pub(crate) fn get_many(
         self,
         column: Column,
-        keys: &[impl AsRef<[u8]>],
+        keys: &[impl AsRef<[u8]> + Sync],
     ) -> Result<Vec<Option<Value<'a>>>, StorageError> {
         if is_cache_only() {
             // RocksDB's batched look-up reads from files even if it is told not to.
@@ -176,10 +177,12 @@ impl<'a> Columns<'a> {
                 .map(|key| self.get(column, key.as_ref()))
                 .collect();
         }
-        let (db, handle) = (&self.generation.db, self.generation.handle(column));
-        let found = db.batched_multi_get_cf_opt(handle, keys, true, &self.options());
-        let found = found.into_iter().map(|value| Ok(value?.map(Value)));
-        found.collect()
+        read_in_parts(keys, |keys| {
+            let (db, handle) = (&self.generation.db, self.generation.handle(column));
+            let found = db.batched_multi_get_cf_opt(handle, keys, true, &self.options());
+            let found = found.into_iter().map(|value| Ok(value?.map(Value)));
+            found.collect()
+        })
     }
 
     pub(crate) fn rows(self, column: Column, bounds: Bounds) -> Rows<'a> {

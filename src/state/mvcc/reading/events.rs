@@ -1,5 +1,7 @@
 //! Events for watchers, and how they are read from the log (the store's `Log` column).
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::values::Values;
@@ -7,9 +9,22 @@ use crate::state::mvcc::ReadError;
 use crate::state::mvcc::buffer::Buffer;
 use crate::state::mvcc::revision::{FIRST_MAIN, Revision};
 use crate::state::mvcc::rows::log_row::{self, Kv, LogRow};
+use crate::state::mvcc::rows::record::whole_len;
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::writing::sweep::ChangedKeys;
 use crate::state::storage::{Bounds, Column, StorageError, keys};
+
+/// Limits how many large values are in memory twice while a very large revision is read.
+const EVENTS_PER_BATCH: usize = if cfg!(test) { 3 } else { 256 };
+
+/// Keeps the place of an [`UnfinishedEvent`] in its revision.
+const PLACEHOLDER: Event = Event {
+    key: Bytes::new(),
+    kind: EventKind::Put,
+    encoded: Bytes::new(),
+    without_prev_len: 0,
+    lacks_prev: false,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
@@ -133,6 +148,7 @@ pub(crate) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<Event
         }
         rows.step();
     }
+    page.read_large_values()?;
     if page.next_revision() == store_revision {
         page.push_lost();
     }
@@ -186,6 +202,15 @@ struct PageBuilder<'a> {
     rows: usize,
     byte_len: usize,
     buffer: Buffer,
+    unfinished: Vec<UnfinishedEvent>,
+}
+
+/// An event that waits for its large values. They are read together, which is faster on a cold disk.
+struct UnfinishedEvent {
+    at: Revision,
+    row: Bytes,
+    /// The positions of its revision in the page, and of the event in that revision.
+    position: (usize, usize),
 }
 
 impl<'a> PageBuilder<'a> {
@@ -200,6 +225,7 @@ impl<'a> PageBuilder<'a> {
             rows: 0,
             byte_len: 0,
             buffer: Buffer::default(),
+            unfinished: Vec::new(),
         }
     }
 
@@ -247,48 +273,77 @@ impl<'a> PageBuilder<'a> {
         }
         self.rows += 1;
         let row = LogRow::parse(at, value)?;
-        if (self.request.wants)(row.fields.key) {
-            let event = self.event(at, &row)?;
-            self.byte_len += event.encoded.len().max(value.len());
-            if let Some(revision) = self.revisions.last_mut() {
-                revision.events.push(event);
-            }
-        } else {
+        if !(self.request.wants)(row.fields.key) {
             self.byte_len += value.len();
+            return Ok(true);
+        }
+        let (prev, last) = (self.prev_of(&row), self.revisions.len() - 1);
+        let end = row.without_prev_len;
+        let event = match row.is_whole() {
+            true => prev.map_or(&row.event[..end], |_| row.event),
+            false => value,
+        };
+        let (encoded, events) = (self.buffer.copy(event), &mut self.revisions[last].events);
+        if row.is_whole() {
+            self.byte_len += value.len();
+            events.push(event_of(
+                &row,
+                encoded,
+                end - row.stored.len()..end,
+                prev.is_some(),
+            ));
+        } else {
+            self.byte_len += whole_len(row.stored) + prev.map_or(0, whole_len);
+            let (row, position) = (encoded, (last, events.len()));
+            self.unfinished.push(UnfinishedEvent { at, row, position });
+            events.push(PLACEHOLDER);
         }
         Ok(true)
     }
 
-    fn event(&mut self, at: Revision, row: &LogRow<'_>) -> Result<Event, ReadError> {
-        let mut prev = row.prev.filter(|_| self.request.with_prev);
-        let (encoded, kv) = if row.is_whole() {
-            let end = row.without_prev_len;
-            let event = prev.map_or(&row.event[..end], |_| row.event);
-            (self.buffer.copy(event), end - row.stored.len()..end)
-        } else {
-            // A compaction can remove large values while the page is read.
-            let compacted_revision = || self.shared.load().compacted_revision;
-            let values = Values::of(self.committed.generation.columns());
-            let record = match values.whole(row.stored) {
-                Err(_) if at.main < compacted_revision() => return Err(ReadError::Compacted),
-                record => record?,
-            };
-            let whole_prev = match prev.map(|prev| values.whole(prev)) {
-                Some(Err(_)) if at.main <= compacted_revision() => None,
-                whole => whole.transpose()?,
-            };
-            prev = prev.filter(|_| whole_prev.is_some());
-            let (mut event, kv) = (Vec::new(), Kv::Encoded(&record, row.fields.version));
-            let kv = log_row::encode_event(&mut event, kv, whole_prev.as_deref());
-            (event.into(), kv)
-        };
-        let key_end = kv.start + row.fields.after_key;
-        Ok(Event {
-            key: encoded.slice(key_end - row.fields.key.len()..key_end),
-            kind: EventKind::of(row.is_tombstone),
-            encoded,
-            without_prev_len: kv.end,
-            lacks_prev: row.prev.is_some() && prev.is_none(),
-        })
+    fn prev_of<'r>(&self, row: &LogRow<'r>) -> Option<&'r [u8]> {
+        row.prev.filter(|_| self.request.with_prev)
+    }
+
+    /// Replaces each [`PLACEHOLDER`] with its event.
+    fn read_large_values(&mut self) -> Result<(), ReadError> {
+        let values = Values::of(self.committed.generation.columns());
+        // A compaction can remove large values while the page is read.
+        let compacted_revision = || self.shared.load().compacted_revision;
+        for batch in self.unfinished.chunks(EVENTS_PER_BATCH) {
+            let rows = batch.iter().map(|it| LogRow::parse(it.at, &it.row));
+            let rows: Vec<LogRow<'_>> = rows.collect::<Result<_, _>>()?;
+            let pairs = rows.iter().map(|row| [Some(row.stored), self.prev_of(row)]);
+            let stored = Vec::from_iter(pairs.flatten().flatten());
+            let mut records = values.read_batch(&stored)?.into_iter();
+            let mut next = || records.next().expect("each has a result");
+            for (UnfinishedEvent { at, position, .. }, row) in batch.iter().zip(&rows) {
+                let record = match next() {
+                    Err(_) if at.main < compacted_revision() => return Err(ReadError::Compacted),
+                    record => record?,
+                };
+                let prev = match self.prev_of(row).map(|_| next()) {
+                    Some(Err(_)) if at.main <= compacted_revision() => None,
+                    whole => whole.transpose()?,
+                };
+                let (mut event, kv) = (Vec::new(), Kv::Encoded(&record, row.fields.version));
+                let kv = log_row::encode_event(&mut event, kv, prev.as_deref());
+                self.revisions[position.0].events[position.1] =
+                    event_of(row, event.into(), kv, prev.is_some());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `kv` is the position of the row's record in `encoded`.
+fn event_of(row: &LogRow<'_>, encoded: Bytes, kv: Range<usize>, has_prev: bool) -> Event {
+    let key_end = kv.start + row.fields.after_key;
+    Event {
+        key: encoded.slice(key_end - row.fields.key.len()..key_end),
+        kind: EventKind::of(row.is_tombstone),
+        encoded,
+        without_prev_len: kv.end,
+        lacks_prev: row.prev.is_some() && !has_prev,
     }
 }

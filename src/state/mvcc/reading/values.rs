@@ -112,20 +112,25 @@ impl<'a> Values<'a> {
                 continue;
             }
             for (stored, record) in batch.iter().zip(self.read_batch(batch)?) {
-                visit(stored, &record);
+                visit(stored, &record?);
             }
         }
         Ok(())
     }
 
-    fn read_batch(self, stored: &'a [Bytes]) -> Result<Vec<Whole<'a>>, StorageError> {
-        let mut records: Vec<_> = stored.iter().map(|each| Whole::Borrowed(each)).collect();
+    /// Like [`Values::whole`] for each of `stored`. A missing record fails only its own result.
+    pub(super) fn read_batch(
+        self,
+        stored: &'a [impl AsRef<[u8]>],
+    ) -> Result<Vec<Result<Whole<'a>, StorageError>>, StorageError> {
+        let all = || stored.iter().map(AsRef::as_ref);
+        let mut records = Vec::from_iter(all().map(|each| Ok(Whole::Borrowed(each))));
         let mut wanted = Vec::new();
-        for (index, stored) in stored.iter().enumerate() {
+        for (index, stored) in all().enumerate() {
             if record::is_stub(stored) {
                 let at = record::parse_in(Column::Values, stored, stored)?.put_at();
                 match self.staged_at(at) {
-                    Some(record) => records[index] = Whole::Borrowed(record),
+                    Some(record) => records[index] = Ok(Whole::Borrowed(record)),
                     None => wanted.push((at, index)),
                 }
             }
@@ -137,8 +142,9 @@ impl<'a> Values<'a> {
         let keys: Vec<_> = wanted.iter().map(|(at, _)| at.to_bytes()).collect();
         let found = self.columns.get_many(Column::Values, &keys)?;
         for ((_, index), record) in wanted.into_iter().zip(found) {
-            let stub = record::parse_in(Column::Values, &stored[index], &stored[index])?;
-            records[index] = Whole::Pinned(check(&stub, record)?);
+            let stored = stored[index].as_ref();
+            let stub = record::parse_in(Column::Values, stored, stored)?;
+            records[index] = check(&stub, record).map(Whole::Pinned);
         }
         Ok(records)
     }

@@ -75,17 +75,20 @@ mod tests {
     use crate::state::storage::Batch;
     use crate::state::storage::tests::open;
 
+    /// Counts the table files once all merges have ended.
+    fn merged_files(generation: &Generation) -> usize {
+        let db = &generation.db;
+        db.wait_for_compact(&WaitForCompactOptions::default())
+            .unwrap();
+        db.live_files().unwrap().len()
+    }
+
     #[test]
     fn a_column_is_merged_only_while_the_disk_has_room() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
         let generation = engine.generation();
-        let files = || {
-            let db = &generation.db;
-            db.wait_for_compact(&WaitForCompactOptions::default())
-                .unwrap();
-            db.live_files().unwrap().len()
-        };
+        let files = || merged_files(&generation);
         generation.fit_merges(0).unwrap();
         for _ in 0..6 {
             let mut batch = Batch::new();
@@ -97,5 +100,28 @@ mod tests {
         assert_eq!(files(), 6);
         generation.fit_merges(3 << 20).unwrap();
         assert_eq!(files(), 1);
+    }
+
+    #[test]
+    fn the_keys_of_one_expired_lease_do_not_start_a_merge() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let generation = engine.generation();
+        generation.fit_merges(AMPLE_BYTES).unwrap();
+        let files_after_deleting = |deleted: u32| {
+            let mut batch = Batch::new();
+            for key in 0..30_000_u32 {
+                match key < deleted {
+                    true => batch.delete(Column::Current, &key.to_be_bytes()),
+                    false => batch.put(Column::Current, &key.to_be_bytes(), b""),
+                }
+            }
+            engine.write(batch).unwrap();
+            engine.flush().unwrap();
+            merged_files(&generation)
+        };
+        assert_eq!(files_after_deleting(0), 1);
+        assert_eq!(files_after_deleting(1000), 2);
+        assert_eq!(files_after_deleting(10_000), 1);
     }
 }
