@@ -7,29 +7,21 @@ use std::error::Error;
 use std::fs::{DirBuilder, File};
 use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::local::LocalFileSystem;
-use object_store::path::Path as ObjectPath;
-use object_store::prefix::PrefixStore;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
 use prost::Message;
 
 use super::ArchiveError;
-use super::format::{ArchiveKey, Opener, RunName, Sealer, pack, unpack};
+use super::error::unless_bad_object;
+use super::format::{ArchiveKey, Opener, RunName, Sealer, is_sealed, pack, unpack};
+use super::store_url::connect;
 
 /// A base is downloaded in ranges of this size, so that no request runs into its timeout.
 const RANGE_BYTES: u64 = 8 << 20;
-
-const URL_FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or \
-    file:///DIRECTORY; another S3 server goes into AWS_ENDPOINT_URL";
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -70,19 +62,21 @@ impl Bucket {
         &self.url
     }
 
-    /// Creates a missing directory so that only its owner can read it, and tries a listing.
+    /// Creates a missing directory, and tries a listing.
     pub(super) async fn prepare(&self) -> Result<(), ArchiveError> {
-        if let Some(directory) = self.directory.clone() {
-            let create = move || {
-                DirBuilder::new()
-                    .recursive(true)
-                    .mode(0o700)
-                    .create(directory)
-            };
-            let created = tokio::task::spawn_blocking(create).await?;
-            created.map_err(|error| self.refused("create", "", error.to_string()))?;
-        }
+        self.create_folder("").await?;
         self.runs().await.map(drop)
+    }
+
+    /// In a directory, creates the folder of an object's run so that only its owner can read it.
+    async fn create_folder(&self, object: &str) -> Result<(), ArchiveError> {
+        let name = object.split('/').next().unwrap_or_default();
+        let Some(path) = self.directory.as_ref().map(|it| it.join(name)) else {
+            return Ok(());
+        };
+        let create = move || DirBuilder::new().recursive(true).mode(0o700).create(path);
+        let created = tokio::task::spawn_blocking(create).await?;
+        created.map_err(|error| self.refused("create", name, error.to_string()))
     }
 
     /// The runs, oldest first. Other folders are ignored.
@@ -122,11 +116,13 @@ impl Bucket {
     }
 
     pub(super) async fn put(&self, name: &str, stored: Bytes) -> Result<(), ArchiveError> {
+        self.create_folder(name).await?;
         let outcome = self.store.put(&name.into(), stored.into()).await;
         outcome.map(drop).map_err(self.failed("write", name))
     }
 
     pub(super) async fn begin_upload(&self, name: String) -> Result<Upload<'_>, ArchiveError> {
+        self.create_folder(&name).await?;
         let parts = self.store.put_multipart(&name.as_str().into()).await;
         Ok(Upload {
             parts: Some(parts.map_err(self.failed("write", &name))?),
@@ -137,8 +133,7 @@ impl Bucket {
 
     /// Reads a start or a segment.
     pub(super) async fn get<M: Message + Default>(&self, name: &str) -> Result<M, ArchiveError> {
-        let stored = async { self.store.get(&name.into()).await?.bytes().await };
-        let stored = stored.await.map_err(self.failed("read", name))?;
+        let stored = self.get_stored(name).await?;
         let decode = || {
             let (mut opener, rest) = Opener::new(self.key.as_deref(), name, &stored)?;
             let mut content = opener.push(rest)?;
@@ -146,6 +141,23 @@ impl Bucket {
             unpack(name, &content)
         };
         decode().map_err(|problem: String| self.bad(name, problem))
+    }
+
+    async fn get_stored(&self, name: &str) -> Result<Bytes, ArchiveError> {
+        let stored = async { self.store.get(&name.into()).await?.bytes().await };
+        stored.await.map_err(self.failed("read", name))
+    }
+
+    /// Fails if the object is encrypted and there is no key. One member that lacks the option must
+    /// not write its cluster's data in the clear.
+    pub(super) async fn check_plain(&self, name: &str) -> Result<(), ArchiveError> {
+        if self.key.is_none()
+            && unless_bad_object(self.get_stored(name).await)?.is_ok_and(|it| is_sealed(&it))
+        {
+            let way_out = "set --stele-archive-key-file, or use another prefix for a plain archive";
+            return Err(self.bad(name, format!("is encrypted; {way_out}")));
+        }
+        Ok(())
     }
 
     /// Writes the content of an object of `size` bytes to `file`. `report` gets the part done.
@@ -273,85 +285,6 @@ impl Drop for Upload<'_> {
             });
         }
     }
-}
-
-type Connection = (Arc<dyn ObjectStore>, Option<PathBuf>);
-
-fn connect(url: &str) -> Result<Connection, Box<dyn Error>> {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let retry = RetryConfig {
-        max_retries: 3,
-        retry_timeout: Duration::from_secs(10),
-        ..RetryConfig::default()
-    };
-    let is_name = !name.is_empty() && !name.contains([':', '@', ' ']) && !rest.contains('?');
-    let store: Box<dyn ObjectStore> = match &*scheme.to_ascii_lowercase() {
-        "" if !url.is_empty() && !name.ends_with(':') => return directory(rest),
-        "file" if rest.starts_with('/') => return directory(rest),
-        "s3" if is_name => {
-            let builder = AmazonS3Builder::from_env().with_bucket_name(name);
-            let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
-            let endpoint = endpoints
-                .iter()
-                .find_map(|key| builder.get_config_value(key));
-            let is_plain = endpoint
-                .as_ref()
-                .is_some_and(|it| it.starts_with("http://"));
-            if let Some(endpoint) = endpoint
-                && !is_url(&endpoint)
-            {
-                return Err(format!(
-                    "the endpoint {endpoint:?} is no URL such as https://HOST:PORT"
-                )
-                .into());
-            }
-            Box::new(
-                builder
-                    .with_allow_http(is_plain)
-                    .with_retry(retry)
-                    .build()?,
-            )
-        }
-        "gs" if is_name => {
-            let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
-            Box::new(builder.with_retry(retry).build()?)
-        }
-        "az" if is_name => {
-            let builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
-            Box::new(builder.with_retry(retry).build()?)
-        }
-        _ => return Err(URL_FORMS.into()),
-    };
-    Ok((
-        Arc::new(PrefixStore::new(store, ObjectPath::parse(prefix)?)),
-        None,
-    ))
-}
-
-fn is_url(endpoint: &str) -> bool {
-    let uri = endpoint.parse::<http::Uri>();
-    uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
-}
-
-fn directory(path: &str) -> Result<Connection, Box<dyn Error>> {
-    // Only a path that exists can have its `..` and its links resolved.
-    let path = std::fs::canonicalize(path).or_else(|_| resolved(Path::new(path)))?;
-    let files = LocalFileSystem::new()
-        .with_fsync(true)
-        .with_automatic_cleanup(true);
-    let store = PrefixStore::new(files, ObjectPath::from_absolute_path(&path)?);
-    Ok((Arc::new(store), Some(path)))
-}
-
-/// An absolute form of a path that does not exist yet.
-fn resolved(path: &Path) -> std::io::Result<PathBuf> {
-    let mut resolved = PathBuf::new();
-    for component in std::path::absolute(path)?.components() {
-        resolved.push(component);
-        resolved = std::fs::canonicalize(&resolved).unwrap_or(resolved);
-    }
-    Ok(resolved)
 }
 
 /// An error with its root cause, on one line. A server's response may have control characters.

@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `format/` | the names and bytes of the objects, and their encryption |
 //! | `bucket` | reads and writes objects in a directory or an object store |
+//! | `store_url` | makes that store from a URL |
 //! | `reading/` | finds the lines, and replays one |
 //! | `writing/` | the tasks of a running member |
 //!
@@ -24,6 +25,7 @@ mod bucket;
 mod error;
 mod format;
 mod reading;
+mod store_url;
 #[cfg(test)]
 mod tests;
 mod writing;
@@ -31,7 +33,5 @@ mod writing;
 pub(crate) use bucket::Bucket;
 pub(crate) use error::ArchiveError;
 pub(crate) use format::{Moment, Time};
-pub(crate) use reading::{
-    Line, REPLAY_STACK_BYTES, Stretch, Target, choose, read_lines, restore, verify,
-};
+pub(crate) use reading::{Line, Stretch, Target, choose, read_lines, restore, verify};
 pub(crate) use writing::{ArchiveSettings, Archiver, LocalHistory, kept_log_segments};

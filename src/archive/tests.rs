@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use super::format::{
     ArchiveSegment, ArchivedEntry, ParentRun, Rules, RunName, RunStart, SegmentName, pack, unpack,
 };
-use super::writing::expired;
+use super::writing::{expired, last_segment};
 use super::*;
 use crate::formats::entries::{encode, in_first_format};
 use crate::formats::snapshot::{self, Piece};
@@ -319,4 +319,43 @@ async fn a_replay_that_differs_stops() {
     // A base at the wanted revision is not used, so it does not matter that this one is empty.
     bucket.put(&name.base(moment(5)), "".into()).await.unwrap();
     assert_eq!(restored(Target::Revision(5)).await.unwrap(), moment(5));
+}
+
+#[tokio::test]
+async fn a_lost_folder_is_named() {
+    let (sample, dir) = (Sample::new(), tempfile::tempdir().unwrap());
+    let (bucket, name) = (&sample.bucket, run_name('b'));
+    sample.run('b', Some('a'), 1, &[19, 30], &[]).await;
+    let parent = ParentRun {
+        run: run_name('a').text,
+        last: 20,
+    };
+    let start = RunStart {
+        parent: Some(parent.clone()),
+        first: 20,
+        rules: Rules::default(),
+    };
+    let stored = bucket.encode(&name.start(), &start);
+    bucket.put(&name.start(), stored).await.unwrap();
+    let lines = read_lines(bucket).await.unwrap();
+    let outcome = verify(bucket, &lines[0], 2, dir.path(), &mut |_, _| {}, &mut drop).await;
+    let error = outcome.unwrap_err().to_string();
+    assert!(
+        error.contains(&format!("{} is missing", parent.run)),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_new_leader_ignores_the_late_segments_of_the_last_one() {
+    let (sample, name) = (Sample::new(), run_name('a'));
+    sample
+        .run('a', None, 1, &[0, 10, 20, 30, 40, 50, 60], &[])
+        .await;
+    let last = async |applied| {
+        let found = last_segment(&sample.bucket, &name, (1, applied)).await;
+        found.unwrap().map(|(_, segment)| segment.end.index)
+    };
+    assert_eq!((last(60).await, last(59).await), (Some(60), Some(50)));
+    assert_eq!(last(10).await, None);
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::place::{Place, state};
+use crate::place::{Place, state, wait_for_log};
 use crate::support::process::Server;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,4 +106,12 @@ async fn a_wrong_or_missing_key_is_named() {
             .unwrap_err()
             .contains("/start is encrypted; pass its key")
     );
+
+    // A member that lacks the key writes nothing in the clear.
+    let objects = place.objects();
+    let environment = &mut server.settings_mut().environment;
+    environment.retain(|(name, _)| !name.ends_with("KEY_FILE"));
+    server.restart().await;
+    wait_for_log(&server, "is encrypted; set --stele-archive-key-file").await;
+    assert_eq!(place.objects(), objects);
 }

@@ -1,6 +1,7 @@
 //! Restores the moments of one line, and uses the result.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
 use stele::proto::client::etcdserverpb::{
@@ -209,6 +210,28 @@ async fn old_objects_expire_and_the_rest_verifies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_bases_expire_while_no_segment_can_be_written() {
+    let place = Place::directory();
+    let server = Server::start(place.settings().argument("--stele-archive-retention=6s")).await;
+    place.wait_for(1).await;
+    let bases = || place.lines()[0]["bases"].as_u64().unwrap();
+    let wait = Wait::until("there are two bases").every_ms(100);
+    while bases() < 2 {
+        wait.again(server.client().put("key", "").await).await;
+    }
+    place.wait_for(server.client().put("key", "").await).await;
+    let run = fs::read_dir(place.path("archive")).unwrap().next().unwrap();
+    let log = run.unwrap().path().join("log");
+    fs::rename(&log, place.path("away")).unwrap();
+    fs::write(&log, "").unwrap();
+    server.client().put("key", "").await;
+    let wait = Wait::until("the older base has expired").every_ms(100);
+    while bases() > 1 {
+        wait.again(bases()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes 600 MB; `make archive` runs it"]
 async fn writes_go_on_without_the_archive_and_a_long_outage_leaves_a_gap() {
     let place = Place::directory();
@@ -258,9 +281,32 @@ async fn writes_go_on_without_the_archive_and_a_long_outage_leaves_a_gap() {
             .unwrap()
             .contains("the archive has a gap")
     );
+    // The segments before the gap are checked too.
+    let is_segment = |path: &std::path::PathBuf| path.parent().unwrap().ends_with("log");
+    let mut segments = place.objects().into_iter().filter(is_segment);
+    fs::write(segments.nth(1).unwrap(), "").unwrap();
+    assert!(
+        place
+            .tool("verify", &[])
+            .unwrap_err()
+            .contains("is damaged")
+    );
     while let age @ 2.0.. = metric(&server, "stele_archive_age_seconds").await {
         wait.again(age).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_emptied_directory_gets_a_new_base_that_other_users_cannot_read() {
+    let place = Place::directory();
+    let server = Server::start(place.settings()).await;
+    place.wait_for(1).await;
+    fs::rename(place.path("archive"), place.path("away")).unwrap();
+    fs::create_dir_all(place.path("archive")).unwrap();
+    place.wait_for(server.client().put("key", "").await).await;
+    assert_eq!(place.restore(&[]), Ok(state(&server.client()).await));
+    let run = fs::read_dir(place.path("archive")).unwrap().next().unwrap();
+    assert_eq!(run.unwrap().metadata().unwrap().mode() & 0o777, 0o700);
 }
 
 #[tokio::test]
@@ -271,10 +317,19 @@ async fn bad_options_end_the_start_with_their_cause() {
             "use s3://BUCKET/PREFIX",
         ),
         (&["--stele-archive=s3:/bucket"], "use s3://BUCKET/PREFIX"),
+        (&["--stele-archive=s3://<bucket>"], "use s3://BUCKET/PREFIX"),
+        (&["--stele-archive=~/archive"], "use $HOME"),
         (&["--stele-archive=file://relative"], "file:///DIRECTORY"),
         (
             &["--stele-archive=s3://id:hidden@bucket"],
             "must not contain credentials",
+        ),
+        (
+            &[
+                "--stele-archive=s3://bucket?key=hidden",
+                "--log-level=debug",
+            ],
+            "must not contain credentials or a query",
         ),
         (
             &["--stele-archive=a", "--stele-archive-key-file=none"],

@@ -121,6 +121,8 @@ async fn a_wrong_bucket_or_secret_is_reported_and_the_member_serves() {
     };
     place.url = "s3://other".to_owned();
     assert_reported(&place, "the bucket does not exist").await;
+    place.variables[0].1.push('\n');
+    assert_reported(&place, "the bucket does not exist").await;
     place.variables[1].1 = "wrong".to_owned();
     assert_reported(&place, "the credentials are wrong").await;
     s3.kill();

@@ -137,6 +137,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &[
             "consensus::Consensus",
             "entries",
+            "log_id",
             "machine",
             "mvcc",
             "snapshot",
@@ -227,6 +228,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &[
             "archive",
             "config",
+            "entries::ENTRY_STACK_BYTES",
             "export",
             "net",
             "logging",
@@ -283,7 +285,7 @@ const CRATES: &[(&str, &[&str])] = &[
         "http",
         &[
             "api",
-            "archive/bucket.rs",
+            "archive/store_url.rs",
             "cli",
             "cluster/peers",
             "net",
@@ -302,7 +304,10 @@ const CRATES: &[(&str, &[&str])] = &[
         "aws_lc_rs",
         &["archive/format/seal.rs", "net", "state/auth/jwt"],
     ),
-    ("object_store", &["archive/bucket.rs"]),
+    (
+        "object_store",
+        &["archive/bucket.rs", "archive/store_url.rs"],
+    ),
     ("bcrypt", &["state/auth/password.rs"]),
     ("dns_lookup", &["net"]),
     ("simple_dns", &["net"]),

@@ -10,4 +10,4 @@ pub(super) use contents::{
 };
 pub(super) use names::{BaseName, RunName, SegmentName};
 pub(crate) use names::{Moment, Time};
-pub(super) use seal::{ArchiveKey, Opener, Sealer};
+pub(super) use seal::{ArchiveKey, Opener, Sealer, is_sealed};

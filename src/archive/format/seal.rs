@@ -175,6 +175,10 @@ fn open<'a>(cipher: &mut Cipher, chunk: &'a mut [u8]) -> Result<&'a [u8], String
     }
 }
 
+pub(in crate::archive) fn is_sealed(stored: &[u8]) -> bool {
+    stored.starts_with(MAGIC)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -137,6 +137,11 @@ impl Line {
         problems.next_back().map(String::as_str)
     }
 
+    /// All of `lines` but this one.
+    pub(crate) fn others<'a>(&'a self, lines: &'a [Line]) -> impl Iterator<Item = &'a Line> {
+        lines.iter().filter(move |line| !std::ptr::eq(*line, self))
+    }
+
     /// The last moment that both lines have, if one has forked from the other.
     pub(crate) fn shared_with(&self, other: &Line) -> Option<Moment> {
         let pairs = self.parts.iter().zip(&other.parts);
@@ -178,6 +183,12 @@ impl Line {
         // A line that cannot be compared stays apart. Its replay will name the bad object.
         Ok(unless_bad_object(compare.await)?.unwrap_or(false))
     }
+}
+
+/// The line that ends with this run, or else the first that has it.
+pub(in crate::archive) fn line_of<'a>(lines: &'a [Line], run: &str) -> Option<&'a Line> {
+    let ending = lines.iter().find(|line| line.newest_run().name.text == run);
+    ending.or_else(|| lines.iter().find(|line| line.has(run)))
 }
 
 /// All lines, oldest first. Fails if there is none, or if no run can be read.

@@ -9,9 +9,8 @@ mod replay;
 mod runs;
 mod tools;
 
-pub(super) use lines::lines_of;
 pub(crate) use lines::{Line, Stretch, read_lines};
+pub(super) use lines::{line_of, lines_of};
 pub(crate) use plan::{Target, choose};
-pub(crate) use replay::REPLAY_STACK_BYTES;
 pub(super) use runs::{Run, read_runs};
 pub(crate) use tools::{restore, verify};

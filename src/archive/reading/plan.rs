@@ -2,7 +2,7 @@
 
 use super::lines::Line;
 use super::runs::Run;
-use crate::archive::format::{BaseName, Moment, SegmentName, Time};
+use crate::archive::format::{BaseName, Moment, ParentRun, SegmentName, Time};
 use crate::archive::{ArchiveError, Bucket};
 
 /// The state to restore.
@@ -112,7 +112,10 @@ impl<'a> Plan<'a> {
             line.bases()
                 .take_while(|(_, it)| !target.is_before(it.moment))
         };
-        let from = |base| Plan::from(bucket, line, base, |end| target.is_reached_at(end));
+        let from = |base| match Plan::from(bucket, line, base, |end| target.is_reached_at(end)) {
+            (plan, None) => Ok(plan),
+            (_, Some(gap)) => Err(gap),
+        };
         // A base that has the wanted revision may also have later changes of users and leases.
         if let Target::Revision(_) = target
             && let Some(base) = bases()
@@ -129,10 +132,7 @@ impl<'a> Plan<'a> {
                     "the oldest state in the archive is {}",
                     first.moment
                 )),
-                None => bucket.bad(
-                    &format!("{}/bases", line.parts[0].0.name.text),
-                    "is missing: the line has no base yet, or has lost it",
-                ),
+                None => missing_base(bucket, &line.parts[0].0),
             });
         };
         let plan = from(base)?;
@@ -149,13 +149,14 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Follows the segments after `base`, until `is_enough` or the line ends. Fails at a gap.
+    /// Follows the segments after `base`, until `is_enough` or the line ends. If they break off
+    /// earlier, the error says why.
     pub(super) fn from(
         bucket: &Bucket,
         line: &'a Line,
         base: (&'a Run, &'a BaseName),
         is_enough: impl Fn(Moment) -> bool,
-    ) -> Result<Plan<'a>, ArchiveError> {
+    ) -> (Plan<'a>, Option<ArchiveError>) {
         let segments = Vec::new();
         let mut plan = Plan { base, segments };
         for (run, segment) in line.segments() {
@@ -163,18 +164,31 @@ impl<'a> Plan<'a> {
             if is_enough(end) {
                 break;
             } else if segment.first > end.index + 1 {
-                return Err(gap(bucket, line, end, run, segment));
+                return (plan, Some(gap(bucket, line, end, run, segment)));
             } else if segment.end.index > end.index {
                 plan.segments.push((run, segment));
             }
         }
-        Ok(plan)
+        (plan, None)
     }
 
     pub(super) fn end(&self) -> Moment {
         self.segments
             .last()
             .map_or(self.base.1.moment, |(_, it)| it.end)
+    }
+}
+
+/// Explains why the line that begins with `run` has no base.
+fn missing_base(bucket: &Bucket, run: &Run) -> ArchiveError {
+    let continues =
+        |parent: &&ParentRun| run.start.as_ref().is_ok_and(|it| it.first <= parent.last);
+    match run.parent().filter(continues) {
+        Some(parent) => bucket.bad(&parent.run, "is missing, and the line has no later base"),
+        None => bucket.bad(
+            &format!("{}/bases", run.name.text),
+            "is missing: the line has no base yet, or has lost it",
+        ),
     }
 }
 

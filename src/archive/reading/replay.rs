@@ -3,7 +3,8 @@
 //! The real state machine applies the entries. After each entry for which the segment has a
 //! [`Moment`], the revision must be the one that the cluster had.
 //!
-//! These functions block their thread. Only the downloads run on the runtime's other threads.
+//! These functions block their thread. Only the downloads run on the runtime's other threads. The
+//! thread needs [`ENTRY_STACK_BYTES`](crate::formats::entries::ENTRY_STACK_BYTES).
 
 use std::fs::File;
 use std::path::Path;
@@ -15,15 +16,12 @@ use tempfile::TempDir;
 use super::runs::Run;
 use crate::archive::format::{ArchiveSegment, BaseName, Moment, SegmentName};
 use crate::archive::{ArchiveError, Bucket};
-use crate::formats::entries::{EntryDecoder, MAX_ENTRY_TXN_DEPTH};
+use crate::formats::entries::EntryDecoder;
 use crate::formats::snapshot::{self, ClusterRows, RestoreError, SnapshotFile};
 use crate::formats::wal::Entry;
-use crate::state::machine::{ApplyFault, Body, Machine, put_quota};
+use crate::state::machine::{ApplyFault, Body, Machine};
 use crate::state::mvcc::{Changes, Store};
-use crate::state::storage::{Batch, Engine, Settings};
-
-/// The stack that the replaying thread needs for the most deeply nested transaction.
-pub(crate) const REPLAY_STACK_BYTES: usize = MAX_ENTRY_TXN_DEPTH * (16 << 10);
+use crate::state::storage::{Engine, Settings};
 
 /// With a round trip of 50 ms, this many downloads fetch 80 times faster than a cluster writes.
 const CONCURRENT_SEGMENTS: usize = 8;
@@ -83,11 +81,7 @@ impl Replay {
             Err(error) => return Err(std::io::Error::other(error).into()),
         }
         // Without its quotas and members, the store would accept writes that the cluster refused.
-        let mut rows = Batch::new();
-        for quota in snapshot::quotas(&file).map_err(damaged)? {
-            put_quota(&mut rows, &quota);
-        }
-        engine.write(rows)?;
+        engine.write(snapshot::quota_rows(&file).map_err(damaged)?)?;
         cluster.write(&engine, None)?;
         drop(file);
         std::fs::remove_file(path)?;

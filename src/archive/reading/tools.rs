@@ -33,7 +33,15 @@ pub(crate) async fn restore(
         }
         _ => Until::Index(plan.end().index),
     };
-    let mut replay = Replay::load(bucket, plan.base, scratch, report).await?;
+    let loaded = Replay::load(bucket, plan.base, scratch, report).await;
+    let is_oldest = line.bases().next().map(|it| it.1) == Some(plan.base.1);
+    let mut replay = loaded.map_err(|error| match error {
+        ArchiveError::Object { object, problem } if !is_oldest => ArchiveError::Object {
+            object,
+            problem: format!("{problem}; move it away, and the restore uses the base before it"),
+        },
+        error => error,
+    })?;
     let state = replay.apply(bucket, &plan.segments, until, report).await?;
     save(&state, file, report)?;
     Ok(Moment {
@@ -97,13 +105,7 @@ pub(crate) async fn verify(
         }
         let next = chosen.get(position + 1).map(|(_, base)| base.moment.index);
         let until = next.unwrap_or(u64::MAX);
-        let plan = match Plan::from(bucket, line, (run, base), |end| end.index >= until) {
-            Err(ArchiveError::Target(gap)) if next.is_some() => {
-                tell(gap);
-                continue;
-            }
-            plan => plan?,
-        };
+        let (plan, gap) = Plan::from(bucket, line, (run, base), |end| end.index >= until);
         let state = replay
             .apply(bucket, &plan.segments, Until::Index(until), report)
             .await?;
@@ -111,8 +113,11 @@ pub(crate) async fn verify(
         tell(format!(
             "replayed {count} segments from {from} to revision {to}"
         ));
-        if plan.end().index >= until {
-            replayed = Some(Digest::of(&state)?);
+        match gap {
+            Some(ArchiveError::Target(gap)) if next.is_some() => tell(gap),
+            Some(error) => return Err(error),
+            None if plan.end().index >= until => replayed = Some(Digest::of(&state)?),
+            None => {}
         }
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! Decides when the line needs a new base, and writes it.
 //!
 //! A base is due if the line has none that a replay can start from, once a day, and when the
-//! segments since the last base outweigh it. From time to time the keeper lists the archive. It then
-//! deletes expired objects, and notices if an object is missing.
+//! segments since the last base outweigh it. From time to time the keeper lists the archive, and
+//! notices if an object is missing. It notices much sooner if the whole run is gone.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,20 +14,17 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::expiry::expire;
+use super::expiry::ListingTurn;
 use super::history::LocalHistory;
 use super::retry::insist;
 use super::segments::Uploaded;
+use crate::archive::error::unless_bad_object;
 use crate::archive::format::{BaseName, RunName, RunStart, Sealer, Time};
-use crate::archive::reading::{Run, lines_of, read_runs};
+use crate::archive::reading::{Run, line_of, lines_of, read_runs};
 use crate::archive::{ArchiveError, Bucket, Line};
 use crate::formats::snapshot::{self, Piece, SaveError};
 use crate::metrics;
 use crate::state::mvcc::Changes;
-
-/// The longest time between two bases, and between two listings. With a short retention, both come
-/// twice within it.
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Fewer bytes of segments replay within seconds, and are not worth a base.
 const MIN_LOG_BYTES: u64 = 256 << 20;
@@ -37,6 +34,9 @@ const MIN_PART_BYTES: u64 = 5 << 20;
 const MAX_PARTS: u64 = 9000;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The run's `start` is read this often. It is gone if someone has emptied the bucket.
+const START_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An attempt may have read the whole store before it failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -49,7 +49,9 @@ pub(super) struct BaseKeeper<'a> {
     pub(super) history: &'a Arc<LocalHistory>,
     pub(super) run: &'a RunName,
     pub(super) start: &'a RunStart,
-    pub(super) retention: Duration,
+    /// The longest time between two bases, and between two listings.
+    pub(super) interval: Duration,
+    pub(super) listing: &'a ListingTurn,
     pub(super) uploaded: &'a watch::Sender<Uploaded>,
 }
 
@@ -75,10 +77,10 @@ impl BaseKeeper<'_> {
         // A run is found by its segments, so a base must not come before the first of them.
         let mut uploaded = self.uploaded.subscribe();
         drop(uploaded.wait_for(|uploaded| uploaded.index > 0).await);
-        let interval = DAY.min(self.retention / 2);
+        let interval = self.interval;
         loop {
             let mut since = insist(RETRY_PAUSE, || self.survey()).await;
-            let surveyed_at = Instant::now();
+            let (surveyed_at, mut checked_at) = (Instant::now(), Instant::now());
             while since.is_none() || surveyed_at.elapsed() < interval {
                 let now = *uploaded.borrow();
                 if since
@@ -93,12 +95,24 @@ impl BaseKeeper<'_> {
                     self.uploaded.send_modify(|it| it.has_base = true);
                 }
                 sleep(CHECK_INTERVAL).await;
+                if checked_at.elapsed() >= START_CHECK_INTERVAL {
+                    if !insist(RETRY_PAUSE, || self.has_start()).await {
+                        break;
+                    }
+                    checked_at = Instant::now();
+                }
             }
         }
     }
 
-    /// Deletes expired objects. Returns `None` if the line needs a base now.
+    async fn has_start(&self) -> Result<bool, ArchiveError> {
+        let start = self.bucket.get::<RunStart>(&self.run.start()).await;
+        Ok(unless_bad_object(start)?.is_ok())
+    }
+
+    /// Returns `None` if the line needs a base now.
     async fn survey(&self) -> Result<Option<SinceBase>, ArchiveError> {
+        let _turn = self.listing.lock().await;
         let uploaded = *self.uploaded.borrow();
         let runs = read_runs(self.bucket, Some(self.run.cluster_id)).await?;
         if !runs
@@ -115,21 +129,12 @@ impl BaseKeeper<'_> {
                 .await?;
         }
         let lines = lines_of(self.bucket, &runs).await?;
-        let own = lines
-            .iter()
-            .find(|line| line.newest_run().name == *self.run);
-        let own = own.or_else(|| lines.iter().find(|line| line.has(&self.run.text)));
+        let own = line_of(&lines, &self.run.text);
         let stretch = own.and_then(|line| line.stretches().pop());
         let has_base = stretch.is_some_and(|stretch| stretch.to.index >= uploaded.index);
         self.uploaded.send_modify(|it| it.has_base = has_base);
-        let Some(own) = own.filter(|_| has_base) else {
-            return Ok(None);
-        };
-        if let Err(error) = expire(self.bucket, &lines, own, self.retention).await {
-            metrics::STELE_ARCHIVE_FAILURES_TOTAL.inc();
-            warn!(%error, "failed to delete expired objects of the archive, will retry");
-        }
-        Ok(self.since_base(own, uploaded.bytes))
+        let own = own.filter(|_| has_base);
+        Ok(own.and_then(|own| self.since_base(own, uploaded.bytes)))
     }
 
     fn since_base(&self, line: &Line, uploaded_bytes: u64) -> Option<SinceBase> {
@@ -233,6 +238,7 @@ mod tests {
     #[test]
     fn a_base_is_due_after_a_change_if_the_last_is_old_or_outweighed() {
         const MIB: u64 = 1 << 20;
+        const DAY: Duration = Duration::from_secs(24 * 60 * 60);
         for (base_mib, log_mib, index, age_hours, is_due) in [
             (1, 0, 7, 100, false),
             (1, 0, 8, 23, false),

@@ -3,26 +3,72 @@
 //! **The newest base that is older than the retention stays, and everything before it goes.** That
 //! holds only for the writer's own line. A run that another line uses too is left alone.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Mutex;
+use tokio::time::sleep;
 use tracing::warn;
 
-use crate::archive::format::Time;
-use crate::archive::reading::Run;
+use super::retry::insist;
+use crate::archive::format::{RunName, RunStart, Time};
+use crate::archive::reading::{Run, line_of, lines_of, read_runs};
 use crate::archive::{ArchiveError, Bucket, Line};
 
 /// S3 deletes at most this many objects with one request.
 const OBJECTS_PER_REQUEST: usize = 1000;
 
-pub(super) async fn expire(
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// An attempt may have listed the whole archive before it failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+/// Held by a task that has listed the whole archive, because that can take 50 MB.
+pub(super) type ListingTurn = Mutex<()>;
+
+/// The time between two bases, and between two expiries. Both come at least twice in the retention.
+pub(super) fn upkeep_interval(retention: Duration) -> Duration {
+    DAY.min(retention / 2)
+}
+
+/// Expires the line of `run`. Until that run has a segment, this is the line of its parent.
+pub(super) async fn keep_expiring(
+    bucket: &Bucket,
+    run: &RunName,
+    start: &RunStart,
+    retention: Duration,
+    listing: &ListingTurn,
+) -> Infallible {
+    let attempt = || async {
+        let _turn = listing.lock().await;
+        let mut runs = read_runs(bucket, Some(run.cluster_id)).await?;
+        // A run that has only just begun would look like an expired one.
+        runs.retain(|it| it.name != *run || it.last_index() > 0);
+        let lines = lines_of(bucket, &runs).await?;
+        let of_parent = || line_of(&lines, &start.parent.as_ref()?.run);
+        match line_of(&lines, &run.text).or_else(of_parent) {
+            Some(own) => expire(bucket, &lines, own, retention).await,
+            None => Ok(()),
+        }
+    };
+    let interval = upkeep_interval(retention);
+    loop {
+        insist(RETRY_PAUSE.min(interval), attempt).await;
+        sleep(interval).await;
+    }
+}
+
+async fn expire(
     bucket: &Bucket,
     lines: &[Line],
     own: &Line,
     retention: Duration,
 ) -> Result<(), ArchiveError> {
-    let mut others = lines.iter().filter(|line| !std::ptr::eq(*line, own));
-    if let Some(fork) = others.find(|line| own.shared_with(line).is_some()) {
+    if let Some(fork) = own
+        .others(lines)
+        .find(|line| own.shared_with(line).is_some())
+    {
         let fork = fork.name();
         warn!(
             fork,
@@ -58,8 +104,7 @@ pub(in crate::archive) fn expired<'a>(
         return Vec::new();
     };
     let index = kept.moment.index;
-    let others = || lines.iter().filter(|line| !std::ptr::eq(*line, own));
-    let is_own = |run: &Run| !others().any(|line| line.has(&run.name.text));
+    let is_own = |run: &Run| !own.others(lines).any(|line| line.has(&run.name.text));
     let parts = own.parts.iter().map(|(run, _)| run);
     let earlier = parts.take_while(|run| run.name != keeper.name);
     let repeats = own.repeats.iter().filter(|run| run.last_index() < index);

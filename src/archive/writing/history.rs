@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use crate::archive::ArchiveError;
 use crate::archive::format::{ArchivedEntry, Moment, Time};
 use crate::formats::wal::{SEGMENT_BYTES, Wal};
+use crate::state::log_id::LogId;
 use crate::state::machine::Contents;
 use crate::state::mvcc::{Changes, Store, applied_in};
 use crate::state::storage::free_bytes;
@@ -66,20 +67,14 @@ impl LocalHistory {
     /// The store's state now.
     pub(super) fn state(&self) -> Result<(Changes, Moment), ArchiveError> {
         let changes = self.store.changes()?;
-        let moment = Moment {
-            index: applied_in(changes.snapshot())?.index,
-            revision: changes.revision(),
-            time_ms: Time::now().0,
-        };
+        let (_, moment) = position_of(&changes)?;
         Ok((changes, moment))
     }
 
     /// Notes the present moment. Returns false if the log does not have the last applied entry yet.
     pub(super) fn observe(&self) -> Result<bool, ArchiveError> {
         self.log.keep_segments(kept_log_segments(&self.wal_dir));
-        let (changes, moment) = self.state()?;
-        let applied = applied_in(changes.snapshot())?;
-        drop(changes);
+        let (applied, moment) = position_of(&self.store.changes()?)?;
         self.note(moment);
         // A member can apply an entry that other members have made durable. Its own log may still
         // have another entry at that index.
@@ -152,6 +147,17 @@ impl LocalHistory {
     }
 
     pub(super) fn forced_term(&self) -> Result<u64, ArchiveError> {
-        Ok(Contents::read(&self.store.changes()?)?.forced_term)
+        Ok(Contents::forced_term_in(&self.store.changes()?)?)
     }
+}
+
+/// The last applied entry of a state that was taken just now, and its moment.
+fn position_of(state: &Changes) -> Result<(LogId, Moment), ArchiveError> {
+    let applied = applied_in(state.snapshot())?;
+    let moment = Moment {
+        index: applied.index,
+        revision: state.revision(),
+        time_ms: Time::now().0,
+    };
+    Ok((applied, moment))
 }

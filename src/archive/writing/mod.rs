@@ -30,11 +30,12 @@ use crate::cluster::consensus::Consensus;
 use crate::formats::entries::EntryDecoder;
 use crate::metrics;
 use bases::BaseKeeper;
-#[cfg(test)]
-pub(super) use expiry::expired;
+use expiry::{ListingTurn, keep_expiring, upkeep_interval};
 pub(crate) use history::{LocalHistory, kept_log_segments};
 use retry::insist;
 use segments::{SegmentUploader, Uploaded};
+#[cfg(test)]
+pub(super) use {expiry::expired, resume::last_segment};
 
 /// The time between two segments. With the upload's time, this is what a disaster loses.
 const TICK: Duration = Duration::from_millis(500);
@@ -62,7 +63,7 @@ pub(crate) struct Archiver {
     consensus: Consensus,
     history: Arc<LocalHistory>,
     uploaded: watch::Sender<Uploaded>,
-    /// The end of this process's last run. After a gap, it is the only link to the line.
+    /// The end of this leadership's last run. After a gap, it is the only link to the line.
     written: Mutex<Option<ParentRun>>,
 }
 
@@ -153,6 +154,8 @@ impl Archiver {
         }
         loop {
             if let Some(term) = leading() {
+                // Another leader may have continued that run meanwhile.
+                *self.written.lock() = None;
                 let deposed = async {
                     while leading() == Some(term) {
                         sleep(LEADER_POLL).await;
@@ -202,14 +205,6 @@ impl Archiver {
             first,
             rules,
         };
-        let stored = bucket.encode(&name.start(), &start);
-        insist(TICK, || async {
-            bucket.put(&name.start(), stored.clone()).await
-        })
-        .await;
-        self.uploaded
-            .send_modify(|it| it.has_base = resumed.is_some());
-
         let uploader = SegmentUploader {
             bucket,
             history: &self.history,
@@ -217,17 +212,34 @@ impl Archiver {
             uploaded: &self.uploaded,
             written: &self.written,
         };
+        let listing = ListingTurn::default();
         let keeper = BaseKeeper {
             bucket,
             history: &self.history,
             run: &name,
             start: &start,
-            retention: self.settings.retention,
+            interval: upkeep_interval(self.settings.retention),
+            listing: &listing,
             uploaded: &self.uploaded,
         };
+        let write = async {
+            let stored = bucket.encode(&name.start(), &start);
+            insist(TICK, || async {
+                bucket.put(&name.start(), stored.clone()).await
+            })
+            .await;
+            self.uploaded
+                .send_modify(|it| it.has_base = resumed.is_some());
+            tokio::select! {
+                () = uploader.run(first, before) => {}
+                never = keeper.run() => match never {},
+            }
+        };
+        // Expiry waits for no write, because a full bucket refuses writes until something expires.
+        let retention = self.settings.retention;
         tokio::select! {
-            () = uploader.run(first, before) => Ok(()),
-            never = keeper.run() => match never {},
+            () = write => Ok(()),
+            never = keep_expiring(bucket, &name, &start, retention, &listing) => match never {},
         }
     }
 

@@ -23,6 +23,10 @@ const RUNS_PER_GROUP: usize = 8;
 /// Limits the time that a new line needs to begin.
 const MAX_GROUPS: usize = 16;
 
+/// A deposed leader may still upload entries that the new one has not observed. A run with more such
+/// segments belongs to another history, and its listing ends early.
+const MAX_LATE_SEGMENTS: usize = 4;
+
 pub(super) struct Resumed {
     pub(super) parent: ParentRun,
     /// The parent's last proposal, with which the new run begins.
@@ -38,9 +42,12 @@ pub(super) async fn find(
 ) -> Result<Option<Resumed>, ArchiveError> {
     let mut runs = bucket.runs().await?;
     runs.retain(|run| run.cluster_id == cluster_id);
+    if let Some(newest) = runs.last() {
+        bucket.check_plain(&newest.start()).await?;
+    }
+    let log = (history.oldest_index(), history.observed.borrow().index);
     for group in runs.rchunks(RUNS_PER_GROUP).take(MAX_GROUPS) {
-        let tails =
-            try_join_all(group.iter().map(|run| last_segment(bucket, run, history))).await?;
+        let tails = try_join_all(group.iter().map(|run| last_segment(bucket, run, log))).await?;
         let mut tails = Vec::from_iter(tails.into_iter().flatten());
         tails.sort_by_key(|(run, tail)| Reverse((tail.end.index, *run)));
         for (run, tail) in tails {
@@ -59,18 +66,22 @@ pub(super) async fn find(
     Ok(None)
 }
 
-/// `None` if the run does not end within this member's log.
-async fn last_segment<'a>(
+/// The run's last segment that ends within this member's log, up to entry `applied`.
+pub(in crate::archive) async fn last_segment<'a>(
     bucket: &Bucket,
     run: &'a RunName,
-    history: &LocalHistory,
+    (oldest, applied): (u64, u64),
 ) -> Result<Option<(&'a RunName, SegmentName)>, ArchiveError> {
-    let applied = history.observed.borrow().index;
-    let (folder, offset) = (run.log(), run.segments_from(history.oldest_index()));
+    let (folder, offset, mut late) = (run.log(), run.segments_from(oldest), 0);
     let (mut objects, mut last) = (bucket.list(&folder, Some(&offset)), None::<SegmentName>);
     while let Some((object, bytes)) = objects.try_next().await? {
         match SegmentName::parse(&object, bytes) {
-            Some(segment) if segment.end.index > applied => return Ok(None),
+            Some(segment) if segment.end.index > applied => {
+                late += 1;
+                if late > MAX_LATE_SEGMENTS {
+                    return Ok(None);
+                }
+            }
             Some(segment) if last.is_none_or(|it| it.end.index < segment.end.index) => {
                 last = Some(segment);
             }

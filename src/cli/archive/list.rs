@@ -7,9 +7,7 @@ use crate::archive::{Line, Moment, Stretch};
 
 /// The lines that have the same history as `line` up to some moment.
 fn forks<'a>(lines: &'a [Line], line: &'a Line) -> impl Iterator<Item = (&'a str, Moment)> {
-    let others = lines
-        .iter()
-        .filter(move |other| !std::ptr::eq(*other, line));
+    let others = line.others(lines);
     others.filter_map(|other| Some((other.name(), line.shared_with(other)?)))
 }
 

@@ -3,6 +3,7 @@
 mod list;
 mod time;
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -12,10 +13,11 @@ use clap::{Args, Subcommand};
 use tempfile::{NamedTempFile, TempDir};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure};
+use super::failure::{EXIT_BAD_ARGS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure};
 use super::print;
 use super::progress::ProgressBar;
-use crate::archive::{self, Bucket, Line, REPLAY_STACK_BYTES, Target, Time};
+use crate::archive::{self, Bucket, Line, Target, Time};
+use crate::formats::entries::ENTRY_STACK_BYTES;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ArchiveTool {
@@ -37,7 +39,7 @@ pub(super) struct ArchivePlace {
         alias = "stele-archive-key-file",
         env = "ETCD_STELE_ARCHIVE_KEY_FILE"
     )]
-    key_file: Option<PathBuf>,
+    key_file: Option<OsString>,
 }
 
 #[derive(Debug, Args)]
@@ -97,11 +99,15 @@ impl ArchiveTool {
                         }
                         ArchiveTool::List(place) => Ok(list::text(&place.read().await?.1)),
                         ArchiveTool::Restore(options) => options.run(is_json).await,
+                        ArchiveTool::Verify(_) if is_json => {
+                            let text = "unsupported output format: archive verify prints only text";
+                            Err(Failure::new(EXIT_BAD_FEATURE, text))
+                        }
                         ArchiveTool::Verify(options) => options.run().await,
                     }
                 })
         };
-        let thread = thread::Builder::new().stack_size(REPLAY_STACK_BYTES);
+        let thread = thread::Builder::new().stack_size(ENTRY_STACK_BYTES);
         let outcome = thread.spawn(work)?.join();
         outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
@@ -109,7 +115,9 @@ impl ArchiveTool {
 
 impl ArchivePlace {
     async fn read(&self) -> Result<(Bucket, Vec<Line>), Failure> {
-        let bucket = Bucket::open(&self.url, self.key_file.as_deref())?;
+        // An empty variable means no key, as it does for the server.
+        let key_file = self.key_file.as_ref().filter(|path| !path.is_empty());
+        let bucket = Bucket::open(&self.url, key_file.map(Path::new))?;
         let lines = archive::read_lines(&bucket).await?;
         Ok((bucket, lines))
     }
@@ -120,6 +128,10 @@ impl ArchiveRestore {
         let path = &self.file;
         if path.symlink_metadata().is_ok() {
             let text = format!("{path:?} exists; remove it, or choose another name");
+            return Err(Failure::new(EXIT_BAD_ARGS, text));
+        }
+        if path.as_os_str() == "-" || path.to_string_lossy().ends_with('/') {
+            let text = format!("{path:?} is not the name of a file; give one such as out.db");
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         }
         let target = self.revision.map(Target::Revision);

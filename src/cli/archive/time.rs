@@ -16,7 +16,9 @@ pub(super) fn parse_time<Zone: TimeZone>(text: &str, now: DateTime<Zone>) -> Res
         return Ok(Time(time.ok_or(FORMS)?.timestamp_millis()));
     }
     let text = lower
+        .replace("+0000 utc", "z")
         .replace(" utc", "z")
+        .replace(',', ".")
         .replace('t', " ")
         .replace('z', "+00:00");
     for clock in ["%H:%M:%S%.f", "%H:%M"] {
@@ -46,6 +48,8 @@ mod tests {
             "2026-12-28T14:30:00.000Z",
             "2026-12-28t14:30z",
             "2026-12-28 14:30:00 UTC",
+            "2026-12-28 14:30:00 +0000 UTC",
+            "2026-12-28T15:30:00,000000000+01:00",
             "2026-12-28T09:30:00-05:00",
             "2026-12-28 16:30:00 +0200",
             "2026-12-28T15:30:00",

@@ -31,9 +31,9 @@ pub(crate) fn archive(
         return Ok(None);
     }
     // Refuse this before the options are logged.
-    if !url.starts_with("file:") && url.contains("://") && url.contains('@') {
+    if !url.starts_with("file:") && url.contains("://") && url.contains(['@', '?']) {
         return invalid(
-            "--stele-archive must not contain credentials; set AWS_ACCESS_KEY_ID and \
+            "--stele-archive must not contain credentials or a query; set AWS_ACCESS_KEY_ID and \
              AWS_SECRET_ACCESS_KEY, or the variables of your cloud",
         );
     }

@@ -53,6 +53,10 @@ use crate::state::machine::command::Body;
 /// accepts a depth of 128.
 pub const MAX_ENTRY_TXN_DEPTH: usize = 5000;
 
+/// The stack size of a thread that decodes or applies entries. Both recurse once per level of
+/// nesting, and take a few kilobytes per level. Only the used part of a stack occupies memory.
+pub(crate) const ENTRY_STACK_BYTES: usize = MAX_ENTRY_TXN_DEPTH * (16 << 10);
+
 /// Whether the permissions for a command are checked when it is applied. For all other commands,
 /// etcd checks permissions before proposing, and the entry may not even name a user. The
 /// match has no wildcard, so that a new command cannot go unchecked by default.

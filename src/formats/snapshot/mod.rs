@@ -31,6 +31,7 @@ pub use compare::{Comparison, DifferingItem, MemberSource, compare, compare_memb
 pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
 pub use hash::{HashError, hash_kv};
 pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};
+pub(crate) use restore::quota_rows;
 pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
 pub use save::SaveError;
 pub use schema::STORAGE_VERSION;

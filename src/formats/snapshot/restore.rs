@@ -82,11 +82,7 @@ pub fn restore(
     let restored = load(file, &engine, dir, founding.raise_revision_by, report)?;
     // Quotas are restored here and not in `load`, because an import also calls `load`. During an
     // import, a quota could reject replayed writes that etcd has already accepted.
-    let mut rows = Batch::new();
-    for quota in quotas(file)? {
-        put_quota(&mut rows, &quota);
-    }
-    engine.write(rows)?;
+    engine.write(quota_rows(file)?)?;
     // As in a converted cluster, the etcd that the data came from can still take it back.
     if let Some(version) = cluster_version(file)?.filter(Version::is_of_older_etcd) {
         let cluster = ImportedCluster {
@@ -209,6 +205,15 @@ pub fn check(file: &SnapshotFile) -> Result<(), RestoreError> {
     quotas(file)?;
     cluster_version(file)?;
     Ok(())
+}
+
+/// The rows of the file's quotas, which [`load`] leaves out.
+pub(crate) fn quota_rows(file: &SnapshotFile) -> Result<Batch, FileError> {
+    let mut rows = Batch::new();
+    for quota in quotas(file)? {
+        put_quota(&mut rows, &quota);
+    }
+    Ok(rows)
 }
 
 /// Reads the prefix quotas from the file.

@@ -42,6 +42,11 @@ impl Contents {
         self.applied.into()
     }
 
+    /// Reads only [`Self::forced_term`].
+    pub(crate) fn forced_term_in(changes: &Changes) -> Result<u64, StorageError> {
+        Ok(Members::open(changes.snapshot())?.forced_term)
+    }
+
     /// Reads everything into memory. Only the lease list can be large: 1 MB per 10,000 leases.
     pub fn read(changes: &Changes) -> Result<Contents, StorageError> {
         let state = changes.snapshot();

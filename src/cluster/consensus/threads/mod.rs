@@ -31,16 +31,12 @@ use super::queues::channel::Sender;
 use super::queues::inbox::{DriveEvent, Events};
 use super::settings::ConsensusSettings;
 use super::shared::SharedState;
-use crate::formats::entries::MAX_ENTRY_TXN_DEPTH;
+use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::wal::{MAX_KEPT_ENTRIES, Wal, WalSettings};
 use crate::state::machine::{Effects, Machine};
 use crate::state::storage::Engine;
 use assembly::{Assembled, Links, MemberParts, assemble, open_log_keeping};
 use trim::Trimmer;
-
-/// The stack size of each thread. Applying a transaction recurses once per level of nesting, and
-/// takes a few kilobytes per level. Only the used part of a stack occupies memory.
-const STACK_BYTES: usize = MAX_ENTRY_TXN_DEPTH * (16 << 10);
 
 /// The threads behind [`Consensus`]. Dropping this value stops them.
 pub struct Threads {
@@ -217,7 +213,7 @@ fn spawn<T: Send + 'static>(
         }
     };
     let thread = std::thread::Builder::new().name(name.into());
-    thread.stack_size(STACK_BYTES).spawn(guarded)
+    thread.stack_size(ENTRY_STACK_BYTES).spawn(guarded)
 }
 
 fn join<T>(thread: Option<Thread<T>>) -> Option<T> {
