@@ -1,8 +1,8 @@
 //! Keeps the files of trimmed segments, to reuse them for new segments.
 //!
 //! Deleting a file frees its blocks. On a file system that is mounted with `discard`, that can delay
-//! a sync of the log by tens of milliseconds. A *spare* keeps its blocks, but reads as zeros, like
-//! a newly allocated file.
+//! a sync of the log by tens of milliseconds. A *spare* keeps its space, but reads as zeros, like
+//! a newly allocated file. Some kernels discard its blocks all the same.
 //!
 //! A spare is trusted only by the process that made it. Any other may be half zeroed, or may be a
 //! copy that was made while the file came into use.
