@@ -21,7 +21,6 @@ mod generation;
 pub mod keys;
 mod loading;
 mod options;
-mod parallel;
 mod read;
 mod rewrite;
 mod sizes;

@@ -53,7 +53,7 @@ fn share<K: Sync, R: Send>(steps: &[&[K]], read: impl Fn(&[K]) -> R + Sync) -> V
     };
     let work = || Vec::from_iter(std::iter::from_fn(take));
     let wanted = HELPERS_PER_BATCH.min(steps.len() - 1);
-    let permits = Vec::from_iter(std::iter::from_fn(HelperPermit::take).take(wanted));
+    let permits = Vec::from_iter(std::iter::from_fn(ThreadPermit::take).take(wanted));
     let mut done = thread::scope(|scope| {
         let thread = || thread::Builder::new().name("stele-read".into());
         // If a thread cannot be started, the others do its work.
@@ -70,17 +70,17 @@ fn share<K: Sync, R: Send>(steps: &[&[K]], read: impl Fn(&[K]) -> R + Sync) -> V
 }
 
 /// Counts in [`HELPERS`] while it exists.
-struct HelperPermit;
+struct ThreadPermit;
 
-impl HelperPermit {
-    fn take() -> Option<HelperPermit> {
+impl ThreadPermit {
+    fn take() -> Option<ThreadPermit> {
         let add = |helpers| (helpers < MAX_HELPERS).then_some(helpers + 1);
         let taken = HELPERS.fetch_update(Relaxed, Relaxed, add);
-        taken.ok().map(|_| HelperPermit)
+        taken.ok().map(|_| ThreadPermit)
     }
 }
 
-impl Drop for HelperPermit {
+impl Drop for ThreadPermit {
     fn drop(&mut self) {
         HELPERS.fetch_sub(1, Relaxed);
     }

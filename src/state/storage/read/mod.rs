@@ -1,16 +1,18 @@
 //! Reading rows: point reads, iterators and snapshots, for `mvcc`. A *generation* is one open
 //! RocksDB instance; installing a raft snapshot opens a new one.
 
+mod parallel;
+
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions, ReadTier};
 
+use self::parallel::read_in_parts;
 use super::cached::{is_cache_only, read_error};
 use super::engine::Engine;
 use super::generation::{Generation, LogPin};
-use super::parallel::read_in_parts;
 use super::{Column, Sorter, StorageError, keys};
 
 type KeyAndValue = (Vec<u8>, Vec<u8>);
