@@ -154,8 +154,6 @@ impl Archiver {
         }
         loop {
             if let Some(term) = leading() {
-                // Another leader may have continued that run meanwhile.
-                *self.written.lock() = None;
                 let deposed = async {
                     while leading() == Some(term) {
                         sleep(LEADER_POLL).await;
@@ -163,9 +161,19 @@ impl Archiver {
                 };
                 tokio::select! {
                     () = deposed => {}
-                    () = insist(TICK, || self.write_run()) => {}
+                    never = self.write_runs() => match never {},
                 }
             }
+            sleep(LEADER_POLL).await;
+        }
+    }
+
+    /// Writes the runs of one leadership. Each gap begins another run.
+    async fn write_runs(&self) -> Infallible {
+        // Another leader may have continued the run of an earlier leadership.
+        *self.written.lock() = None;
+        loop {
+            insist(TICK, || self.write_run()).await;
             sleep(LEADER_POLL).await;
         }
     }
