@@ -278,24 +278,20 @@ impl<'a> PageBuilder<'a> {
             return Ok(true);
         }
         let (prev, last) = (self.prev_of(&row), self.revisions.len() - 1);
-        let end = row.without_prev_len;
-        let event = match row.is_whole() {
-            true => prev.map_or(&row.event[..end], |_| row.event),
-            false => value,
-        };
-        let (encoded, events) = (self.buffer.copy(event), &mut self.revisions[last].events);
+        let events = &mut self.revisions[last].events;
         if row.is_whole() {
             self.byte_len += value.len();
-            events.push(event_of(
-                &row,
-                encoded,
-                end - row.stored.len()..end,
-                prev.is_some(),
-            ));
+            let end = row.without_prev_len;
+            let event = prev.map_or(&row.event[..end], |_| row.event);
+            let kv = end - row.stored.len()..end;
+            events.push(event_of(&row, self.buffer.copy(event), kv, prev.is_some()));
         } else {
             self.byte_len += whole_len(row.stored) + prev.map_or(0, whole_len);
-            let (row, position) = (encoded, (last, events.len()));
-            self.unfinished.push(UnfinishedEvent { at, row, position });
+            self.unfinished.push(UnfinishedEvent {
+                at,
+                row: self.buffer.copy(value),
+                position: (last, events.len()),
+            });
             events.push(PLACEHOLDER);
         }
         Ok(true)
