@@ -87,7 +87,12 @@ fn s3(bucket: &str, retry: RetryConfig) -> Result<AmazonS3, Box<dyn Error>> {
         };
         if !is_valid {
             let name = key.as_ref().trim_start_matches("aws_").replace('_', " ");
-            return Err(format!("the {name} in the AWS_ variables must be {rule}").into());
+            let is_secret = matches!(key, AccessKeyId | SecretAccessKey | Token);
+            let shown = match is_secret || value.contains(['@', '?']) {
+                true => String::new(),
+                false => format!(", but is {value:?}"),
+            };
+            return Err(format!("the {name} in the AWS_ variables must be {rule}{shown}").into());
         }
         builder = builder.with_config(key, value);
     }

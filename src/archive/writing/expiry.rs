@@ -11,18 +11,18 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::retry::insist;
 use crate::archive::format::{RunName, RunStart, Time};
 use crate::archive::reading::{Run, line_of, lines_of, read_runs};
 use crate::archive::{ArchiveError, Bucket, Line};
+use crate::metrics;
 
 /// S3 deletes at most this many objects with one request.
 const OBJECTS_PER_REQUEST: usize = 1000;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// An attempt may have listed the whole archive before it failed.
-const RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// An attempt lists the whole archive, which takes 1,200 requests for a week of segments.
+const RETRY_PAUSE: Duration = Duration::from_secs(60 * 60);
 
 /// Held by a task that has listed the whole archive, because that can take 50 MB.
 pub(super) type ListingTurn = Mutex<()>;
@@ -52,10 +52,14 @@ pub(super) async fn keep_expiring(
             None => Ok(()),
         }
     };
-    let interval = upkeep_interval(retention);
     loop {
-        insist(RETRY_PAUSE.min(interval), attempt).await;
-        sleep(interval).await;
+        let mut pause = upkeep_interval(retention);
+        if let Err(error) = attempt().await {
+            metrics::STELE_ARCHIVE_FAILURES_TOTAL.inc();
+            pause = pause.min(RETRY_PAUSE);
+            warn!(%error, "retry-in" = ?pause, "failed to delete the archive's old objects");
+        }
+        sleep(pause).await;
     }
 }
 
