@@ -45,7 +45,7 @@ pub(crate) use loading::bulk::Bulk;
 pub(crate) use loading::sorter::{RowHead, Sorted, Sorter};
 pub(crate) use loading::write_behind::WriteBehind;
 pub use options::Settings;
-pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value};
+pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value, with_time_asleep};
 pub use rewrite::{RewriteError, RewriteScope};
 pub use sizes::EngineStats;
 pub(crate) use state_dirs::remove_dir;

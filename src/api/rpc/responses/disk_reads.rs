@@ -11,12 +11,13 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tonic::Result;
 
 use super::blocking::in_turn;
+use crate::state::storage::with_time_asleep;
 
 /// This many short reads may wait for the disk at once. That keeps a fast disk busy, and leaves
 /// most of the blocking pool's threads to other work.
@@ -69,13 +70,9 @@ impl SleepDebt {
         self.0.load(Relaxed) == 0
     }
 
-    /// A read that was only preempted does not count, because a busy machine is no slow disk.
     fn observe<T>(&self, read: impl FnOnce() -> T) -> T {
-        let (began, sleeps_before) = (Instant::now(), sleeps());
-        let outcome = read();
-        let elapsed = began.elapsed();
-        let has_slept = sleeps_before.is_none() || sleeps() != sleeps_before;
-        self.add(if has_slept { elapsed } else { Duration::ZERO });
+        let (outcome, slept) = with_time_asleep(read);
+        self.add(slept);
         outcome
     }
 
@@ -87,18 +84,6 @@ impl SleepDebt {
         // An error means that the debt stays as it is.
         let _ = self.0.fetch_update(Relaxed, Relaxed, next);
     }
-}
-
-/// How often this thread has slept. `None` if the kernel does not tell, or if a filter forbids it.
-#[allow(unsafe_code, reason = "rustix has no `getrusage`")]
-fn sleeps() -> Option<libc::c_long> {
-    // SAFETY: `rusage` consists of integers, and the call writes only to it.
-    let (status, usage) = unsafe {
-        let mut usage: libc::rusage = std::mem::zeroed();
-        (libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage), usage)
-    };
-    // Sandboxes such as gVisor may always report 0.
-    (status == 0 && usage.ru_nvcsw > 0).then_some(usage.ru_nvcsw)
 }
 
 fn micros(duration: Duration) -> u64 {

@@ -2,6 +2,7 @@
 //! RocksDB instance; installing a raft snapshot opens a new one.
 
 mod parallel;
+mod sleep;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::sync::atomic::Ordering;
 use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions, ReadTier};
 
 use self::parallel::read_in_parts;
+pub(crate) use self::sleep::with_time_asleep;
 use super::cached::{is_cache_only, read_error};
 use super::engine::Engine;
 use super::generation::{Generation, LogPin};

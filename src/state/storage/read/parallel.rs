@@ -2,13 +2,15 @@
 //!
 //! RocksDB reads the large values of a batch one after another. On a cold disk, a watcher that is
 //! behind would then get old values more slowly than clients write new ones, and never catch up.
-//! **If the first look-ups of a batch are slow, several threads share the rest.**
+//! **If the first look-ups of a batch wait for the disk, several threads share the rest.**
 
 use std::panic::resume_unwind;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use super::with_time_asleep;
 
 /// A thread takes this many keys at a time.
 const STEP_KEYS: usize = 4;
@@ -32,9 +34,10 @@ pub(super) fn read_in_parts<K: Sync, T: Send, E: Send>(
     if keys.len() <= 2 * STEP_KEYS {
         return read(keys);
     }
-    let ((first, rest), began) = (keys.split_at(STEP_KEYS), Instant::now());
-    let mut found = read(first)?;
-    if began.elapsed() < SLOW_STEP {
+    let (first, rest) = keys.split_at(STEP_KEYS);
+    let (found, slept) = with_time_asleep(|| read(first));
+    let mut found = found?;
+    if slept < SLOW_STEP {
         found.extend(read(rest)?);
         return Ok(found);
     }
@@ -89,8 +92,25 @@ impl Drop for ThreadPermit {
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
+    use std::time::Instant;
 
     use super::*;
+
+    #[test]
+    fn reads_that_only_compute_stay_on_their_thread() {
+        // Until a thread has slept once, the kernel's count of its sleeps is not trusted.
+        thread::sleep(SLOW_STEP);
+        let stays = || {
+            let read = |keys: &[u8]| {
+                let began = Instant::now();
+                while began.elapsed() < 10 * SLOW_STEP {}
+                Ok::<_, ()>(vec![thread::current().id(); keys.len()])
+            };
+            read_in_parts(&[0; 40], read) == Ok(vec![thread::current().id(); 40])
+        };
+        // A page fault or the allocator's lock can put the thread to sleep in one attempt.
+        assert!((0..5).any(|_| stays()));
+    }
 
     #[test]
     fn slow_reads_are_shared_and_keep_their_order_and_their_errors() {
