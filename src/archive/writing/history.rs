@@ -132,18 +132,44 @@ impl LocalHistory {
         later.copied().take_while(|it| it.index <= last).collect()
     }
 
+    /// Like [`LocalHistory::entries`], but goes back to the last proposal if the entries have none.
+    /// Without one, nobody could tell to which history a run's last segment belongs. Also returns
+    /// the first index.
+    pub(super) fn anchored_entries(
+        &self,
+        first: u64,
+        last: u64,
+        max_bytes: u64,
+    ) -> Result<Option<(u64, Vec<ArchivedEntry>)>, ArchiveError> {
+        let Some(entries) = self.entries(first, last, max_bytes)? else {
+            return Ok(None);
+        };
+        if !entries.iter().any(ArchivedEntry::is_proposal)
+            && let Some(anchor) = self.last_proposal(first - 1)?
+            && let Some(earlier) = self.entries(anchor, first - 1, u64::MAX)?
+        {
+            return Ok(Some((anchor, [earlier, entries].concat())));
+        }
+        Ok(Some((first, entries)))
+    }
+
     /// The last observed proposal, or else the last observed entry. A run begins with it, so that the
     /// next leader can recognise the run even if nothing else is written.
     pub(super) fn newest_anchor(&self) -> Result<u64, ArchiveError> {
         let applied = self.observed.borrow().index;
-        for index in (applied.saturating_sub(MAX_EMPTY_ENTRIES)..=applied).rev() {
+        let proposal = self.last_proposal(applied)?;
+        Ok(proposal.unwrap_or(applied.max(self.oldest_index())))
+    }
+
+    fn last_proposal(&self, last: u64) -> Result<Option<u64>, ArchiveError> {
+        for index in (last.saturating_sub(MAX_EMPTY_ENTRIES)..=last).rev() {
             match self.entries(index, index, 0)? {
-                Some(entries) if entries[0].is_proposal() => return Ok(index),
+                Some(entries) if entries[0].is_proposal() => return Ok(Some(index)),
                 Some(_) => {}
                 None => break,
             }
         }
-        Ok(applied.max(self.oldest_index()))
+        Ok(None)
     }
 
     pub(super) fn forced_term(&self) -> Result<u64, ArchiveError> {
@@ -160,4 +186,41 @@ fn position_of(state: &Changes) -> Result<(LogId, Moment), ArchiveError> {
         time_ms: Time::now().0,
     };
     Ok((applied, moment))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::formats::wal::{Entry, HardState, Metadata, WalSettings};
+    use crate::state::storage::{Engine, Settings};
+
+    /// A deposed leader can still archive the empty entry of its successor.
+    #[test]
+    fn a_segment_of_empty_entries_begins_with_the_last_proposal() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(&dir.path().join("state"), &Settings::default()).unwrap();
+        let (store, _writer) = Store::open(engine.into()).unwrap();
+        let entries = (1..)
+            .zip(["", "put", "", "", "put"])
+            .map(|(index, data)| Entry {
+                index,
+                term: 1,
+                data: data.into(),
+                ..Entry::default()
+            });
+        let wal_dir = dir.path().join("wal");
+        let (settings, entries) = (WalSettings::on_disk(&wal_dir), Vec::from_iter(entries));
+        let owner = Metadata {
+            member_id: 1,
+            cluster_id: 7,
+            is_stele: true,
+        };
+        let log = Wal::create(&settings, owner, (0, 0), &HardState::default(), &entries).unwrap();
+        let history = LocalHistory::new(log.into(), wal_dir, store);
+        for (range, expected) in [((4, 4), (2, 3)), ((3, 5), (3, 3)), ((1, 1), (1, 1))] {
+            let found = history.anchored_entries(range.0, range.1, 1000).unwrap();
+            let (first, entries) = found.unwrap();
+            assert_eq!((first, entries.len()), expected, "{range:?}");
+        }
+    }
 }

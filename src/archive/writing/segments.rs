@@ -91,7 +91,8 @@ impl SegmentUploader<'_> {
     ) -> Result<Option<Encoded>, ArchiveError> {
         let (bucket, history, run) = (self.bucket.clone(), self.history.clone(), self.run.clone());
         let encode = move || {
-            let Some(entries) = history.entries(first, last, MAX_SEGMENT_BYTES)? else {
+            let found = history.anchored_entries(first, last, MAX_SEGMENT_BYTES)?;
+            let Some((first, entries)) = found else {
                 return Ok(None);
             };
             let last = first + entries.len() as u64 - 1;
