@@ -1,6 +1,7 @@
 //! Prints the tools' results in etcdutl's output formats.
 
 use crate::formats::snapshot::SnapshotStatus;
+use crate::logging::{escape_controls, is_control_or_direction};
 use crate::state::mvcc::HashKv;
 
 /// The output format that `--write-out` selects.
@@ -61,28 +62,50 @@ impl Form {
         }
     }
 
-    /// Formats (header, value) pairs as a table with one row, or as a plain list of the values.
     fn row<const N: usize>(self, columns: [(&str, String); N]) -> String {
+        let headers = columns.each_ref().map(|(header, _)| *header);
+        self.rows(headers, &[columns.map(|(_, value)| value)])
+    }
+
+    /// Formats a table, or a plain list of the values of each row.
+    pub(super) fn rows<const N: usize>(self, headers: [&str; N], rows: &[[String; N]]) -> String {
         if self == Form::Simple {
-            return columns.map(|(_, value)| value).join(", ") + "\n";
+            return rows.iter().map(|row| row.join(", ") + "\n").collect();
         }
-        let (mut rules, mut headers, mut values) = (Vec::new(), String::new(), String::new());
-        for (header, value) in columns {
-            let width = header.len().max(value.len());
-            rules.push("─".repeat(width + 2));
-            headers += &format!(" {header:^width$} │");
-            values += &format!(" {value:>width$} │");
-        }
+        let widths: [usize; N] = std::array::from_fn(|column| {
+            let widths = rows.iter().map(|row| row[column].chars().count());
+            widths.fold(headers[column].len(), usize::max)
+        });
+        let rules = widths.map(|width| "─".repeat(width + 2));
         let [top, middle, bottom] = ["┬", "┼", "┴"].map(|joint| rules.join(joint));
-        format!("┌{top}┐\n│{headers}\n├{middle}┤\n│{values}\n└{bottom}┘\n")
+        let mut text = format!("┌{top}┐\n│");
+        for (header, width) in headers.iter().zip(widths) {
+            text += &format!(" {header:^width$} │");
+        }
+        text += &format!("\n├{middle}┤\n");
+        for row in rows {
+            for (value, width) in row.iter().zip(widths) {
+                text += &format!("│ {value:>width$} ");
+            }
+            text += "│\n";
+        }
+        text + &format!("└{bottom}┘\n")
     }
 }
 
 /// Returns printable text unchanged, and escapes anything else.
 pub(super) fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
+        Ok(text) if !text.contains(is_control_or_direction) => text.to_owned(),
         _ => bytes.escape_ascii().to_string(),
+    }
+}
+
+/// Like [`printable`], but text keeps its lines and tabs.
+pub(super) fn printable_value(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => escape_controls(text).into_owned(),
+        Err(_) => printable(bytes),
     }
 }
 

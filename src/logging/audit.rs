@@ -4,6 +4,7 @@
 //! write fails or the queue is full. The server keeps running, counts the line in
 //! `stele_audit_lines_lost_total` and logs an error. Callers format the lines.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::escape_controls;
 use super::outbox::Outbox;
 use super::rotation::{RotatingFile, Rotation};
 use crate::metrics;
@@ -97,6 +99,9 @@ impl AuditLog {
 
     /// Appends a newline and queues the line.
     pub fn write(&self, mut line: String) {
+        if let Cow::Owned(escaped) = escape_controls(&line) {
+            line = escaped;
+        }
         line.push('\n');
         if !self.outbox.offer(line) {
             self.losses.add("the disk is too slow");

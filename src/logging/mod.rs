@@ -7,6 +7,7 @@
 //! [`rotation`] rotates log files. [`audit`] is a separate log of client calls.
 
 mod audit;
+mod escape;
 mod outbox;
 mod rotation;
 
@@ -27,6 +28,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub use audit::{AuditClass, AuditLog, AuditSettings};
+pub(crate) use escape::{escape_controls, is_control_or_direction};
 use outbox::Outbox;
 use rotation::RotatingFile;
 pub use rotation::Rotation;
@@ -178,10 +180,11 @@ impl<S: Subscriber> Layer<S> for LineLayer {
             };
             self.outbox.send(report.format(self.format));
         }
-        self.outbox.send(match *event.metadata().level() {
+        let line = match *event.metadata().level() {
             Level::ERROR if self.is_terminal => Line::of(event).plain_text(),
             _ => Line::of(event).format(self.format),
-        });
+        };
+        self.outbox.send(escape_controls(&line).into_owned());
     }
 }
 
@@ -228,6 +231,7 @@ impl Line {
     fn format(self, format: LogFormat) -> String {
         let (time, level, caller, message) = (timestamp(), self.level, self.caller, self.message);
         if format == LogFormat::Console {
+            let message = message.replace('\n', "\\n");
             let mut text = format!("{time}\t{level}\t{caller}\t{message}");
             if !self.fields.is_empty() {
                 text += &format!("\t{}", Value::from_iter(self.fields));
@@ -252,8 +256,7 @@ impl Line {
                 value => format!("  {name}: {value}\n"),
             };
         }
-        // Replace control characters, so that text from a client cannot control the terminal.
-        text.replace(|c: char| c.is_control() && c != '\n', " ")
+        text
     }
 }
 
@@ -326,6 +329,15 @@ mod tests {
             line(LogFormat::Console, || info!(revision = 7, "compacted")),
             "0000-00-00T00:00:00.000000Z\tinfo\tlogging/mod.rs:000\tcompacted\t{\"revision\":7}\n"
         );
+    }
+
+    #[test]
+    fn no_format_has_raw_control_or_direction_characters() {
+        for format in [LogFormat::Json, LogFormat::Console] {
+            let line = line(format, || warn!(user = "a\u{9b}\u{202e}", "b\n\u{202e}"));
+            assert!(line.contains(r"a\u009b\u202e"), "{line:?}");
+            assert!(line.contains(r"b\n\u202e"), "{line:?}");
+        }
     }
 
     #[test]

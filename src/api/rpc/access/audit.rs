@@ -210,6 +210,7 @@ fn describe(message: &dyn Any, line: &mut Line) {
         contention::ConflictsRequest(conflicts) => line.uses_prefix("read", &conflicts.prefix);
         console::SearchRequest(search) => line.uses("read", &search.key, &search.range_end);
         console::VersionsRequest(versions) => line.uses("read", &versions.key, &Bytes::new());
+        console::ChangesRequest(range) => line.uses("read", &range.key, &range.range_end);
         console::DifferencesRequest(range) => line.uses("read", &range.key, &range.range_end);
         console::RestoreRequest(restore) => if let Some(range) = &restore.differences {
             line.uses("write", &range.key, &range.range_end);
@@ -272,9 +273,9 @@ mod tests {
         reads.sort();
         assert_eq!(
             reads.join(" "),
-            "Capacity Children Conflicts Differences Hash HashKV Health HotKeys Leader LeaseLeases \
-             LeaseTimeToLive Leases Locks MemberList Observe QuotaList Range RangeStream Search \
-             Session SlowCalls Status Usage Versions Watch WriteRateList"
+            "Capacity Changes Children Conflicts Differences Fields Hash HashKV Health HotKeys \
+             Leader LeaseLeases LeaseTimeToLive Leases Locks MemberList Observe QuotaList Range \
+             RangeStream Search Session SlowCalls Status Usage Versions Watch WriteRateList"
         );
         unaudited.retain(|name| !name.starts_with("grpc.health."));
         assert_eq!(unaudited, [""; 0]);
