@@ -25,17 +25,14 @@ pub fn command() -> Command {
 
 fn argument(flag: &'static Flag) -> Arg {
     let argument = Arg::new(flag.name).long(flag.name).help(description(flag));
-    if flag.kind.is_switch() {
-        return argument
-            .action(ArgAction::Set)
+    let argument = argument.action(ArgAction::Set);
+    let argument = match flag.kind {
+        kind if kind.is_switch() => argument
             .num_args(0..=1)
             .require_equals(true)
-            .value_parser(PossibleValuesParser::new(["true", "false"]));
-    }
-    let argument = argument.action(ArgAction::Set).value_hint(hint(flag.name));
-    let argument = match flag.kind {
+            .value_parser(PossibleValuesParser::new(["true", "false"])),
         FlagKind::Choice(choices) => argument.value_parser(PossibleValuesParser::new(choices)),
-        _ => argument,
+        _ => argument.value_hint(hint(flag.name)),
     };
     match flag.default {
         "" => argument,

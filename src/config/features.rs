@@ -179,7 +179,7 @@ mod tests {
         let error = |text| parse(text, &mut Vec::new()).unwrap_err();
         assert_eq!(error("Fancy=true"), "unrecognized feature gate: Fancy");
         assert_eq!(error("AllAlpha"), "missing bool value for AllAlpha");
-        assert!(error("CompactHashCheck=yes").starts_with("not a boolean"));
+        assert!(error("CompactHashCheck=maybe").starts_with("not a boolean"));
         assert!(error("LeaseCheckpointPersist=true,LeaseCheckpoint=false").contains("needs"));
     }
 }

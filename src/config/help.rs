@@ -20,10 +20,11 @@ pub const USAGE: &str = "Usage: stele [serve] [flags]\n\nAll flags and commands:
 pub fn help() -> String {
     let mut text = format!(
         "Server flags take one or two dashes: --name value or --name=value. A boolean flag\n\
-         takes a value only after the equals sign. A duration needs a unit: 100ms, 5s, 1h30m.\n\
-         Each flag has an environment variable, such as ETCD_DATA_DIR for --data-dir. With\n\
-         --config-file, all options come from that file. Flags marked {NO_EFFECT} are accepted\n\
-         for compatibility with etcd; a value other than the default causes a warning.\n",
+         takes a value only after the equals sign. A duration needs a unit: 100ms, 5s, 1h30m, 7d.\n\
+         A size may have one: 500MB, 2GiB. Each flag has an environment variable, such as\n\
+         ETCD_DATA_DIR for --data-dir. With --config-file, all options come from that file.\n\
+         Flags marked {NO_EFFECT} are accepted for compatibility with etcd; a value other than\n\
+         the default causes a warning.\n",
     );
     for (group, heading) in Group::SHOWN {
         text += &format!("\n{heading}:\n");

@@ -47,6 +47,7 @@ pub use options::testing::Testing;
 pub use options::tls::{AutoTls, PeerTls};
 use sources::precedence::{FlagValues, Variables, value_of};
 pub use value::parse_duration;
+pub(crate) use value::{parse_bool, parse_size};
 
 /// As in etcd, a larger `--max-request-bytes` causes a warning.
 const MAX_RECOMMENDED_REQUEST_BYTES: u64 = 10 << 20;
@@ -258,7 +259,7 @@ impl Config {
             },
             disk_reserve: options::space::disk_reserve(values),
             compact_when_full: options::space::compact_when_full(values)?,
-            memory: options::memory::shares(values)?,
+            memory: options::memory::shares(values, &mut notices)?,
             large_value_bytes: size(values, flags::STELE_LARGE_VALUE_BYTES)?,
             auto_compaction: auto_compaction(values)?,
             watch_progress_interval: watch_progress_interval(values, &mut notices),

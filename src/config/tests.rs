@@ -206,6 +206,31 @@ fn help_and_version_come_before_everything_else() {
 }
 
 #[test]
+fn a_variable_that_seems_meant_for_a_flag_gets_a_warning() {
+    for (name, meant) in [
+        ("STELE_CONSOLE", "ETCD_STELE_CONSOLE"),
+        ("ETCD_CONSOLE", "ETCD_STELE_CONSOLE"),
+        ("STELE_DATA_DIR", "ETCD_DATA_DIR"),
+        ("ETCD_DATADIR", "ETCD_DATA_DIR"),
+    ] {
+        let warning = format!("unrecognized environment variable {name}; did you mean {meant}?");
+        assert_eq!(config(&format!("{name}=x")).notices, [warning]);
+    }
+    // Kubernetes sets the first two for a service called stele.
+    let others = config("STELE_PORT=1 STELE_SERVICE_HOST=a STELE_CACHE=c STELE_VERSION=1");
+    assert_eq!(others.notices, [""; 0]);
+}
+
+#[test]
+fn a_budget_that_lacks_its_unit_gets_a_warning() {
+    let warning = "--stele-cache-bytes is only 256 bytes; did you mean 256MiB?";
+    assert_eq!(config("--stele-cache-bytes 256").notices, [warning]);
+    let with_unit = config("--stele-cache-bytes 256MiB");
+    assert_eq!(with_unit.memory.cache_bytes, 256 << 20);
+    assert_eq!(with_unit.notices, [""; 0]);
+}
+
+#[test]
 fn variables_fill_flags_that_are_not_given() {
     let config = config(
         "ETCD_DATA_DIR=/data ETCD_SNAPSHOT_COUNT= ETCD_UNSAFE_NO_FSYNC=true ETCDCTL_API=3 \
@@ -569,8 +594,8 @@ fn bad_files_are_refused_with_the_key() {
             "heartbeat-interval: must be an integer",
         ),
         (
-            "grpc-keepalive-interval: 5s",
-            "grpc-keepalive-interval: must be an integer (nanoseconds)",
+            "grpc-keepalive-interval: 1.5",
+            "grpc-keepalive-interval: must be a duration such as 5s, or nanoseconds",
         ),
         (
             "client-transport-security: {client-cert-auth: maybe}",

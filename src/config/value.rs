@@ -1,9 +1,13 @@
 //! The types of option values, and how they are parsed from text.
 //!
 //! The syntax follows Go's `flag`, `strconv` and `time` packages, so existing flags keep working.
+//! It also takes what people type and Go refuses, such as `128MiB`, `7d` and `yes`. The tools read
+//! their sizes, durations and booleans with the same functions.
 
 use std::fmt;
 use std::time::Duration;
+
+use bytesize::ByteSize;
 
 use crate::net::Url;
 
@@ -15,6 +19,10 @@ pub(super) enum FlagKind {
     Uint,
     Uint32,
     Int,
+    /// A `Uint` that counts bytes, and may have a unit.
+    Size,
+    /// The same for an `Int`.
+    SignedSize,
     Duration,
     Urls,
     List,
@@ -104,6 +112,13 @@ impl FlagKind {
                 Err(_) => Err("larger than 4294967295".to_owned()),
             },
             FlagKind::Int => parse_int(text).map(FlagValue::Int),
+            FlagKind::Size => Ok(FlagValue::Uint(match parse_uint(text) {
+                Ok(bytes) => bytes,
+                Err(_) => parse_size(text)?.unsigned_abs(),
+            })),
+            FlagKind::SignedSize => Ok(FlagValue::Int(
+                parse_int(text).or_else(|_| parse_size(text))?,
+            )),
             FlagKind::Duration => parse_duration(text).map(FlagValue::Duration),
             FlagKind::Urls => parse_urls(text).map(FlagValue::Urls),
             FlagKind::List => Ok(FlagValue::List(split_list(text))),
@@ -120,12 +135,19 @@ impl FlagKind {
     }
 }
 
-pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
+    match &*text.trim().to_ascii_lowercase() {
+        "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
+        "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
         _ => Err("not a boolean (true, false, 1, 0, t or f)".to_owned()),
     }
+}
+
+/// Parses a number of bytes, which may have a unit. `MB` and `M` are 10^6, `MiB` and `Mi` are 2^20.
+pub(crate) fn parse_size(text: &str) -> Result<i64, String> {
+    let bytes = text.trim().parse().ok();
+    let bytes = bytes.and_then(|ByteSize(bytes)| i64::try_from(bytes).ok());
+    bytes.ok_or_else(|| "not a size (such as 4096, 500MB or 2GiB)".to_owned())
 }
 
 /// Parses an integer in Go's notation: decimal, or with the prefix 0x, 0o, 0b or 0. Single
@@ -153,10 +175,11 @@ fn parse_int(text: &str) -> Result<i64, String> {
     number.ok_or_else(|| "not an integer".to_owned())
 }
 
-/// Parses a duration in Go's notation, such as `1h30m`, `1.5s` or `0`. A negative duration becomes
-/// zero, since no option distinguishes it from zero.
+/// Parses a duration in Go's notation, such as `1h30m`, `1.5s` or `0`, or one such as `7d` or
+/// `10 minutes`. A negative duration becomes zero, since no option distinguishes it from zero.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("{text:?} is not a duration (such as 100ms, 5s or 1h30m)");
+    let text = text.trim();
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
         return Ok(Duration::ZERO);
@@ -169,7 +192,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     while !rest.is_empty() {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c)).ok_or_else(invalid)?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let sum = part_nanos(number, unit).and_then(|part| nanos.checked_add(part));
+        let sum = part_nanos(number, unit.trim()).and_then(|part| nanos.checked_add(part));
         (nanos, rest) = (sum.ok_or_else(invalid)?, after);
     }
     let nanos = if text.starts_with('-') { 0 } else { nanos };
@@ -182,9 +205,11 @@ fn part_nanos(number: &str, unit: &str) -> Option<i64> {
         "ns" => 1,
         "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
         "ms" => 1_000_000,
-        "s" => 1_000_000_000,
-        "m" => 60_000_000_000,
-        "h" => 3_600_000_000_000,
+        "s" | "sec" | "secs" | "second" | "seconds" => 1_000_000_000,
+        "m" | "min" | "mins" | "minute" | "minutes" => 60_000_000_000,
+        "h" | "hr" | "hrs" | "hour" | "hours" => 3_600_000_000_000,
+        "d" | "day" | "days" => 86_400_000_000_000,
+        "w" | "week" | "weeks" => 604_800_000_000_000,
         _ => return None,
     };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -248,15 +273,41 @@ mod tests {
             ("", None),
             ("-", None),
             ("5", None),
-            ("5 s", None),
+            ("1 2s", None),
             ("s", None),
             (".s", None),
             ("1.2.3s", None),
-            ("5d", None),
+            ("5M", None),
             ("1h5", None),
         ] {
             let expected = expected.map(Duration::from_nanos);
             assert_eq!(parse_duration(text).ok(), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn values_are_also_read_as_people_type_them() {
+        for (kind, texts) in [
+            (
+                FlagKind::Duration,
+                ["36h", "1.5d", "1 day 12 hours", " 36 h\r"],
+            ),
+            (FlagKind::Size, ["134217728", "128MiB", "128 mib", "128Mi"]),
+            (FlagKind::Size, ["8", "010", "0x8", "8 B"]),
+            (
+                FlagKind::SignedSize,
+                ["2_000_000_000", "2 GB", "2G", "2.0gb"],
+            ),
+            (FlagKind::Bool, ["true", "Yes", "ON", "1\r"]),
+        ] {
+            let expected = Ok(kind.parse(texts[0]).unwrap());
+            for text in texts {
+                assert_eq!(kind.parse(text), expected, "{text:?}");
+            }
+        }
+        assert_eq!(FlagKind::SignedSize.parse("-1"), Ok(FlagValue::Int(-1)));
+        for text in ["", "-1", "GB", "1.5", "2 GX", "1,5GB", "99999999PB"] {
+            assert!(FlagKind::Size.parse(text).is_err(), "{text:?}");
         }
     }
 

@@ -78,13 +78,18 @@ impl FromStr for Url {
 }
 
 impl Url {
-    /// Parses a client's endpoint, whose scheme is optional.
+    /// Parses a client's endpoint as etcdctl does. Its scheme and its host are optional, and it may
+    /// end with a slash.
     pub fn of_endpoint(endpoint: &str, has_tls: bool) -> Result<Url, UrlError> {
-        match (endpoint.contains("://"), has_tls) {
-            (true, _) => endpoint.parse(),
-            (false, true) => format!("https://{endpoint}").parse(),
-            (false, false) => format!("http://{endpoint}").parse(),
-        }
+        let endpoint = endpoint.trim();
+        let (scheme, rest) = match (endpoint.split_once("://"), endpoint.split_once(':')) {
+            (Some(parts), _) => parts,
+            (_, Some(parts @ ("unix" | "unixs", path))) if path.parse::<u16>().is_err() => parts,
+            _ => (if has_tls { "https" } else { "http" }, endpoint),
+        };
+        let has_no_host = rest.starts_with(':') && !scheme.starts_with("unix");
+        let host = if has_no_host { "localhost" } else { "" };
+        format!("{scheme}://{host}{}", rest.trim_end_matches('/')).parse()
     }
 
     pub fn as_str(&self) -> &str {
@@ -186,6 +191,20 @@ mod tests {
         let url: Url = "unix:///run/stele.sock".parse().unwrap();
         assert_eq!(url.socket_file(), Some(PathBuf::from("/run/stele.sock")));
         assert_eq!(url.host_and_port(), None);
+    }
+
+    #[test]
+    fn endpoints_are_read_as_etcdctl_reads_them() {
+        for (text, expected) in [
+            (" a:1 ", "http://a:1"),
+            (":2379", "http://localhost:2379"),
+            ("https://a:1/", "https://a:1"),
+            ("unix:etcd.sock", "unix://etcd.sock"),
+            ("unix:///run/etcd.sock", "unix:///run/etcd.sock"),
+            ("unix:2379", "http://unix:2379"),
+        ] {
+            assert_eq!(Url::of_endpoint(text, false).unwrap().as_str(), expected);
+        }
     }
 
     /// Each parsed URL must print as it does after Go's `url.Parse`.

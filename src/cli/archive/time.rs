@@ -3,6 +3,7 @@
 use chrono::{DateTime, NaiveDateTime, NaiveTime, TimeDelta, TimeZone};
 
 use crate::archive::Time;
+use crate::config::parse_duration;
 
 const FORMS: &str = "expected a time such as 2026-12-28T14:30:00Z, \"2026-12-28 14:30\" or 14:30 \
     (both local), or \"10m ago\"";
@@ -11,7 +12,7 @@ const FORMS: &str = "expected a time such as 2026-12-28T14:30:00Z, \"2026-12-28 
 pub(super) fn parse_time<Zone: TimeZone>(text: &str, now: DateTime<Zone>) -> Result<Time, String> {
     let lower = text.trim().to_lowercase();
     if let Some(ago) = lower.strip_suffix("ago") {
-        let ago = humantime::parse_duration(ago.trim()).ok();
+        let ago = parse_duration(ago).ok();
         let time = ago.and_then(|ago| now.checked_sub_signed(TimeDelta::from_std(ago).ok()?));
         return Ok(Time(time.ok_or(FORMS)?.timestamp_millis()));
     }

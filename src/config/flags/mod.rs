@@ -156,6 +156,10 @@ const fn dropped(name: &'static str) -> Flag {
 }
 
 impl Flag {
+    pub(super) fn has_variable(&self) -> bool {
+        !matches!(self.name, "version" | "help")
+    }
+
     const fn support(mut self, support: Support) -> Flag {
         self.support = support;
         self
@@ -191,6 +195,12 @@ impl Flag {
         self
     }
 
+    /// Marks a number of bytes.
+    const fn size(mut self) -> Flag {
+        self.kind = FlagKind::Size;
+        self
+    }
+
     const fn secret(mut self) -> Flag {
         self.is_secret = true;
         self
@@ -198,9 +208,11 @@ impl Flag {
 
     /// Adds the row's group, type and comment. A kind that the row has set itself stays.
     const fn complete(mut self, group: Group, kind: FlagKind, help: &'static str) -> Flag {
-        if matches!(self.kind, FlagKind::Text) {
-            self.kind = kind;
-        }
+        self.kind = match (self.kind, kind) {
+            (FlagKind::Text, _) => kind,
+            (FlagKind::Size, FlagKind::Int) => FlagKind::SignedSize,
+            (own, _) => own,
+        };
         self.group = group;
         self.help = help.trim_ascii();
         self
@@ -229,6 +241,20 @@ pub(super) fn most_similar(name: &str) -> Option<&'static Flag> {
         .filter(|(edits, flag)| edits * 3 <= flag.name.len())
         .min_by_key(|(edits, _)| *edits)
         .map(|(_, flag)| flag)
+}
+
+/// The flag that an unknown variable was probably meant for: its name is one letter off, or has the
+/// wrong prefix, as in `STELE_CONSOLE`.
+pub(super) fn meant_by_variable(name: &str) -> Option<&'static Flag> {
+    let name = name.to_lowercase().replace('_', "-");
+    let rest = name.strip_prefix("etcd-").or(name.strip_prefix("stele-"))?;
+    let is_meant = |flag: &&Flag| {
+        let names = [flag.name, flag.name.trim_start_matches("stele-")];
+        flag.group != Old
+            && flag.has_variable()
+            && names.iter().any(|it| strsim::osa_distance(rest, it) <= 1)
+    };
+    FLAGS.iter().find(is_meant)
 }
 
 #[cfg(test)]
@@ -275,29 +301,12 @@ mod tests {
     }
 
     #[test]
-    fn the_page_of_options_agrees_with_the_table() {
-        let page = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/options.md"));
-        for flag in FLAGS.iter().filter(|flag| flag.group == Stele) {
-            let row = format!("\n| `--{}` |", flag.name);
-            assert!(
-                page.contains(&row),
-                "the page has no row for --{}",
-                flag.name
-            );
-        }
-        let words = page.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
-        // Skip the rules of tables, and the one argument that is not an option.
-        let names = words.filter_map(|word| word.strip_prefix("--"));
-        for name in names.filter(|name| !["-", "stele-try-setpriority"].contains(name)) {
-            assert!(find(name).is_some(), "the page names an unknown --{name}");
-        }
-    }
-
-    #[test]
     fn rows_are_consistent() {
         let mut names = std::collections::HashSet::new();
         for flag @ Flag { name, kind, .. } in FLAGS {
             assert!(names.insert(name), "{name} has two rows");
+            let is_size = matches!(kind, FlagKind::Size | FlagKind::SignedSize);
+            assert_eq!(is_size, name.ends_with("-bytes"), "{name}");
             if flag.support == Support::Dropped || !flag.default.is_empty() {
                 kind.parse(flag.default).expect(name);
             }

@@ -50,7 +50,7 @@ flags! {
             .no_counterpart("WAL files are deleted once they are no longer needed");
         /// Space quota, in bytes. Above it, writes fail and a NOSPACE alarm is raised (0: 2 GiB;
         /// negative: no limit).
-        QUOTA_BACKEND_BYTES: i64 = flag("quota-backend-bytes", "0");
+        QUOTA_BACKEND_BYTES: i64 = flag("quota-backend-bytes", "0").size();
         /// Type of bbolt's free list.
         _: String = flag("backend-bbolt-freelist-type", "map").no_counterpart(NO_BBOLT);
         /// Maximum time between two commits of bbolt.
@@ -60,7 +60,7 @@ flags! {
         /// Maximum number of operations in a transaction.
         MAX_TXN_OPS: u64 = flag("max-txn-ops", "128");
         /// Maximum size of a write request, in bytes.
-        MAX_REQUEST_BYTES: u64 = flag("max-request-bytes", "1572864");
+        MAX_REQUEST_BYTES: u64 = flag("max-request-bytes", "1572864").size();
         /// Maximum number of concurrent HTTP/2 streams per client connection.
         MAX_CONCURRENT_STREAMS: u32 = flag("max-concurrent-streams", "4294967295");
         /// Minimum interval between a client's keep-alive pings. A client that pings more often may
@@ -358,30 +358,29 @@ flags! {
         UNSAFE_NO_FSYNC: bool = flag("unsafe-no-fsync", "false");
     }
 
-    // docs/options.md must list each of these.
     Stele {
-        /// Memory for the block cache and the write buffers, in bytes. The caches of recent keys
-        /// and events add up to 60 % to it. Connections need further memory.
-        STELE_CACHE_BYTES: u64 = flag("stele-cache-bytes", "134217728");
+        /// Memory for the block cache and the write buffers, in bytes. The caches of recent keys,
+        /// large values and events can take as much again.
+        STELE_CACHE_BYTES: u64 = flag("stele-cache-bytes", "134217728").size();
         /// Memory for large responses that clients have not read yet, in bytes. When it is used up,
         /// large reads wait, and fail after the request timeout.
-        STELE_MAX_INFLIGHT_BYTES: u64 = flag("stele-max-inflight-bytes", "1073741824");
+        STELE_MAX_INFLIGHT_BYTES: u64 = flag("stele-max-inflight-bytes", "1073741824").size();
         /// Total memory, in bytes. Sets --stele-cache-bytes to an eighth of it and
         /// --stele-max-inflight-bytes to a quarter, unless they are given (0: the cgroup's memory
         /// limit may lower their defaults).
-        STELE_MEMORY_BYTES: u64 = flag("stele-memory-bytes", "0");
+        STELE_MEMORY_BYTES: u64 = flag("stele-memory-bytes", "0").size();
         /// Disk space that the store must leave free, in bytes (0: a cluster with one voter refuses
         /// writes when 64 MiB are left; negative: do not check the disk).
-        STELE_DISK_RESERVE_BYTES: i64 = flag("stele-disk-reserve-bytes", "0");
+        STELE_DISK_RESERVE_BYTES: i64 = flag("stele-disk-reserve-bytes", "0").size();
         /// Whether a nearly full member compacts history: always, never, or auto (only during a
         /// NOSPACE alarm, after a user who may compact has deleted 5 % of the quota).
         STELE_COMPACT_WHEN_FULL: String = flag("stele-compact-when-full", "auto");
         /// Size from which a value is stored once, separately from its key and history, in bytes.
-        STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024");
+        STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024").size();
         /// After importing etcd's data directory, keep etcd's files in member.before-stele.
         STELE_KEEP_ETCD_FILES: bool = flag("stele-keep-etcd-files", "true");
-        /// Allow peers that run an early patch release of etcd 3.5, 3.6 or 3.7. Such a peer applies
-        /// some writes differently, so acknowledged writes can get lost.
+        /// Allow peers that run etcd 3.5 before 3.5.33, 3.6 before 3.6.14, or 3.7.0. Such a peer
+        /// applies some writes differently, so acknowledged writes can get lost.
         STELE_ALLOW_OLD_ETCD: bool = flag("stele-allow-old-etcd", "false");
         /// Comma-separated common names (CN). A client certificate must have one of them. etcd has
         /// this option only in its configuration file.
@@ -399,8 +398,8 @@ flags! {
         /// Audit log file, with one line of JSON per call: the user, the keys and the result. It is
         /// rotated according to --log-rotation-config-json.
         STELE_AUDIT_LOG: String = flag("stele-audit-log", "");
-        /// Comma-separated classes of calls that the audit log records: read, write, auth (users,
-        /// roles, logins), admin (members, maintenance).
+        /// Comma-separated classes of calls that the audit log records: read, write (includes all
+        /// transactions), auth (users, roles, logins), admin (members, maintenance, snapshots).
         STELE_AUDIT_LOG_CLASSES: Vec<String> = flag("stele-audit-log-classes", "write,auth,admin");
         /// Comma-separated key prefixes. The audit log records a call on keys only if one of its
         /// keys has such a prefix (default: all keys).

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::config::sources::precedence::FlagValues;
-use crate::config::{ConfigError, flags, invalid, path};
+use crate::config::{ConfigError, flags, invalid, parse_duration, path};
 
 /// Bases and listings come twice within the retention, and segments twice a second.
 const MIN_RETENTION: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ pub(crate) fn archive(
         );
     }
     let text = values.get(flags::STELE_ARCHIVE_RETENTION);
-    match humantime::parse_duration(text.trim()) {
+    match parse_duration(&text) {
         Ok(retention) if retention >= MIN_RETENTION => Ok(Some(ArchiveOptions {
             url,
             retention,

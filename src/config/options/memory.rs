@@ -14,6 +14,9 @@ use crate::config::{ConfigError, invalid, size};
 /// The lowest accepted `--stele-memory-bytes`. An idle member needs about half of this.
 const MIN_TOTAL_BYTES: usize = 64 << 20;
 
+/// A budget up to this size was probably meant in megabytes.
+const MAX_WITHOUT_UNIT: u64 = 16_384;
+
 /// Reserved for code, connections, queued writes, and freed memory that the allocator still holds.
 const OVERHEAD_BYTES: usize = 192 << 20;
 
@@ -24,8 +27,8 @@ const UNLIMITED_BYTES: u64 = 1 << 60;
 pub struct MemoryShares {
     /// `None`: neither `--stele-memory-bytes` nor a cgroup sets a limit.
     pub total_bytes: Option<usize>,
-    /// The budget for RocksDB's block cache and write buffers. The caches of recent keys and events
-    /// take up to 60 % on top of this.
+    /// The budget for RocksDB's block cache and write buffers. The caches of recent keys, large
+    /// values and events can take as much again.
     pub cache_bytes: usize,
     /// The budget for large responses that clients have not finished reading.
     pub max_inflight_bytes: usize,
@@ -34,7 +37,18 @@ pub struct MemoryShares {
     pub max_response_bytes: usize,
 }
 
-pub(crate) fn shares(values: &FlagValues) -> Result<MemoryShares, ConfigError> {
+pub(crate) fn shares(
+    values: &FlagValues,
+    notices: &mut Vec<String>,
+) -> Result<MemoryShares, ConfigError> {
+    for key in [flags::STELE_CACHE_BYTES, flags::STELE_MAX_INFLIGHT_BYTES] {
+        if let bytes @ 1..=MAX_WITHOUT_UNIT = values.get(key) {
+            let name = key.flag.name;
+            notices.push(format!(
+                "--{name} is only {bytes} bytes; did you mean {bytes}MiB?"
+            ));
+        }
+    }
     // A system without this file has no cgroups.
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     divide(values, cgroup_limit(&groups, Path::new("/sys/fs/cgroup")))

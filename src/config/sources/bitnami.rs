@@ -176,7 +176,17 @@ fn read_files(variables: &mut Variables, notices: &mut Vec<String>) {
         };
         variables.shift_remove(&from_file);
         match std::fs::read_to_string(&path) {
-            Ok(text) => _ = variables.insert((*name).into(), text.trim_end_matches('\n').into()),
+            Ok(text) => {
+                let text = text.trim_end_matches('\n');
+                // Bitnami's image keeps it too, so stored passwords may end with it.
+                if text.ends_with('\r') {
+                    notices.push(format!(
+                        "{from_file}: {path} has Windows line ends, so {name} ends with a carriage \
+                         return; save the file with Unix line ends"
+                    ));
+                }
+                variables.insert((*name).into(), text.into());
+            }
             Err(error) => notices.push(format!("{from_file} is ignored: {path}: {error}")),
         }
     }

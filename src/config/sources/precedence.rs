@@ -67,14 +67,13 @@ impl FlagValues {
     /// because container images set some, such as `ETCD_VER`.
     pub(crate) fn add_variables(
         &mut self,
-        mut variables: Variables,
+        variables: Variables,
         notices: &mut Vec<String>,
     ) -> Result<(), ConfigError> {
-        variables.retain(|name, _| name.starts_with(VARIABLE_PREFIX));
         for (name, text) in variables {
             let flag = FLAGS.iter().find(|flag| flags::variable(flag.name) == name);
-            let Some(flag) = flag.filter(|flag| !matches!(flag.name, "version" | "help")) else {
-                notices.push(format!("unrecognized environment variable {name}"));
+            let Some(flag) = flag.filter(|flag| flag.has_variable()) else {
+                notices.extend(unknown_variable(&name));
                 continue;
             };
             if self.is_given(flag) {
@@ -156,6 +155,15 @@ impl FlagValues {
             })
         });
         given.collect::<Vec<String>>().join(" ")
+    }
+}
+
+/// The warning for a variable that sets no flag, if it seems to be meant for this server.
+fn unknown_variable(name: &str) -> Option<String> {
+    let text = format!("unrecognized environment variable {name}");
+    match flags::meant_by_variable(name).map(|flag| flags::variable(flag.name)) {
+        Some(meant) => Some(format!("{text}; did you mean {meant}?")),
+        None => name.starts_with(VARIABLE_PREFIX).then_some(text),
     }
 }
 

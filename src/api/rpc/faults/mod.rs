@@ -1,4 +1,4 @@
-//! Faults by meaning, for tests of clients (`--stele-faults`). `docs/testing.md` is the manual.
+//! Faults by meaning, for tests of clients (`--stele-faults`). `docs/use/testing.md` is the manual.
 //!
 //! ```text
 //! rule       what a rule says, and whether it is valid

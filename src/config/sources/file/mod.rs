@@ -88,10 +88,13 @@ impl FileOptions {
     }
 }
 
-/// In a file, durations are nanoseconds and lists may be arrays. Null counts as unset.
+/// In a file, a duration without a unit is in nanoseconds, and lists may be arrays. Null counts as
+/// unset.
 fn value_of(kind: FlagKind, node: &YamlNode) -> Result<Option<FlagValue>, String> {
     let must_be = |what: &str| format!("must be {what}");
     let text = |what| node.as_text().ok_or_else(|| must_be(what));
+    // YAML 1.1 has numbers, such as `1_000`, that the parser returns as text.
+    let is_text = node.as_text().is_some() && node.as_integer().is_none();
     Ok(Some(match (kind, node) {
         (_, YamlNode::Null) => return Ok(None),
         // An empty string for a list of URLs or a choice leaves the default in place.
@@ -110,7 +113,17 @@ fn value_of(kind: FlagKind, node: &YamlNode) -> Result<Option<FlagValue>, String
         (FlagKind::Bool | FlagKind::Switch, _) => {
             FlagValue::Bool(node.as_bool().ok_or_else(|| must_be("true or false"))?)
         }
-        (FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int, _) => {
+        (FlagKind::Size | FlagKind::SignedSize | FlagKind::Duration, _) if is_text => {
+            kind.parse(text("a string")?)?
+        }
+        (
+            FlagKind::Uint
+            | FlagKind::Uint32
+            | FlagKind::Int
+            | FlagKind::Size
+            | FlagKind::SignedSize,
+            _,
+        ) => {
             let number = node.as_integer().ok_or_else(|| must_be("an integer"))?;
             kind.parse(&number.to_string())?
         }
@@ -118,7 +131,7 @@ fn value_of(kind: FlagKind, node: &YamlNode) -> Result<Option<FlagValue>, String
             let nanos = node
                 .as_integer()
                 .and_then(|nanos| i64::try_from(nanos).ok());
-            let nanos = nanos.ok_or_else(|| must_be("an integer (nanoseconds)"))?;
+            let nanos = nanos.ok_or_else(|| must_be("a duration such as 5s, or nanoseconds"))?;
             FlagValue::Duration(Duration::from_nanos(nanos.max(0) as u64))
         }
     }))
