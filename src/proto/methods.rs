@@ -126,6 +126,8 @@ macro_rules! with_methods {
                 Unary "Session" => session: Console, audit Read, console Read, [];
                 Unary "Search" => search: Console, audit Read, console Read, [];
                 Unary "Versions" => versions: Console, audit Read, console Read, [];
+                Unary "Changes" => changes: Console, audit Read, console Read, [];
+                Unary "Fields" => fields: Console, audit Read, console Read, [];
                 Unary "Differences" => differences: Console, audit Read, console Read, [];
                 Unary "Restore" => restore: Console, audit Write, console Write, [];
                 Unary "Health" => health: Console, audit Read, console Read, [];

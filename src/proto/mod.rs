@@ -8,6 +8,7 @@
 
 pub mod codec;
 pub mod cost;
+mod field_tree;
 mod json_member;
 mod methods;
 mod wire_types;
@@ -17,6 +18,7 @@ use std::sync::LazyLock;
 
 use prost_reflect::DescriptorPool;
 
+pub(crate) use field_tree::field_tree;
 pub use json_member::JsonMember;
 pub(crate) use methods::with_methods;
 

@@ -23,9 +23,10 @@ const OPEN_TO_ANYBODY: &[&str] = &[
 ];
 
 /// `Locks`, `QuotaList`, `WriteRateList`, `Conflicts` and `HotKeys` return only the items that the
-/// user may read.
+/// user may read. `Fields` decodes a value that the caller sends.
 const OPEN_TO_USERS: &[&str] = &[
     "Cluster.MemberList",
+    "Console.Fields",
     "Console.Health",
     "Console.Locks",
     "Console.Session",

@@ -132,6 +132,13 @@ static REQUESTS: LazyLock<Vec<Outcomes>> = LazyLock::new(|| {
     KINDS.iter().map(outcomes).collect()
 });
 
+/// The number of finished requests of all kinds, and their total time in seconds.
+pub(super) fn request_totals() -> (u64, f64) {
+    let histograms = || REQUESTS.iter().flatten();
+    let count = histograms().map(Histogram::get_sample_count).sum();
+    (count, histograms().map(Histogram::get_sample_sum).sum())
+}
+
 static RANGES: LazyLock<Outcomes> = LazyLock::new(|| {
     ["false", "true"].map(|ok| metrics::SERVER_RANGE_DURATION_SECONDS.with_label_values(&[ok]))
 });

@@ -1,7 +1,7 @@
 // Members, alarms, slow requests, snapshots, leases, locks and users.
 
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
+import { createHash, randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { inBothSetups, scenario } from "./browser.js";
 import { base64 } from "./server.js";
@@ -15,7 +15,27 @@ inBothSetups("members are shown until the quorum is lost, and beyond", { size: 3
   await tab.sees("Degraded");
   await tab.sees("stele-3followerunreachableunknown", "tr");
   await members[1].kill();
-  await tab.sees("No quorum");
+  await tab.sees("No quorum", "dd");
+  await tab.use("Keys", "link");
+  await tab.sees("No quorum: this member knows no leader", "[role=alert]");
+});
+
+scenario("a member that runs etcd is marked", { size: 3, hasEtcd: true }, async ({ tab }) => {
+  await tab.open("cluster");
+  await tab.sees(/stele-2.*reachable\d+stele/, "tr");
+  await tab.sees(/stele-3.*reachableunknownetcd/, "tr");
+});
+
+scenario("the charts follow the load", {}, async ({ tab, page, server }) => {
+  await page.goto(server.url);
+  await tab.use("Cluster", "link");
+  await tab.sees("Size of the store");
+  await server.fill(20, (number) => [`${number}`, randomBytes(100_000)], 1);
+  await tab.sees(/Requests a second.*highest: [\d.]*[1-9]/, "figure");
+  await tab.sees(/Mean latency.*highest: [\d.]+ ms/, "figure");
+  await tab.sees(/Size of the store[\d.]+ MB/, "figure");
+  assert.match(await page.locator("figure path").last().getAttribute("d"), /^M0 [\d.]+h0.*L100 0$/);
+  await tab.checkAccessibility();
 });
 
 const quota = ["--quota-backend-bytes=50000000"];

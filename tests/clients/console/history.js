@@ -31,6 +31,23 @@ inBothSetups("the sliders compare any two kept revisions", {}, async ({ tab, pag
   assert.equal((await server.get("/a/text")).value, base64("one\ntwo\nthree\nfour"));
 });
 
+scenario("the list has the changes of the prefix, newest first", {}, async ({ tab, page, server }) => {
+  await server.call("kv/compaction", { revision: await server.put("/a/compacted", "x") });
+  await server.fill(25, (number) => [`/a/${number}`, "x"], 1);
+  await server.call("kv/deleterange", below("/a/"));
+  await server.put("/other", "x");
+  await tab.open("history?prefix=/a/");
+  await tab.sees("26 differences");
+  await tab.sees("20 changes after revision 8.");
+  assert.deepEqual((await tab.texts("li")).slice(0, 2), ["2826 deleted/a/0 and 25 more", "271 put/a/24"]);
+  await tab.use("Show more");
+  await tab.sees("26 changes in the kept history.");
+  await page.locator("li button").last().press("Enter");
+  await tab.sees("created/a/0", "summary");
+  await tab.sees("31 put/a/0", "[aria-current=true]");
+  await tab.checkAccessibility();
+});
+
 inBothSetups("a deleted prefix is restored, except for newer keys and ended leases", {}, async ({ tab, server }) => {
   await server.fill(1100, (number) => [`/a/${number}`, `value ${number}`]);
   await server.call("lease/grant", { ID: 7, TTL: 1000 });
@@ -45,7 +62,7 @@ inBothSetups("a deleted prefix is restored, except for newer keys and ended leas
   await tab.sees("At least 200 differences");
   await server.put("/a/5", "newer");
   await tab.use(`Restore revision ${revision}`);
-  await tab.sees("undoes at least 200 differences and deletes at least 0 keys created", "dialog");
+  await tab.sees("puts back 1,101 keys and deletes 1 key created", "dialog");
   await tab.use("Restore");
   await tab.sees("Restored: 1,099 put back, 1 deleted, 1 skipped (lease ended), 1 skipped (changed again).");
   const values = await Promise.all(["/a/999", "/a/5", "/a/leased", "/created"].map((key) => server.get(key)));
@@ -59,7 +76,7 @@ scenario("the dialog counts the keys that a restore deletes", {}, async ({ tab, 
   await server.fill(3, (number) => [`/a/${number}`, "x"]);
   await tab.open("history?from=1");
   await tab.use("Restore revision 1");
-  await tab.sees("undoes 3 differences and deletes 3 keys", "dialog");
+  await tab.sees("puts back 0 keys and deletes 3 keys", "dialog");
 });
 
 inBothSetups("a watch counts every change and keeps the last hundred", {}, async ({ tab, page, server }) => {

@@ -26,10 +26,18 @@ inBothSetups("the tree shows exact sizes, pages and growth, by keyboard", {}, as
   }
   await server.put("/b/d", "more");
   await server.call("kv/deleterange", below("/a/"));
-  await page.getByRole("treeitem", { name: /^b\/ \+.*\/min 2 keys 22 B/ }).waitFor();
+  await page.getByRole("treeitem", { name: /^b\/ \+.*\/s 2 keys 22 B/ }).waitFor();
   await tab.sees("c", "[role=treeitem]:focus");
   await tab.use("Show deleted", "checkbox");
   await page.getByRole("treeitem", { name: /^a\/ .*0 keys deleted/ }).waitFor();
+});
+
+scenario("growth includes the history", {}, async ({ tab, server }) => {
+  await server.put("/hot/key", "x".repeat(100_000));
+  await tab.open("keys?prefix=/hot/");
+  await tab.sees("History0 B");
+  await server.put("/hot/key", "y".repeat(100_000));
+  await tab.sees(/Growth\+[\d.]+ kB\/s/, "dl");
 });
 
 inBothSetups("the server searches keys and values below the prefix", {}, async ({ tab, page, server }) => {
@@ -181,11 +189,11 @@ scenario("a key and a value of a megabyte can be read completely", {}, async ({ 
   assert((await wholeText()) === large, "the key differs");
 });
 
-scenario("JSON keeps its numbers, and Kubernetes objects are recognised", {}, async ({ tab, server }) => {
+scenario("JSON keeps its numbers, and protobuf and ciphertext are recognised", {}, async ({ tab, server }) => {
   const cases = [
     ['{"id":12345678901234567890,"a":[],"b":"\\", x:"}', '{ "id": 12345678901234567890, "a": [], "b": "\\", x:" }'],
-    ['{"apiVersion":"a/v1","kind":"Cat","metadata":{"name":"tom"}}', "KindCatAPI versiona/v1Nametom"],
-    ["k8s:enc:aescbc:v1:key1:\0\x01", "Encrypted withaescbc:v1"],
+    ["\n\x03web\x12\x02\x08\x07", '1: "web" 2: 1: 7'],
+    ["k8s:enc:aescbc:v1:key1:\0\x01", "Encrypted with aescbc:v1"],
     ["k8s\0\n\x7fcut", "k8s\\x00 \\x7fcut"],
   ];
   for (const [index, [value, shown]] of cases.entries()) {

@@ -5,5 +5,6 @@ import { browser } from "./browser.js";
 
 describe("console", async () => {
   after(() => browser.close());
-  for (const part of ["keys", "history", "conflicts", "cluster", "access", "tour"]) await import(`./${part}.js`);
+  for (const part of ["keys", "history", "kubernetes", "conflicts", "cluster", "access", "tour"])
+    await import(`./${part}.js`);
 });

@@ -3,9 +3,10 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { gunzipSync } from "node:zlib";
 
 export const repository = process.env.STELE_REPOSITORY;
 export const certificate = (name) => join(repository, "tests/data/tls", `${name}.pem`);
@@ -15,13 +16,24 @@ export const PASSWORD = "secret";
 /** The range of a prefix that ends with a slash. */
 export const below = (prefix) => ({ key: base64(prefix), range_end: base64(`${prefix.slice(0, -1)}0`) });
 
-/** Creates a cluster's members without starting them. `mode: null` omits `--stele-console`. */
-export function createCluster({ size = 1, mode = "write", isSecure = false, flags = [] }) {
+/** The values of this kind that a real kube-apiserver wrote, with one character per byte. */
+export function kubernetesObjects(kind) {
+  const samples = JSON.parse(gunzipSync(readFileSync(join(repository, "benches/kubernetes/samples/samples.json.gz"))));
+  return samples.filter((sample) => sample.kind === kind).map((sample) => atob(sample.value));
+}
+
+/**
+ * Creates a cluster's members without starting them. `mode: null` omits `--stele-console`. With
+ * `hasEtcd`, the last member runs the etcd in the path.
+ */
+export function createCluster({ size = 1, mode = "write", isSecure = false, hasEtcd = false, flags = [] }) {
   const first = Number(execFileSync(join(repository, "scripts/free-ports.sh"), [`${3 * size}`]));
   const members = Array.from({ length: size }, (_, i) => new Server(`stele-${i + 1}`, first + 3 * i, isSecure));
   const cluster = members.map(({ name, peerUrl }) => `${name}=${peerUrl}`);
   for (const member of members) {
-    member.flags.push(`--initial-cluster=${cluster}`, ...(mode ? [`--stele-console=${mode}`] : []), ...flags);
+    member.flags.push(`--initial-cluster=${cluster}`, ...flags);
+    if (hasEtcd && member === members.at(-1)) member.program = "etcd";
+    else if (mode) member.flags.push(`--stele-console=${mode}`);
   }
   return members;
 }
@@ -29,6 +41,7 @@ export function createCluster({ size = 1, mode = "write", isSecure = false, flag
 class Server {
   directory = mkdtempSync(join(tmpdir(), "stele-console-"));
   token = "";
+  program = process.env.STELE_SERVER;
 
   /** The browser uses `url`. The test itself uses `plainUrl`, which never has TLS. */
   constructor(name, port, isSecure) {
@@ -49,7 +62,7 @@ class Server {
   }
 
   start() {
-    this.process = spawn(process.env.STELE_SERVER, this.flags, { stdio: ["ignore", "ignore", "pipe"] });
+    this.process = spawn(this.program, this.flags, { stdio: ["ignore", "ignore", "pipe"] });
     this.exit = once(this.process, "close");
     let log = "";
     return new Promise((resolve, reject) => {

@@ -7,25 +7,27 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { gzipSync } from "node:zlib";
 import { scenario } from "./browser.js";
-import { below, repository } from "./server.js";
+import { below, kubernetesObjects, repository } from "./server.js";
 
 const SETTINGS = "/config/shop/checkout";
 const settings = (replicas, timeout) =>
   JSON.stringify({ image: "shop/checkout:4.2", replicas, database: { host: "db-1.internal", timeout } });
 
-/** An object as kube-apiserver stores it. Each field must be shorter than 128 bytes. */
-function kubernetesObject(kind, namespace, name) {
-  const field = (number, text) => String.fromCharCode(number * 8 + 2, text.length) + text;
-  const metadata = field(1, field(1, name) + field(3, namespace));
-  return `k8s\0${field(1, field(1, "v1") + field(2, kind))}${field(2, metadata)}${field(15, " ".repeat(120)).repeat(kind.length)}`;
-}
+/** The n-th real object of this kind, as bytes. */
+const objectsOf = (kind) => {
+  const values = kubernetesObjects(kind);
+  return (number) => Buffer.from(values[number % values.length], "latin1");
+};
 
 async function fillCluster(server) {
-  for (const [kind, count] of Object.entries({ ConfigMap: 212, Event: 1840, Pod: 1175, Secret: 96, Service: 143 })) {
-    await server.fill(count, (number) => {
-      const [namespace, name] = [["shop", "shop", "kube-system", "monitoring"][number % 4], `web-${number}`];
-      return [`/registry/${kind.toLowerCase()}s/${namespace}/${name}`, kubernetesObject(kind, namespace, name)];
-    });
+  for (const [kind, count] of Object.entries({ event: 840, lease: 112, pod: 175 })) {
+    const object = objectsOf(kind);
+    const namespaces = ["shop", "shop", "kube-system", "monitoring"];
+    await server.fill(
+      count,
+      (number) => [`/registry/${kind}s/${namespaces[number % 4]}/web-${number}`, object(number)],
+      50,
+    );
   }
   for (const [index, ID] of ["7587869731234567001", "7587869731234598113"].entries()) {
     await server.call("lease/grant", { ID, TTL: 3600 });
@@ -58,22 +60,27 @@ scenario("a tour of all views", { size: 3, isSecure: true }, async ({ tab, page,
   await tab.sees("4 changes");
   await check();
 
-  await tab.open("keys?prefix=/registry/&key=/registry/pods/shop/web-0");
-  await tab.sees("KindPodAPI versionv1Nameweb-0Namespaceshop");
+  const pod = objectsOf("pod")(0);
+  const key = `/registry/pods/default/${/[a-z]+-\w{9,10}-\w{5}/.exec(pod.toString("latin1"))[0]}`;
+  await server.put(key, pod);
+  await tab.open(`keys?prefix=/registry/pods/&key=${key}`);
+  await tab.sees('kind: "Pod"', "pre");
+  await check("phone-pod");
+  await screenshot("pod");
   await tab.open("keys");
   for (const name of ["config/", "shop/", "registry/", "events/", "checkout"]) {
     await page.getByRole("treeitem", { name }).click();
   }
   await tab.sees("shop/checkout:4.2", "pre");
-  await server.fill(60, (number) => [`/registry/events/shop/new-${number}`, kubernetesObject("Event", "shop", "new")]);
-  await tab.sees("/min", "[aria-level='4']");
+  await server.fill(60, (number) => [`/registry/events/shop/new-${number}`, objectsOf("event")(number)]);
+  await tab.sees("B/s", "[aria-level='4']");
   await check("phone");
   await screenshot("keys");
 
   await tab.open(`history?prefix=/config/&from=${from}`);
   await tab.expand(SETTINGS);
   await tab.sees('"replicas": 8', "ins");
-  await check();
+  await check("phone-history");
   await tab.use("Switch between light and dark");
   assert.equal(await page.evaluate(() => getComputedStyle(document.body).colorScheme), "dark");
   await page.getByRole("heading", { name: "are kept" }).click();
@@ -85,6 +92,14 @@ scenario("a tour of all views", { size: 3, isSecure: true }, async ({ tab, page,
     await tab.sees(text);
     await check();
   }
+  // Three refreshes under a changing load give the charts a shape.
+  await page.locator("figure:first-child path[d]").waitFor({ state: "attached" });
+  for (const puts of [40, 150, 80]) {
+    const drawn = await page.locator("figure path").first().getAttribute("d");
+    await server.fill(puts, (number) => [`/registry/events/shop/load-${puts}-${number}`, objectsOf("event")(number)], 1);
+    await page.locator(`figure:first-child path:not([d="${drawn}"])`).waitFor({ state: "attached" });
+  }
+  await check("phone-cluster");
   await screenshot("cluster");
 });
 

@@ -21,9 +21,9 @@ files! {
     "text/css; charset=utf-8" in "page/": "style.css";
     "image/svg+xml" in "page/": "icon.svg";
     "text/javascript; charset=utf-8" in "page/scripts/":
-        "api.js" "bytes.js" "cluster.js" "conflicts.js" "diff.js" "dom.js" "editor.js" "format.js"
-        "history.js" "key.js" "keys.js" "kubernetes.js" "leases.js" "live.js" "login.js" "main.js"
-        "route.js" "search.js" "tree.js" "users.js" "value.js";
+        "api.js" "bytes.js" "changes.js" "charts.js" "cluster.js" "conflicts.js" "diff.js" "dom.js"
+        "editor.js" "format.js" "history.js" "key.js" "keys.js" "leases.js" "live.js" "login.js"
+        "main.js" "route.js" "search.js" "tree.js" "users.js" "value.js";
 }
 
 /// The JavaScript modules that the page needs for its first view, with dependencies listed first.

@@ -52,8 +52,9 @@ impl Console {
         let file = async |Path(name): Path<String>| files::respond(&name);
         let call = move |Path(name), request| calls::respond(self, name, request);
         Router::new()
-            // The redirect is relative, so that it also works behind a proxy that adds a path
+            // The redirects are relative, so that they also work behind a proxy that adds a path
             // prefix.
+            .route("/", get(async || Redirect::temporary("console/")))
             .route("/console", get(async || Redirect::temporary("console/")))
             .route("/console/", get(async || files::respond("index.html")))
             .route("/console/{name}", get(file))

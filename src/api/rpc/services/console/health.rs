@@ -9,6 +9,7 @@ use tonic::{Code, Result};
 
 use super::ConsoleService;
 use crate::api::rpc::access::{Call, Right};
+use crate::api::rpc::timing::request_totals;
 use crate::metrics;
 use crate::proto::console::{HealthRequest, HealthResponse, MemberHealth};
 use crate::proto::etcdserverpb::Member;
@@ -21,7 +22,11 @@ impl ConsoleService {
         self.require(Right::User, &call.caller).await?;
         let published = &self.cluster.published;
         let members = published.members().to_vec();
+        let (requests, request_seconds) = request_totals();
         Ok(HealthResponse {
+            stele_version: env!("CARGO_PKG_VERSION").to_owned(),
+            requests,
+            request_microseconds: (request_seconds * 1e6) as u64,
             members: join_all(members.into_iter().map(|member| self.probe(member))).await,
             alarms: published.alarms().to_vec(),
             has_archive: metrics::STELE_ARCHIVE_ENABLED.get() == 1,
@@ -42,6 +47,7 @@ impl ConsoleService {
             }
         };
         MemberHealth {
+            runs_etcd: cluster.peers.etcd_link(member.id).is_some(),
             member: Some(member),
             is_reachable,
             applied_index,

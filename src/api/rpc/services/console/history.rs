@@ -1,4 +1,5 @@
-//! The versions of a key, the differences between two revisions, and undoing those differences.
+//! The versions of a key, the last changes of a range, the differences between two revisions, and
+//! undoing those differences.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,8 +11,8 @@ use crate::api::rpc::services::local_undo::LocalUndo;
 use crate::api::rpc::status::{self, log_storage_error};
 use crate::api::undo::Repair;
 use crate::proto::console::{
-    Difference, DifferencesRequest, DifferencesResponse, RestoreRequest, RestoreResponse,
-    VersionsRequest, VersionsResponse,
+    ChangesRequest, ChangesResponse, Difference, DifferencesRequest, DifferencesResponse,
+    RestoreRequest, RestoreResponse, VersionsRequest, VersionsResponse,
 };
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
@@ -21,12 +22,26 @@ use crate::state::mvcc::{KeyRange, Reads as _, View};
 /// are not displayed.
 const RESTORE_KEYS: usize = 1000;
 
+/// The list of changes grows by this many revisions, which fill its place on the screen.
+const PAGE_REVISIONS: usize = 20;
+
 impl ConsoleService {
     pub(crate) async fn versions(&self, call: Call<VersionsRequest>) -> Result<VersionsResponse> {
         let VersionsRequest { key, revision } = call.message;
         let range = (key.clone(), Bytes::new());
         let read = move |view: &View| {
             view.versions(&key, revision, PAGE_ITEMS)
+                .map_err(log_storage_error)
+        };
+        self.read(&call.caller, range, read).await
+    }
+
+    pub(crate) async fn changes(&self, call: Call<ChangesRequest>) -> Result<ChangesResponse> {
+        let request = call.message;
+        let range = (request.key.clone(), request.range_end.clone());
+        let read = move |view: &View| {
+            let range = KeyRange::new(&request.key, &request.range_end);
+            view.recent_changes(&range, request.revision, PAGE_REVISIONS)
                 .map_err(log_storage_error)
         };
         self.read(&call.caller, range, read).await

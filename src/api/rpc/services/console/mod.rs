@@ -23,8 +23,12 @@ use crate::api::rpc::responses::in_turn;
 use crate::api::rpc::slow_calls::SlowCalls;
 use crate::api::rpc::status::log_storage_error;
 use crate::api::rpc::validate;
-use crate::proto::console::{SessionRequest, SessionResponse, SlowCallsRequest, SlowCallsResponse};
+use crate::proto::console::{
+    FieldsRequest, FieldsResponse, SessionRequest, SessionResponse, SlowCallsRequest,
+    SlowCallsResponse,
+};
 use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::field_tree;
 use crate::state::mvcc::View;
 
 /// A page ends after this many items, which fill a few screens.
@@ -82,6 +86,13 @@ impl ConsoleService {
         self.require(Right::Root, &call.caller).await?;
         let calls = self.slow_calls.newest_first();
         Ok(SlowCallsResponse { calls })
+    }
+
+    pub(crate) async fn fields(&self, call: Call<FieldsRequest>) -> Result<FieldsResponse> {
+        self.require(Right::User, &call.caller).await?;
+        let decode = move || Ok(field_tree(&call.message.value).unwrap_or_default());
+        let tree = in_turn(&self.turns, decode).await?;
+        Ok(FieldsResponse { tree })
     }
 
     async fn require(&self, right: Right, caller: &Caller) -> Result<Principal> {

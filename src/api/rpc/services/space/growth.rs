@@ -13,6 +13,9 @@ use crate::proto::space::{Growth, Usage};
 /// growth is measured over the last one to two periods.
 const PERIOD: Duration = Duration::from_secs(30);
 
+/// An older sample is not used, because it says nothing about what grows now.
+const MAX_AGE: Duration = Duration::from_secs(60);
+
 /// The table of samples is cleared when it holds this many prefixes (about 2 MB). That is enough
 /// for a few `stele top` clients.
 const MAX_PREFIXES: usize = 14_000;
@@ -22,7 +25,7 @@ const MAX_PREFIXES: usize = 14_000;
 pub(in crate::api::rpc) struct GrowthSamples(Mutex<HashMap<u64, [(Instant, Usage); 2]>>);
 
 impl GrowthSamples {
-    /// Records a sample and returns the growth, or `None` if there is no earlier sample.
+    /// Records a sample and returns the growth, or `None` if the last minute has no sample.
     pub(super) fn observe(
         &self,
         key: &[u8],
@@ -42,8 +45,11 @@ impl GrowthSamples {
         if now - newer.0 >= PERIOD {
             *older = std::mem::replace(newer, (now, usage));
         }
+        if now - older.0 > MAX_AGE {
+            *older = *newer;
+        }
         let (then, before) = *older;
-        Some(Growth {
+        (then < now).then(|| Growth {
             milliseconds: (now - then).as_millis().max(1) as i64,
             change: Some(Usage {
                 keys: usage.keys - before.keys,
@@ -76,5 +82,9 @@ mod tests {
         assert_eq!(observe(true, 30, 9), Some((4, 30_000)));
         assert_eq!(observe(true, 59, 9), Some((4, 59_000)));
         assert_eq!(observe(true, 60, 2), Some((-7, 30_000)));
+        assert_eq!(observe(true, 110, 3), Some((1, 50_000)));
+        assert_eq!(observe(true, 130, 7), Some((4, 20_000)));
+        assert_eq!(observe(true, 86_400, 1000), None);
+        assert_eq!(observe(true, 86_402, 1000), Some((0, 2000)));
     }
 }

@@ -15,10 +15,10 @@ use crate::state::mvcc::{KeyRange, RangeEnd, ReadError};
 use crate::state::storage::{Bounds, Column, StorageError, keys};
 
 /// The budget of each scan. Reading this much takes about ten milliseconds.
-const SCAN_BYTES: usize = if cfg!(test) { 1000 } else { 8 << 20 };
+pub(super) const SCAN_BYTES: usize = if cfg!(test) { 1000 } else { 8 << 20 };
 
 /// Stepping to a row costs about as much as reading this many bytes.
-const ROW_BYTES: usize = 200;
+pub(super) const ROW_BYTES: usize = 200;
 
 /// One page of [`View::change_candidates`].
 #[derive(Debug, Default)]

@@ -2,6 +2,7 @@
 //! revision or from the history.
 
 mod diff;
+mod recent;
 mod versions;
 
 use std::ops::ControlFlow;

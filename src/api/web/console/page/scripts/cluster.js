@@ -1,7 +1,8 @@
-// The "Cluster" view: health, members, alarms, slow requests and snapshots. It needs no quorum.
+// The "Cluster" view: health, load, members, alarms, slow requests and snapshots. It needs no quorum.
 
 import { call, stream } from "./api.js";
 import { toArray } from "./bytes.js";
+import { Charts } from "./charts.js";
 import { badge, button, card, el, facts, fill, note, poll, row, statusLine, table } from "./dom.js";
 import { count, duration, fullness, hexId, size } from "./format.js";
 
@@ -14,6 +15,7 @@ const BLOB_BYTES = 8 << 20;
 export async function clusterView({ signal, ...visit }) {
   const session = await visit.session;
   const [overview, members, slowCalls] = [el("div", "large"), el("tbody"), el("tbody")];
+  const charts = new Charts();
   async function refresh() {
     const [health, status, capacity, slow] = await Promise.all([
       call("Console.Health", {}, signal),
@@ -22,6 +24,7 @@ export async function clusterView({ signal, ...visit }) {
       session.is_unrestricted && call("Console.SlowCalls", {}, signal),
     ]);
     fill(overview, overviewOf(health, status, capacity));
+    charts.add(health, capacity);
     fill(members, ...memberRows(health, status));
     fill(slowCalls, ...slowCallRows(slow ?? {}));
   }
@@ -36,7 +39,11 @@ export async function clusterView({ signal, ...visit }) {
   return [
     poll(signal, refresh),
     card("Overview", overview),
-    card("Members", table("Members", ["Name", "Role", "State", "Entries behind", "ID", "Client URLs"], members)),
+    card("Load of this member", charts.element),
+    card(
+      "Members",
+      table("Members", ["Name", "Role", "State", "Entries behind", "Runs", "ID", "Client URLs"], members),
+    ),
     ...(session.is_unrestricted ? forRoot : [note("Slow requests and snapshots need the root role.")]),
   ];
 }
@@ -60,8 +67,8 @@ function overviewOf(health, status, capacity) {
     Term: count(status.raftTerm),
     Store: fullness(capacity),
     "Database files": size(status.dbSize),
-    "Free on disk": capacity.disk_free_bytes && size(capacity.disk_free_bytes),
     Archive: archiveState(health, status),
+    stele: health.stele_version,
     "etcd API": status.version,
   });
 }
@@ -78,12 +85,13 @@ function archiveState({ has_archive, archive_age_seconds = "0" }, status) {
 function memberRows({ members }, { leader, header }) {
   const newest = Math.max(...members.map(({ applied_index = 0 }) => Number(applied_index)));
   const byName = members.toSorted((a, b) => (a.member.name ?? "").localeCompare(b.member.name ?? ""));
-  return byName.map(({ member, is_reachable, applied_index }) =>
+  return byName.map(({ member, is_reachable, applied_index, runs_etcd }) =>
     row([
       `${member.name ?? "not started"}${member.ID === header.member_id ? " (this member)" : ""}`,
       member.ID === leader ? el("strong", {}, "leader") : (member.isLearner && "learner") || "follower",
       is_reachable ? badge("reachable", "good") : badge("unreachable", "bad"),
       applied_index ? count(newest - Number(applied_index)) : "unknown",
+      (runs_etcd && "etcd") || (is_reachable ? "stele" : "unknown"),
       el("span", "mono", hexId(member.ID)),
       el("span", "mono", member.clientURLs?.join(" ")),
     ]),

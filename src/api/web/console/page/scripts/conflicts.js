@@ -81,7 +81,7 @@ async function winnerPanel(conflict, prefix, signal) {
   const [before, after] = await Promise.all([get(key, Number(won) - 1, signal), get(key, Number(won), signal)]);
   return [
     note(`Revision ${count(won)} ${after ? "wrote" : "deleted"} the key first.`),
-    diffOf(before, after),
+    await diffOf(before, after),
     el("div", "bar", keyLink(key), revisionLink("All changes of this revision", prefix, won)),
   ];
 }

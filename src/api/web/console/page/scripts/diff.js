@@ -3,7 +3,7 @@
 import { decode } from "./bytes.js";
 import { el, note } from "./dom.js";
 import { hexId } from "./format.js";
-import { indentJson, markEscapes, textBlock } from "./value.js";
+import { fieldTree, indentJson, markEscapes, textBlock } from "./value.js";
 
 /** Unchanged lines that are shown around a change. */
 const CONTEXT_LINES = 3;
@@ -12,10 +12,12 @@ const CONTEXT_LINES = 3;
 const MAX_LINE_PAIRS = 1_000_000;
 
 /** @param {KeyValue | undefined} before @param {KeyValue | undefined} after */
-export function diffOf(before, after) {
-  const texts = [before, after].map((kv) => decode(atob(kv?.value ?? "")));
-  const indented = texts.map((text) => indentJson(text) ?? text);
-  // If only white space has changed, compare the raw texts, because indenting would hide that.
+export async function diffOf(before, after) {
+  const values = [before, after].map((kv) => atob(kv?.value ?? ""));
+  const texts = values.map(decode);
+  const trees = await Promise.all(values.map(fieldTree));
+  const indented = texts.map((text, index) => trees[index] ?? indentJson(text) ?? text);
+  // Indenting hides white space, and a tree hides empty fields. If nothing else differs, show those.
   const [old, current] = (indented[0] === indented[1] ? texts : indented).map((text) => (text ? text.split("\n") : []));
   const leases = [before, after].map((kv) => (kv?.lease ? hexId(kv.lease) : "none"));
   const unchanged = texts[0] === texts[1] && note(texts[0] ? "The value is the same." : "The value is empty.");

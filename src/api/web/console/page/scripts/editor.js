@@ -6,7 +6,7 @@ import { decode, encode, escapeLine, escapeText, isPrintable, parseEscaped } fro
 import { diffOf } from "./diff.js";
 import { ask, el, field, fill, keyInput, note } from "./dom.js";
 import { label } from "./format.js";
-import { indentJson, isText, valueViewer } from "./value.js";
+import { indentJson, valueViewer, whyNotEditable } from "./value.js";
 
 /** @typedef {(key: Bytes) => unknown} OnChange */
 
@@ -22,7 +22,7 @@ export async function createKey(prefix, onChange) {
 }
 
 /**
- * A value that is not text is saved unchanged: an edit would break its length prefixes or checksums.
+ * A value that an edit could break is saved unchanged.
  * @param {KeyValue} version The version to start from. If the key has been deleted, it gets this
  *   version's lease, so that the restored key cannot outlive the lease's owner.
  * @param {KeyValue | undefined} seen The current version.
@@ -30,8 +30,9 @@ export async function createKey(prefix, onChange) {
  */
 export async function editKey(version, seen, onChange) {
   const [key, value] = [atob(version.key), atob(version.value ?? "")];
-  const input = isText(value) ? valueInput(value) : { element: valueViewer(value), read: () => value };
-  const title = `${isText(value) ? "Edit" : "Put back"} ${label(key)}`;
+  const isEditable = !whyNotEditable(value);
+  const input = isEditable ? valueInput(value) : { element: await valueViewer(value), read: () => value };
+  const title = `${isEditable ? "Edit" : "Put back"} ${label(key)}`;
   const conflict = el("div", "stack");
   let [expected, confirmed] = [seen, value];
   const isSaved = await ask(title, "Save", [input.element, conflict], async () => {
@@ -43,7 +44,7 @@ export async function editKey(version, seen, onChange) {
     const request_put = { key: btoa(key), value: btoa(edited), lease: (expected ?? version).lease };
     if (await writeIfUnchanged(key, expected, { request_put })) return;
     expected = await get(key, 0);
-    fill(conflict, el("h3", {}, "The other change"), diffOf(seen, expected));
+    fill(conflict, el("h3", {}, "The other change"), await diffOf(seen, expected));
     throw new Error(`Not saved: somebody has ${expected ? "changed" : "deleted"} this key. Save again to overwrite.`);
   });
   if (isSaved || expected !== seen) await onChange(key);

@@ -26,12 +26,15 @@ export function fullness({ used_bytes = "0", limit_bytes }) {
 }
 
 /**
- * Formats growth in bytes per minute. Returns an empty string if the size has not changed.
+ * Formats growth as `stele top` does: with the history, in bytes per second. Returns an empty
+ * string if the size has not changed.
  * @param {Growth} [growth]
  */
 export function rate(growth) {
-  const perMinute = (Number(growth?.change?.bytes) * 60_000) / Number(growth?.milliseconds);
-  return perMinute ? `${perMinute > 0 ? "+" : "−"}${size(Math.abs(perMinute))}/min` : "";
+  const { bytes = 0, history_bytes = 0 } = growth?.change ?? {};
+  const perSecond = ((Number(bytes) + Number(history_bytes)) * 1000) / Number(growth?.milliseconds);
+  const amount = Math.abs(perSecond) < 1 ? "<1 B" : size(Math.abs(perSecond));
+  return perSecond ? `${perSecond > 0 ? "+" : "−"}${amount}/s` : "";
 }
 
 export function duration(/** @type {Amount} */ seconds = 0) {

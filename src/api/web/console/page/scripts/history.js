@@ -1,7 +1,8 @@
-// The "History" view: shows how a prefix differs between two revisions, and can undo the changes.
+// The "History" view: lists the changes of a prefix, compares two revisions, and can undo the changes.
 
 import { call, connection, get } from "./api.js";
 import { prefixRange } from "./bytes.js";
+import { changeList } from "./changes.js";
 import { diffOf } from "./diff.js";
 import {
   ask,
@@ -26,10 +27,14 @@ import { keyLink, prefixForm, remember } from "./route.js";
 /** The differences are loaded once a slider has not moved for this long. */
 const REST_MILLISECONDS = 80;
 
+/** The dialog of a restore counts the keys of this many pages, which takes a few seconds. */
+const MAX_COUNTED_PAGES = 100;
+
 /** @param {import("./route.js").Visit} visit */
 export async function historyView({ prefix, signal, ...visit }) {
   const session = await visit.session;
   const results = new Slot(signal, "card");
+  const changes = await changeList(prefix, session.revision, (revision) => compare(revision - 1, revision), signal);
   const to = revisionSlider("To revision", session, (revision) => compare(Math.min(from.get(), revision), revision));
   const from = revisionSlider("From revision", session, (revision) => compare(revision, Math.max(to.get(), revision)));
 
@@ -37,6 +42,7 @@ export async function historyView({ prefix, signal, ...visit }) {
   function compare(first, last) {
     from.set(first);
     to.set(last);
+    changes.mark(first === last - 1 ? last : 0);
     results.show(async (signal) => {
       await sleep(REST_MILLISECONDS);
       signal.throwIfAborted();
@@ -46,10 +52,11 @@ export async function historyView({ prefix, signal, ...visit }) {
     });
   }
 
-  const last = Number(visit.to ?? session.revision);
+  const last = Number(visit.to ?? (visit.from ? undefined : changes.newest) ?? session.revision);
   compare(Number(visit.from ?? last - 1), last);
   const kept = `Revisions ${count(session.oldest_revision)} to ${count(session.revision)} are kept`;
-  return [prefixForm("history", prefix), card(kept, from.element, to.element), results.element];
+  const comparison = el("div", "stack", results.element, card(kept, from.element, to.element));
+  return [prefixForm("history", prefix), el("div", "split history", card("Changes", ...changes.content), comparison)];
 }
 
 /**
@@ -75,27 +82,23 @@ const requestFor = ({ prefix, from, to }) => ({ ...prefixRange(prefix), from_rev
 /** @param {Comparison} comparison @param {AbortSignal} signal */
 async function differencesPanel(comparison, signal) {
   const [request, list, title, status] = [requestFor(comparison), el("div", "rows"), el("h2", "grow"), statusLine()];
-  let created = 0;
   async function append() {
     for (const shown = list.children.length; request.key && list.children.length === shown; ) {
       const { differences = [], next = "" } = await call("Console.Differences", request, signal);
       list.append(...differences.map((difference) => differenceRow(difference, comparison, signal)));
-      created += differences.filter((difference) => difference.is_created).length;
       request.key = next;
     }
     title.textContent = `${request.key && "At least "}${plural(list.children.length, "difference")}`;
     return request.key !== "";
   }
   const more = moreButton(list, await append(), append);
-  const extent = () => {
-    const bound = request.key && "at least ";
-    return `This undoes ${bound}${plural(list.children.length, "difference")} and deletes ${bound}${plural(created, "key")}`;
-  };
   const undo = button(
     `Restore revision ${count(comparison.from)}`,
-    () => restore(comparison, extent(), status, signal),
+    () => restore(comparison, status, signal),
     "primary",
   );
+  // A single difference is what the user came to see.
+  if (list.children.length === 1) list.firstElementChild?.setAttribute("open", "");
   return [el("div", "bar", title, connection.isWritable && list.hasChildNodes() && undo), status, list, more];
 }
 
@@ -103,15 +106,32 @@ async function differencesPanel(comparison, signal) {
 function differenceRow({ key: encoded, is_created, is_deleted }, { from, to }, signal) {
   const key = atob(encoded);
   const kind = (is_created && badge("created", "good")) || (is_deleted && badge("deleted", "bad"));
-  const load = async () => [diffOf(await get(key, from, signal), await get(key, to, signal)), keyLink(key)];
+  const load = async () => [await diffOf(await get(key, from, signal), await get(key, to, signal)), keyLink(key)];
   return disclosure([kind ?? badge("changed", "warn"), el("span", "mono", label(key))], () => later(signal, load));
 }
 
-/** @param {Comparison} comparison @param {string} extent @param {HTMLElement} status @param {AbortSignal} signal */
-async function restore(comparison, extent, status, signal) {
+/**
+ * Says how many keys a restore changes and deletes.
+ * @param {Comparison} comparison @param {AbortSignal} signal
+ */
+async function extentOf(comparison, signal) {
+  const request = requestFor(comparison);
+  let [all, created] = [0, 0];
+  for (let pages = 0; request.key && pages < MAX_COUNTED_PAGES; pages++) {
+    const { differences = [], next = "" } = await call("Console.Differences", request, signal);
+    all += differences.length;
+    created += differences.filter((difference) => difference.is_created).length;
+    request.key = next;
+  }
+  const bound = request.key && "at least ";
+  return `This puts back ${bound}${plural(all - created, "key")} and deletes ${bound}${plural(created, "key")}`;
+}
+
+/** @param {Comparison} comparison @param {HTMLElement} status @param {AbortSignal} signal */
+async function restore(comparison, status, signal) {
   const [scope, from, to] = [label(comparison.prefix) || "all keys", count(comparison.from), count(comparison.to)];
   const warning = [
-    el("p", {}, `${extent} created between revisions ${from} and ${to}.`),
+    el("p", {}, `${await extentOf(comparison, signal)} created between revisions ${from} and ${to}.`),
     note("A key is skipped if it has changed again or its lease has ended. Leaving this view stops the restore."),
   ];
   if (!(await ask(`Restore ${scope} to revision ${from}?`, "Restore", warning))) return;

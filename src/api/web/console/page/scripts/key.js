@@ -7,7 +7,7 @@ import { badge, button, disclosure, el, facts, later, moreButton, note } from ".
 import { deleteKey, editKey } from "./editor.js";
 import { count, hexId, label, size } from "./format.js";
 import { revisionLink } from "./route.js";
-import { isText, textBlock, valueViewer } from "./value.js";
+import { textBlock, valueViewer, whyNotEditable } from "./value.js";
 
 /** @param {Bytes} key @param {(key: Bytes) => unknown} onChange @param {import("./route.js").Visit} visit */
 export async function keyPanel(key, onChange, { prefix, signal }) {
@@ -40,13 +40,13 @@ export async function keyPanel(key, onChange, { prefix, signal }) {
       hasPredecessor && revisionLink("All changes of this revision", prefix, revision),
     ];
     const before = hasPredecessor ? await get(key, Number(revision) - 1, signal) : undefined;
-    return [before && diffOf(before, kv), kv && valueViewer(value), el("div", "bar", ...actions)];
+    return [before && (await diffOf(before, kv)), kv && (await valueViewer(value)), el("div", "bar", ...actions)];
   }
 
   return [
     el("h2", "mono", label(key)),
     label(key) !== escapeLine(key) && disclosure(["Whole key"], () => textBlock(decode(key))),
-    ...(current ? currentPanel(current, onChange) : [note("This key does not exist.")]),
+    ...(current ? await currentPanel(current, onChange) : [note("This key does not exist.")]),
     versions.hasChildNodes() && el("h3", {}, "Versions"),
     versions,
     moreButton(versions, hasMore, appendVersions),
@@ -54,11 +54,10 @@ export async function keyPanel(key, onChange, { prefix, signal }) {
 }
 
 /** @param {KeyValue} kv @param {(key: Bytes) => unknown} onChange */
-function currentPanel(kv, onChange) {
+async function currentPanel(kv, onChange) {
   const value = atob(kv.value ?? "");
-  const edit = isText(value)
-    ? button("Edit", () => editKey(kv, kv, onChange), "primary")
-    : note("This value is not text, so it cannot be changed here.");
+  const obstacle = whyNotEditable(value);
+  const edit = obstacle ? note(obstacle) : button("Edit", () => editKey(kv, kv, onChange), "primary");
   const remove = button("Delete", () => deleteKey(kv, onChange));
   const values = {
     "Value size": size(value.length),
@@ -67,5 +66,5 @@ function currentPanel(kv, onChange) {
     Modified: `revision ${count(kv.mod_revision)}`,
     Lease: kv.lease && hexId(kv.lease),
   };
-  return [facts(values), valueViewer(value), connection.isWritable && el("div", "bar", edit, remove)];
+  return [facts(values), await valueViewer(value), connection.isWritable && el("div", "bar", edit, remove)];
 }

@@ -21,9 +21,11 @@ const VIEWS = [
   { name: "users", title: "Users", load: async () => (await import("./users.js")).usersView },
 ];
 
+const NO_LEADER = "No quorum: this member knows no leader, so reads and writes wait or fail. Cluster shows why.";
+
 const links = VIEWS.map(({ title }) => el("a", {}, title));
 const [account, failure, heading] = [el("div", "bar"), el("div", "toast"), el("h1", "unseen")];
-const [storeLine, alarmLine, faultsLine] = [el("p", "store"), problem(""), problem("")];
+const [storeLine, quorumLine, alarmLine, faultsLine] = [el("p", "store"), problem(""), problem(""), problem("")];
 const content = new Slot(new AbortController().signal);
 
 function showView() {
@@ -46,12 +48,17 @@ function showView() {
 }
 
 /**
- * Shows the limit and the alarms above the view. The view itself reports a server that fails.
+ * Shows the limit, the alarms and a lost quorum above the view. The view itself reports a server
+ * that fails.
  * @param {AbortSignal} signal
  */
 async function watchCapacity(signal) {
   async function refresh() {
-    const capacity = await call("Space.Capacity", {}, signal);
+    const [capacity, status] = await Promise.all([
+      call("Space.Capacity", {}, signal),
+      call("Maintenance.Status", {}, signal),
+    ]);
+    setText(quorumLine, status.leader ? "" : NO_LEADER);
     const { disk_free_bytes, alarms = [] } = capacity;
     const disk = disk_free_bytes ? `; disk: ${size(disk_free_bytes)} free` : "";
     setText(storeLine, `Store: ${fullness(capacity)}${disk}`);
@@ -106,6 +113,6 @@ addEventListener("hashchange", showView);
 
 document.body.append(
   el("header", {}, el("span", "brand", "stele"), el("nav", {}, ...links), el("div", "bar", account, theme)),
-  el("main", {}, heading, faultsLine, alarmLine, storeLine, content.element, failure),
+  el("main", {}, heading, faultsLine, quorumLine, alarmLine, storeLine, content.element, failure),
 );
 showView();

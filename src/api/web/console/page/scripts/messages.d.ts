@@ -20,6 +20,7 @@ type Usage = { keys?: Int64; bytes?: Int64; history_versions?: Int64; history_by
 type Growth = { change?: Usage; milliseconds: Int64 };
 type TreeChild = { key: Base64; is_prefix?: true; usage?: Usage; growth?: Growth };
 type Difference = { key: Base64; is_created?: true; is_deleted?: true };
+type RevisionChanges = { revision: Int64; put?: Int64; deleted?: Int64; first_key: Base64 };
 type Permission = { permType?: "WRITE" | "READWRITE"; key?: Base64; range_end?: Base64 };
 type Member = { ID: Int64; name?: string; clientURLs?: string[]; isLearner?: true };
 type Session = { user?: string; is_unrestricted?: true; oldest_revision: Int64; revision: Int64; has_faults?: true };
@@ -45,9 +46,14 @@ type Responses = {
   "Auth.RoleList": { roles?: string[] };
   "Auth.UserGet": { roles?: string[] };
   "Auth.UserList": { users?: string[] };
+  "Console.Changes": { revisions?: RevisionChanges[]; next?: Int64 };
   "Console.Differences": { differences?: Difference[]; next?: Base64 };
+  "Console.Fields": { tree?: string };
   "Console.Health": {
-    members: { member: Member; is_reachable?: true; applied_index?: Int64 }[];
+    members: { member: Member; is_reachable?: true; applied_index?: Int64; runs_etcd?: true }[];
+    stele_version: string;
+    requests?: Int64;
+    request_microseconds?: Int64;
     has_archive?: true;
     archive_age_seconds?: Int64;
     alarms?: { memberID?: Int64; alarm: string }[];

@@ -1,8 +1,8 @@
-// Shows a value as text, JSON, hex or a Kubernetes object.
+// Shows a value as a tree of protobuf fields, as JSON, as text or in hex.
 
+import { call } from "./api.js";
 import { decode, hex, hexEscapes, UNPRINTABLE } from "./bytes.js";
-import { button, el, facts, fill, moreButton, note } from "./dom.js";
-import { kubernetesObject } from "./kubernetes.js";
+import { button, el, fill, moreButton, note } from "./dom.js";
 
 /** Long text is shown in parts that double in size. A megabyte at once would freeze the page. */
 const FIRST_PART_CHARACTERS = 16_384;
@@ -15,15 +15,36 @@ const MAX_INDENT = 20;
  * ciphertext is never text, whatever its bytes are.
  * @param {Bytes} value
  */
-export const isText = (value) => !/^k8s:enc:|(?![\t\n\r])[\p{Cc}\p{Cs}]/u.test(decode(value));
+const isText = (value) => !/^k8s:enc:|(?![\t\n\r])[\p{Cc}\p{Cs}]/u.test(decode(value));
+
+/**
+ * Says why an edit could break the value, or returns undefined. kube-apiserver stores custom
+ * resources as JSON, and one that it cannot decode takes away the list of its whole kind.
+ * @param {Bytes} value
+ */
+export function whyNotEditable(value) {
+  if (!isText(value)) return "This value is not text, so it cannot be changed here.";
+  const object = indentJson(decode(value)) && JSON.parse(decode(value));
+  const isKubernetes = object?.apiVersion && object.kind && object.metadata?.uid;
+  return isKubernetes ? "This is a Kubernetes object. Change it with kubectl." : undefined;
+}
+
+/**
+ * The fields of a protobuf value, one a line, or undefined for any other value.
+ * @param {Bytes} value
+ */
+export const fieldTree = async (value) =>
+  isText(value) ? undefined : (await call("Console.Fields", { value: btoa(value) })).tree;
 
 /** @param {Bytes} value */
-export function valueViewer(value) {
+export async function valueViewer(value) {
   if (!value) return note("The value is empty.");
   const text = decode(value);
-  const [json, object] = [indentJson(text), kubernetesObject(value)];
+  const [json, tree] = [indentJson(text), await fieldTree(value)];
+  const provider = /^k8s:enc:(\w+:v\d+):/.exec(value)?.[1];
   const formats = {
-    ...(object && { Kubernetes: () => el("div", "block", facts(object)) }),
+    ...(provider && { Kubernetes: () => el("p", "block", `Encrypted with ${provider}`) }),
+    ...(tree && { Fields: () => textBlock(tree) }),
     ...(json && { JSON: () => textBlock(json) }),
     Text: () => textBlock(text),
     Hex: () => textBlock(hexDump(value), "hex"),

@@ -1,0 +1,266 @@
+//! Shows a protobuf value without its schema, as an indented tree with one field a line.
+//!
+//! The encoding does not tell text from a nested message, so **bytes are text if they have no
+//! control characters, and else a message if they parse as one.** The guess can be wrong. The
+//! output has no control or direction characters.
+
+mod names;
+
+use chrono::{DateTime, SecondsFormat};
+use prost::encoding::{WireType, decode_key, decode_varint};
+
+use self::names::{MANAGED_FIELDS, OBJECT, Schema, Shape, TYPE};
+
+/// kube-apiserver puts this before each object of a built-in kind.
+const KUBERNETES_MAGIC: &[u8] = b"k8s\0";
+
+/// Deeper messages are shown as bytes. A pod has about ten levels.
+const MAX_DEPTH: usize = 24;
+
+/// The tree is cut after this many bytes, because it can be 30 times as large as the value.
+const MAX_TEXT_BYTES: usize = 4 << 20;
+
+/// Returns `None` if the value is text, or is no protobuf message.
+pub(crate) fn field_tree(value: &[u8]) -> Option<String> {
+    let mut tree = TreeWriter::default();
+    if let Some(envelope) = value.strip_prefix(KUBERNETES_MAGIC) {
+        tree.hides_empty_fields = true;
+        for field in parse(envelope)? {
+            match field {
+                (1, FieldValue::Bytes(bytes)) => tree.message(&parse(bytes)?, TYPE, 0),
+                (2, FieldValue::Bytes(bytes)) => tree.message(&parse(bytes)?, OBJECT, 0),
+                _ => {}
+            }
+        }
+        let managers = std::mem::take(&mut tree.managers);
+        for (shape, value) in managers {
+            tree.field("metadata.managedFields", shape, value, 0);
+        }
+    } else if as_text(value, "\t\n\r").is_none() && !value.starts_with(b"k8s:enc:") {
+        tree.message(&parse(value)?, &[], 0);
+    }
+    if tree.text.len() > MAX_TEXT_BYTES {
+        tree.text += "... (the rest is not shown)\n";
+    }
+    Some(tree.text).filter(|text| !text.is_empty())
+}
+
+#[derive(Clone, Copy)]
+enum FieldValue<'a> {
+    Integer(u64),
+    /// An integer or a float of four or eight bytes.
+    Fixed(&'a [u8]),
+    Bytes(&'a [u8]),
+}
+
+type NumberedField<'a> = (u32, FieldValue<'a>);
+
+/// Returns `None` unless all bytes belong to fields.
+fn parse(mut rest: &[u8]) -> Option<Vec<NumberedField<'_>>> {
+    let mut fields = Vec::new();
+    while !rest.is_empty() {
+        let (number, wire_type) = decode_key(&mut rest).ok()?;
+        let value = match wire_type {
+            WireType::Varint => FieldValue::Integer(decode_varint(&mut rest).ok()?),
+            WireType::ThirtyTwoBit => FieldValue::Fixed(rest.split_off(..4)?),
+            WireType::SixtyFourBit => FieldValue::Fixed(rest.split_off(..8)?),
+            WireType::LengthDelimited => {
+                let length: usize = decode_varint(&mut rest).ok()?.try_into().ok()?;
+                FieldValue::Bytes(rest.split_off(..length)?)
+            }
+            WireType::StartGroup | WireType::EndGroup => return None,
+        };
+        fields.push((number, value));
+    }
+    Some(fields)
+}
+
+/// The bytes as text, if they have no control characters but the `allowed` ones.
+fn as_text<'a>(bytes: &'a [u8], allowed: &str) -> Option<&'a str> {
+    let text = std::str::from_utf8(bytes).ok();
+    text.filter(|text| !text.contains(|it: char| it.is_control() && !allowed.contains(it)))
+}
+
+/// Escapes what is not printable. Quotes stay, so that JSON remains readable.
+fn escaped(bytes: &[u8]) -> String {
+    let text = match std::str::from_utf8(bytes) {
+        Ok(text) => text.escape_debug().to_string(),
+        Err(_) => bytes.escape_ascii().to_string(),
+    };
+    text.replace("\\\"", "\"").replace("\\'", "'")
+}
+
+#[derive(Default)]
+struct TreeWriter<'a> {
+    text: String,
+    /// Kubernetes encodes every unset string, as an empty one.
+    hides_empty_fields: bool,
+    managers: Vec<(Shape, FieldValue<'a>)>,
+}
+
+impl<'a> TreeWriter<'a> {
+    fn message(&mut self, fields: &[NumberedField<'a>], schema: Schema, depth: usize) {
+        let mut previous = 0;
+        for &(number, value) in fields {
+            match schema.iter().find(|(known, ..)| *known == number) {
+                Some(&(_, MANAGED_FIELDS, shape)) => self.managers.push((shape, value)),
+                Some(&(_, name, Shape::MapEntry)) => {
+                    if number != previous {
+                        self.line(depth, &format!("{name}:"));
+                    }
+                    self.map_entry(value, depth + 1);
+                }
+                Some(&(_, name, shape)) => self.field(name, shape, value, depth),
+                None => self.field(&number.to_string(), Shape::Unknown, value, depth),
+            }
+            previous = number;
+        }
+    }
+
+    fn map_entry(&mut self, entry: FieldValue<'a>, depth: usize) {
+        if let FieldValue::Bytes(bytes) = entry
+            && let Some([(1, FieldValue::Bytes(key)), (2, FieldValue::Bytes(value))]) =
+                parse(bytes).as_deref()
+        {
+            return self.bytes(&escaped(key), value, depth);
+        }
+        self.field("entry", Shape::Unknown, entry, depth);
+    }
+
+    fn field(&mut self, name: &str, shape: Shape, value: FieldValue<'a>, depth: usize) {
+        let bytes = match value {
+            FieldValue::Integer(number) => {
+                return self.line(depth, &format!("{name}: {}", number.cast_signed()));
+            }
+            FieldValue::Fixed(bytes) => {
+                let digits = bytes.iter().rev().map(|byte| format!("{byte:02x}"));
+                return self.line(depth, &format!("{name}: 0x{}", String::from_iter(digits)));
+            }
+            FieldValue::Bytes([]) if self.hides_empty_fields => return,
+            FieldValue::Bytes(bytes) => bytes,
+        };
+        let schema = match shape {
+            Shape::Text => return self.bytes(name, bytes, depth),
+            Shape::Message(schema) => schema,
+            _ if as_text(bytes, "").is_some() => return self.bytes(name, bytes, depth),
+            _ => &[],
+        };
+        let Some(fields) = parse(bytes).filter(|_| depth < MAX_DEPTH) else {
+            return self.bytes(name, bytes, depth);
+        };
+        if let (Shape::Time, [(1, FieldValue::Integer(seconds)), ..]) = (shape, &fields[..])
+            && let Some(time) = DateTime::from_timestamp(seconds.cast_signed(), 0)
+        {
+            let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
+            return self.line(depth, &format!("{name}: {time}"));
+        }
+        self.line(depth, &format!("{name}:"));
+        self.message(&fields, schema, depth + 1);
+    }
+
+    /// Text of several lines keeps them, so that a diff can show the line that has changed.
+    fn bytes(&mut self, name: &str, bytes: &[u8], depth: usize) {
+        match as_text(bytes, "\t\n\r").filter(|text| text.contains('\n')) {
+            None => self.line(depth, &format!("{name}: \"{}\"", escaped(bytes))),
+            Some(text) => {
+                self.line(depth, &format!("{name}: |"));
+                for line in text.split_terminator('\n') {
+                    self.line(depth + 1, &escaped(line.as_bytes()));
+                }
+            }
+        }
+    }
+
+    fn line(&mut self, depth: usize, text: &str) {
+        if self.text.len() <= MAX_TEXT_BYTES {
+            self.text += &format!("{}{text}\n", "  ".repeat(depth));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn nested(number: u32, parts: &[&[u8]]) -> Vec<u8> {
+        let mut field = Vec::new();
+        prost::encoding::bytes::encode(number, &parts.concat(), &mut field);
+        field
+    }
+
+    #[test]
+    fn a_kubernetes_object_has_names_for_its_metadata() {
+        let text = |number, text: &str| nested(number, &[text.as_bytes()]);
+        let label = |key, value| nested(11, &[&text(1, key), &text(2, value)]);
+        let metadata: [&[u8]; 6] = [
+            &text(1, "web"),
+            &text(2, ""),
+            &nested(8, &[b"\x08\x3c\x10\x00"]),
+            &label("app", "shop\u{202e}"),
+            &label("tier", ""),
+            &nested(17, &[&text(1, "kubectl")]),
+        ];
+        let data = nested(
+            2,
+            &[&text(1, "config"), &text(2, "{\"a\":\n1}\n"), b"\x18\x07"],
+        );
+        let value = [
+            KUBERNETES_MAGIC,
+            &nested(1, &[&text(1, "v1"), &text(2, "ConfigMap")]),
+            &nested(2, &[&nested(1, &metadata), &data]),
+        ];
+        let expected = r#"apiVersion: "v1"
+kind: "ConfigMap"
+metadata:
+  name: "web"
+  creationTimestamp: 1970-01-01T00:01:00Z
+  labels:
+    app: "shop\u{202e}"
+    tier: ""
+2:
+  1: "config"
+  2: |
+    {"a":
+    1}
+  3: 7
+metadata.managedFields:
+  manager: "kubectl"
+"#;
+        assert_eq!(field_tree(&value.concat()).unwrap(), expected);
+    }
+
+    #[test]
+    fn text_and_other_bytes_have_no_tree() {
+        let values: [&[u8]; 6] = [
+            b"",
+            b"hi",
+            b"{}\n",
+            b"\xff",
+            b"k8s\0\n\x7fcut",
+            b"k8s:enc:\0",
+        ];
+        assert_eq!(values.map(field_tree), [const { None }; 6]);
+        let tree = field_tree(b"\n\0\x15\x01\0\0\0").unwrap();
+        assert_eq!(tree, "1: \"\"\n2: 0x00000001\n");
+    }
+
+    #[test]
+    fn depth_and_size_are_limited() {
+        let deep = (0..10_000).fold(b"\x08\x01".to_vec(), |inner, _| nested(1, &[&inner]));
+        assert_eq!(field_tree(&deep).unwrap().lines().count(), MAX_DEPTH + 1);
+        let wide = (0..20).fold(b"\x08\x01".repeat(200_000), |inner, _| nested(1, &[&inner]));
+        assert!(field_tree(&wide).unwrap().len() < MAX_TEXT_BYTES + 100);
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_give_plain_text(path in prop::collection::vec(1..18_u32, 0..4), inner: Vec<u8>) {
+            let object = path.iter().fold(inner, |inner, &number| nested(number, &[&inner]));
+            let value = [KUBERNETES_MAGIC, &nested(2, &[&nested(1, &[&object])])].concat();
+            let tree = field_tree(&value).unwrap_or_default();
+            prop_assert!(as_text(tree.as_bytes(), "\n").is_some());
+        }
+    }
+}
