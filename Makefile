@@ -52,9 +52,9 @@ help: ## list the targets
 	list '[a-z0-9-]*' | grep -vE $(patsubst %,-e '^  % ',$(everyday) help)
 
 .PHONY: run
-run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd
+run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd; OPTIONS for flags
 	$(git_sha) $(cargo) build $(cargo_flags) --bin stele
-	'$(target)/quick/stele'
+	'$(target)/quick/stele' $(OPTIONS)
 
 .PHONY: server
 server: prerequisites ## build the server as users get it: release/stele in the target directory
@@ -155,6 +155,10 @@ h2spec: prerequisites ## the HTTP/2 server under the conformance suite h2spec
 .PHONY: compat-page
 compat-page: prerequisites ## write COMPAT.md: the differences from etcd
 	STELE_WRITE_COMPAT=1 $(cargo_test) --test it the_page_on_compatibility
+
+.PHONY: reference-pages
+reference-pages: prerequisites ## write the references of options, commands and metrics in docs/reference
+	STELE_WRITE_PAGES=1 $(cargo_test) --lib the_reference_pages
 
 .PHONY: diff
 diff: etcd ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side

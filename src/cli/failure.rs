@@ -4,11 +4,38 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 pub(super) const EXIT_ERROR: u8 = 1;
+pub(super) const EXIT_USAGE: u8 = 2;
 /// The output format is not supported.
 pub(super) const EXIT_BAD_FEATURE: u8 = 4;
 /// A call to a server has failed.
 pub(super) const EXIT_INTERRUPTED: u8 = 5;
 pub(super) const EXIT_BAD_ARGS: u8 = 128;
+
+/// What each exit code means, for the manual.
+pub(super) const EXIT_CODES: [(u8, &str); 6] = [
+    (
+        0,
+        "Success. The server exits with 0 after SIGINT or SIGTERM, and after its member is removed.",
+    ),
+    (
+        EXIT_ERROR,
+        "An error, such as an invalid option, a damaged file or a failed check. For put, get, del \
+         and status, also a failed call or compare.",
+    ),
+    (EXIT_USAGE, "The server's command line is malformed."),
+    (
+        EXIT_BAD_FEATURE,
+        "The command does not have this output format.",
+    ),
+    (
+        EXIT_INTERRUPTED,
+        "Another command's call to a server has failed, or the server has cancelled a watch.",
+    ),
+    (
+        EXIT_BAD_ARGS,
+        "An argument is missing, or the arguments contradict each other.",
+    ),
+];
 
 #[derive(Debug)]
 pub(super) struct Failure {

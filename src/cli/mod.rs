@@ -5,10 +5,10 @@
 //! `etcdutl`, the program never serves and acts like etcdutl, so existing scripts run unchanged.
 
 mod archive;
+mod arguments;
 mod client;
 mod convert;
 mod dev;
-mod diagnosis;
 mod failure;
 mod health;
 mod inspect;
@@ -20,7 +20,6 @@ mod restore;
 mod serve;
 mod signals;
 mod snapshot_path;
-mod systemd;
 mod tools;
 
 use std::ffi::OsString;
@@ -29,6 +28,10 @@ use std::process::ExitCode;
 
 use crate::node::priority;
 
+/// The commands of etcdctl that stele lacks.
+const ETCDCTL_COMMANDS: &str = "alarm auth compact compaction downgrade elect endpoint lease lock \
+    make-mirror member move-leader role txn user";
+
 /// Runs the process and returns its exit code.
 pub fn run() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -36,19 +39,40 @@ pub fn run() -> ExitCode {
         return tools::run(args);
     }
     let word = |position: usize| args.get(position).and_then(|arg| arg.to_str());
+    if let Some(hint) = missing_command(&args) {
+        eprintln!("{hint}");
+        return ExitCode::FAILURE;
+    }
     match (word(1), word(2)) {
         (Some("help"), None | Some("serve" | "--help" | "-h")) => print(&tools::help()),
         (Some("help"), _) => tools::run(args),
-        (Some(name), _) if tools::has(name) => tools::run(args),
-        (Some(name @ ("grpc-proxy" | "gateway")), _) => {
-            eprintln!("stele has no {name}; etcd's own `etcd {name}` works in front of stele");
-            ExitCode::FAILURE
+        (Some(name), _) if tools::has(name) || arguments::is_client_option(name) => {
+            tools::run(args)
         }
         (Some(priority::TRIAL_ARGUMENT), None) => priority::trial(),
         (Some(dev::GUARD_ARGUMENT), _) => dev::guard(args.into_iter().skip(1)),
         (Some(dev::SUPERVISOR_ARGUMENT), _) => dev::supervise(args.into_iter().skip(1)),
         (Some("serve"), _) => serve::run(args.into_iter().skip(2)),
         _ => serve::run(args.into_iter().skip(1)),
+    }
+}
+
+/// Says in one line which of etcd's programs has the command, if stele lacks it.
+fn missing_command(args: &[OsString]) -> Option<String> {
+    let name = match args.get(1)?.to_str()? {
+        option if arguments::is_client_option(option) => arguments::command_name(args)?,
+        name => name.to_owned(),
+    };
+    match &*name {
+        "grpc-proxy" | "gateway" => Some(format!(
+            "stele has no {name}; etcd's own `etcd {name}` works in front of stele"
+        )),
+        "endpoint" => Some(
+            "stele has no endpoint command; run `stele status`, or use `etcdctl endpoint`".into(),
+        ),
+        _ => ETCDCTL_COMMANDS.split(' ').any(|it| it == name).then(|| {
+            format!("stele has no {name} command; use `etcdctl {name}`, which works with stele")
+        }),
     }
 }
 

@@ -46,13 +46,13 @@ pub(super) struct RestoreOptions {
     initial_advertise_peer_urls: String,
     /// Accept a file without a checksum, such as etcd's member/snap/db. After a crash of
     /// etcd that file lacks the last acknowledged writes
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
+    #[arg(long)]
     skip_hash_check: bool,
     /// Raise the revision by this much, so that clients never see it decrease
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
     /// Mark all history as compacted, so that clients reload their caches (needs --bump-revision)
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
+    #[arg(long)]
     mark_compacted: bool,
 }
 

@@ -10,6 +10,7 @@ use super::failure::{EXIT_BAD_ARGS, Failure, check_exists};
 // error and exit code.
 #[derive(Debug, Args)]
 pub(super) struct SnapshotPath {
+    /// The snapshot file
     #[arg(hide = true, value_name = "FILE")]
     pub(super) files: Vec<PathBuf>,
 }

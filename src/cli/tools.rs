@@ -1,5 +1,5 @@
-//! The list of subcommands. Their options, outputs and exit codes are those of etcdutl, except
-//! that `snapshot save` follows etcdctl.
+//! The list of subcommands. If etcdctl or etcdutl has the same command, the options, outputs and
+//! exit codes are theirs.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use super::archive::ArchiveTool;
 use super::client::fault::{self, FaultTool};
 use super::client::{
-    CheckTool, ClientOptions, QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions,
+    CheckTool, ClientOptions, DeleteOptions, GetOptions, HistoryOptions, PutOptions, QuotaTool,
+    RestoreRangeOptions, SaveOptions, StatusOptions, TopOptions, WatchOptions,
 };
 use super::convert::ConvertOptions;
 use super::dev::{self, DevOptions};
@@ -20,12 +21,13 @@ use super::inspect::{self, InspectOptions};
 use super::print::Form;
 use super::restore::RestoreOptions;
 use super::snapshot_path::SnapshotPath;
-use super::{pages, print};
+use super::{arguments, pages, print};
 use crate::formats::snapshot::{self, SnapshotFile};
+use crate::logging::escape_controls;
 use crate::node::SERVER_VERSION;
 use crate::state::storage::{Engine, IncompleteState, RewriteScope, Settings, open_data_dir};
 
-/// Works on snapshots and on data directories that no server uses.
+/// Works on running members, snapshots and data directories.
 #[derive(Debug, Parser)]
 #[command(infer_subcommands = true)]
 pub(super) struct Tools {
@@ -42,10 +44,22 @@ pub(super) struct Tools {
 // The aliases keep abbreviations working that later subcommands would make ambiguous.
 #[derive(Debug, Subcommand)]
 enum Tool {
+    /// Writes a key
+    Put(PutOptions),
+    /// Prints a key or a range of keys
+    Get(GetOptions),
+    /// Deletes a key or a range of keys
+    Del(DeleteOptions),
+    /// Prints the changes of a key or a range of keys as they happen
+    Watch(WatchOptions),
+    /// Lists the last revisions that changed a prefix, to find the one before a mistake
+    History(HistoryOptions),
+    /// Prints the status of each endpoint, as `etcdctl endpoint status` does
+    Status(StatusOptions),
     /// Starts a throwaway server or cluster for development and tests
     Dev(DevOptions),
     /// Saves, checks and restores snapshots
-    #[command(subcommand, infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true, alias = "s")]
     Snapshot(SnapshotTool),
     /// Lists, restores and verifies the continuous backup of --stele-archive
     #[command(subcommand)]
@@ -92,7 +106,10 @@ enum Tool {
     Healthcheck(HealthOptions),
     /// Prints the completion script for a shell
     #[command(alias = "co")]
-    Completion { shell: clap_complete::Shell },
+    Completion {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
     /// Prints the manual page
     #[command(aliases = ["m", "ma"])]
     Man {
@@ -129,49 +146,23 @@ pub(super) fn help() -> String {
     pages::help(&Tools::command())
 }
 
-/// Moves any options that precede the subcommand to the end. etcdutl accepts them in both places,
-/// and the Kubernetes manual uses `etcdutl --data-dir DIR snapshot restore FILE`.
-fn name_first(args: Vec<OsString>) -> Vec<OsString> {
-    let mut args = args.into_iter();
-    let mut ordered: Vec<OsString> = args.next().into_iter().collect();
-    let mut options = Vec::new();
-    while let Some(arg) = args.next() {
-        let text = arg.to_string_lossy();
-        if !text.starts_with('-') {
-            ordered.push(arg);
-            break;
-        }
-        let has_value = match text.strip_prefix("--") {
-            Some(name) => !name.contains('=') && name != "help",
-            None => text.len() == 2 && text != "-h",
-        };
-        options.push(arg);
-        if has_value {
-            options.extend(args.next());
-        }
-    }
-    ordered.extend(args);
-    ordered.extend(options);
-    ordered
-}
-
 /// Runs a subcommand. `args` begins with the program's name.
 pub(super) fn run(args: Vec<OsString>) -> ExitCode {
-    let tools = match Tools::try_parse_from(name_first(args)) {
+    let tools: Tools = match arguments::parse(args) {
         Ok(tools) => tools,
         Err(error) if error.use_stderr() => {
-            eprint!("{error}");
+            eprint!("{}", escape_controls(&error.to_string()));
             return ExitCode::from(EXIT_ERROR);
         }
         // clap reports `--help` as an error.
         Err(error) => return print(&error.to_string()),
     };
     match tools.run() {
-        Ok(text) => print(&text),
+        Ok(text) => print(&escape_controls(&text)),
         Err(failure) => {
             // Without a text, another process has reported the failure.
             if !failure.text.is_empty() {
-                eprintln!("Error: {}", failure.text);
+                eprintln!("Error: {}", escape_controls(&failure.text));
             }
             ExitCode::from(failure.code)
         }
@@ -184,6 +175,12 @@ impl Tools {
         let form = Form::parse(&self.write_out)
             .ok_or_else(|| Failure::new(EXIT_BAD_FEATURE, "unsupported output format"));
         match self.tool {
+            Tool::Put(options) => options.run(is_json(form?, "put")?),
+            Tool::Get(options) => options.run(is_json(form?, "get")?),
+            Tool::Del(options) => options.run(is_json(form?, "del")?),
+            Tool::Watch(options) => options.run(is_json(form?, "watch")?),
+            Tool::History(options) => options.run(is_json(form?, "history")?),
+            Tool::Status(options) => options.run(form?),
             Tool::Dev(options) => match dev::run(&options, is_json(form?, "dev")?)? {
                 0 => Ok(String::new()),
                 code => Err(Failure::new(code, "")),
@@ -262,26 +259,5 @@ mod tests {
         assert!(completion.contains("--initial-cluster-token"));
         let manual = pages::manual(&Tools::command()).unwrap();
         assert!(manual.contains(r"\-\-auto\-compaction\-mode"), "{manual}");
-    }
-
-    #[test]
-    fn options_may_precede_the_subcommand() {
-        let ordered = |line: &str| {
-            let args = name_first(line.split(' ').map(OsString::from).collect());
-            args.join(" ".as_ref()).into_string().unwrap()
-        };
-        assert_eq!(
-            ordered("etcdutl --data-dir d snapshot restore f --name n"),
-            "etcdutl snapshot restore f --name n --data-dir d"
-        );
-        assert_eq!(
-            ordered("etcdutl --write-out=table -w json snapshot status f"),
-            "etcdutl snapshot status f --write-out=table -w json"
-        );
-        assert_eq!(
-            ordered("etcdutl --help snapshot"),
-            "etcdutl snapshot --help"
-        );
-        assert_eq!(ordered("etcdutl version"), "etcdutl version");
     }
 }

@@ -524,6 +524,16 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     TABLE.iter().map(|(.., spec)| spec.name)
 }
 
+/// The name, type, labels and help text of each metric.
+#[cfg(test)]
+pub(crate) fn descriptions()
+-> impl Iterator<Item = (&'static str, String, &'static [&'static str], &'static str)> {
+    TABLE.iter().map(|(_, kind, spec)| {
+        let kind = kind.trim_start_matches("Int").trim_end_matches("Vec");
+        (spec.name, kind.to_lowercase(), spec.labels, spec.help)
+    })
+}
+
 /// Sets the metrics that identify this member: its API version and its id.
 pub fn set_identity(server_version: &str, member_id: u64) {
     SERVER_VERSION.with_label_values(&[server_version]).set(1);

@@ -9,7 +9,7 @@ use prometheus::{
 /// The definition of one metric.
 pub(super) struct Spec {
     pub(super) name: &'static str,
-    help: &'static str,
+    pub(super) help: &'static str,
     pub(super) labels: &'static [&'static str],
     buckets: Buckets,
 }

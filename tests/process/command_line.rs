@@ -15,7 +15,13 @@ fn stele(line: &str) -> (i32, String) {
     output_of(Command::new(Program::Stele.path()).args(line.split(' ')))
 }
 
-const COMMANDS: [&str; 18] = [
+const COMMANDS: [&str; 24] = [
+    "put",
+    "get",
+    "del",
+    "watch",
+    "history",
+    "status",
     "dev",
     "snapshot",
     "snapshot save",
@@ -98,6 +104,19 @@ fn etcds_proxies_get_a_one_line_answer() {
         let (code, text) = stele(&format!("{name} start --endpoints=a:1"));
         assert_eq!((code, text.lines().count()), (1, 1), "{text}");
         assert!(text.starts_with(&format!("stele has no {name}")), "{text}");
+    }
+}
+
+#[test]
+fn other_commands_of_etcdctl_get_a_one_line_answer() {
+    for (line, name) in [
+        ("member list", "member"),
+        ("endpoint health", "endpoint"),
+        ("--endpoints a:1 lease grant 5", "lease"),
+    ] {
+        let (code, text) = stele(line);
+        assert_eq!((code, text.lines().count()), (1, 1), "{text}");
+        assert!(text.contains(&format!("`etcdctl {name}`")), "{text}");
     }
 }
 

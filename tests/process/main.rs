@@ -15,6 +15,7 @@ mod first_start;
 mod frames;
 mod health;
 mod hosts;
+mod key_commands;
 mod leader;
 mod metrics;
 mod quotas;

@@ -52,6 +52,16 @@ never compacted
         inspect(&path, &["history", "fruit/plum"]),
         "         4 blue\n         6 deleted\n"
     );
+    assert_eq!(inspect(&path, &["get", "fruit/apple"]), "green\n");
+    assert_eq!(
+        inspect(&path, &["get", "fruit/plum", "--revision=5", "--raw"]),
+        "blue"
+    );
+    let deleted = ["inspect", path.to_str().unwrap(), "get", "fruit/plum"];
+    assert_eq!(
+        try_run(Tool::Stele, &deleted).stderr,
+        b"Error: fruit/plum does not exist at revision 6\n"
+    );
     assert_eq!(
         inspect(&path, &["diff", "--from=2"]),
         "created a b\\n\nchanged fruit/apple\n"
@@ -70,6 +80,19 @@ never compacted
         ],
     );
     assert!(String::from_utf8_lossy(&future.stderr).contains("in the future"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_protobuf_value_is_a_tree_or_its_exact_bytes() {
+    let pod = "k8s\0\n\x09\n\x02v1\x12\x03Pod\x12\x07\n\x05\n\x03web";
+    let mut server = Server::start(Settings::new(Program::Stele)).await;
+    server.client().put("pod", pod).await;
+    server.terminate().await;
+    assert_eq!(
+        inspect(&server.data_dir(), &["get", "pod"]),
+        "apiVersion: \"v1\"\nkind: \"Pod\"\nmetadata:\n  name: \"web\"\n"
+    );
+    assert_eq!(inspect(&server.data_dir(), &["get", "pod", "--raw"]), pod);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -72,10 +72,16 @@ impl fmt::Display for CallError {
 /// Like etcdctl, shows only the message of a status.
 impl From<Status> for CallError {
     fn from(status: Status) -> CallError {
-        CallError {
-            kind: CallErrorKind::of(&status),
-            text: status.message().to_owned(),
-        }
+        let text = match status.message() {
+            "" => format!(
+                "the endpoint answered {:?} without a reason; check that it is a client port, such \
+                 as 2379, and not a peer port",
+                status.code()
+            ),
+            message => message.to_owned(),
+        };
+        let kind = CallErrorKind::of(&status);
+        CallError { kind, text }
     }
 }
 

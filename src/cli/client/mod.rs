@@ -6,11 +6,15 @@ mod check_move;
 mod error;
 pub(super) mod fault;
 mod fill;
+mod go_json;
+mod keys;
 mod quota;
 mod restore_range;
 mod save;
+mod status;
 mod top;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,11 +25,13 @@ use tokio::runtime::Runtime;
 pub(super) use self::check::CheckTool;
 use self::error::CallError;
 pub(super) use self::fill::put_all;
+pub(super) use self::keys::{DeleteOptions, GetOptions, HistoryOptions, PutOptions, WatchOptions};
 pub(super) use self::quota::{QuotaRows, QuotaTool, quota_table};
 pub(super) use self::restore_range::RestoreRangeOptions;
 pub(super) use self::save::SaveOptions;
+pub(super) use self::status::StatusOptions;
 pub(super) use self::top::TopOptions;
-use super::failure::Failure;
+use super::failure::{EXIT_ERROR, Failure};
 use crate::config::parse_duration;
 use crate::net::Url;
 use crate::net::dial::{self, Dialer};
@@ -40,7 +46,15 @@ const COMMON_AUTHORITIES: [&str; 3] = [
     "/etc/ssl/cert.pem",
 ];
 
-#[derive(Debug, Args)]
+/// etcdctl's default for `--command-timeout`, which applies to the commands of one call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+
+const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Connection")]
 pub(super) struct ClientOptions {
     /// Comma-separated client URLs of members; the first reachable one is used
     #[arg(
@@ -62,6 +76,9 @@ pub(super) struct ClientOptions {
     /// Do not verify the server's TLS certificate
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", action = ArgAction::SetTrue)]
     insecure_skip_tls_verify: bool,
+    /// With =false, use TLS for endpoints without a scheme, even without a certificate option
+    #[arg(long, env = "ETCDCTL_INSECURE_TRANSPORT", default_value = "true")]
+    insecure_transport: bool,
     /// User name, or name:password
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true)]
     user: Option<String>,
@@ -71,7 +88,7 @@ pub(super) struct ClientOptions {
     /// Timeout for connecting
     #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", default_value = "2s", value_parser = parse_duration)]
     dial_timeout: Duration,
-    /// Timeout for the whole command [default: none]
+    /// Timeout for the whole command [default: 5s for put, get, del and status, else none]
     #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_parser = parse_duration)]
     command_timeout: Option<Duration>,
 }
@@ -110,11 +127,47 @@ impl ClientOptions {
         Ok(runtime()?.block_on(self.within_timeout(work))?)
     }
 
+    /// Runs a command of one call, with etcdctl's default timeout and exit code.
+    fn call<T>(&self, work: impl AsyncFnOnce(Link) -> Result<T, CallError>) -> Result<T, Failure> {
+        let client = ClientOptions {
+            command_timeout: self.command_timeout.or(Some(CALL_TIMEOUT)),
+            ..self.clone()
+        };
+        let outcome = client.run(work);
+        outcome.map_err(|failure| Failure::new(EXIT_ERROR, failure.text))
+    }
+
+    /// Runs `work` until it succeeds, each time on a new connection. Until `work` has set
+    /// `has_begun`, an error ends the command, because the options may be wrong.
+    fn run_reconnecting<T>(
+        &self,
+        has_begun: &Cell<bool>,
+        report: impl Fn(&CallError),
+        work: impl AsyncFn(Link) -> Result<T, CallError>,
+    ) -> Result<T, Failure> {
+        let attempts = async {
+            loop {
+                match self.connected(async |link, _| work(link).await).await {
+                    Err(error) if has_begun.get() => report(&error),
+                    outcome => return outcome,
+                }
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+            }
+        };
+        Ok(runtime()?.block_on(self.limited(attempts))?)
+    }
+
     async fn within_timeout<T>(
         &self,
         work: impl AsyncFnOnce(Link, &Connector) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
-        let working = self.connected(work);
+        self.limited(self.connected(work)).await
+    }
+
+    async fn limited<T>(
+        &self,
+        working: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
         match self.command_timeout {
             None => working.await,
             Some(limit) => match tokio::time::timeout(limit, working).await {
@@ -136,7 +189,7 @@ impl ClientOptions {
             ping_timeout: Duration::from_secs(20),
         });
         let mut failure = CallError::other("no endpoints");
-        for endpoint in &self.endpoints {
+        for endpoint in self.endpoints.iter().filter(|it| !it.trim().is_empty()) {
             let url = self.url(endpoint)?;
             match dialer.dial(&url, HeaderMap::new()).await {
                 Ok(dialed) => return self.logged_in(dialer, &url, dialed, work).await,
@@ -160,15 +213,17 @@ impl ClientOptions {
             return while_connected(dialed, async |link| work(link, &connector).await).await;
         };
         let request = AuthenticateRequest { name, password };
-        let answer = while_connected(dialed, async |link| {
-            Ok(AuthClient::new(link).authenticate(request).await?)
-        });
-        let token = HeaderValue::try_from(answer.await?.into_inner().token);
-        let token = token.map_err(CallError::other)?;
+        let login = async |link| match AuthClient::new(link).authenticate(request).await {
+            // etcdctl also goes on without a token.
+            Err(status) if status.message() == AUTH_IS_OFF => Ok(None),
+            response => Ok(Some(response?.into_inner().token)),
+        };
+        if let Some(token) = while_connected(dialed, login).await? {
+            let token = HeaderValue::try_from(token).map_err(CallError::other)?;
+            let name = HeaderName::from_static("token");
+            connector.headers.insert(name, token);
+        }
         // Reconnect to send the token, because headers cannot be added to an open connection.
-        connector
-            .headers
-            .insert(HeaderName::from_static("token"), token);
         connector
             .with_link(url, async |link| work(link, &connector).await)
             .await
@@ -179,9 +234,9 @@ impl ClientOptions {
         let Some(user) = &self.user else {
             return Ok(None);
         };
-        let (name, password) = match (user.split_once(':'), &self.password) {
-            (_, Some(password)) => (user.as_str(), password.as_str()),
-            (Some(pair), None) => pair,
+        let (name, password) = match (user.split_once(':'), self.password.as_deref()) {
+            (Some(pair), None | Some("")) => pair,
+            (_, Some(password)) => (user.as_str(), password),
             (None, None) => {
                 return Err(
                     "--user needs a password; use --user name:password or --password".to_owned(),
@@ -193,7 +248,10 @@ impl ClientOptions {
 
     /// An endpoint without a scheme uses TLS if any TLS option is set.
     fn url(&self, endpoint: &str) -> Result<Url, String> {
-        let has_tls = self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
+        let has_tls = self.cacert.is_some()
+            || self.cert.is_some()
+            || self.insecure_skip_tls_verify
+            || !self.insecure_transport;
         Url::of_endpoint(endpoint, has_tls).map_err(|error| error.to_string())
     }
 

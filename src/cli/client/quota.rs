@@ -7,7 +7,6 @@ use std::os::unix::ffi::OsStringExt as _;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use bytesize::ByteSize;
 use clap::{ArgGroup, Subcommand, ValueEnum};
 use serde_json::json;
 use tonic::Code;
@@ -15,6 +14,7 @@ use tonic::Code;
 use super::{CallError, ClientOptions, Link};
 use crate::cli::failure::Failure;
 use crate::cli::print::{printable_prefix, rounded_bytes};
+use crate::config::parse_size;
 use crate::proto::client::space::space_client::SpaceClient;
 use crate::proto::client::space::{
     Quota, QuotaListRequest, QuotaRemoveRequest, QuotaSetRequest, QuotaStatus, UsageRequest,
@@ -263,8 +263,8 @@ fn json_line((prefix, row): (&Bytes, &QuotaRow)) -> String {
 }
 
 fn parse_bytes(text: &str) -> Result<i64, &'static str> {
-    match text.parse().map(|ByteSize(bytes)| i64::try_from(bytes)) {
-        Ok(Ok(bytes @ 1..)) => Ok(bytes),
+    match parse_size(text) {
+        Ok(bytes @ 1..) => Ok(bytes),
         _ => Err("expected a positive size, such as 4096, 500MB or 2GiB"),
     }
 }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use clap::{ArgAction, Args};
 use prost::Message;
 
+use super::keys::prefix_bounds;
 use super::{CallError, ClientOptions, Link};
 use crate::api::undo::{Repair, RepairOutcome, Undo, UndoTarget, UndoTotals};
 use crate::cli::failure::{EXIT_ERROR, Failure, check_exists};
@@ -25,7 +26,6 @@ use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::client::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, TxnRequest};
 use crate::proto::etcdserverpb as server;
 use crate::proto::mvccpb::KeyValue;
-use crate::state::storage::keys::prefix_end;
 
 /// Keys per page. This is low because a value can exceed a megabyte.
 const PAGE_KEYS: i64 = 200;
@@ -224,15 +224,10 @@ struct Pages {
 
 impl Pages {
     fn new(prefix: Bytes, revision: i64) -> Pages {
-        // A zero byte is the smallest key. As a range end, it means no upper bound.
-        let no_end = || vec![0];
+        let (key, end) = prefix_bounds(prefix);
         Pages {
-            end: prefix_end(&prefix).unwrap_or_else(no_end).into(),
-            next: Some(if prefix.is_empty() {
-                no_end().into()
-            } else {
-                prefix
-            }),
+            next: Some(key),
+            end,
             revision,
             page: VecDeque::new(),
         }

@@ -8,7 +8,7 @@ mod source;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, BufWriter, ErrorKind, IsTerminal as _, Write};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
@@ -20,7 +20,8 @@ use serde::{Serialize, Serializer};
 use self::source::InspectSource;
 use super::client::{QuotaRows, quota_table};
 use super::failure::{EXIT_ERROR, Failure};
-use super::print::printable;
+use super::print::{printable, printable_value};
+use crate::proto::field_tree;
 use crate::proto::space::WriteRate;
 use crate::state::mvcc::FoundChange;
 
@@ -45,8 +46,22 @@ enum View {
         #[arg(long, default_value_t = 0)]
         revision: i64,
     },
+    /// Prints the value of one key; a protobuf value, such as a Kubernetes object, as a tree
+    Get {
+        /// The key
+        key: OsString,
+        /// At this revision; 0: the current one
+        #[arg(long, alias = "rev", default_value_t = 0)]
+        revision: i64,
+        /// Print the exact bytes of the value, without a newline
+        #[arg(long)]
+        raw: bool,
+    },
     /// Shows every stored version of one key
-    History { key: OsString },
+    History {
+        /// The key
+        key: OsString,
+    },
     /// Lists the keys that differ between two revisions
     Diff {
         /// Only keys with this prefix
@@ -75,6 +90,9 @@ pub(super) fn run(options: InspectOptions, is_json: bool) -> Result<(), Failure>
     let shown = match options.view {
         None => printer.summary(&source, options.depth),
         Some(View::List { prefix, revision }) => printer.list(&source, &bytes(prefix), revision),
+        Some(View::Get { key, revision, raw }) => {
+            printer.get(&source, &key.into_vec(), revision, raw)
+        }
         Some(View::History { key }) => printer.history(&source, &key.into_vec()),
         Some(View::Diff { prefix, from, to }) => printer.diff(&source, &bytes(prefix), from, to),
         Some(View::Quotas) => printer.quotas(&source),
@@ -267,11 +285,43 @@ impl<W: Write> Printer<W> {
         prefix: &[u8],
         revision: i64,
     ) -> Result<(), Stopped> {
-        let revision = source.or_last(revision);
-        for (key, found) in live(source, prefix, revision)? {
+        let keys = live(source, prefix, source.or_last(revision))?;
+        // Scripts read this list, so only a terminal gets the heads of the columns.
+        if !self.is_json && io::stdout().is_terminal() {
+            writeln!(self.out, "{:>10} {:>10}  KEY", "REVISION", "BYTES")?;
+        }
+        for (key, found) in keys {
             self.state(&key, &found, None)?;
         }
         Ok(())
+    }
+
+    fn get(
+        &mut self,
+        source: &InspectSource,
+        key: &[u8],
+        revision: i64,
+        is_raw: bool,
+    ) -> Result<(), Stopped> {
+        let (revision, mut newest) = (source.or_last(revision), None);
+        source.check_revision(revision)?;
+        source.visit(|found| {
+            if found.user_key == key && found.change.main <= revision {
+                let is_live = !found.change.is_tombstone;
+                newest = is_live.then(|| (Found::from(found), found.value.to_vec()));
+            }
+        })?;
+        let Some((found, value)) = newest else {
+            let text = format!("{} does not exist at revision {revision}", printable(key));
+            return Err(Failure::new(EXIT_ERROR, text).into());
+        };
+        if is_raw {
+            return Ok(self.out.write_all(&value)?);
+        } else if self.is_json {
+            return self.state(key, &found, Some(&value));
+        }
+        let text = field_tree(&value).unwrap_or_else(|| printable_value(&value) + "\n");
+        Ok(self.out.write_all(text.as_bytes())?)
     }
 
     fn history(&mut self, source: &InspectSource, key: &[u8]) -> Result<(), Stopped> {

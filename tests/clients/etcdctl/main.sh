@@ -112,4 +112,53 @@ contains defrag "Finished defragmenting etcd member[$endpoint]" "$(etcdctl defra
 equals 'hashkv after defrag' "$before" "$(etcdctl endpoint hashkv)"
 pass 'endpoint, member, alarm, defrag'
 
+# stele's own commands must print what etcdctl prints. Real etcd has no such commands.
+if [[ $("$STELE_SERVER" --version) == *stele* ]]; then
+    etcdctl put same/b 2 >/dev/null
+    etcdctl put same/a $'two\nlines é' >/dev/null
+    first=$(revision)
+    # Both programs write the same value, so only the revisions differ.
+    without_revisions() { sed -E 's/(revision|version)":[0-9]+//g'; }
+    while read -r line; do
+        read -ra words <<<"$line"
+        etcdctl put same/gone 3 >/dev/null
+        theirs=$(etcdctl "${words[@]}" | without_revisions)
+        etcdctl put same/gone 3 >/dev/null
+        equals "stele $line" "$theirs" "$("$STELE_SERVER" "${words[@]}" | without_revisions)"
+    done <<'END'
+get same/ --prefix
+get same/ --prefix -w json
+get same/a same/c --keys-only --limit 1
+get same/b --from-key --limit 2 --print-value-only --consistency s
+get same/ --prefix --sort-by MODIFY --order DESCEND --hex
+get absent -w json
+put same/gone 4 --prev-kv
+put same/gone --ignore-value --prev-kv -w json
+del same/g --prefix --prev-kv
+del same/gone -w json
+del same/absent
+END
+    watch_briefly() {
+        : >"$scratch/events"
+        "$@" >"$scratch/events" &
+        watcher=$!
+        wait_for "$scratch/events" "$lines"
+        kill "$watcher"
+        head -n "$lines" "$scratch/events"
+    }
+    # Forty lines include deletions. A response in JSON is one line.
+    for lines in 40 1; do
+        words=(watch same/ --prefix --prev-kv --rev "$first" -w "$( ((lines > 1)) && echo simple || echo json)")
+        equals "stele ${words[*]}" "$(watch_briefly etcdctl "${words[@]}")" \
+            "$(watch_briefly "$STELE_SERVER" "${words[@]}")"
+    done
+    # Sizes change in the background, and a login moves the raft index.
+    shape() { sed -E 's/[0-9.]+( [kMG]?B|%)?/0/g; s/─+/─/g; s/ +/ /g'; }
+    for form in simple table json; do
+        equals "stele status -w $form" "$(etcdctl endpoint status -w $form | shape)" \
+            "$("$STELE_SERVER" status -w $form | shape)"
+    done
+    echo "ok stele's own commands"
+fi
+
 echo "etcdctl client: $passed of 6 passed"

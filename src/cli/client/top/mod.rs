@@ -6,6 +6,7 @@
 
 mod contention;
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ffi::OsString;
@@ -21,11 +22,12 @@ use serde::Serialize;
 use tonic::{Code, Status};
 
 use self::contention::{ContentionTable, explain};
-use super::{ClientOptions, Link};
+use super::{CallError, ClientOptions, Link};
 use crate::cli::failure::Failure;
 use crate::cli::print;
 use crate::cli::print::{printable_prefix, rounded_bytes};
 use crate::config::parse_duration;
+use crate::logging::escape_controls;
 use crate::proto::client::contention::contention_client::ContentionClient;
 use crate::proto::client::contention::{ConflictsRequest, HotKeysRequest};
 use crate::proto::client::etcdserverpb::AlarmMember;
@@ -38,6 +40,9 @@ use crate::proto::client::space::{
 const PAGE_CHILDREN: i64 = 500;
 const MAX_CHILDREN: usize = 5000;
 const MAX_REQUESTS: usize = 200;
+
+/// Half of the minute for which a member remembers a size.
+const MAX_UNMEASURED: Duration = Duration::from_secs(30);
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
@@ -120,41 +125,50 @@ impl TopOptions {
     /// Returns the table to print. On a terminal, keeps refreshing it until interrupted instead.
     pub(in crate::cli) fn run(&self, is_json: bool) -> Result<String, Failure> {
         let is_live = !self.once && !is_json && std::io::stdout().is_terminal();
-        if self.hot || self.conflicts {
-            return self.show_contention(is_live, is_json);
-        }
-        self.client.run(async |link| {
-            let mut client = SpaceClient::new(link);
-            let mut table = self.measure(&mut client).await?;
-            loop {
-                if is_live {
-                    print(&format!("{CLEAR_SCREEN}{}", table.text()));
-                }
-                tokio::time::sleep(self.interval).await;
-                table = self.measure(&mut client).await?;
-                if is_json {
-                    return Ok(format!("{}\n", serde_json::json!(table)));
-                } else if !is_live {
-                    return Ok(table.text());
-                }
+        let has_begun = Cell::new(false);
+        let show = |text: &str| {
+            print(&format!("{CLEAR_SCREEN}{}", escape_controls(text)));
+            has_begun.set(true);
+        };
+        let report = |error: &CallError| show(&format!("{error}\nReconnecting ...\n"));
+        let work = async |link: Link| {
+            if !is_live && !self.hot && !self.conflicts {
+                self.table(link.clone(), is_json).await?;
+                self.wait(&link).await?;
             }
-        })
+            loop {
+                let text = self.table(link.clone(), is_json).await?;
+                if !is_live {
+                    return Ok(text);
+                }
+                show(&text);
+                self.wait(&link).await?;
+            }
+        };
+        self.client.run_reconnecting(&has_begun, report, work)
     }
 
-    fn show_contention(&self, is_live: bool, is_json: bool) -> Result<String, Failure> {
-        self.client.run(async |link| {
+    async fn table(&self, link: Link, is_json: bool) -> Result<String, Status> {
+        let (text, json) = if self.hot || self.conflicts {
             let mut client = ContentionClient::new(link);
-            loop {
-                let table = self.fetch_contention(&mut client).await.map_err(explain)?;
-                if is_json {
-                    return Ok(format!("{}\n", table.json));
-                } else if !is_live {
-                    return Ok(table.text);
-                }
-                print(&format!("{CLEAR_SCREEN}{}", table.text));
-                tokio::time::sleep(self.interval).await;
-            }
-        })
+            let table = self.fetch_contention(&mut client).await.map_err(explain)?;
+            (table.text, table.json)
+        } else {
+            let table = self.measure(&mut SpaceClient::new(link)).await?;
+            (table.text(), serde_json::json!(table))
+        };
+        Ok(if is_json { format!("{json}\n") } else { text })
+    }
+
+    /// Waits for the interval. A member forgets its sizes after a minute, so they are measured once
+    /// more near the end of a long interval.
+    async fn wait(&self, link: &Link) -> Result<(), Status> {
+        if let Some(first) = self.interval.checked_sub(MAX_UNMEASURED) {
+            tokio::time::sleep(first).await;
+            self.table(link.clone(), false).await?;
+        }
+        tokio::time::sleep(self.interval.min(MAX_UNMEASURED)).await;
+        Ok(())
     }
 
     async fn fetch_contention(

@@ -1,17 +1,24 @@
 //! Runs a [`Node`] and sets up its process: logging, file descriptors, the runtime, signals and
 //! systemd. The exit code is 0 after a signal, 1 after an error, and 2 for a usage error.
 
+mod diagnosis;
+mod greeting;
+mod systemd;
+
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use tracing::{error, info, warn};
 
-use super::diagnosis::diagnose;
+use self::diagnosis::diagnose;
+use self::greeting::greeting;
+use super::failure::EXIT_USAGE;
 use super::parent::Parent;
 use super::signals::{Signals, Stop};
-use super::{print, restore, systemd, tools};
+use super::{print, restore, tools};
 use crate::config::{self, Action, Config, ConfigError};
 use crate::node::{Ending, Node, SERVER_VERSION, StartError, priority};
 use crate::state::storage::OpenError;
@@ -39,7 +46,7 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
         Ok(Action::Version) => print(&version_text()),
         Err(ConfigError::Usage(error)) => {
             eprintln!("{error}\n{}", config::USAGE);
-            ExitCode::from(2)
+            ExitCode::from(EXIT_USAGE)
         }
         Err(error) => {
             // Log the error with default settings, because the log options may be invalid.
@@ -177,6 +184,7 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
     };
     let dirs = [Some(config.data_dir.clone()), config.wal_dir.clone()];
     let find_cause = || dirs.iter().flatten().find_map(|dir| diagnose(dir));
+    let greeting = greeting(&config);
     let opened = tokio::select! {
         opened = Node::open(config) => opened,
         stop = signals.next() => {
@@ -194,6 +202,12 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
     };
     let serving = async {
         report_readiness(&node).await;
+        if let Some(text) = greeting
+            && node.ready().await.is_ok()
+        {
+            // A paused terminal must not keep the server from stopping.
+            tokio::task::spawn_blocking(move || std::io::stderr().write_all(text.as_bytes()));
+        }
         std::future::pending().await
     };
     let code = tokio::select! {

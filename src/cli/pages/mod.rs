@@ -1,12 +1,37 @@
 //! Generates the help text, shell completions and manual pages from the commands and options.
 
+#[cfg(test)]
+mod reference;
+
 use std::path::Path;
 
 use clap::Command;
 use clap_complete::{Shell, generate};
 use clap_mangen::Man;
 
+use super::failure::EXIT_CODES;
 use crate::config;
+
+const DESCRIPTION: &str = "stele is a replicated key-value store with etcd's API. Without a \
+    command, it starts a server that takes etcd's flags. Each flag has a variable, such as \
+    ETCD_DATA_DIR for --data-dir. The commands that call a server take etcdctl's options and its \
+    ETCDCTL_ variables.";
+
+const EXAMPLES_AND_FILES: &str = "Examples:
+
+stele --data-dir /var/lib/stele --stele-console=read
+
+stele put greeting hello
+
+stele snapshot save backup.db
+
+Files:
+
+/etc/default/stele has the variables of stele.service.
+
+share/doc/stele/docs below the installation's prefix has the manual.
+
+Exit codes:";
 
 /// The text of `stele --help`.
 pub(super) fn help(tools: &Command) -> String {
@@ -48,5 +73,10 @@ pub(super) fn write_manuals(tools: &Command, dir: &Path) -> std::io::Result<()> 
 
 /// The server's options, with the tools as subcommands.
 fn whole(tools: &Command) -> Command {
-    config::command().subcommands(tools.get_subcommands())
+    let codes = EXIT_CODES.map(|(code, meaning)| format!("\n\n{code}: {meaning}"));
+    config::command()
+        .override_usage("stele [serve] [FLAGS]\nstele COMMAND ...")
+        .long_about(DESCRIPTION)
+        .after_long_help(EXAMPLES_AND_FILES.to_owned() + &codes.concat())
+        .subcommands(tools.get_subcommands())
 }

@@ -1,0 +1,81 @@
+//! Prints keys and values as etcdctl does, each on its own line.
+//!
+//! Unlike etcdctl, it escapes a key that is not plain text. A value is escaped only on a terminal,
+//! so that a pipe gets its exact bytes.
+
+use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
+
+use clap::Args;
+use prost::Name;
+
+use crate::cli::client::go_json::go_json;
+use crate::cli::failure::Failure;
+use crate::cli::print::{printable, printable_value};
+use crate::proto::client::mvccpb::KeyValue;
+
+#[derive(Debug, Args)]
+pub(super) struct OutputOptions {
+    /// Print each byte of keys and values as \xNN
+    #[arg(long)]
+    hex: bool,
+}
+
+impl OutputOptions {
+    pub(super) fn begin(&self) -> Printout {
+        Printout {
+            bytes: Vec::new(),
+            is_hex: self.hex,
+            is_terminal: io::stdout().is_terminal(),
+        }
+    }
+}
+
+/// Collects the output for one response.
+pub(super) struct Printout {
+    bytes: Vec<u8>,
+    is_hex: bool,
+    is_terminal: bool,
+}
+
+impl Printout {
+    pub(super) fn line(&mut self, text: impl AsRef<[u8]>) {
+        self.bytes.extend(text.as_ref());
+        self.bytes.push(b'\n');
+    }
+
+    pub(super) fn json(&mut self, response: &impl Name) {
+        self.line(go_json(response));
+    }
+
+    pub(super) fn pairs<'a>(&mut self, pairs: impl IntoIterator<Item = &'a KeyValue>) {
+        for pair in pairs {
+            self.line(if self.is_hex { hex } else { printable }(&pair.key));
+            self.value(&pair.value);
+        }
+    }
+
+    pub(super) fn value(&mut self, value: &[u8]) {
+        match (self.is_hex, self.is_terminal) {
+            (true, _) => self.line(hex(value)),
+            (_, true) => self.line(printable_value(value)),
+            _ => self.line(value),
+        }
+    }
+
+    /// Returns false if the reader has closed the pipe, as `head` does.
+    pub(super) fn print(self) -> Result<bool, Failure> {
+        match io::stdout().write_all(&self.bytes) {
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
+            outcome => Ok(outcome.map(|()| true)?),
+        }
+    }
+
+    /// Prints a command's whole output, and returns no further text.
+    pub(super) fn finish(self) -> Result<String, Failure> {
+        self.print().map(|_| String::new())
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
+}

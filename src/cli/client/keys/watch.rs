@@ -1,0 +1,138 @@
+//! `watch`: prints each change once. After a lost connection, it resumes at the next revision.
+
+use std::cell::Cell;
+
+use clap::Args;
+use futures_util::{Stream, StreamExt as _, stream};
+use tonic::{Request, Streaming};
+
+use super::RangeOptions;
+use super::output::{OutputOptions, Printout};
+use crate::cli::client::go_json::go_json;
+use crate::cli::client::{CallError, ClientOptions, Link};
+use crate::cli::failure::{EXIT_INTERRUPTED, Failure};
+use crate::cli::print::printable;
+use crate::proto::client::etcdserverpb::watch_client::WatchClient;
+use crate::proto::client::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::client::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct WatchOptions {
+    #[command(flatten)]
+    range: RangeOptions,
+    /// Begin with the changes of this revision; 0: with the next change
+    #[arg(long, alias = "revision", default_value_t = 0)]
+    rev: i64,
+    /// Also print the previous key and value
+    #[arg(long)]
+    prev_kv: bool,
+    #[command(flatten)]
+    output: OutputOptions,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+impl WatchOptions {
+    /// Runs until the server cancels the watch, or the reader closes the pipe.
+    pub(in crate::cli) fn run(&self, is_json: bool) -> Result<String, Failure> {
+        let (key, range_end) = self.range.bounds()?;
+        let (next_revision, has_begun, is_reported) =
+            (Cell::new(self.rev), Cell::new(false), Cell::new(false));
+        let report = |error: &CallError| {
+            if !is_reported.replace(true) {
+                eprintln!("{}; reconnecting", printable(error.to_string().as_bytes()));
+            }
+        };
+        let watch = async |link| {
+            let request = WatchCreateRequest {
+                key: key.clone(),
+                range_end: range_end.clone(),
+                start_revision: next_revision.get(),
+                prev_kv: self.prev_kv,
+                // The notifications keep the revision of a quiet watch ahead of compactions.
+                progress_notify: true,
+                ..WatchCreateRequest::default()
+            };
+            let mut responses = open(link, request, stream::pending()).await?;
+            loop {
+                let response = next(&mut responses).await?;
+                if response.canceled {
+                    return Ok(Err(cancellation(&response)));
+                }
+                has_begun.set(true);
+                is_reported.set(false);
+                next_revision.set(revision_after(&response, next_revision.get()));
+                match self.format(&response, is_json).print() {
+                    Ok(true) => {}
+                    outcome => return Ok(outcome.map(|_| String::new())),
+                }
+            }
+        };
+        // As in etcdctl, the command timeout does not end a watch.
+        let client = ClientOptions {
+            command_timeout: None,
+            ..self.client.clone()
+        };
+        client.run_reconnecting(&has_begun, report, watch)?
+    }
+
+    fn format(&self, response: &WatchResponse, is_json: bool) -> Printout {
+        let mut output = self.output.begin();
+        if is_json && !response.events.is_empty() {
+            let header = go_json(&response.header.unwrap_or_default());
+            let events = Vec::from_iter(response.events.iter().map(go_json)).join(",");
+            let rest = r#""CompactRevision":0,"Canceled":false,"Created":false"#;
+            output.line(format!(
+                r#"{{"Header":{header},"Events":[{events}],{rest}}}"#
+            ));
+            return output;
+        }
+        for event in &response.events {
+            output.line(event.r#type().as_str_name());
+            output.pairs(event.prev_kv.iter().chain(&event.kv));
+        }
+        output
+    }
+}
+
+/// The revision at which to resume after `response`, if that was `before` until now.
+fn revision_after(response: &WatchResponse, before: i64) -> i64 {
+    match response.events.last().and_then(|event| event.kv.as_ref()) {
+        Some(kv) => kv.mod_revision + 1,
+        None if response.created && before > 0 => before,
+        None => before.max(response.header.unwrap_or_default().revision + 1),
+    }
+}
+
+/// Opens a watch, and then sends the `later` requests. The stream fails if its member has no leader.
+pub(super) async fn open(
+    link: Link,
+    create: WatchCreateRequest,
+    later: impl Stream<Item = RequestUnion> + Send + 'static,
+) -> Result<Streaming<WatchResponse>, CallError> {
+    let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(later);
+    let mut request = Request::new(requests.map(|it| WatchRequest {
+        request_union: Some(it),
+    }));
+    let yes = tonic::metadata::MetadataValue::from_static("true");
+    request.metadata_mut().insert("hasleader", yes);
+    let mut client = WatchClient::new(link).max_decoding_message_size(usize::MAX);
+    Ok(client.watch(request).await?.into_inner())
+}
+
+pub(super) async fn next(
+    responses: &mut Streaming<WatchResponse>,
+) -> Result<WatchResponse, CallError> {
+    let response = responses.message().await?;
+    response.ok_or_else(|| CallError::other("the server has ended the watch"))
+}
+
+pub(super) fn cancellation(response: &WatchResponse) -> Failure {
+    let reason = match response.compact_revision {
+        0 => response.cancel_reason.clone(),
+        oldest => format!(
+            "etcdserver: mvcc: required revision has been compacted; the oldest is {oldest}"
+        ),
+    };
+    Failure::new(EXIT_INTERRUPTED, format!("watch was canceled ({reason})"))
+}

@@ -1,0 +1,119 @@
+//! `status`: prints what `etcdctl endpoint status` prints.
+
+use clap::Args;
+
+use super::ClientOptions;
+use super::go_json::go_json;
+use crate::cli::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure};
+use crate::cli::print;
+use crate::cli::print::{Form, printable, rounded_bytes};
+use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
+use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::proto::client::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
+
+const HEADERS: [&str; 16] = [
+    "ENDPOINT",
+    "ID",
+    "VERSION",
+    "STORAGE VERSION",
+    "DB SIZE",
+    "IN USE",
+    "PERCENTAGE NOT IN USE",
+    "QUOTA",
+    "IS LEADER",
+    "IS LEARNER",
+    "RAFT TERM",
+    "RAFT INDEX",
+    "RAFT APPLIED INDEX",
+    "ERRORS",
+    "DOWNGRADE TARGET VERSION",
+    "DOWNGRADE ENABLED",
+];
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct StatusOptions {
+    /// Ask all members of the cluster, at their advertised URLs
+    #[arg(long)]
+    cluster: bool,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+impl StatusOptions {
+    /// Prints the endpoints that answer, and then fails if any did not.
+    pub(in crate::cli) fn run(&self, form: Form) -> Result<String, Failure> {
+        if form == Form::Fields {
+            let text = "unsupported output format: status supports only simple, table and json";
+            return Err(Failure::new(EXIT_BAD_FEATURE, text));
+        }
+        let (mut statuses, mut failures) = (Vec::new(), Vec::new());
+        for endpoint in self.endpoints()? {
+            let client = ClientOptions {
+                endpoints: vec![endpoint.clone()],
+                ..self.client.clone()
+            };
+            let ask = async |link| {
+                Ok(MaintenanceClient::new(link)
+                    .status(StatusRequest {})
+                    .await?)
+            };
+            let endpoint = printable(endpoint.as_bytes());
+            match client.call(ask) {
+                Ok(response) => statuses.push((endpoint, response.into_inner())),
+                Err(failure) => failures.push(format!("{endpoint}: {}", failure.text)),
+            }
+        }
+        print(&match form {
+            Form::Json => format!(
+                "[{}]\n",
+                Vec::from_iter(statuses.iter().map(json)).join(",")
+            ),
+            _ => form.rows(HEADERS, &Vec::from_iter(statuses.iter().map(row))),
+        });
+        match failures.is_empty() {
+            true => Ok(String::new()),
+            false => Err(Failure::new(EXIT_ERROR, failures.join("\n"))),
+        }
+    }
+
+    fn endpoints(&self) -> Result<Vec<String>, Failure> {
+        if !self.cluster {
+            return Ok(self.client.endpoints.clone());
+        }
+        // This list needs no quorum, because it is not linearizable.
+        let request = MemberListRequest::default();
+        let list = async |link| Ok(ClusterClient::new(link).member_list(request).await?);
+        let members = self.client.call(list)?.into_inner().members;
+        Ok(members.into_iter().flat_map(|it| it.client_ur_ls).collect())
+    }
+}
+
+fn json((endpoint, status): &(String, StatusResponse)) -> String {
+    let endpoint = serde_json::Value::from(endpoint.as_str());
+    format!(r#"{{"Endpoint":{endpoint},"Status":{}}}"#, go_json(status))
+}
+
+fn row((endpoint, status): &(String, StatusResponse)) -> [String; 16] {
+    let id = status.header.unwrap_or_default().member_id;
+    let size = |bytes: i64| rounded_bytes(bytes.cast_unsigned());
+    let in_use_percent = (status.db_size_in_use * 100).checked_div(status.db_size);
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
+    [
+        endpoint.clone(),
+        format!("{id:x}"),
+        status.version.clone(),
+        status.storage_version.clone(),
+        size(status.db_size),
+        size(status.db_size_in_use),
+        format!("{}%", 100 - in_use_percent.unwrap_or(100)),
+        size(status.db_size_quota),
+        (status.leader == id).to_string(),
+        status.is_learner.to_string(),
+        status.raft_term.to_string(),
+        status.raft_index.to_string(),
+        status.raft_applied_index.to_string(),
+        status.errors.join(", "),
+        downgrade.target_version,
+        downgrade.enabled.to_string(),
+    ]
+}

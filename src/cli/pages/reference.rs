@@ -1,0 +1,139 @@
+//! Generates the manual's references of options, commands and metrics, and checks that the files
+//! are current. `make reference-pages` writes them.
+
+use std::path::Path;
+
+use clap::{Arg, Command, CommandFactory as _};
+
+use crate::cli::failure::EXIT_CODES;
+use crate::cli::tools::Tools;
+use crate::{config, metrics};
+
+const NOTE: &str = "<!-- Written from the code by `make reference-pages`. -->";
+
+/// The heading of the options that all commands for a running member share.
+const CONNECTION: Option<&str> = Some("Connection");
+
+#[test]
+fn the_reference_pages_are_current() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
+    for (name, text) in [
+        ("options.md", options()),
+        ("commands.md", commands()),
+        ("metrics.md", metrics()),
+    ] {
+        if std::env::var_os("STELE_WRITE_PAGES").is_some() {
+            std::fs::write(folder.join(name), &text).unwrap();
+        }
+        let is_current = std::fs::read_to_string(folder.join(name)).unwrap() == text;
+        assert!(is_current, "{name} is outdated: run `make reference-pages`");
+    }
+}
+
+fn options() -> String {
+    let mut text = format!(
+        "# Options of the server\n\n{NOTE}\n\n\
+         Each flag has a variable, such as `ETCD_DATA_DIR` for `--data-dir`. \
+         [Configuration](../operate/configuration.md) explains the syntax and the file. A flag \
+         marked [no effect] is accepted, and causes a warning unless it has its default.\n"
+    );
+    let mut heading = None;
+    for argument in config::command().get_arguments() {
+        if heading.as_deref() != argument.get_help_heading() {
+            heading = argument.get_help_heading().map(str::to_owned);
+            text += &format!("\n## {}\n\n{HEAD}", heading.as_deref().unwrap());
+        }
+        text += &row(argument);
+    }
+    text
+}
+
+fn commands() -> String {
+    let tools = Tools::command();
+    let mut text = format!(
+        "# Commands\n\n{NOTE}\n\n\
+         Without a command, `stele` starts [a server](options.md). `-w json` makes most commands \
+         print JSON, with keys and values in base64. For etcdctl's other commands, use etcdctl.\n\n\
+         | command | |\n|---|---|\n"
+    );
+    for tool in tools.get_subcommands() {
+        let (name, about) = (tool.get_name(), tool.get_about().unwrap());
+        text += &format!("| [`{name}`](#stele-{name}) | {about} |\n");
+    }
+    text += "\n## Exit codes\n\n| code | meaning |\n|---|---|\n";
+    text.extend(EXIT_CODES.map(|(code, meaning)| format!("| {code} | {meaning} |\n")));
+    text += &format!("\n`stele dev` exits with its command's code.\n\n## Connection\n\n{HEAD}");
+    let arguments = tools.find_subcommand("put").unwrap().get_arguments();
+    let shared = arguments.filter(|it| it.get_help_heading() == CONNECTION);
+    text.extend(shared.map(row));
+    text.extend(tools.get_subcommands().map(|it| section("stele", it)));
+    text
+}
+
+fn section(parent: &str, command: &Command) -> String {
+    let name = format!("{parent} {}", command.get_name());
+    let mut text = format!("\n## {name}\n\n{}.", command.get_about().unwrap());
+    // A positional argument is hidden only to keep etcdutl's usage line.
+    let is_shown = |it: &&Arg| it.is_positional() || !it.is_hide_set();
+    let shown = command.get_arguments().filter(is_shown);
+    let (shared, own): (Vec<&Arg>, Vec<&Arg>) =
+        shown.partition(|it| it.get_help_heading() == CONNECTION);
+    if !shared.is_empty() {
+        text += " It takes the [connection options](#connection).";
+    }
+    text += "\n";
+    if !own.is_empty() {
+        text += &format!("\n{HEAD}");
+        text.extend(own.iter().copied().map(row));
+    }
+    let positionals = own.iter().filter(|it| it.is_positional());
+    let name = positionals.fold(name, |name, it| format!("{name} {}", value_name(it)));
+    text.extend(command.get_subcommands().map(|it| section(&name, it)));
+    text
+}
+
+const HEAD: &str = "| option | default | |\n|---|---|---|\n";
+
+fn value_name(argument: &Arg) -> String {
+    match argument.get_value_names() {
+        Some([name]) => name.to_string(),
+        _ => argument.get_id().as_str().to_uppercase(),
+    }
+}
+
+fn row(argument: &Arg) -> String {
+    let name = match argument.get_long() {
+        Some(name) => format!("--{name}"),
+        None => value_name(argument),
+    };
+    let defaults = argument.get_default_values().iter();
+    let default = String::from_iter(defaults.map(|it| format!("`{}`", it.display())));
+    let help = argument.get_help().map(ToString::to_string);
+    let mut help = help.unwrap_or_default().replace('<', "&lt;");
+    let choices = argument.get_possible_values();
+    let choices = Vec::from_iter(choices.iter().map(clap::builder::PossibleValue::get_name));
+    if !choices.is_empty() && choices != ["true", "false"] {
+        help += &format!(" [{}]", choices.join(", "));
+    }
+    if let Some(variable) = argument.get_env() {
+        help += &format!(" (`{}`)", variable.display());
+    }
+    format!("| `{name}` | {default} | {help} |\n")
+}
+
+fn metrics() -> String {
+    let mut text = format!(
+        "# Metrics\n\n{NOTE}\n\n\
+         `/metrics` also has Prometheus's usual `process_` metrics. A metric with labels appears \
+         once it has a value. [Monitoring](../operate/monitoring.md) says which ones to watch.\n"
+    );
+    for (heading, is_own) in [("Only in stele", true), ("As in etcd", false)] {
+        text += &format!("\n## {heading}\n\n| metric | type | labels | |\n|---|---|---|---|\n");
+        for (name, kind, labels, help) in metrics::descriptions() {
+            if name.starts_with("stele_") == is_own {
+                text += &format!("| `{name}` | {kind} | {} | {help} |\n", labels.join(", "));
+            }
+        }
+    }
+    text
+}

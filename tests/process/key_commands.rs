@@ -1,0 +1,215 @@
+//! Tests `put`, `get`, `del`, `watch`, `history` and `status`. `tests/clients/etcdctl` compares their
+//! output with that of etcdctl.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use crate::command_line::output_of;
+use crate::support::process::{Program, Server, Settings};
+use crate::support::wait::Wait;
+
+fn shell(server: &Server, line: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!(r#"stele() {{ "$STELE" "$@"; }}; {line}"#)]);
+    shell.env("STELE", Program::Stele.path());
+    shell.env("ETCDCTL_ENDPOINTS", server.url());
+    shell.env("ETCDCTL_COMMAND_TIMEOUT", "10 minutes");
+    shell.stdin(Stdio::null());
+    shell
+}
+
+fn check(server: &Server, steps: &[(&str, i32, &str)]) {
+    for &(line, code, text) in steps {
+        let found = output_of(&mut shell(server, line));
+        assert_eq!(found, (code, text.to_owned()), "{line}");
+    }
+}
+
+async fn start() -> Server {
+    Server::start(Settings::new(Program::Stele)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_session_of_the_readme_prints_what_it_says() {
+    let (_, rest) = include_str!("../../README.md")
+        .split_once("```console\n$ ")
+        .unwrap();
+    let (session, _) = rest.split_once("```").unwrap();
+    let server = start().await;
+    for step in session.split("$ ") {
+        let (line, output) = step.split_once('\n').unwrap();
+        let code = i32::from(output.starts_with("Error"));
+        check(&server, &[(line, code, output)]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_are_written_read_and_deleted() {
+    let lost = "Error: not written: a has mod_revision 3, not 2\n";
+    let no_value = "Error: put needs a value, as an argument or on stdin; '' is the empty value\n";
+    let unclear = "Error: give only one of a range end, --prefix and --from-key\n";
+    let steps = [
+        ("stele put a 1 --if-mod-revision 0", 0, "OK\n"),
+        (
+            "stele put a -2 --if-mod-revision 2 --prev-kv",
+            0,
+            "OK\na\n1\n",
+        ),
+        ("stele put a 3 --if-mod-revision 2", 1, lost),
+        ("stele put a", 128, no_value),
+        (r"printf 'x\033\n' | stele put b", 0, "OK\n"),
+        ("stele get '' --prefix", 0, "a\n-2\nb\nx\x1b\n\n"),
+        ("stele get a --prefix=false --rev 2", 0, "a\n1\n"),
+        ("stele --hex get a", 0, "\\x61\n\\x2d\\x32\n"),
+        ("stele get a --from-key --count-only", 0, "2\n"),
+        ("stele del a b --prefix", 128, unclear),
+        ("stele del a c --range", 0, "2\n"),
+    ];
+    check(&start().await, &steps);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_and_a_terminal_get_no_control_characters() {
+    let server = start().await;
+    server.client().put("a\u{202e}", "é\x1b[J\nb").await;
+    let on_terminal = r#"script -qec '"$STELE" get a --prefix' /dev/null"#;
+    let steps = [
+        (on_terminal, 0, "a\\xe2\\x80\\xae\r\né\\u001b[J\r\nb\r\n"),
+        (
+            "stele get a --prefix --keys-only",
+            0,
+            "a\\xe2\\x80\\xae\n\n",
+        ),
+        (
+            "stele top --interval 1ms | grep -c 'a.xe2.x80.xae'",
+            0,
+            "1\n",
+        ),
+    ];
+    check(&server, &steps);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn options_are_read_as_etcdctl_reads_them() {
+    let server = start().await;
+    for line in [
+        "stele get a --insecure-skip-tls-verify=false --insecure-transport=true",
+        "ETCDCTL_INSECURE_SKIP_TLS_VERIFY=0 ETCDCTL_CACERT= ETCDCTL_USER= stele get a",
+        r#"stele --endpoints ":${ETCDCTL_ENDPOINTS##*:}" get a"#,
+        r#"stele get a --endpoints ", $ETCDCTL_ENDPOINTS/" --dial-timeout '1 min'"#,
+        "stele get a --user ann:secret",
+    ] {
+        check(&server, &[(line, 0, "")]);
+    }
+    let peer = format!("stele get a --endpoints {}", server.peer_address());
+    let (code, text) = output_of(&mut shell(&server, &peer));
+    assert!(code == 1 && text.contains("not a peer port"), "{text}");
+    let line = r#"stele status -w table --endpoints "$ETCDCTL_ENDPOINTS,unix:///missing""#;
+    let (code, text) = output_of(&mut shell(&server, line));
+    assert!(code == 1 && text.contains(" true │"), "{text}");
+    assert!(text.contains("Error: unix:///missing: "), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_shows_the_revision_of_a_mistake() {
+    let server = start().await;
+    let client = server.client();
+    client.put("a/1", "x").await;
+    client.put("a/2", "x").await;
+    client.delete("a/", "a0").await;
+    for _ in 0..150 {
+        client.put("other", "x").await;
+    }
+    let head = "REVISION     PUT DELETED  FIRST KEY\n";
+    let (put, deletion) = (
+        "       3       1       0  a/2\n",
+        "       4       0       2  a/1\n",
+    );
+    let json = "{\"deleted\":0,\"first_key\":\"b3RoZXI=\",\"put\":1,\"revision\":154}\n";
+    let steps = [
+        (
+            "stele history a/ --limit 2",
+            0,
+            &*format!("{head}{put}{deletion}"),
+        ),
+        ("stele history --deletions", 0, &format!("{head}{deletion}")),
+        ("stele history missing/", 0, head),
+        ("stele history --limit 1 -w json", 0, json),
+    ];
+    check(&server, &steps);
+    client.compact(100).await;
+    let compacted = format!("{head}The history before revision 100 is compacted.\n");
+    let canceled = "Error: watch was canceled (etcdserver: mvcc: required revision has been \
+        compacted; the oldest is 100)\n";
+    let steps = [
+        ("stele history a/", 0, &*compacted),
+        ("stele watch a --rev 2", 5, canceled),
+    ];
+    check(&server, &steps);
+}
+
+/// A command that runs until it is dropped.
+struct Running(Child);
+
+impl Running {
+    fn start(server: &Server, line: &str, output: &Path) -> Running {
+        let mut command = shell(server, &format!("exec {line}"));
+        command.stdout(File::create(output).unwrap());
+        Running(command.stderr(Stdio::null()).spawn().unwrap())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+async fn wait_for_text(output: &Path, text: &str) -> String {
+    let wait = Wait::until("the command has printed the text").every_ms(50);
+    loop {
+        let found = fs::read_to_string(output).unwrap();
+        if found.contains(text) {
+            return found;
+        }
+        wait.again((text, found)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_and_top_go_on_after_a_restart() {
+    let (mut server, dir) = (start().await, tempfile::tempdir().unwrap());
+    let (watched, shown) = (dir.path().join("watch"), dir.path().join("top"));
+    server.client().put("before", "1").await;
+    let _watch = Running::start(&server, r#""$STELE" watch '' --prefix --rev 1"#, &watched);
+    let top = r#"script -qec '"$STELE" top --interval 50ms' /dev/null"#;
+    let _top = Running::start(&server, top, &shown);
+    wait_for_text(&watched, "before").await;
+    wait_for_text(&shown, "before").await;
+    server.kill();
+    wait_for_text(&shown, "Reconnecting").await;
+    server.restart().await;
+    server.client().put("after", "2").await;
+    wait_for_text(&shown, "after").await;
+    let events = wait_for_text(&watched, "2\n").await;
+    assert_eq!(events, "PUT\nbefore\n1\nPUT\nafter\n2\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_on_a_terminal_says_what_to_try() {
+    let (mut server, dir) = (start().await, tempfile::tempdir().unwrap());
+    server.terminate().await;
+    assert!(!server.log_tail().contains("put greeting"));
+    let (url, peer_url, data) = (server.url(), server.peer_url(), dir.path().display());
+    let line = format!(
+        r#"script -qec 'exec "$STELE" --data-dir {data}/data --stele-console read \
+            --listen-client-urls {url} --advertise-client-urls {url} \
+            --listen-peer-urls {peer_url}' /dev/null"#
+    );
+    let output = dir.path().join("terminal");
+    let _server = Running::start(&server, &line, &output);
+    let text = wait_for_text(&output, &format!("The console is at {url}/console/")).await;
+    assert!(text.contains(&format!(" put greeting hello --endpoints {url}\r\n")));
+}
