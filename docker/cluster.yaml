@@ -3,8 +3,7 @@
 #   docker compose -f docker/cluster.yaml up
 #   etcdctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status --cluster -w table
 #
-# This file sets no `name:`, because a new project name would give existing users new, empty
-# volumes. To start a separate cluster, export COMPOSE_PROJECT_NAME.
+# The volumes are named after the project. To start a separate cluster, export COMPOSE_PROJECT_NAME.
 #
 # Other containers of the project connect to stele1:2379, stele2:2379 and stele3:2379. The members
 # advertise localhost, which suits only the host. If clients in containers discover members, set

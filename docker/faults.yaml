@@ -5,7 +5,7 @@
 # SEED selects the faults, and stele's log names each one. Replace `app` with your own tests.
 services:
   stele:
-    image: ${STELE_IMAGE:-ghcr.io/stele-db/stele}
+    image: ${STELE_IMAGE:-stele}
     command:
       - --stele-chaos=${SEED:-1}
       - --stele-console=write

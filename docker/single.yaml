@@ -2,8 +2,7 @@
 #
 #   docker compose -f docker/single.yaml up
 #
-# Unlike ../compose.yaml, this file sets no `name:`, because a new project name would give existing
-# users a new, empty volume.
+# This file sets no `name:`, so its volume is docker_data and not that of ../compose.yaml.
 #
 # BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
 services:

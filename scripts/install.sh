@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs a built server with its manual pages, completions and unit file. Needs no Rust.
+# Installs a built server with its manual, proto files, completions and unit file. Needs no Rust.
 #
 #   [DESTDIR=...] [PREFIX=/usr/local] scripts/install.sh BINARY
 #
@@ -27,4 +27,7 @@ write lib/systemd/system/stele.service <<<"${unit//\/usr\/local/"$prefix"}"
 "$stele" completion bash | write share/bash-completion/completions/stele
 "$stele" completion zsh | write share/zsh/site-functions/_stele
 "$stele" completion fish | write share/fish/vendor_completions.d/stele.fish
-install -D -m 0644 -t "$root/share/doc/stele" "$repository"/{LICENSE,README.md,CHANGELOG.md}
+install -D -m 0644 -t "$root/share/doc/stele" "$repository"/{LICENSE,*.md}
+# The folders keep their places, so that the manual's links work.
+manual=$(realpath "$root/share/doc/stele")
+(cd "$repository" && cp -r --parents --no-preserve=mode docs proto examples docker/monitoring "$manual")

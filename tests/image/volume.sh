@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the section "Compose" of docs/moving.md on the file in docs/containers.md, with real etcd.
+# Runs the section "Compose" of docs/operate/moving.md on the file in docs/start/containers.md, with real etcd.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
@@ -17,23 +17,23 @@ DOCKERFILE
 
 cd "$scratch"
 yaml=compose.yaml
-code_block "$docs/containers.md" "Keeping etcd's volume" 1 | sed 's|image: .*|image: stele-test-etcd|' >"$yaml"
+code_block "$docs/start/containers.md" "Keeping etcd's volume" 1 | sed 's|image: .*|image: stele-test-etcd|' >"$yaml"
 compose up -d
 in_time 'put with etcd' etcdctl put greeting hello
 compose exec -T etcd test -e /etcd-data/member/snap/db
 members=$(etcdctl member list)
 
 sed -i "s|image: .*|image: $STELE_IMAGE|" "$yaml"
-bash -ec "$(code_block "$docs/moving.md" Compose 1)"
+bash -ec "$(code_block "$docs/operate/moving.md" Compose 1)"
 wait_until_healthy "$(compose ps -q etcd)"
 expect 'get with stele' hello "$(etcdctl get greeting --print-value-only)"
 expect 'the same member' "$members" "$(etcdctl member list)"
 compose exec -T etcd test -e /etcd-data/member/FORMAT -a -e /etcd-data/member.before-stele/snap/db
 etcdctl put greeting again
 
-bash -ec "$(code_block "$docs/moving.md" Compose 2)"
+bash -ec "$(code_block "$docs/operate/moving.md" Compose 2)"
 sed -i 's|image: .*|image: stele-test-etcd|' "$yaml"
-bash -ec "$(code_block "$docs/moving.md" Compose 1)"
+bash -ec "$(code_block "$docs/operate/moving.md" Compose 1)"
 in_time 'etcd serves again' etcdctl get greeting
 expect 'get with etcd' again "$(etcdctl get greeting --print-value-only)"
 expect 'still the same member' "$members" "$(etcdctl member list)"

@@ -41,13 +41,14 @@ const METRICS_OF_OTHERS: [&str; 1] = ["up"];
 const HEAD: &str = "\
 # Compatibility with etcd 3.7
 
-Each call, flag, feature gate, endpoint and metric of etcd, and what stele does with it:
+[Ten differences](docs/start/differences.md) has those that matter most. This page lists each call, flag,
+feature gate, endpoint and metric of etcd, and what stele does with it:
 
 - **same**: the tests against real etcd find no difference;
 - **differs**: stele differs on purpose, for the reason in parentheses;
 - **not yet**: a call returns `Unimplemented`, and a path returns 404 or 501. A flag is accepted with a warning.
 
-[docs/behaviour.md](docs/behaviour.md) has the text of statements such as `WAT-36`.
+[docs/reference/behaviour.md](docs/reference/behaviour.md) has the text of statements such as `WAT-36`.
 
 <!-- Written by `make compat-page`, from tests/data and from what a running server answers. -->
 ";

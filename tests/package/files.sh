@@ -16,6 +16,7 @@ tar -xf ./*.tar.gz -C "$scratch" --strip-components 1
 [[ $("$scratch/bin/etcd" --version) == "etcd Version: 3.7."* ]]
 [[ $("$scratch/bin/etcdutl" version) == "etcdutl version: 3.7."* ]]
 for file in lib/systemd/system/stele.service share/{doc/stele/LICENSE,zsh/site-functions/_stele} \
+    share/doc/stele/{docs/README.md,docs/operate/tls.md,proto/etcdserverpb/rpc.proto} \
     share/bash-completion/completions/stele share/man/man1/stele{,-snapshot-restore}.1; do
     [[ -s $scratch/$file ]]
 done

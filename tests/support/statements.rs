@@ -1,11 +1,11 @@
-//! Finds the statement IDs in `docs/behaviour.md`, and their citations in other files.
+//! Finds the statement IDs in `docs/reference/behaviour.md`, and their citations in other files.
 //!
 //! An ID has three capitals, a number and an optional letter: `LEA-19`, `GEN-11a`. Any word of that
 //! form counts as a citation.
 
 use std::collections::BTreeSet;
 
-const TEXT: &str = include_str!("../../docs/behaviour.md");
+const TEXT: &str = include_str!("../../docs/reference/behaviour.md");
 
 /// The IDs of all statements.
 ///

@@ -1,5 +1,5 @@
 //! Checks references in comments and docs. For example, every cited ID such as `LEA-19` must exist
-//! in `docs/behaviour.md`.
+//! in `docs/reference/behaviour.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,12 +31,12 @@ fn every_cited_statement_exists() {
     }
     assert!(
         wrong.is_empty(),
-        "not in docs/behaviour.md:\n{}",
+        "not in docs/reference/behaviour.md:\n{}",
         wrong.join("\n")
     );
 }
 
-fn texts() -> Vec<PathBuf> {
+pub(crate) fn texts() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut texts: Vec<PathBuf> = entries(root)
         .into_iter()
@@ -135,13 +135,13 @@ fn is_path(text: &str) -> bool {
     text.contains('/') && FOLDERS.contains(&folder) && text.chars().all(is_plain)
 }
 
-/// Each client version in the README's table must appear in the file that its row links to.
+/// Each client version in the table must appear in the file that its row links to.
 #[test]
-fn the_readme_has_the_pinned_client_versions() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(root.join("README.md")).expect("the page is there");
+fn the_page_of_clients_has_the_pinned_versions() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/use");
+    let page = fs::read_to_string(root.join("clients.md")).expect("the page is there");
     let mut checked = 0;
-    for row in page.lines().filter(|line| line.contains("](tests/")) {
+    for row in page.lines().filter(|line| line.contains("](../../tests/")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let [_, client, version, ..] = cells[..] else {
             continue;

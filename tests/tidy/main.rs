@@ -2,11 +2,13 @@
 //! determinism, file lengths and names. Each rule is a table and a test.
 //!
 //! `imports.rs` has the layers and the allowed imports. `source.rs` removes comments, strings and
-//! unit tests from the files, and `citations.rs` checks references in comments and docs.
+//! unit tests from the files, `citations.rs` checks references in comments and docs, and
+//! `manual.rs` the links between pages.
 
 mod citations;
 mod cycles;
 mod imports;
+mod manual;
 mod source;
 #[path = "../support/statements.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]

@@ -11,7 +11,7 @@ use crate::target::Kind;
 const WIDTH: f64 = 960.0;
 /// The x coordinate where the scenario names end and the axis begins.
 const LEFT: f64 = 300.0;
-/// Room for the number after the longest bar.
+/// The width of the column with the bars' ratios.
 const RIGHT: f64 = 70.0;
 const TOP: f64 = 92.0;
 const ROW: f64 = 22.0;
@@ -165,7 +165,6 @@ fn draw(bar: &Bar, axis: &Axis, y: f64) -> Group {
     let (one, end) = (axis.x(1.0), axis.x(bar.ratio));
     let colour = if bar.ratio >= 1.0 { BETTER } else { WORSE };
     let cpu = bar.cpu.map(|cpu| axis.x(cpu));
-    let after = one.max(end).max(cpu.unwrap_or(end)) + 9.0;
     let mut group = Group::new()
         .add(label(LEFT - 10.0, middle + 4.0, &bar.name, INK).set("text-anchor", "end"))
         .add(
@@ -177,7 +176,7 @@ fn draw(bar: &Bar, axis: &Axis, y: f64) -> Group {
                 .set("fill", colour),
         )
         .add(label(
-            after,
+            WIDTH - RIGHT + 16.0,
             middle + 4.0,
             &super::table::ratio(bar.ratio),
             INK,

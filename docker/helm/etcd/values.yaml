@@ -75,7 +75,7 @@ extraEnvVarsSecret: ""
 command: []
 args: []
 
-# A continuous backup; see docs/archive.md. The secrets must exist.
+# A continuous backup; see docs/operate/archive.md. The secrets must exist.
 archive:
   # Such as s3://BUCKET/PREFIX. Empty: no archive.
   url: ""

@@ -5,7 +5,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
-docs=$here/../../../docs
+docs=$here/../../../docs/operate
 scratch=$(mktemp -d)
 finish() {
     jobs -p | xargs --no-run-if-empty kill -9 2>/dev/null || true
@@ -68,7 +68,7 @@ run_page() {
 # nor wait for it.
 sleep infinity &
 other_job=$!
-for page in backup moving quorum-lost; do
+for page in backup undo moving quorum-lost tls; do
     run_page "$page"
 done
 kill $other_job

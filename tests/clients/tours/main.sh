@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Tests docs/tour.md and docs/cluster.md. The sh blocks between the two marks run in one shell, and
+# Tests docs/start/tour.md and docs/start/cluster.md. The sh blocks between the two marks run in one shell, and
 # each must print the text block that follows it. The server must be empty, since the output
 # includes revisions. The cluster tour starts its own members from STELE_SERVER, on other ports.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
-pages=("$here"/../../../docs/{tour,cluster}.md)
+pages=("$here"/../../../docs/start/{tour,cluster}.md)
 endpoint=${STELE_ENDPOINT:-localhost:2379}
 export ETCDCTL_ENDPOINTS=$endpoint
 # Stop the members if a tour fails.
