@@ -81,7 +81,7 @@ impl WatchOptions {
         if is_json && !response.events.is_empty() {
             let header = go_json(&response.header.unwrap_or_default());
             let events = Vec::from_iter(response.events.iter().map(go_json)).join(",");
-            let rest = r#""CompactRevision":0,"Canceled":false,"Created":false"#;
+            let rest = r#""CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":"""#;
             output.line(format!(
                 r#"{{"Header":{header},"Events":[{events}],{rest}}}"#
             ));
