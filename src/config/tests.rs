@@ -179,7 +179,7 @@ fn malformed_command_lines_show_the_usage() {
         ),
         (
             "--pre-vote=maybe",
-            r#"invalid value "maybe" for flag -pre-vote: not a boolean (true, false, 1, 0, t or f)"#,
+            r#"invalid value "maybe" for flag -pre-vote: not a boolean (such as true, false, yes, no, 1 or 0)"#,
         ),
         (
             "--initial-cluster-state=old",
@@ -591,7 +591,7 @@ fn bad_files_are_refused_with_the_key() {
     for (text, reason) in [
         (
             "heartbeat-interval: fast",
-            "heartbeat-interval: must be an integer",
+            r#"heartbeat-interval: "fast" is not a duration (such as 100ms, 5s or 1h30m)"#,
         ),
         (
             "grpc-keepalive-interval: 1.5",

@@ -23,6 +23,8 @@ pub(super) enum FlagKind {
     Size,
     /// The same for an `Int`.
     SignedSize,
+    /// A `Uint` that counts milliseconds, and may be written as a duration.
+    Milliseconds,
     Duration,
     Urls,
     List,
@@ -119,6 +121,10 @@ impl FlagKind {
             FlagKind::SignedSize => Ok(FlagValue::Int(
                 parse_int(text).or_else(|_| parse_size(text))?,
             )),
+            FlagKind::Milliseconds => Ok(FlagValue::Uint(match parse_uint(text) {
+                Ok(milliseconds) => milliseconds,
+                Err(_) => parse_duration(text)?.as_millis() as u64,
+            })),
             FlagKind::Duration => parse_duration(text).map(FlagValue::Duration),
             FlagKind::Urls => parse_urls(text).map(FlagValue::Urls),
             FlagKind::List => Ok(FlagValue::List(split_list(text))),
@@ -139,7 +145,7 @@ pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
     match &*text.trim().to_ascii_lowercase() {
         "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
         "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
-        _ => Err("not a boolean (true, false, 1, 0, t or f)".to_owned()),
+        _ => Err("not a boolean (such as true, false, yes, no, 1 or 0)".to_owned()),
     }
 }
 
@@ -293,6 +299,10 @@ mod tests {
                 ["36h", "1.5d", "1 day 12 hours", " 36 h\r"],
             ),
             (FlagKind::Size, ["134217728", "128MiB", "128 mib", "128Mi"]),
+            (
+                FlagKind::Milliseconds,
+                ["1500", "1500ms", "1.5s", "1s 500ms"],
+            ),
             (FlagKind::Size, ["8", "010", "0x8", "8 B"]),
             (
                 FlagKind::SignedSize,

@@ -201,6 +201,11 @@ impl Flag {
         self
     }
 
+    const fn milliseconds(mut self) -> Flag {
+        self.kind = FlagKind::Milliseconds;
+        self
+    }
+
     const fn secret(mut self) -> Flag {
         self.is_secret = true;
         self

@@ -29,10 +29,10 @@ flags! {
         /// Number of applied entries after which the raft log is trimmed (0 or 10000: 32768).
         SNAPSHOT_COUNT: u64 = flag("snapshot-count", "10000");
         /// Interval between the leader's heartbeats, in milliseconds.
-        HEARTBEAT_INTERVAL: u64 = flag("heartbeat-interval", "100");
+        HEARTBEAT_INTERVAL: u64 = flag("heartbeat-interval", "100").milliseconds();
         /// Time without a heartbeat after which a follower starts an election, in milliseconds.
         /// Must be at least 5 times --heartbeat-interval.
-        ELECTION_TIMEOUT: u64 = flag("election-timeout", "1000");
+        ELECTION_TIMEOUT: u64 = flag("election-timeout", "1000").milliseconds();
         /// Shorten the first election timeout after startup, so that a leader is elected sooner.
         INITIAL_ELECTION_TICK_ADVANCE: bool = flag("initial-election-tick-advance", "true");
         /// Comma-separated URLs to listen on for peers.

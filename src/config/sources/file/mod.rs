@@ -113,15 +113,17 @@ fn value_of(kind: FlagKind, node: &YamlNode) -> Result<Option<FlagValue>, String
         (FlagKind::Bool | FlagKind::Switch, _) => {
             FlagValue::Bool(node.as_bool().ok_or_else(|| must_be("true or false"))?)
         }
-        (FlagKind::Size | FlagKind::SignedSize | FlagKind::Duration, _) if is_text => {
-            kind.parse(text("a string")?)?
-        }
+        (
+            FlagKind::Size | FlagKind::SignedSize | FlagKind::Milliseconds | FlagKind::Duration,
+            _,
+        ) if is_text => kind.parse(text("a string")?)?,
         (
             FlagKind::Uint
             | FlagKind::Uint32
             | FlagKind::Int
             | FlagKind::Size
-            | FlagKind::SignedSize,
+            | FlagKind::SignedSize
+            | FlagKind::Milliseconds,
             _,
         ) => {
             let number = node.as_integer().ok_or_else(|| must_be("an integer"))?;
