@@ -1,8 +1,9 @@
 //! Shows a protobuf value without its schema, as an indented tree with one field a line.
 //!
-//! The encoding does not tell text from a nested message, so **bytes are text if they have no
-//! control characters, and else a message if they parse as one.** The guess can be wrong. The
-//! output has no control or direction characters.
+//! The encoding does not tell text from a nested message, so **bytes are a message if they parse as
+//! one and do not look like text.** The guess can be wrong. Only empty strings of the known fields
+//! are left out, so that a diff shows every change. The output has no control or direction
+//! characters.
 
 mod names;
 
@@ -24,19 +25,21 @@ const MAX_TEXT_BYTES: usize = 4 << 20;
 pub(crate) fn field_tree(value: &[u8]) -> Option<String> {
     let mut tree = TreeWriter::default();
     if let Some(envelope) = value.strip_prefix(KUBERNETES_MAGIC) {
-        tree.hides_empty_fields = true;
         for field in parse(envelope)? {
             match field {
                 (1, FieldValue::Bytes(bytes)) => tree.message(&parse(bytes)?, TYPE, 0),
                 (2, FieldValue::Bytes(bytes)) => tree.message(&parse(bytes)?, OBJECT, 0),
-                _ => {}
+                (_, FieldValue::Bytes([])) => {}
+                (number, value) => {
+                    tree.field(&format!("envelope.{number}"), Shape::Unknown, value, 0);
+                }
             }
         }
         let managers = std::mem::take(&mut tree.managers);
         for (shape, value) in managers {
             tree.field("metadata.managedFields", shape, value, 0);
         }
-    } else if as_text(value, "\t\n\r").is_none() && !value.starts_with(b"k8s:enc:") {
+    } else if !looks_like_text(value) && !value.starts_with(b"k8s:enc:") {
         tree.message(&parse(value)?, &[], 0);
     }
     if tree.text.len() > MAX_TEXT_BYTES {
@@ -75,10 +78,15 @@ fn parse(mut rest: &[u8]) -> Option<Vec<NumberedField<'_>>> {
     Some(fields)
 }
 
-/// The bytes as text, if they have no control characters but the `allowed` ones.
-fn as_text<'a>(bytes: &'a [u8], allowed: &str) -> Option<&'a str> {
+/// The bytes as text, if they have no control characters but tabs and line ends.
+fn as_text(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok();
-    text.filter(|text| !text.contains(|it: char| it.is_control() && !allowed.contains(it)))
+    text.filter(|text| !text.contains(|it: char| it.is_control() && !"\t\n\r".contains(it)))
+}
+
+/// A newline is also the tag of field 1, with which most messages begin.
+fn looks_like_text(bytes: &[u8]) -> bool {
+    as_text(bytes).is_some() && !bytes.starts_with(b"\n")
 }
 
 /// Escapes what is not printable. Quotes stay, so that JSON remains readable.
@@ -93,8 +101,6 @@ fn escaped(bytes: &[u8]) -> String {
 #[derive(Default)]
 struct TreeWriter<'a> {
     text: String,
-    /// Kubernetes encodes every unset string, as an empty one.
-    hides_empty_fields: bool,
     managers: Vec<(Shape, FieldValue<'a>)>,
 }
 
@@ -136,19 +142,21 @@ impl<'a> TreeWriter<'a> {
                 let digits = bytes.iter().rev().map(|byte| format!("{byte:02x}"));
                 return self.line(depth, &format!("{name}: 0x{}", String::from_iter(digits)));
             }
-            FieldValue::Bytes([]) if self.hides_empty_fields => return,
             FieldValue::Bytes(bytes) => bytes,
         };
         let schema = match shape {
+            // Kubernetes encodes every unset string, as an empty one.
+            Shape::Text if bytes.is_empty() => return,
             Shape::Text => return self.bytes(name, bytes, depth),
             Shape::Message(schema) => schema,
-            _ if as_text(bytes, "").is_some() => return self.bytes(name, bytes, depth),
+            _ if looks_like_text(bytes) => return self.bytes(name, bytes, depth),
             _ => &[],
         };
         let Some(fields) = parse(bytes).filter(|_| depth < MAX_DEPTH) else {
             return self.bytes(name, bytes, depth);
         };
-        if let (Shape::Time, [(1, FieldValue::Integer(seconds)), ..]) = (shape, &fields[..])
+        if let (Shape::Time, [(1, FieldValue::Integer(seconds)), rest @ ..]) = (shape, &fields[..])
+            && matches!(rest, [] | [(2, FieldValue::Integer(0))])
             && let Some(time) = DateTime::from_timestamp(seconds.cast_signed(), 0)
         {
             let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
@@ -160,10 +168,12 @@ impl<'a> TreeWriter<'a> {
 
     /// Text of several lines keeps them, so that a diff can show the line that has changed.
     fn bytes(&mut self, name: &str, bytes: &[u8], depth: usize) {
-        match as_text(bytes, "\t\n\r").filter(|text| text.contains('\n')) {
+        match as_text(bytes).filter(|text| text.contains('\n')) {
             None => self.line(depth, &format!("{name}: \"{}\"", escaped(bytes))),
             Some(text) => {
-                self.line(depth, &format!("{name}: |"));
+                // As in YAML, a minus means that the last line has no newline.
+                let mark = if text.ends_with('\n') { "|" } else { "|-" };
+                self.line(depth, &format!("{name}: {mark}"));
                 for line in text.split_terminator('\n') {
                     self.line(depth + 1, &escaped(line.as_bytes()));
                 }
@@ -244,6 +254,10 @@ metadata.managedFields:
         assert_eq!(values.map(field_tree), [const { None }; 6]);
         let tree = field_tree(b"\n\0\x15\x01\0\0\0").unwrap();
         assert_eq!(tree, "1: \"\"\n2: 0x00000001\n");
+        // These bytes are valid text too, and "x\n" is a valid message too.
+        let tree = field_tree(&nested(1, &[&[b'~'; 40]])).unwrap();
+        assert_eq!(tree, format!("1: \"{}\"\n", "~".repeat(40)));
+        assert_eq!(field_tree(&nested(2, &[b"x\n"])).unwrap(), "2: |\n  x\n");
     }
 
     #[test]
@@ -260,7 +274,19 @@ metadata.managedFields:
             let object = path.iter().fold(inner, |inner, &number| nested(number, &[&inner]));
             let value = [KUBERNETES_MAGIC, &nested(2, &[&nested(1, &[&object])])].concat();
             let tree = field_tree(&value).unwrap_or_default();
-            prop_assert!(as_text(tree.as_bytes(), "\n").is_some());
+            prop_assert!(!tree.contains(|it: char| it.is_control() && it != '\n'));
+        }
+
+        #[test]
+        fn different_fields_give_different_trees(fields in prop::collection::hash_set(
+            prop::collection::vec("[a\n\\\\\"]{0,3}", 0..3),
+            2..20,
+        )) {
+            let trees = fields.iter().map(|texts| {
+                let spec = Vec::from_iter(texts.iter().flat_map(|it| nested(2, &[it.as_bytes()])));
+                field_tree(&[KUBERNETES_MAGIC, &nested(2, &[&spec])].concat())
+            });
+            prop_assert_eq!(std::collections::HashSet::<_>::from_iter(trees).len(), fields.len());
         }
     }
 }

@@ -138,7 +138,8 @@ scenario("any bytes are shown as text, and survive links and editing", {}, async
 
 scenario("a value that is not text has no editor, but can be put back", {}, async ({ tab, page, server }) => {
   const pod = "k8s\0\n\x09\n\x02v1\x12\x03Pod\x12\x07\n\x05\n\x03web";
-  for (const [index, value] of [pod, "k8s:enc:aescbc:v1:key1:abc", "\n\x03web", Buffer.from([0xff])].entries()) {
+  const values = [pod, "k8s:enc:aescbc:v1:key1:abc", "\n\x03web", `\n$${"f".repeat(36)}`, Buffer.from([0xff])];
+  for (const [index, value] of values.entries()) {
     const key = `k${index}`;
     const revision = await server.put(key, value);
     await tab.open(`keys?key=${key}`);

@@ -96,7 +96,11 @@ scenario("a tour of all views", { size: 3, isSecure: true }, async ({ tab, page,
   await page.locator("figure:first-child path[d]").waitFor({ state: "attached" });
   for (const puts of [40, 150, 80]) {
     const drawn = await page.locator("figure path").first().getAttribute("d");
-    await server.fill(puts, (number) => [`/registry/events/shop/load-${puts}-${number}`, objectsOf("event")(number)], 1);
+    await server.fill(
+      puts,
+      (number) => [`/registry/events/shop/load-${puts}-${number}`, objectsOf("event")(number)],
+      1,
+    );
     await page.locator(`figure:first-child path:not([d="${drawn}"])`).waitFor({ state: "attached" });
   }
   await check("phone-cluster");

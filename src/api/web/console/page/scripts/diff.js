@@ -17,8 +17,9 @@ export async function diffOf(before, after) {
   const texts = values.map(decode);
   const trees = await Promise.all(values.map(fieldTree));
   const indented = texts.map((text, index) => trees[index] ?? indentJson(text) ?? text);
-  // Indenting hides white space, and a tree hides empty fields. If nothing else differs, show those.
-  const [old, current] = (indented[0] === indented[1] ? texts : indented).map((text) => (text ? text.split("\n") : []));
+  // Indenting hides white space, and a cut tree hides its end.
+  const mayHide = indented[0] === indented[1] || trees.some((tree) => tree?.endsWith("not shown)\n"));
+  const [old, current] = (mayHide ? texts : indented).map((text) => (text ? text.split("\n") : []));
   const leases = [before, after].map((kv) => (kv?.lease ? hexId(kv.lease) : "none"));
   const unchanged = texts[0] === texts[1] && note(texts[0] ? "The value is the same." : "The value is empty.");
   return el(

@@ -30,7 +30,7 @@ export async function createKey(prefix, onChange) {
  */
 export async function editKey(version, seen, onChange) {
   const [key, value] = [atob(version.key), atob(version.value ?? "")];
-  const isEditable = !whyNotEditable(value);
+  const isEditable = !(await whyNotEditable(value));
   const input = isEditable ? valueInput(value) : { element: await valueViewer(value), read: () => value };
   const title = `${isEditable ? "Edit" : "Put back"} ${label(key)}`;
   const conflict = el("div", "stack");

@@ -130,8 +130,10 @@ async function extentOf(comparison, signal) {
 /** @param {Comparison} comparison @param {HTMLElement} status @param {AbortSignal} signal */
 async function restore(comparison, status, signal) {
   const [scope, from, to] = [label(comparison.prefix) || "all keys", count(comparison.from), count(comparison.to)];
+  status.textContent = "Counting the keys ...";
+  const extent = await extentOf(comparison, signal).finally(() => status.replaceChildren());
   const warning = [
-    el("p", {}, `${await extentOf(comparison, signal)} created between revisions ${from} and ${to}.`),
+    el("p", {}, `${extent} created between revisions ${from} and ${to}.`),
     note("A key is skipped if it has changed again or its lease has ended. Leaving this view stops the restore."),
   ];
   if (!(await ask(`Restore ${scope} to revision ${from}?`, "Restore", warning))) return;

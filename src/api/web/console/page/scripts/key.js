@@ -56,7 +56,7 @@ export async function keyPanel(key, onChange, { prefix, signal }) {
 /** @param {KeyValue} kv @param {(key: Bytes) => unknown} onChange */
 async function currentPanel(kv, onChange) {
   const value = atob(kv.value ?? "");
-  const obstacle = whyNotEditable(value);
+  const obstacle = await whyNotEditable(value);
   const edit = obstacle ? note(obstacle) : button("Edit", () => editKey(kv, kv, onChange), "primary");
   const remove = button("Delete", () => deleteKey(kv, onChange));
   const values = {

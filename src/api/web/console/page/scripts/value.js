@@ -22,19 +22,20 @@ const isText = (value) => !/^k8s:enc:|(?![\t\n\r])[\p{Cc}\p{Cs}]/u.test(decode(v
  * resources as JSON, and one that it cannot decode takes away the list of its whole kind.
  * @param {Bytes} value
  */
-export function whyNotEditable(value) {
-  if (!isText(value)) return "This value is not text, so it cannot be changed here.";
+export async function whyNotEditable(value) {
+  if (!isText(value) || (await fieldTree(value))) return "This value is not text, so it cannot be changed here.";
   const object = indentJson(decode(value)) && JSON.parse(decode(value));
   const isKubernetes = object?.apiVersion && object.kind && object.metadata?.uid;
   return isKubernetes ? "This is a Kubernetes object. Change it with kubectl." : undefined;
 }
 
 /**
- * The fields of a protobuf value, one a line, or undefined for any other value.
+ * The fields of a protobuf value, one a line, or undefined for any other value. A message can be
+ * valid text, and then usually begins with a newline, which is the tag of field 1.
  * @param {Bytes} value
  */
 export const fieldTree = async (value) =>
-  isText(value) ? undefined : (await call("Console.Fields", { value: btoa(value) })).tree;
+  isText(value) && value[0] !== "\n" ? undefined : (await call("Console.Fields", { value: btoa(value) })).tree;
 
 /** @param {Bytes} value */
 export async function valueViewer(value) {
