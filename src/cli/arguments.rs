@@ -50,7 +50,7 @@ pub(super) fn parse<T: Parser>(args: Vec<OsString>) -> Result<T, clap::Error> {
 }
 
 /// Lets each switch take a value, as in `--prefix=false`. An empty variable counts as unset, except
-/// that a password may be empty.
+/// that a password may be empty. If an option is repeated, the last one counts.
 fn lenient(command: Command) -> Command {
     let change = |mut arg: Arg| {
         let variable = arg.get_env().and_then(std::env::var_os);
@@ -69,7 +69,8 @@ fn lenient(command: Command) -> Command {
             .default_missing_value("true")
             .value_parser(parse_bool)
     };
-    command.mut_args(change).mut_subcommands(lenient)
+    let command = command.args_override_self(true).mut_args(change);
+    command.mut_subcommands(lenient)
 }
 
 /// Moves any options that precede the subcommand behind its arguments. etcd's tools accept them in

@@ -84,6 +84,11 @@ fn is_called_etcdutl() -> bool {
 /// Prints to stdout. A closed pipe (`stele --help | head`) is not a failure.
 fn print(text: &str) -> ExitCode {
     use std::io::Write as _;
-    let _ = std::io::stdout().write_all(text.as_bytes());
-    ExitCode::SUCCESS
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            eprintln!("Error: cannot write the output: {error}");
+            ExitCode::FAILURE
+        }
+        _ => ExitCode::SUCCESS,
+    }
 }

@@ -31,9 +31,9 @@ use crate::state::storage::{Engine, IncompleteState, RewriteScope, Settings, ope
 #[derive(Debug, Parser)]
 #[command(infer_subcommands = true)]
 pub(super) struct Tools {
-    /// Output format: fields, json, simple, table
-    #[arg(short = 'w', long, global = true, default_value = "simple")]
-    write_out: String,
+    /// Output format: fields, json, simple, table [default: simple]
+    #[arg(short = 'w', long, global = true)]
+    write_out: Option<String>,
     /// Ignored, for compatibility with etcdutl: a directory in use is refused at once
     #[arg(long, global = true, hide = true)]
     timeout: Option<String>,
@@ -172,11 +172,17 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
 impl Tools {
     /// Returns the text for stdout.
     fn run(self) -> Result<String, Failure> {
-        let form = Form::parse(&self.write_out)
+        let is_like_etcdctl = matches!(
+            self.tool,
+            Tool::Put(_) | Tool::Get(_) | Tool::Del(_) | Tool::Watch(_) | Tool::Status(_)
+        );
+        let variable = std::env::var("ETCDCTL_WRITE_OUT").ok();
+        let variable = variable.filter(|name| is_like_etcdctl && !name.is_empty());
+        let form = Form::parse(self.write_out.or(variable).as_deref().unwrap_or("simple"))
             .ok_or_else(|| Failure::new(EXIT_BAD_FEATURE, "unsupported output format"));
         match self.tool {
             Tool::Put(options) => options.run(is_json(form?, "put")?),
-            Tool::Get(options) => options.run(is_json(form?, "get")?),
+            Tool::Get(options) => options.run(form?),
             Tool::Del(options) => options.run(is_json(form?, "del")?),
             Tool::Watch(options) => options.run(is_json(form?, "watch")?),
             Tool::History(options) => options.run(is_json(form?, "history")?),
@@ -251,6 +257,19 @@ fn defragment(dir: &Path) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// clap checks this only in its own debug build.
+    #[test]
+    fn no_two_arguments_of_a_command_have_the_same_id() {
+        let mut commands = vec![Tools::command()];
+        while let Some(command) = commands.pop() {
+            let mut ids = std::collections::HashSet::new();
+            for id in command.get_arguments().map(clap::Arg::get_id) {
+                assert!(ids.insert(id), "{} has {id} twice", command.get_name());
+            }
+            commands.extend(command.get_subcommands().cloned());
+        }
+    }
 
     #[test]
     fn options_and_tools_are_completed_and_described() {

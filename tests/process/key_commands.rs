@@ -5,6 +5,11 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use stele::proto::client::etcdserverpb::auth_client::AuthClient;
+use stele::proto::client::etcdserverpb::{
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+};
+
 use crate::command_line::output_of;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
@@ -48,6 +53,7 @@ async fn the_session_of_the_readme_prints_what_it_says() {
 async fn keys_are_written_read_and_deleted() {
     let lost = "Error: not written: a has mod_revision 3, not 2\n";
     let no_value = "Error: put needs a value, as an argument or on stdin; '' is the empty value\n";
+    let full = "Error: cannot write the output: No space left on device (os error 28)\n";
     let unclear = "Error: give only one of a range end, --prefix and --from-key\n";
     let steps = [
         ("stele put a 1 --if-mod-revision 0", 0, "OK\n"),
@@ -63,6 +69,17 @@ async fn keys_are_written_read_and_deleted() {
         ("stele get a --prefix=false --rev 2", 0, "a\n1\n"),
         ("stele --hex get a", 0, "\\x61\n\\x2d\\x32\n"),
         ("stele get a --from-key --count-only", 0, "2\n"),
+        (
+            "ETCDCTL_HEX=1 stele get b --keys-only --limit 0 --limit 1",
+            0,
+            "\\x62\n\n",
+        ),
+        (
+            "ETCDCTL_WRITE_OUT=fields stele get a | grep Mod",
+            0,
+            "\"ModRevision\" : 3\n",
+        ),
+        ("stele history >/dev/full", 1, full),
         ("stele del a b --prefix", 128, unclear),
         ("stele del a c --range", 0, "2\n"),
     ];
@@ -102,6 +119,11 @@ async fn options_are_read_as_etcdctl_reads_them() {
     ] {
         check(&server, &[(line, 0, "")]);
     }
+    let (code, text) = output_of(&mut shell(
+        &server,
+        r#"stele get a --insecure-transport=false --endpoints "${ETCDCTL_ENDPOINTS#*//}""#,
+    ));
+    assert!(code == 1 && text.contains("https://"), "{text}");
     let peer = format!("stele get a --endpoints {}", server.peer_address());
     let (code, text) = output_of(&mut shell(&server, &peer));
     assert!(code == 1 && text.contains("not a peer port"), "{text}");
@@ -195,6 +217,47 @@ async fn watch_and_top_go_on_after_a_restart() {
     wait_for_text(&shown, "after").await;
     let events = wait_for_text(&watched, "2\n").await;
     assert_eq!(events, "PUT\nbefore\n1\nPUT\nafter\n2\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_endpoint_is_passed_over() {
+    let (paused, server) = (start().await, start().await);
+    paused.pause();
+    let endpoints = format!("{},{}", paused.url(), server.url());
+    let line = format!("stele put a 1 --endpoints {endpoints}");
+    check(&server, &[(&line, 0, "OK\n")]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_ends_if_its_password_is_refused_after_a_restart() {
+    let (mut server, dir) = (start().await, tempfile::tempdir().unwrap());
+    let output = dir.path().join("watch");
+    server.client().put("before", "1").await;
+    let line = r#""$STELE" watch before --rev 1 --user root:wrong 2>&1"#;
+    let watch = Running::start(&server, line, &output);
+    wait_for_text(&output, "before").await;
+    let mut auth = AuthClient::new(server.channel());
+    let (user, role) = ("root".to_owned(), "root".to_owned());
+    let request = AuthUserAddRequest {
+        name: user.clone(),
+        password: "right".into(),
+        ..AuthUserAddRequest::default()
+    };
+    auth.user_add(request).await.unwrap();
+    let request = AuthUserGrantRoleRequest { user, role };
+    auth.user_grant_role(request).await.unwrap();
+    server.kill();
+    let signal = |name: &str| {
+        Command::new("kill")
+            .args([name, &watch.0.id().to_string()])
+            .status()
+    };
+    assert!(signal("-STOP").unwrap().success());
+    server.restart().await;
+    let mut auth = AuthClient::new(server.channel());
+    auth.auth_enable(AuthEnableRequest {}).await.unwrap();
+    assert!(signal("-CONT").unwrap().success());
+    wait_for_text(&output, "Error: etcdserver: authentication failed").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

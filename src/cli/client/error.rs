@@ -20,7 +20,9 @@ pub(super) enum CallErrorKind {
     Unavailable,
     /// The member may not have applied our login, or the requested revision, yet.
     Lagging,
-    /// A retry would not help.
+    /// The member has refused the password, or the request.
+    Refused,
+    /// Any other error, such as a broken connection.
     Other,
 }
 
@@ -28,6 +30,7 @@ impl CallErrorKind {
     fn of(status: &Status) -> CallErrorKind {
         match status.code() {
             Code::Unavailable => CallErrorKind::Unavailable,
+            Code::InvalidArgument | Code::PermissionDenied => CallErrorKind::Refused,
             // A compacted revision is out of range too. A retry then just fails again.
             Code::Unauthenticated | Code::OutOfRange => CallErrorKind::Lagging,
             // The Maintenance service of etcd 3.5 returns its auth errors without a code,
@@ -118,7 +121,7 @@ impl From<CallError> for Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::CallErrorKind::{Lagging, Other, Unavailable};
+    use super::CallErrorKind::{Lagging, Other, Refused, Unavailable};
     use super::*;
 
     #[test]
@@ -129,7 +132,7 @@ mod tests {
             (Status::out_of_range("any text"), Lagging),
             (Status::unknown("auth: invalid auth token"), Lagging),
             (Status::unknown("any text"), Other),
-            (Status::permission_denied("etcdserver: no leader"), Other),
+            (Status::permission_denied("etcdserver: no leader"), Refused),
         ] {
             let text = format!("member a: {}", status.message());
             let error = CallError::from(status).context("member a");

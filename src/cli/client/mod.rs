@@ -23,7 +23,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use tokio::runtime::Runtime;
 
 pub(super) use self::check::CheckTool;
-use self::error::CallError;
+use self::error::{CallError, CallErrorKind};
 pub(super) use self::fill::put_all;
 pub(super) use self::keys::{DeleteOptions, GetOptions, HistoryOptions, PutOptions, WatchOptions};
 pub(super) use self::quota::{QuotaRows, QuotaTool, quota_table};
@@ -38,6 +38,8 @@ use crate::net::dial::{self, Dialer};
 use crate::net::tls::{ClientTls, KeyPair, Trust};
 use crate::proto::client::etcdserverpb::AuthenticateRequest;
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
+use crate::proto::health::HealthCheckRequest;
+use crate::proto::health::health_client::HealthClient;
 
 /// The CA bundles of common distributions.
 const COMMON_AUTHORITIES: [&str; 3] = [
@@ -50,6 +52,9 @@ const COMMON_AUTHORITIES: [&str; 3] = [
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+
+/// The idle time before a ping, and the time for its answer. Servers allow a ping every 5 s.
+const PING_TIME: Duration = Duration::from_secs(10);
 
 const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 
@@ -68,11 +73,16 @@ pub(super) struct ClientOptions {
     #[arg(long, env = "ETCDCTL_CACERT")]
     cacert: Option<PathBuf>,
     /// Client certificate
-    #[arg(long, env = "ETCDCTL_CERT", requires = "key")]
+    #[arg(long, env = "ETCDCTL_CERT", requires = "key_file")]
     cert: Option<PathBuf>,
     /// Private key of the client certificate
-    #[arg(long, env = "ETCDCTL_KEY", requires = "cert")]
-    key: Option<PathBuf>,
+    #[arg(
+        long = "key",
+        value_name = "KEY",
+        env = "ETCDCTL_KEY",
+        requires = "cert"
+    )]
+    key_file: Option<PathBuf>,
     /// Do not verify the server's TLS certificate
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", action = ArgAction::SetTrue)]
     insecure_skip_tls_verify: bool,
@@ -137,20 +147,24 @@ impl ClientOptions {
         outcome.map_err(|failure| Failure::new(EXIT_ERROR, failure.text))
     }
 
-    /// Runs `work` until it succeeds, each time on a new connection. Until `work` has set
-    /// `has_begun`, an error ends the command, because the options may be wrong.
+    /// Runs `work` until it succeeds or is refused, each time with the next endpoint first. Until
+    /// `work` has set `has_begun`, any error ends the command, because the options may be wrong.
     fn run_reconnecting<T>(
         &self,
         has_begun: &Cell<bool>,
         report: impl Fn(&CallError),
         work: impl AsyncFn(Link) -> Result<T, CallError>,
     ) -> Result<T, Failure> {
+        let mut client = self.clone();
         let attempts = async {
             loop {
-                match self.connected(async |link, _| work(link).await).await {
-                    Err(error) if has_begun.get() => report(&error),
+                match client.connected(async |link, _| work(link).await).await {
+                    Err(error) if has_begun.get() && error.kind != CallErrorKind::Refused => {
+                        report(&error);
+                    }
                     outcome => return outcome,
                 }
+                client.endpoints.rotate_left(1);
                 tokio::time::sleep(RECONNECT_PAUSE).await;
             }
         };
@@ -185,18 +199,32 @@ impl ClientOptions {
             tls: self.tls(),
             local_address: None,
             connect_limit: self.dial_timeout,
-            ping_interval: Duration::from_secs(30),
-            ping_timeout: Duration::from_secs(20),
+            ping_interval: PING_TIME,
+            ping_timeout: PING_TIME,
         });
         let mut failure = CallError::other("no endpoints");
-        for endpoint in self.endpoints.iter().filter(|it| !it.trim().is_empty()) {
+        let mut endpoints = self.named_endpoints().peekable();
+        while let Some(endpoint) = endpoints.next() {
             let url = self.url(endpoint)?;
             match dialer.dial(&url, HeaderMap::new()).await {
+                Ok(dialed)
+                    if endpoints.peek().is_some() && !self.answers(dialed.0.clone()).await => {}
                 Ok(dialed) => return self.logged_in(dialer, &url, dialed, work).await,
                 Err(error) => failure = error.into(),
             }
         }
         Err(failure)
+    }
+
+    fn named_endpoints(&self) -> impl Iterator<Item = &String> {
+        self.endpoints.iter().filter(|it| !it.trim().is_empty())
+    }
+
+    /// The kernel accepts connections for a paused member too, so only a response shows that it runs.
+    async fn answers(&self, link: Link) -> bool {
+        let mut client = HealthClient::new(link);
+        let check = client.check(HealthCheckRequest::default());
+        tokio::time::timeout(self.dial_timeout, check).await.is_ok()
     }
 
     /// Logs in if a user is configured, then runs `work`.
@@ -231,7 +259,7 @@ impl ClientOptions {
 
     /// Returns the user name and password, if a user is configured.
     fn credentials(&self) -> Result<Option<(String, String)>, String> {
-        let Some(user) = &self.user else {
+        let Some(user) = self.user.as_ref().filter(|user| !user.is_empty()) else {
             return Ok(None);
         };
         let (name, password) = match (user.split_once(':'), self.password.as_deref()) {
@@ -262,7 +290,7 @@ impl ClientOptions {
             true => Trust::Anybody,
             false => Trust::Authorities(self.cacert.clone().or_else(common)?),
         };
-        let key_pair = self.cert.clone().zip(self.key.clone());
+        let key_pair = self.cert.clone().zip(self.key_file.clone());
         let key_pair = key_pair.map(|(cert_file, key_file)| KeyPair {
             cert_file,
             key_file,

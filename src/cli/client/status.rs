@@ -63,22 +63,23 @@ impl StatusOptions {
                 Err(failure) => failures.push(format!("{endpoint}: {}", failure.text)),
             }
         }
-        print(&match form {
+        let text = match form {
             Form::Json => format!(
                 "[{}]\n",
                 Vec::from_iter(statuses.iter().map(json)).join(",")
             ),
             _ => form.rows(HEADERS, &Vec::from_iter(statuses.iter().map(row))),
-        });
-        match failures.is_empty() {
-            true => Ok(String::new()),
-            false => Err(Failure::new(EXIT_ERROR, failures.join("\n"))),
+        };
+        if failures.is_empty() {
+            return Ok(text);
         }
+        print(&text);
+        Err(Failure::new(EXIT_ERROR, failures.join("\n")))
     }
 
     fn endpoints(&self) -> Result<Vec<String>, Failure> {
         if !self.cluster {
-            return Ok(self.client.endpoints.clone());
+            return Ok(self.client.named_endpoints().cloned().collect());
         }
         // This list needs no quorum, because it is not linearizable.
         let request = MemberListRequest::default();

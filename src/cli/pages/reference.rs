@@ -53,7 +53,8 @@ fn commands() -> String {
     let mut text = format!(
         "# Commands\n\n{NOTE}\n\n\
          Without a command, `stele` starts [a server](options.md). `-w json` makes most commands \
-         print JSON, with keys and values in base64. For etcdctl's other commands, use etcdctl.\n\n\
+         print JSON, with keys and values in base64. Other formats escape a key that is not plain \
+         text, and on a terminal also such a value. For etcdctl's other commands, use etcdctl.\n\n\
          | command | |\n|---|---|\n"
     );
     for tool in tools.get_subcommands() {

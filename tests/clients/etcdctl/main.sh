@@ -118,7 +118,7 @@ if [[ $("$STELE_SERVER" --version) == *stele* ]]; then
     etcdctl put same/a $'two\nlines é' >/dev/null
     first=$(revision)
     # Both programs write the same value, so only the revisions differ.
-    without_revisions() { sed -E 's/(revision|version)":[0-9]+//g'; }
+    without_revisions() { sed -E 's/(revision|version)":[0-9]+//g; /^"Revision" :/d'; }
     while read -r line; do
         read -ra words <<<"$line"
         etcdctl put same/gone 3 >/dev/null
@@ -132,6 +132,8 @@ get same/a same/c --keys-only --limit 1
 get same/b --from-key --limit 2 --print-value-only --consistency s
 get same/ --prefix --sort-by MODIFY --order DESCEND --hex
 get absent -w json
+get same/a same/c -w fields
+get same/ --prefix --count-only -w fields
 put same/gone 4 --prev-kv
 put same/gone --ignore-value --prev-kv -w json
 del same/g --prefix --prev-kv

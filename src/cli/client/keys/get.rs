@@ -2,12 +2,13 @@
 
 use clap::{Args, ValueEnum};
 
-use super::output::OutputOptions;
+use super::output::{OutputOptions, Printout};
 use super::{RangeOptions, kv_client};
 use crate::cli::client::ClientOptions;
-use crate::cli::failure::Failure;
-use crate::proto::client::etcdserverpb::RangeRequest;
+use crate::cli::failure::{EXIT_BAD_FEATURE, Failure};
+use crate::cli::print::{Form, printable};
 use crate::proto::client::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse};
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct GetOptions {
@@ -59,13 +60,19 @@ enum Direction {
 }
 
 impl GetOptions {
-    pub(in crate::cli) fn run(&self, is_json: bool) -> Result<String, Failure> {
+    pub(in crate::cli) fn run(&self, form: Form) -> Result<String, Failure> {
+        if form == Form::Table {
+            let text = "unsupported output format: get supports only simple, fields and json";
+            return Err(Failure::new(EXIT_BAD_FEATURE, text));
+        }
         let request = self.request()?;
         let range = async |link| Ok(kv_client(link).range(request).await?);
         let response = self.client.call(range)?.into_inner();
         let mut output = self.output.begin();
-        if is_json {
+        if form == Form::Json {
             output.json(&response);
+        } else if form == Form::Fields {
+            print_fields(&mut output, &response);
         } else if self.count_only {
             output.line(response.count.to_string());
         } else if self.print_value_only {
@@ -103,4 +110,34 @@ impl GetOptions {
             ..RangeRequest::default()
         })
     }
+}
+
+fn print_fields(output: &mut Printout, response: &RangeResponse) {
+    let header = response.header.unwrap_or_default();
+    output.field("ClusterID", header.cluster_id);
+    output.field("MemberID", header.member_id);
+    output.field("Revision", header.revision);
+    output.field("RaftTerm", header.raft_term);
+    for kv in &response.kvs {
+        output.field("Key", quoted(&kv.key));
+        output.field("CreateRevision", kv.create_revision);
+        output.field("ModRevision", kv.mod_revision);
+        output.field("Version", kv.version);
+        output.field("Value", quoted(&kv.value));
+        output.field("Lease", kv.lease);
+    }
+    output.field("More", response.more);
+    output.field("Count", response.count);
+}
+
+/// A string literal of Go.
+fn quoted(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks().map(|chunk| {
+        let text = String::from_iter(chunk.valid().chars().map(|it| match it {
+            '"' | '\\' => format!("\\{it}"),
+            _ => printable(it.to_string().as_bytes()),
+        }));
+        text + &printable(chunk.invalid())
+    });
+    format!("\"{}\"", String::from_iter(chunks))
 }

@@ -52,6 +52,12 @@ struct RevisionSummary {
     first_key: Bytes,
 }
 
+/// The outcome of one watch.
+enum HistoryRead {
+    Found(VecDeque<RevisionSummary>),
+    CompactedAt(i64),
+}
+
 impl HistoryOptions {
     pub(in crate::cli) fn run(&self, is_json: bool) -> Result<String, Failure> {
         let (summaries, compacted) = self.client.run(async |link| self.find(link).await)?;
@@ -92,22 +98,22 @@ impl HistoryOptions {
             };
             let is_all = request.start_revision == oldest;
             match self.read(link.clone(), request, last).await? {
-                Ok(found) if is_all || found.len() == self.limit as usize => {
+                HistoryRead::Found(found) if is_all || found.len() == self.limit as usize => {
                     return Ok((found, compacted));
                 }
-                Ok(_) => revisions = revisions.saturating_mul(10),
-                Err(revision) => compacted = revision,
+                HistoryRead::Found(_) => revisions = revisions.saturating_mul(10),
+                HistoryRead::CompactedAt(revision) => compacted = revision,
             }
         }
     }
 
-    /// Reads up to revision `last`. The inner error is the compacted revision.
+    /// Reads up to revision `last`.
     async fn read(
         &self,
         link: Link,
         request: WatchCreateRequest,
         last: i64,
-    ) -> Result<Result<VecDeque<RevisionSummary>, i64>, CallError> {
+    ) -> Result<HistoryRead, CallError> {
         let progress = stream::unfold((), |()| async {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
             Some((RequestUnion::ProgressRequest(WatchProgressRequest {}), ()))
@@ -116,17 +122,17 @@ impl HistoryOptions {
         loop {
             let response = next(&mut responses).await?;
             if response.compact_revision > 0 {
-                return Ok(Err(response.compact_revision));
+                return Ok(HistoryRead::CompactedAt(response.compact_revision));
             } else if response.canceled {
                 return Err(cancellation(&response).text.into());
             }
             let is_progress = response.events.is_empty() && !response.created;
             if is_progress && response.header.unwrap_or_default().revision >= last {
-                return Ok(Ok(found));
+                return Ok(HistoryRead::Found(found));
             }
             for event in &response.events {
                 if event.kv.as_ref().is_some_and(|kv| kv.mod_revision > last) {
-                    return Ok(Ok(found));
+                    return Ok(HistoryRead::Found(found));
                 }
                 add(&mut found, event);
                 found.drain(..found.len().saturating_sub(self.limit as usize));

@@ -3,6 +3,7 @@
 //! Unlike etcdctl, it escapes a key that is not plain text. A value is escaped only on a terminal,
 //! so that a pipe gets its exact bytes.
 
+use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
 
 use clap::Args;
@@ -16,7 +17,7 @@ use crate::proto::client::mvccpb::KeyValue;
 #[derive(Debug, Args)]
 pub(super) struct OutputOptions {
     /// Print each byte of keys and values as \xNN
-    #[arg(long)]
+    #[arg(long, env = "ETCDCTL_HEX")]
     hex: bool,
 }
 
@@ -49,7 +50,10 @@ impl Printout {
 
     pub(super) fn pairs<'a>(&mut self, pairs: impl IntoIterator<Item = &'a KeyValue>) {
         for pair in pairs {
-            self.line(if self.is_hex { hex } else { printable }(&pair.key));
+            match self.is_hex {
+                true => self.line(hex(&pair.key)),
+                false => self.line(printable(&pair.key)),
+            }
             self.value(&pair.value);
         }
     }
@@ -60,6 +64,11 @@ impl Printout {
             (_, true) => self.line(printable_value(value)),
             _ => self.line(value),
         }
+    }
+
+    /// Prints a line of `-w fields`.
+    pub(super) fn field(&mut self, name: &str, value: impl Display) {
+        self.line(format!("\"{name}\" : {value}"));
     }
 
     /// Returns false if the reader has closed the pipe, as `head` does.

@@ -1,6 +1,7 @@
 //! `watch`: prints each change once. After a lost connection, it resumes at the next revision.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 
 use clap::Args;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -36,18 +37,13 @@ impl WatchOptions {
     /// Runs until the server cancels the watch, or the reader closes the pipe.
     pub(in crate::cli) fn run(&self, is_json: bool) -> Result<String, Failure> {
         let (key, range_end) = self.range.bounds()?;
-        let (next_revision, has_begun, is_reported) =
-            (Cell::new(self.rev), Cell::new(false), Cell::new(false));
-        let report = |error: &CallError| {
-            if !is_reported.replace(true) {
-                eprintln!("{}; reconnecting", printable(error.to_string().as_bytes()));
-            }
-        };
+        let progress = WatchProgress::default();
+        progress.next_revision.set(self.rev);
         let watch = async |link| {
             let request = WatchCreateRequest {
                 key: key.clone(),
                 range_end: range_end.clone(),
-                start_revision: next_revision.get(),
+                start_revision: progress.next_revision.get(),
                 prev_kv: self.prev_kv,
                 // The notifications keep the revision of a quiet watch ahead of compactions.
                 progress_notify: true,
@@ -59,9 +55,7 @@ impl WatchOptions {
                 if response.canceled {
                     return Ok(Err(cancellation(&response)));
                 }
-                has_begun.set(true);
-                is_reported.set(false);
-                next_revision.set(revision_after(&response, next_revision.get()));
+                progress.record(&response);
                 match self.format(&response, is_json).print() {
                     Ok(true) => {}
                     outcome => return Ok(outcome.map(|_| String::new())),
@@ -73,7 +67,7 @@ impl WatchOptions {
             command_timeout: None,
             ..self.client.clone()
         };
-        client.run_reconnecting(&has_begun, report, watch)?
+        client.run_reconnecting(&progress.has_begun, |error| progress.report(error), watch)?
     }
 
     fn format(&self, response: &WatchResponse, is_json: bool) -> Printout {
@@ -95,12 +89,40 @@ impl WatchOptions {
     }
 }
 
-/// The revision at which to resume after `response`, if that was `before` until now.
-fn revision_after(response: &WatchResponse, before: i64) -> i64 {
-    match response.events.last().and_then(|event| event.kv.as_ref()) {
-        Some(kv) => kv.mod_revision + 1,
-        None if response.created && before > 0 => before,
-        None => before.max(response.header.unwrap_or_default().revision + 1),
+/// What a watch keeps from one connection to the next.
+#[derive(Default)]
+struct WatchProgress {
+    /// The revision at which to resume.
+    next_revision: Cell<i64>,
+    has_begun: Cell<bool>,
+    /// The errors since the last response. Each is printed once.
+    errors: RefCell<HashSet<String>>,
+}
+
+impl WatchProgress {
+    fn record(&self, response: &WatchResponse) {
+        let next = self.next_revision.get();
+        let revision = response.header.unwrap_or_default().revision;
+        if self.has_begun.replace(true) && response.created && revision + 1 < next {
+            eprintln!(
+                "Warning: the watch resumes at revision {next}, but this member is at {revision}. \
+                 If the cluster was restored, start the watch again."
+            );
+        }
+        self.errors.borrow_mut().clear();
+        let last = response.events.last().and_then(|event| event.kv.as_ref());
+        self.next_revision.set(match last {
+            Some(kv) => kv.mod_revision + 1,
+            None if response.created && next > 0 => next,
+            None => next.max(revision + 1),
+        });
+    }
+
+    fn report(&self, error: &CallError) {
+        let text = printable(error.to_string().as_bytes());
+        if self.errors.borrow_mut().insert(text.clone()) {
+            eprintln!("{text}; reconnecting");
+        }
     }
 }
 
