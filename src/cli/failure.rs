@@ -19,10 +19,13 @@ pub(super) const EXIT_CODES: [(u8, &str); 6] = [
     ),
     (
         EXIT_ERROR,
-        "An error, such as an invalid option, a damaged file or a failed check. For put, get, del \
+        "An error, such as a missing or invalid option, a damaged file or a failed check. For put, get, del \
          and status, also a failed call or compare.",
     ),
-    (EXIT_USAGE, "The server's command line is malformed."),
+    (
+        EXIT_USAGE,
+        "The server has an unknown flag, or a flag's value has the wrong type.",
+    ),
     (
         EXIT_BAD_FEATURE,
         "The command does not have this output format.",
@@ -33,7 +36,7 @@ pub(super) const EXIT_CODES: [(u8, &str); 6] = [
     ),
     (
         EXIT_BAD_ARGS,
-        "An argument is missing, or the arguments contradict each other.",
+        "The arguments contradict each other, or a file name or put's value is missing.",
     ),
 ];
 

@@ -220,12 +220,16 @@ async fn watch_and_top_go_on_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_endpoint_is_passed_over() {
-    let (paused, server) = (start().await, start().await);
-    paused.pause();
-    let endpoints = format!("{},{}", paused.url(), server.url());
-    let line = format!("stele put a 1 --endpoints {endpoints}");
-    check(&server, &[(&line, 0, "OK\n")]);
+async fn the_first_endpoint_that_answers_is_used() {
+    let (first, second) = (start().await, start().await);
+    first.client().put("name", "first").await;
+    second.client().put("name", "second").await;
+    let endpoints = format!("{},{}", first.url(), second.url());
+    let line = format!("stele get name --endpoints {endpoints}");
+    let patient = format!("{line} --dial-timeout 1m");
+    check(&first, &[(&patient, 0, "name\nfirst\n")]);
+    first.pause();
+    check(&first, &[(&line, 0, "name\nsecond\n")]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

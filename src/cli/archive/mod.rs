@@ -63,7 +63,7 @@ pub(super) struct ArchiveRestore {
 pub(super) struct ArchiveVerify {
     #[command(flatten)]
     place: ArchivePlace,
-    /// Begin with the oldest base, and not with the last but one
+    /// Begin with the oldest base, and not with the second newest
     #[arg(long)]
     all: bool,
     /// The line to verify [default: the newest line of each cluster]

@@ -1,5 +1,6 @@
 //! The error of a tool that calls a running member, and whether a retry can help.
 
+use std::error::Error;
 use std::fmt;
 use std::io::ErrorKind;
 
@@ -59,6 +60,14 @@ impl CallError {
         }
     }
 
+    /// Names the innermost cause, because the outer ones say only "connection error".
+    pub(super) fn broken(error: &dyn Error) -> CallError {
+        match error.source() {
+            Some(cause) => CallError::broken(cause),
+            None => CallError::other(format!("the connection broke: {error}")),
+        }
+    }
+
     /// Puts `context` before the text, and keeps the kind.
     pub(super) fn context(self, context: impl fmt::Display) -> CallError {
         let text = format!("{context}: {}", self.text);
@@ -76,6 +85,8 @@ impl fmt::Display for CallError {
 impl From<Status> for CallError {
     fn from(status: Status) -> CallError {
         let text = match status.message() {
+            // Only an error of the connection has a source.
+            _ if status.source().is_some() => CallError::broken(&status).text,
             "" => format!(
                 "the endpoint answered {:?} without a reason; check that it is a client port, such \
                  as 2379, and not a peer port",

@@ -206,11 +206,15 @@ impl ClientOptions {
         let mut endpoints = self.named_endpoints().peekable();
         while let Some(endpoint) = endpoints.next() {
             let url = self.url(endpoint)?;
-            match dialer.dial(&url, HeaderMap::new()).await {
-                Ok(dialed)
-                    if endpoints.peek().is_some() && !self.answers(dialed.0.clone()).await => {}
-                Ok(dialed) => return self.logged_in(dialer, &url, dialed, work).await,
-                Err(error) => failure = error.into(),
+            let mut dialed = match dialer.dial(&url, HeaderMap::new()).await {
+                Ok(dialed) => dialed,
+                Err(error) => {
+                    failure = error.into();
+                    continue;
+                }
+            };
+            if endpoints.peek().is_none() || self.answers(&mut dialed).await {
+                return self.logged_in(dialer, &url, dialed, work).await;
             }
         }
         Err(failure)
@@ -221,10 +225,13 @@ impl ClientOptions {
     }
 
     /// The kernel accepts connections for a paused member too, so only a response shows that it runs.
-    async fn answers(&self, link: Link) -> bool {
-        let mut client = HealthClient::new(link);
+    async fn answers(&self, (link, connection): &mut (Link, dial::LinkDriver)) -> bool {
+        let mut client = HealthClient::new(link.clone());
         let check = client.check(HealthCheckRequest::default());
-        tokio::time::timeout(self.dial_timeout, check).await.is_ok()
+        tokio::select! {
+            answered = tokio::time::timeout(self.dial_timeout, check) => answered.is_ok(),
+            _ = connection => false,
+        }
     }
 
     /// Logs in if a user is configured, then runs `work`.
@@ -316,7 +323,7 @@ async fn while_connected<T>(
         done = work(link.clone()) => done,
         ended = connection => Err(match ended {
             Ok(()) => CallError::other("the server has closed the connection"),
-            Err(error) => CallError::other(error),
+            Err(error) => CallError::broken(&error),
         }),
     }
 }

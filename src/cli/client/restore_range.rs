@@ -70,7 +70,12 @@ impl RestoreRangeOptions {
         }
         let totals = self
             .client
-            .run(async |link| self.restore(link, prefix, then).await)?;
+            .run(async |link| self.restore(link, prefix, then).await)
+            .inspect_err(|failure| {
+                if failure.text.ends_with("has been compacted") {
+                    eprintln!("With --from FILE, the old values come from a backup.");
+                }
+            })?;
         let summary = self.summary(&totals);
         match totals.changed_meanwhile {
             0 => Ok(summary),
