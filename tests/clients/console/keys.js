@@ -13,7 +13,7 @@ inBothSetups("the tree shows exact sizes, pages and growth, by keyboard", {}, as
   await page.getByRole("treeitem", { name: "a/ 150 keys 1.5 kB" }).waitFor();
   await page.getByLabel("Show deleted").focus();
   for (const [keys, selector, text] of [
-    ["Tab ArrowDown ArrowRight", "[role=treeitem]", "1099"],
+    ["Tab Tab ArrowDown ArrowRight", "[role=treeitem]", "1099"],
     ["End ArrowUp Enter", ":focus", "Previous page"],
     ["ArrowDown Enter", "h2", "/a/1100"],
     ["ArrowUp Enter", ":focus", "1000"],
@@ -202,4 +202,52 @@ scenario("JSON keeps its numbers, and protobuf and ciphertext are recognised", {
     await tab.open(`keys?key=k${index}`);
     await tab.sees(shown, ".block");
   }
+});
+
+scenario("a link opens the tree at its key, on any page", {}, async ({ tab, server }) => {
+  await server.fill(250, (number) => [`/a/${String(number).padStart(3, "0")}/key`, "x"]);
+  await server.put("/b", "x");
+  await tab.open("keys?key=/a/200/key");
+  await tab.sees(/^key/, "[role=treeitem][aria-selected=true]");
+  await tab.sees("200/", "[aria-expanded=true]");
+  await tab.sees("Previous page");
+});
+
+scenario("the tree takes another separator, and sorts by size", {}, async ({ tab, page, server }) => {
+  await server.put("small:1", "x");
+  await server.put("user:1", "x".repeat(1000));
+  await tab.open("keys");
+  await tab.type("Separator", ":");
+  await page.keyboard.press("Tab");
+  await tab.sees(/^small:\D*1 key/, "[role=treeitem]:first-child");
+  await tab.use("Size");
+  await tab.sees(/^user:\D*1 key/, "[role=treeitem]:first-child");
+  await tab.checkAccessibility();
+});
+
+scenario("a prefix is deleted only as it was counted", {}, async ({ tab, server }) => {
+  for (const key of ["a/1", "a/2", "a0"]) await server.put(key, "x");
+  await tab.open("keys?prefix=a/");
+  await tab.use("Delete all");
+  await tab.sees("This deletes 2 keys");
+  await server.put("a/3", "x");
+  await tab.use("Delete");
+  await tab.sees("Not deleted");
+  assert(await server.get("a/1"));
+  await tab.use("Cancel");
+  await tab.use("Delete all");
+  await tab.sees("This deletes 3 keys");
+  await tab.use("Delete");
+  await tab.sees("Keys0", "dl");
+  assert(await server.get("a0"));
+});
+
+scenario("JSON is indented in the editor on request", {}, async ({ tab, server }) => {
+  await server.put("a", '{"a":1}');
+  await tab.open("keys?key=a");
+  await tab.use("Edit");
+  await tab.use("Indent");
+  await tab.use("Save");
+  await tab.sees("Version2", "dl");
+  assert.equal((await server.get("a")).value, base64('{\n  "a": 1\n}'));
 });

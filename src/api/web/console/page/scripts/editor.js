@@ -1,11 +1,11 @@
-// The dialogs that create, edit and delete a key. Each write is a transaction that first checks
-// that the key is still as the user last saw it.
+// The dialogs that create, edit and delete keys. Each write is a transaction that first checks
+// that the keys are still as the user last saw them.
 
 import { call, get } from "./api.js";
-import { decode, encode, escapeLine, escapeText, isPrintable, parseEscaped } from "./bytes.js";
+import { decode, encode, escapeLine, escapeText, isPrintable, parseEscaped, prefixRange } from "./bytes.js";
 import { diffOf } from "./diff.js";
-import { ask, el, field, fill, keyInput, note } from "./dom.js";
-import { label } from "./format.js";
+import { ask, button, el, field, fill, keyInput, note } from "./dom.js";
+import { label, plural } from "./format.js";
 import { indentJson, valueViewer, whyNotEditable } from "./value.js";
 
 /** @typedef {(key: Bytes) => unknown} OnChange */
@@ -60,6 +60,19 @@ export async function deleteKey(seen, onChange) {
   await onChange(key);
 }
 
+/** @param {Bytes} prefix @param {() => unknown} onDeleted */
+export async function deletePrefix(prefix, onDeleted) {
+  const { header, usage = {} } = await call("Space.Usage", { prefix: btoa(prefix) });
+  const range = prefixRange(prefix);
+  const warning = note(`This deletes ${plural(usage.keys, "key")}. You can restore them until the next compaction.`);
+  await ask(`Delete all keys below ${label(prefix)}?`, "Delete", [warning], async () => {
+    const compare = [{ ...range, target: "MOD", result: "LESS", mod_revision: `${BigInt(header.revision) + 1n}` }];
+    if ((await call("KV.Txn", { compare, success: [{ request_delete_range: range }] })).succeeded) return;
+    throw new Error("Not deleted: somebody has written to this prefix meanwhile. Cancel, and look again.");
+  });
+  await onDeleted();
+}
+
 /** @param {Bytes} key @param {KeyValue | undefined} seen @param {object} operation */
 async function writeIfUnchanged(key, seen, operation) {
   const compare = [{ key: btoa(key), target: "MOD", mod_revision: seen?.mod_revision ?? "0" }];
@@ -80,8 +93,10 @@ function valueInput(value) {
   show(value);
   escapes.onchange = () => show(escapes.checked ? encode(area.value) : parseEscaped(area.value));
   const option = el("label", "check", escapes, "Read \\xNN as a byte, and \\\\ as a backslash");
+  const indent = () => Object.assign(area, { value: indentJson(area.value) ?? area.value });
+  const options = el("div", "bar", option, indentJson(decode(value)) && button("Indent", indent));
   return {
-    element: el("div", "stack", field("Value", area), option),
+    element: el("div", "stack", field("Value", area), options),
     read: () => (escapes.checked ? parseEscaped(area.value) : encode(area.value)),
   };
 }

@@ -23,14 +23,17 @@ export async function keysView(visit) {
     detail.element.firstElementChild?.scrollIntoView({ block: "nearest" });
   }
 
-  /** @type {(key: Bytes) => Promise<unknown>} */
-  const showChange = (key) => Promise.all([select(key), tree?.refresh()]);
+  /** @type {(key: Bytes, isPrefix?: boolean) => Promise<unknown>} */
+  const showChange = (key, isPrefix) => Promise.all([select(key, isPrefix), tree?.refresh()]);
 
   const [text, inValues] = [keyInput("", "part of a key"), el("input", { type: "checkbox" })];
-  function showList() {
+  const separator = keyInput("/");
+  separator.onchange = () => showList();
+  /** @param {Bytes} [key] */
+  function showList(key) {
     return list.show(async (signal) => {
-      tree = text.value ? undefined : new Tree(prefix, select, signal);
-      if (tree) return treePanel(tree, visit.session);
+      tree = text.value ? undefined : new Tree(prefix, parseEscaped(separator.value) || "/", select, signal);
+      if (tree) return treePanel(tree, key, visit.session);
       const query = { prefix, text: parseEscaped(text.value), inValues: inValues.checked };
       return (await import("./search.js")).searchPanel(query, select, signal);
     });
@@ -40,19 +43,21 @@ export async function keysView(visit) {
   const search = [field("Search", text), el("label", "check", inValues, "Values too"), el("button", {}, "Find")];
 
   // Load the tree before returning the view. Drawing an empty view first would delay the tree.
-  await showList();
+  await showList(visit.key);
   signal.throwIfAborted();
   select(visit.key || prefix, !visit.key);
+  const place = prefixForm("keys", prefix);
+  place.append(el("div", "separator", field("Separator", separator)));
   return [
-    el("div", "bar wide", prefixForm("keys", prefix), form("bar grow", showList, ...search)),
+    el("div", "bar wide", place, form("bar grow", showList, ...search)),
     el("div", "split", list.element, detail.element),
   ];
 }
 
-/** @param {Tree} tree @param {Promise<Session>} session */
-async function treePanel(tree, session) {
+/** @param {Tree} tree @param {Bytes | undefined} key @param {Promise<Session>} session */
+async function treePanel(tree, key, session) {
   try {
-    await tree.start();
+    await tree.start(key);
   } catch (error) {
     const { user } = await session;
     if (!user || !hasCode(error, PERMISSION_DENIED)) throw error;
@@ -64,12 +69,21 @@ async function treePanel(tree, session) {
     tree.showsDeleted = deleted.checked;
     tree.refresh();
   };
-  const columns = [el("span", "growth", "Growth"), el("span", "count", "Count"), el("span", {}, "Size")];
+  const bySize = button("Size", () => {
+    tree.isLargestFirst = !tree.isLargestFirst;
+    bySize.ariaPressed = String(tree.isLargestFirst);
+    return tree.refresh();
+  });
+  Object.assign(bySize, { ariaPressed: "false", title: "Sort each page by size" });
+  const columns = [el("span", "growth", "Growth"), el("span", "count", "Count"), el("span", {}, bySize)];
   const head = el("div", "tree-head", el("label", "check", deleted, "Show deleted"), ...columns);
   return [poll(tree.signal, () => tree.refresh()), el("div", "tree", head, tree.element, note("No keys."))];
 }
 
-/** @param {Bytes} prefix @param {(key: Bytes) => unknown} onChange @param {AbortSignal} signal */
+/**
+ * @param {Bytes} prefix @param {(key: Bytes, isPrefix?: boolean) => unknown} onChange
+ * @param {AbortSignal} signal
+ */
 async function prefixPanel(prefix, onChange, signal) {
   const figures = el("div", "large");
   async function refresh() {
@@ -93,10 +107,12 @@ async function prefixPanel(prefix, onChange, signal) {
   }
   await refresh();
   const create = async () => (await import("./editor.js")).createKey(prefix, onChange);
+  const remove = async () => (await import("./editor.js")).deletePrefix(prefix, () => onChange(prefix, true));
   const actions = [
     connection.isWritable && button("New key", create, "primary"),
     link("Compare revisions", "history", { prefix }, "button"),
     link("Watch", "live", { prefix }, "button"),
+    connection.isWritable && prefix !== "" && button("Delete all", remove),
   ];
   const title = prefix ? el("h2", "mono", label(prefix)) : el("h2", {}, "All keys");
   return [title, poll(signal, refresh), figures, el("div", "bar", ...actions)];

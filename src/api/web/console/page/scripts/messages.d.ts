@@ -91,7 +91,7 @@ type Responses = {
   };
   "Space.Children": { children?: TreeChild[]; next?: Base64 };
   "Space.QuotaList": { quotas?: { quota: { prefix?: Base64; max_keys?: Int64; max_bytes?: Int64 } }[] };
-  "Space.Usage": { usage?: Usage; growth?: Growth };
+  "Space.Usage": { header: { revision: Int64 }; usage?: Usage; growth?: Growth };
   "Space.WriteRateList": { rates?: { prefix?: Base64; bytes_per_second: Int64 }[] };
   "Watch.Watch": {
     events?: WatchEvent[];

@@ -26,9 +26,13 @@ import { label, plural, rate, size } from "./format.js";
 /** A prefix without siblings is opened automatically on load, down to this depth. */
 const AUTO_OPEN_LEVELS = 3;
 
+/** Each level costs a request, and a key can have thousands. */
+const MAX_REVEALED_LEVELS = 16;
+
 export class Tree {
   element = el("div", { role: "tree", ariaLabel: "Keys", onkeydown: (event) => this.#press(event) });
   showsDeleted = false;
+  isLargestFirst = false;
   /** @type {Map<Bytes, Level>} */
   #levels = new Map();
   /** @type {Map<string, HTMLElement>} */
@@ -39,18 +43,40 @@ export class Tree {
   #active = 0;
   #selected = "";
 
-  /** @param {Bytes} root @param {(key: Bytes, isPrefix: boolean) => void} onSelect @param {AbortSignal} signal */
-  constructor(root, onSelect, signal) {
+  /**
+   * @param {Bytes} root @param {Bytes} separator
+   * @param {(key: Bytes, isPrefix: boolean) => void} onSelect @param {AbortSignal} signal
+   */
+  constructor(root, separator, onSelect, signal) {
     this.root = root;
+    this.separator = separator;
     this.onSelect = onSelect;
     this.signal = signal;
   }
 
-  async start() {
+  /** @param {Bytes} [key] The key to show and select. */
+  async start(key) {
+    if (key?.startsWith(this.root)) return this.#reveal(key);
     for (let prefix = this.root, depth = 0; depth < AUTO_OPEN_LEVELS; depth++) {
       const [first, second] = (await this.#open(prefix)).children ?? [];
       if (second || !first?.is_prefix) return;
       prefix = atob(first.key);
+    }
+  }
+
+  /**
+   * Opens each prefix of the key, on a page that has the next one.
+   * @param {Bytes} key
+   */
+  async #reveal(key) {
+    this.#selected = `key ${key}`;
+    for (let prefix = this.root, depth = 0; depth < MAX_REVEALED_LEVELS; depth++) {
+      const end = key.indexOf(this.separator, prefix.length);
+      const child = end < 0 ? key : key.slice(0, end + this.separator.length);
+      const { next } = await this.#open(prefix);
+      if (next && atob(next) <= child) await this.#open(prefix, [btoa(child)]);
+      if (end < 0) return;
+      prefix = child;
     }
   }
 
@@ -61,7 +87,8 @@ export class Tree {
 
   /** @param {Bytes} prefix @param {Base64[]} starts @returns {Promise<Level["page"]>} */
   async #fetch(prefix, starts) {
-    const request = { prefix: btoa(prefix), start: starts.at(-1), include_deleted: this.showsDeleted };
+    const [separator, start] = [btoa(this.separator), starts.at(-1)];
+    const request = { prefix: btoa(prefix), separator, start, include_deleted: this.showsDeleted };
     const page = await call("Space.Children", request, this.signal);
     return request.include_deleted === this.showsDeleted ? page : this.#fetch(prefix, starts);
   }
@@ -101,8 +128,9 @@ export class Tree {
       return { id: `${name} ${parent}`, parent, depth, name, activate };
     };
     if (level.starts.length) yield step("Previous page", level.starts.slice(0, -1));
-    const total = children.reduce((sum, child) => sum + Number(child.usage?.bytes ?? 0), 0);
-    for (const child of children) {
+    const bytesOf = (/** @type {TreeChild} */ child) => Number(child.usage?.bytes ?? 0);
+    const total = children.reduce((sum, child) => sum + bytesOf(child), 0);
+    for (const child of this.isLargestFirst ? [...children].sort((a, b) => bytesOf(b) - bytesOf(a)) : children) {
       const key = atob(child.key);
       const [id, prefix] = child.is_prefix ? [`prefix ${key}`, key] : [`key ${key}`];
       const activate = async () => {
@@ -112,7 +140,7 @@ export class Tree {
         else this.#render();
         if (this.#selected === id && !this.signal.aborted) this.onSelect(key, Boolean(prefix));
       };
-      const [name, share] = [label(key.slice(parent.length) || key), Number(child.usage?.bytes) / total];
+      const [name, share] = [label(key.slice(parent.length) || key), bytesOf(child) / total];
       yield { id, parent, depth, name, prefix, child, share, activate };
       if (prefix) yield* this.#rowsBelow(prefix, depth + 1);
     }
@@ -129,7 +157,8 @@ export class Tree {
     }
     let following = this.element.firstChild;
     for (const [index, row] of this.#rows.entries()) {
-      const element = this.#elements.get(row.id) ?? this.element.insertBefore(createRow(row), following);
+      const element = this.#elements.get(row.id) ?? createRow(row);
+      if (element !== following) this.element.insertBefore(element, following);
       following = element.nextSibling;
       this.#elements.set(row.id, element);
       element.tabIndex = index === this.#active ? 0 : -1;
@@ -141,7 +170,7 @@ export class Tree {
       };
       if (row.child) showFigures(element, row, row.child);
     }
-    if (hadFocus && !indexes.has(activeId)) this.#focus(this.#active);
+    if (hadFocus && !this.element.contains(document.activeElement)) this.#focus(this.#active);
   }
 
   /**
