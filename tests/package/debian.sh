@@ -13,10 +13,11 @@ install_packages "${packages[@]}"
 scratch=$(mktemp -d)
 trap 'rm -rf --one-file-system "$scratch"' EXIT
 root=$scratch/debian
-debootstrap --variant=minbase --include=systemd,curl,sudo,etcd-server "${STELE_DEBIAN:-bookworm}" "$root" >"$scratch/log" ||
+debootstrap --variant=minbase --include=systemd,curl,openssl,sudo,etcd-server \
+    "${STELE_DEBIAN:-bookworm}" "$root" >"$scratch/log" ||
     { tail -n 30 "$scratch/log" >&2 && exit 1; }
 cp "$deb" "$root/root/stele.deb"
-cp "$here/service.sh" "$here/../support/page.sh" "$here/../../docs/operate/moving.md" "$root/root"
+cp "$here/service.sh" "$here/../support/page.sh" "$here"/../../docs/operate/{machines,moving}.md "$root/root"
 echo '127.0.0.1 localhost' >"$root/etc/hosts"
 # Use the unit and the user of Debian's package, but a release that stele can go back to.
 cp "${STELE_REFERENCE_ETCD:?must name real etcd}" "$root/usr/bin/etcd"

@@ -38,6 +38,32 @@ stele snapshot restore move.db --data-dir /var/lib/stele
 systemctl start stele
 has_key
 
+# The manual's settings for TLS and the audit log. New files take effect only at the restart.
+certify() {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=m1 \
+        -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1 \
+        -keyout /etc/stele/member.key -out "$1"
+    cp "$1" /etc/stele/member.crt
+}
+read_with() { stele get a --endpoints 127.0.0.1:2479 --cacert "$1"; }
+mkdir /etc/stele /etc/systemd/system/stele.service.d
+{ echo '[Service]' && grep -o 'LoadCredential=.*' machines.md; } >/etc/systemd/system/stele.service.d/tls.conf
+grep -oE 'ETCD_(CERT|KEY)_FILE=.*' machines.md >>/etc/default/stele
+cat >>/etc/default/stele <<END
+ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:2379,https://127.0.0.1:2479
+ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
+ETCD_STELE_AUDIT_LOG=/var/log/stele/audit.log
+END
+certify first.crt
+systemctl daemon-reload
+systemctl restart stele
+certify second.crt
+read_with first.crt
+systemctl restart stele
+read_with second.crt
+call kv/put '{"key":"YQ==","value":"Yg=="}'
+until grep -q KV/Put /var/log/stele/audit.log; do sleep 1; done
+
 before=$(property MainPID)
 dpkg --install stele.deb
 [[ $(property MainPID) != "$before" ]]
@@ -47,5 +73,6 @@ last=$(property MainPID)
 dpkg --purge stele
 [[ ! -e /proc/$last && $(property LoadState) == not-found ]]
 rmdir /etc/systemd/system/etcd.service.d
+rm -r /etc/stele /etc/systemd/system/stele.service.d
 [[ -z $(find /etc /usr -name '*stele*') && -f /var/lib/stele/member/FORMAT ]]
 echo 'the package passed'
