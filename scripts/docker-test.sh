@@ -59,6 +59,8 @@ trap finish EXIT
 if ! docker info >/dev/null 2>&1; then
     dockerd >"$scratch/dockerd.log" 2>&1 &
     daemon=$!
+    # Inside a container, Testcontainers would look for this daemon's ports on another host.
+    export TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1
     for _ in {1..60}; do
         docker info >/dev/null 2>&1 && break
         if ! kill -0 "$daemon" 2>/dev/null; then
