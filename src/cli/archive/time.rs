@@ -12,7 +12,8 @@ const FORMS: &str = "expected a time such as 2026-12-28T14:30:00Z, \"2026-12-28 
 pub(super) fn parse_time<Zone: TimeZone>(text: &str, now: DateTime<Zone>) -> Result<Time, String> {
     let lower = text.trim().to_lowercase();
     if let Some(ago) = lower.strip_suffix("ago") {
-        let ago = parse_duration(ago).ok();
+        // A negative duration would be read as zero, and so restore the newest state.
+        let ago = parse_duration(ago).ok().filter(|_| !ago.starts_with('-'));
         let time = ago.and_then(|ago| now.checked_sub_signed(TimeDelta::from_std(ago).ok()?));
         return Ok(Time(time.ok_or(FORMS)?.timestamp_millis()));
     }
@@ -72,6 +73,8 @@ mod tests {
             "25:00",
             "2026-13-01 10:00",
             "999999y ago",
+            "999999w ago",
+            "-10m ago",
         ] {
             assert_eq!(parse_time(text, now), Err(FORMS.to_owned()), "{text}");
         }
