@@ -23,6 +23,7 @@ mod snapshot_path;
 mod tools;
 
 use std::ffi::OsString;
+use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -83,12 +84,19 @@ fn is_called_etcdutl() -> bool {
 
 /// Prints to stdout. A closed pipe (`stele --help | head`) is not a failure.
 fn print(text: &str) -> ExitCode {
-    use std::io::Write as _;
-    match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+    match write_stdout(text.as_bytes()) {
+        Ok(_) => ExitCode::SUCCESS,
+        Err(error) => {
             eprintln!("Error: cannot write the output: {error}");
             ExitCode::FAILURE
         }
-        _ => ExitCode::SUCCESS,
+    }
+}
+
+/// Returns false if the reader has closed the pipe.
+fn write_stdout(bytes: &[u8]) -> io::Result<bool> {
+    match io::stdout().write_all(bytes) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
+        outcome => outcome.map(|()| true),
     }
 }

@@ -182,11 +182,15 @@ impl Tools {
             .ok_or_else(|| Failure::new(EXIT_BAD_FEATURE, "unsupported output format"));
         match self.tool {
             Tool::Put(options) => options.run(is_json(form?, "put")?),
-            Tool::Get(options) => options.run(form?),
+            Tool::Get(options) => {
+                options.run(supported(form?, "get", &["simple", "fields", "json"])?)
+            }
             Tool::Del(options) => options.run(is_json(form?, "del")?),
             Tool::Watch(options) => options.run(is_json(form?, "watch")?),
             Tool::History(options) => options.run(is_json(form?, "history")?),
-            Tool::Status(options) => options.run(form?),
+            Tool::Status(options) => {
+                options.run(supported(form?, "status", &["simple", "table", "json"])?)
+            }
             Tool::Dev(options) => match dev::run(&options, is_json(form?, "dev")?)? {
                 0 => Ok(String::new()),
                 code => Err(Failure::new(code, "")),
@@ -233,11 +237,18 @@ impl Tools {
 
 /// Whether JSON was requested. Fails for formats other than simple and JSON.
 fn is_json(form: Form, tool: &str) -> Result<bool, Failure> {
-    if matches!(form, Form::Table | Form::Fields) {
-        let text = format!("unsupported output format: {tool} supports only simple and json");
-        return Err(Failure::new(EXIT_BAD_FEATURE, text));
+    Ok(supported(form, tool, &["simple", "json"])? == Form::Json)
+}
+
+/// Refuses a format that is not among the tool's `names`.
+fn supported(form: Form, tool: &str, names: &[&str]) -> Result<Form, Failure> {
+    if names.iter().any(|name| Form::parse(name) == Some(form)) {
+        return Ok(form);
     }
-    Ok(form == Form::Json)
+    let (last, others) = names.split_last().expect("a tool has a format");
+    let others = others.join(", ");
+    let text = format!("unsupported output format: {tool} supports only {others} and {last}");
+    Err(Failure::new(EXIT_BAD_FEATURE, text))
 }
 
 fn defragment(dir: &Path) -> Result<String, Failure> {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use clap::{ArgAction, Args};
 use prost::Message;
 
-use super::keys::prefix_bounds;
+use super::keys::{kv_client, prefix_bounds};
 use super::{CallError, ClientOptions, Link};
 use crate::api::undo::{Repair, RepairOutcome, Undo, UndoTarget, UndoTotals};
 use crate::cli::failure::{EXIT_ERROR, Failure, check_exists};
@@ -89,7 +89,7 @@ impl RestoreRangeOptions {
         prefix: Bytes,
         mut then: Pages,
     ) -> Result<UndoTotals, CallError> {
-        let mut kv = KvClient::new(link.clone()).max_decoding_message_size(usize::MAX);
+        let mut kv = kv_client(link.clone());
         let target = RemoteTarget {
             options: self,
             kv: kv.clone(),

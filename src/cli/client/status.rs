@@ -4,7 +4,7 @@ use clap::Args;
 
 use super::ClientOptions;
 use super::go_json::go_json;
-use crate::cli::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure};
+use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::print;
 use crate::cli::print::{Form, printable, rounded_bytes};
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
@@ -42,10 +42,6 @@ pub(in crate::cli) struct StatusOptions {
 impl StatusOptions {
     /// Prints the endpoints that answer, and then fails if any did not.
     pub(in crate::cli) fn run(&self, form: Form) -> Result<String, Failure> {
-        if form == Form::Fields {
-            let text = "unsupported output format: status supports only simple, table and json";
-            return Err(Failure::new(EXIT_BAD_FEATURE, text));
-        }
         let (mut statuses, mut failures) = (Vec::new(), Vec::new());
         for endpoint in self.endpoints()? {
             let client = ClientOptions {

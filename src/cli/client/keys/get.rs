@@ -5,7 +5,7 @@ use clap::{Args, ValueEnum};
 use super::output::{OutputOptions, Printout};
 use super::{RangeOptions, kv_client};
 use crate::cli::client::ClientOptions;
-use crate::cli::failure::{EXIT_BAD_FEATURE, Failure};
+use crate::cli::failure::Failure;
 use crate::cli::print::{Form, printable};
 use crate::proto::client::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse};
@@ -61,10 +61,6 @@ enum Direction {
 
 impl GetOptions {
     pub(in crate::cli) fn run(&self, form: Form) -> Result<String, Failure> {
-        if form == Form::Table {
-            let text = "unsupported output format: get supports only simple, fields and json";
-            return Err(Failure::new(EXIT_BAD_FEATURE, text));
-        }
         let request = self.request()?;
         let range = async |link| Ok(kv_client(link).range(request).await?);
         let response = self.client.call(range)?.into_inner();

@@ -67,6 +67,6 @@ fn bytes(argument: &OsString) -> Bytes {
     argument.clone().into_vec().into()
 }
 
-fn kv_client(link: Link) -> KvClient<Link> {
+pub(super) fn kv_client(link: Link) -> KvClient<Link> {
     KvClient::new(link).max_decoding_message_size(usize::MAX)
 }

@@ -4,7 +4,7 @@
 //! so that a pipe gets its exact bytes.
 
 use std::fmt::Display;
-use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use prost::Name;
@@ -12,6 +12,7 @@ use prost::Name;
 use crate::cli::client::go_json::go_json;
 use crate::cli::failure::Failure;
 use crate::cli::print::{printable, printable_value};
+use crate::cli::write_stdout;
 use crate::proto::client::mvccpb::KeyValue;
 
 #[derive(Debug, Args)]
@@ -73,10 +74,7 @@ impl Printout {
 
     /// Returns false if the reader has closed the pipe, as `head` does.
     pub(super) fn print(self) -> Result<bool, Failure> {
-        match io::stdout().write_all(&self.bytes) {
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
-            outcome => Ok(outcome.map(|()| true)?),
-        }
+        Ok(write_stdout(&self.bytes)?)
     }
 
     /// Prints a command's whole output, and returns no further text.
