@@ -372,8 +372,9 @@ flags! {
         /// Disk space that the store must leave free, in bytes (0: a cluster with one voter refuses
         /// writes when 64 MiB are left; negative: do not check the disk).
         STELE_DISK_RESERVE_BYTES: i64 = flag("stele-disk-reserve-bytes", "0").size();
-        /// Whether a nearly full member compacts history: always, never, or auto (only during a
-        /// NOSPACE alarm, after a user who may compact has deleted 5 % of the quota).
+        /// Whether a nearly full member compacts history: always, never or auto. With auto, it
+        /// compacts only during a NOSPACE alarm, after deletions of 5 % of the quota. Only
+        /// deletions by users with the right to compact count.
         STELE_COMPACT_WHEN_FULL: String = flag("stele-compact-when-full", "auto");
         /// Size from which a value is stored once, separately from its key and history, in bytes.
         STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024").size();
