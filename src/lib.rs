@@ -35,6 +35,9 @@ pub mod logging;
 pub mod metrics;
 pub mod proto;
 
+#[cfg(feature = "internals")]
+pub mod internals;
+
 mod released;
 #[doc(hidden)]
 pub use released::*;

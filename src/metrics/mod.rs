@@ -29,12 +29,15 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 static IS_EXTENSIVE: AtomicBool = AtomicBool::new(false);
 
 /// Defines a static for each metric. Also defines `register_all`, so that a scrape shows unused
-/// metrics as zero.
+/// metrics as zero. The statics after `@private` are not part of the Rust API.
 macro_rules! metrics {
-    ($($name:ident: $kind:ty = $spec:expr;)*) => {
+    ($($old:ident: $a:ty = $b:expr;)* @private $($new:ident: $c:ty = $d:expr;)*) => {
+        metrics! { @all $(pub $old: $a = $b;)* $(pub(crate) $new: $c = $d;)* }
+    };
+    (@all $($scope:vis $name:ident: $kind:ty = $spec:expr;)*) => {
         $(
             #[doc = concat!("`", stringify!($kind), "`. The help text in the table describes it.")]
-            pub static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
+            $scope static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
         )*
 
         fn register_all() {
@@ -517,6 +520,9 @@ metrics! {
         "stele_audit_lines_lost_total",
         "Lines of the audit log that were lost because its disk was full or slow.",
     );
+
+    // New metrics go below this mark.
+    @private
 }
 
 /// The names of all metrics except `process_*`.

@@ -323,7 +323,7 @@ fn a_layer_imports_only_the_layers_below_it() {
     for source in read_sources() {
         let layer = source.top_module();
         let Some((_, below)) = LAYERS.iter().find(|(name, _)| *name == layer) else {
-            if !["lib", "main", "released"].contains(&layer) {
+            if !["internals", "lib", "main", "released"].contains(&layer) {
                 wrong.add(&source, 1, format!("put {layer} into one of the layers"));
             }
             continue;
@@ -345,7 +345,7 @@ fn modules_import_only_what_the_table_allows() {
     for source in read_sources() {
         let module = module_of(&source);
         let Some((_, allowed)) = IMPORTS.iter().find(|(name, _)| *name == module) else {
-            if !["lib", "released"].contains(&module) && !is_layer(module) {
+            if !["internals", "lib", "released"].contains(&module) && !is_layer(module) {
                 wrong.add(
                     &source,
                     1,
