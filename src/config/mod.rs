@@ -14,6 +14,7 @@ mod features;
 mod flags;
 mod help;
 mod ids;
+mod image;
 mod options;
 mod sources;
 #[cfg(test)]
@@ -183,6 +184,7 @@ pub fn read(
     let mut notices = Vec::new();
     let is_given = |name: &str| flags::find(name).is_some_and(|flag| values.is_given(flag));
     let bitnami = sources::bitnami::translate(&mut variables, is_given, &mut notices)?;
+    let is_in_image = value_of(&variables, image::SWITCH) == Some("yes");
     let file_in_variable = value_of(&variables, CONFIG_FILE_VARIABLE).map(PathBuf::from);
     match path(&values, flags::CONFIG_FILE).or(file_in_variable) {
         Some(path) => {
@@ -194,6 +196,9 @@ pub fn read(
             values = FlagValues::from_file(&path, &mut notices)?;
         }
         None => values.add_variables(variables, &mut notices)?,
+    }
+    if is_in_image {
+        image::place_data(&mut values, bitnami.has_default_data_dir, &mut notices)?;
     }
     let mut config = Config::check(values, notices)?;
     config.auth.root_password = bitnami.root_password;
@@ -216,6 +221,10 @@ fn overridden_by_file(values: &FlagValues, variables: Variables) -> Vec<String> 
 }
 
 impl Config {
+    pub(crate) fn private(&self) -> &options::private::PrivateOptions {
+        &self.initial.private
+    }
+
     fn check(mut values: FlagValues, mut notices: Vec<String>) -> Result<Config, ConfigError> {
         let given = values.to_line();
         let gates = values.take_old_names(&mut notices) + &values.get(flags::FEATURE_GATES);

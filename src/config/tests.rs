@@ -109,7 +109,7 @@ fn without_options_everything_has_its_default() {
         is_forced_new: false,
     };
     assert_eq!(config.cluster, cluster);
-    assert!(!config.initial.allows_old_etcd);
+    assert!(!config.private().allows_old_etcd);
 }
 
 #[test]
@@ -757,7 +757,7 @@ fn the_cluster_settings_follow_their_options() {
         is_forced_new: true,
     };
     assert_eq!(config.cluster, expected);
-    assert!(config.initial.allows_old_etcd);
+    assert!(config.private().allows_old_etcd);
 }
 
 #[test]

@@ -84,7 +84,7 @@ impl Admission {
     pub(super) fn new(config: &Config) -> Admission {
         Admission {
             inquiry: PeerInquiry::new(config.peer_tls.dial.as_ref(), config.peer_local_address),
-            allows_old_etcd: config.initial.allows_old_etcd,
+            allows_old_etcd: config.private().allows_old_etcd,
         }
     }
 
@@ -94,7 +94,8 @@ impl Admission {
         urls: impl IntoIterator<Item = String>,
         limit: Duration,
     ) -> (Vec<PeerReport>, Vec<String>) {
-        let ask_one = async |url: String| {
+        let ask_one = async |url: String| -> Result<PeerReport, String> {
+            PeerInquiry::look_up(&url).await?;
             let (members, release) = (self.inquiry.members(&url), self.inquiry.release(&url));
             let answer = timeout(limit, async { tokio::try_join!(members, release) }).await;
             let ((cluster_id, members), release) =

@@ -97,7 +97,7 @@ impl Participant {
             peer_runtime.clone(),
         );
         let peers = transport.peers();
-        if !config.initial.allows_old_etcd {
+        if !config.private().allows_old_etcd {
             peers.keep_out_old_etcd(published.clone());
         }
         outgoing.connect(peers.clone());

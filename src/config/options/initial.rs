@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use super::discovery;
 use super::listening::advertised;
+use super::private::PrivateOptions;
 use crate::config::features::{Feature, FeatureGate};
 use crate::config::sources::precedence::FlagValues;
 use crate::config::value::split_list;
@@ -28,9 +29,8 @@ pub struct Initial {
     pub peer_urls: Vec<Url>,
     cluster_token: String,
     joins_existing: bool,
-    /// Whether peers may run a release of etcd that applies entries differently. Unlike the other
-    /// fields, this also matters after the first start.
-    pub(crate) allows_old_etcd: bool,
+    /// Unlike the other fields, these also matter after the first start.
+    pub(in crate::config) private: PrivateOptions,
 }
 
 /// Whether a member without data founds a new cluster or joins an existing one.
@@ -62,7 +62,7 @@ impl Initial {
             cluster: Some(values.get(flags::INITIAL_CLUSTER)).filter(|text| !text.is_empty()),
             cluster_token: values.get(flags::INITIAL_CLUSTER_TOKEN),
             joins_existing: values.get(flags::INITIAL_CLUSTER_STATE) == "existing",
-            allows_old_etcd: values.get(flags::STELE_ALLOW_OLD_ETCD),
+            private: PrivateOptions::from_values(values),
             peer_urls: advertised(values, flags::INITIAL_ADVERTISE_PEER_URLS)?,
             discovery: discovery::discovery(values)?,
         })

@@ -10,6 +10,7 @@ pub(super) mod initial;
 pub(super) mod listening;
 pub(super) mod logs;
 pub(super) mod memory;
+pub(super) mod private;
 pub(super) mod space;
 pub(super) mod testing;
 pub(super) mod tls;

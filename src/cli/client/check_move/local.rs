@@ -134,7 +134,7 @@ fn examine(config: Result<Config, String>, has_our_root: bool) -> OptionFacts {
         )),
         Ok(()) => OptionFacts::Accepted {
             quota_bytes: config.quota_bytes.unwrap_or(u64::MAX),
-            allows_old_etcd: config.initial.allows_old_etcd,
+            allows_old_etcd: config.private().allows_old_etcd,
             notices: config.notices,
         },
     }
