@@ -98,12 +98,14 @@ etcd: ## like `reference`, plus real etcd, etcdutl and etcd's load generator (te
 
 .PHONY: compat
 compat: server etcd h2spec differential mixed older-etcd ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
-	$(real_servers) $(cargo_test) --test it -- --ignored --test-threads 1 against_etcd members_of_a_cluster
+	$(real_servers) $(cargo_test) --test it -- --ignored --test-threads 1 --skip scripts_against_a_cluster_of_etcd
 	STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
 	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
 	STELE_DIFF_GATEWAY=1 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
 	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
-	$(real_servers) $(cargo_test) --test snapshots --test process --test formats --test robustness -- --ignored etcd
+	$(real_servers) $(cargo_test) --test snapshots --test process --test formats -- --ignored \
+	    --skip upgrade:: --skip a_million_keys
+	$(real_servers) $(cargo_test) --test robustness -- --ignored crash::
 	go=$$(scripts/install-compat.sh); \
 	for client in $(clients); do \
 	    echo "-- $$client"; begun=$$SECONDS; \
@@ -136,7 +138,8 @@ crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 fo
 
 .PHONY: space
 space: server etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
-	$(real_servers) $(own_mounts) $(cargo_test) --test space -- --ignored --nocapture $(OPTIONS)
+	skip=; (: </dev/loop-control) || { skip='--skip blocks_of_ext4'; echo "NOT RUN without root and a loop device: $$skip"; }; \
+	$(real_servers) $(own_mounts) $(cargo_test) --test space -- --ignored --nocapture $$skip $(OPTIONS)
 
 .PHONY: archive
 archive: server ## the continuous backup with a real S3 server and faults; tests/archive/main.rs lists the settings

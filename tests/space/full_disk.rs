@@ -176,9 +176,10 @@ async fn a_deletion_that_would_fill_the_disk_is_refused() {
 #[tokio::test]
 #[ignore = "mounts a volume"]
 async fn root_may_use_the_reserved_blocks_of_ext4() {
-    if !Volume::may_mount_ext4() {
-        return println!("not run: mounting ext4 needs root and a loop device");
-    }
+    assert!(
+        Volume::may_mount_ext4(),
+        "mounting ext4 needs root and a loop device"
+    );
     let volume = Volume::with_reserved_blocks(600, 40);
     volume.fill(1);
     let server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;

@@ -23,11 +23,15 @@ use source::{Source, read_all_sources, read_sources};
 /// Files whose results must depend on nothing but their input: the same
 /// entries give the same state on every member.
 const DETERMINISTIC: &[&str] = &[
+    "formats/entries",
     "state/machine",
     "state/mvcc",
     "state/lease/table.rs",
     "state/auth/check.rs",
+    "state/auth/etcd_tree.rs",
+    "state/auth/go_sort.rs",
     "state/auth/permission.rs",
+    "state/auth/range.rs",
     "state/auth/table",
 ];
 
