@@ -10,4 +10,6 @@ fi
 # non-PIC library, the pass that renames private symbols, and make's dependency files.
 export MAKEFLAGS="${MAKEFLAGS:-} STATIC_LIBS=lib/libjemalloc_pic.a C_SYMS= CC_MM="
 export CFLAGS="-g0 ${CFLAGS:-}"
+# raft-proto's build fails if PROTOC names anything but protoc 3. Without it, it has a bundled one.
+unset PROTOC
 exec cargo "$@"

@@ -5,6 +5,7 @@
 //! unit tests from the files, `citations.rs` checks references in comments and docs, and
 //! `manual.rs` the links between pages.
 
+mod build;
 mod citations;
 mod cycles;
 mod imports;
