@@ -19,12 +19,13 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use thiserror::Error;
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
 use tower::util::BoxCloneSyncService;
 use tracing::debug;
 
 use super::Url;
 use super::connection::ByteStream;
+use super::lookup::ADDRESSES;
 use super::socket::{tcp_socket, tune};
 use super::tls::{ClientTls, TlsError};
 
@@ -38,7 +39,8 @@ pub struct DialSettings {
     pub tls: Option<ClientTls>,
     /// The source address of connections. `None` lets the system choose.
     pub local_address: Option<IpAddr>,
-    /// How long connecting may take, handshakes included.
+    /// How long connecting may take, handshakes included. A name lookup may take as long again. A
+    /// slower one fails this attempt, and serves the next.
     pub connect_limit: Duration,
     /// Idle time before the server is pinged.
     pub ping_interval: Duration,
@@ -120,16 +122,19 @@ impl Dialer {
         url: &Url,
         headers: HeaderMap,
     ) -> Result<(Link<B>, LinkDriver), DialError> {
+        let addresses = resolve(url, self.settings.connect_limit).await?;
         let connecting = async {
-            self.handshake(url, self.connect(url, b"h2").await?, headers)
-                .await
+            let stream = self.connect(url, &addresses, b"h2").await?;
+            self.handshake(url, stream, headers).await
         };
         self.in_time(url, connecting).await
     }
 
     /// Connects to a port with HTTP/1.1. A task on the current runtime drives the connection.
     pub async fn dial_http1(&self, url: &Url) -> Result<Http1Link, DialError> {
-        let stream = self.in_time(url, self.connect(url, b"http/1.1")).await?;
+        let addresses = resolve(url, self.settings.connect_limit).await?;
+        let connecting = self.connect(url, &addresses, b"http/1.1");
+        let stream = self.in_time(url, connecting).await?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (requests, connection) = handshake.map_err(|source| DialError::Http1 {
             url: url.clone(),
@@ -155,14 +160,19 @@ impl Dialer {
     }
 
     /// `protocol` is offered in the TLS handshake (ALPN).
-    async fn connect(&self, url: &Url, protocol: &[u8]) -> Result<Box<dyn ByteStream>, DialError> {
+    async fn connect(
+        &self,
+        url: &Url,
+        addresses: &[SocketAddr],
+        protocol: &[u8],
+    ) -> Result<Box<dyn ByteStream>, DialError> {
         let failed = |source| DialError::Connect {
             url: url.clone(),
             source,
         };
         let (host, stream): (_, Box<dyn ByteStream>) = match url.host_and_port() {
-            Some((host, port)) => {
-                let stream = connect_tcp(host, port, self.settings.local_address).await;
+            Some((host, _)) => {
+                let stream = connect_tcp(addresses, self.settings.local_address).await;
                 (host, Box::new(stream.inspect(tune).map_err(failed)?))
             }
             None => {
@@ -226,23 +236,58 @@ fn authority(url: &Url) -> Authority {
     authority.unwrap_or_else(|| Authority::from_static("localhost"))
 }
 
-/// Tries the addresses of a host in turn.
-async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
-    let Some(local) = local else {
-        return TcpStream::connect((host, port)).await;
+/// The addresses of a URL's host. A socket file has none. The lookup continues after `limit`, and
+/// later calls use its answer.
+pub(crate) async fn resolve(url: &Url, limit: Duration) -> Result<Vec<SocketAddr>, DialError> {
+    let Some((host, port)) = url.host_and_port() else {
+        return Ok(Vec::new());
     };
-    let text = format!("{host} has no address of the same IP version as the local address {local}");
-    let mut failure = io::Error::new(io::ErrorKind::AddrNotAvailable, text);
-    let remotes = lookup_host((host, port)).await?;
-    for remote in remotes.filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
-        let socket = tcp_socket(remote)?;
-        socket.bind(SocketAddr::new(local, 0))?;
-        match socket.connect(remote).await {
+    let source = match tokio::time::timeout(limit, ADDRESSES.to_dial(host, port)).await {
+        Ok(Ok(addresses)) => return Ok(addresses),
+        Ok(Err(error)) => io::Error::other(error),
+        Err(_) => io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!(
+                "the DNS lookup of {host} takes longer than {limit:?}; check the name servers in \
+                 /etc/resolv.conf"
+            ),
+        ),
+    };
+    let url = url.clone();
+    Err(DialError::Connect { url, source })
+}
+
+/// Tries the addresses of a host in turn. The error is `ConnectionRefused` only if every address
+/// that this machine can dial has refused.
+async fn connect_tcp(remotes: &[SocketAddr], local: Option<IpAddr>) -> io::Result<TcpStream> {
+    let mut failures = Vec::new();
+    for &remote in remotes {
+        match connect_from(local, remote).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
+            Err(error) => failures.push(error),
         }
     }
-    Err(failure)
+    let worst = failures.into_iter().max_by_key(|error| match error.kind() {
+        // For example `::1`, on a machine without IPv6.
+        io::ErrorKind::AddrNotAvailable => 0,
+        _ if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => 0,
+        io::ErrorKind::ConnectionRefused => 1,
+        _ => 2,
+    });
+    Err(worst.unwrap_or_else(|| io::Error::other("the host has no address")))
+}
+
+async fn connect_from(local: Option<IpAddr>, remote: SocketAddr) -> io::Result<TcpStream> {
+    let Some(local) = local else {
+        return TcpStream::connect(remote).await;
+    };
+    if remote.is_ipv4() != local.is_ipv4() {
+        let text = format!("{remote} is not of the same IP version as the local address {local}");
+        return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, text));
+    }
+    let socket = tcp_socket(remote)?;
+    socket.bind(SocketAddr::new(local, 0))?;
+    socket.connect(remote).await
 }
 
 #[cfg(test)]
@@ -255,15 +300,17 @@ mod tests {
     async fn connections_come_from_the_given_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
+        let remotes = ADDRESSES.to_dial("localhost", port).await.unwrap();
         for local in ["127.0.0.1", "127.0.0.2"] {
             let local: IpAddr = local.parse().unwrap();
-            let stream = connect_tcp("localhost", port, Some(local)).await.unwrap();
+            let stream = connect_tcp(&remotes, Some(local)).await.unwrap();
             let (_accepted, peer) = listener.accept().await.unwrap();
             assert_eq!(peer, stream.local_addr().unwrap());
             assert_eq!(peer.ip(), local);
         }
         let local = Some("::1".parse().unwrap());
-        let failure = connect_tcp("127.0.0.1", port, local).await.unwrap_err();
+        let remotes = [listener.local_addr().unwrap()];
+        let failure = connect_tcp(&remotes, local).await.unwrap_err();
         assert_eq!(failure.kind(), io::ErrorKind::AddrNotAvailable);
     }
 }

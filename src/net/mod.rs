@@ -10,7 +10,7 @@
 //!   slots,       HTTP version)     v                  │
 //!   drain)          └──> http1 ──> services ──────────┴──> Router, behind `access`
 //!
-//!  dial (tls, dns) ──> other members and collectors
+//!  dial (tls, lookup) ──> other members and collectors
 //! ```
 
 pub(crate) mod access;
@@ -24,6 +24,7 @@ mod http1;
 mod http2;
 mod limit_log;
 pub mod listener;
+mod lookup;
 pub(crate) mod response;
 mod services;
 mod slots;

@@ -6,18 +6,40 @@
 //! - It lists a reverse DNS name of the remote address. A wildcard matches any number of labels.
 //! - One of its host names resolves to the remote address.
 //!
-//! Look-ups (`/etc/hosts`, DNS) are bounded by the time limit of a handshake.
+//! Look-ups (`/etc/hosts`, DNS) run at the same time. If they are slow, the peer gives up on this
+//! connection, and its next one is checked with their answers.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use axum::BoxError;
+use futures_util::FutureExt as _;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 
 use super::TlsError;
 use super::rejection::{self, Rejection};
 use crate::net::dns::Resolver;
+use crate::net::lookup::{ADDRESSES, LookupError, Lookups};
 
 /// An error message lists at most this many names.
 const MAX_NAMES: usize = 20;
+
+/// How long an answer can admit a peer while the name servers are slow. It is longer than a slow
+/// lookup, but short, because an address can get another owner.
+const MAX_ANSWER_AGE: Duration = Duration::from_secs(60);
+
+/// The name of an address, from the system's resolver.
+static FIRST_NAME: Lookups<IpAddr, String> = Lookups::new(|address| {
+    let name = dns_lookup::lookup_addr(&address);
+    name.map_err(|error| LookupError::Unknown(format!("lookup {address}: {error}")))
+});
+
+/// All names of an address. The system's resolver returns only one, but a pod behind two Kubernetes
+/// Services has two.
+static ALL_NAMES: Lookups<IpAddr, Vec<String>> = Lookups::new(|address| {
+    all_names(address).map_err(|error| LookupError::Unknown(error.to_string()))
+});
 
 pub(super) async fn check(der: &[u8], remote: IpAddr) -> Result<(), TlsError> {
     let certificate = rejection::parse(der)?;
@@ -45,41 +67,49 @@ pub(super) async fn check(der: &[u8], remote: IpAddr) -> Result<(), TlsError> {
 
 /// Succeeds if `remote` belongs to one of `hosts`. The error holds the last look-up failure.
 async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String>> {
-    let is_listed = |name: &String| hosts.iter().any(|host| is_name(host, name));
-    let mut failure = None;
-    let mut has_name = false;
-    let reverse = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&remote));
-    match reverse.await {
-        Ok(Ok(name)) if is_listed(&name) => return Ok(()),
-        Ok(Ok(_)) => has_name = true,
-        Ok(Err(error)) => failure = Some(format!("lookup {remote}: {error}")),
-        Err(error) => failure = Some(error.to_string()),
-    }
+    let mut checks = FuturesUnordered::new();
+    checks.push(has_name_in(remote, hosts).boxed());
     for host in hosts.iter().filter(|host| !host.starts_with("*.")) {
-        match tokio::net::lookup_host((host.as_str(), 0)).await {
-            Ok(mut found) => {
-                if found.any(|found| found.ip().to_canonical() == remote) {
-                    return Ok(());
-                }
-            }
-            Err(error) => failure = Some(format!("lookup {}: {error}", rejection::cut(host))),
-        }
+        checks.push(resolves_to(host, remote).boxed());
     }
-    // Look up all names of the address. The system resolver returns only one, but a pod behind two
-    // Kubernetes Services has two.
-    if has_name {
-        match all_names(remote).await {
-            Ok(names) if names.iter().any(is_listed) => return Ok(()),
-            Ok(_) => {}
-            Err(error) => failure = Some(error.to_string()),
+    let mut failure = None;
+    while let Some(checked) = checks.next().await {
+        match checked {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(text) => failure = Some(text),
         }
     }
     Err(failure)
 }
 
-async fn all_names(address: IpAddr) -> Result<Vec<String>, BoxError> {
-    let resolver = tokio::task::spawn_blocking(Resolver::of_system).await??;
-    Ok(resolver.names(address).await?)
+async fn resolves_to(host: &str, remote: IpAddr) -> Result<bool, String> {
+    let matches = |found: &[SocketAddr]| found.iter().any(|it| it.ip().to_canonical() == remote);
+    let asking = ADDRESSES.get(host.to_owned(), |last, age| {
+        age < MAX_ANSWER_AGE && matches(last)
+    });
+    let failed = |error| format!("lookup {}: {error}", rejection::cut(host));
+    Ok(matches(&asking.await.map_err(failed)?))
+}
+
+async fn has_name_in(remote: IpAddr, hosts: &[String]) -> Result<bool, String> {
+    let is_listed = |name: &String| hosts.iter().any(|host| is_name(host, name));
+    let first = FIRST_NAME.get(remote, |_, age| age < MAX_ANSWER_AGE).await;
+    if is_listed(&first.map_err(|error| error.to_string())?) {
+        return Ok(true);
+    }
+    let asking = ALL_NAMES.get(remote, |last, age| {
+        age < MAX_ANSWER_AGE && last.iter().any(is_listed)
+    });
+    let names = asking.await.map_err(|error| error.to_string())?;
+    Ok(names.iter().any(is_listed))
+}
+
+fn all_names(address: IpAddr) -> Result<Vec<String>, BoxError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    Ok(runtime.block_on(Resolver::of_system()?.names(address))?)
 }
 
 /// Whether `name`, the result of a reverse look-up, matches `host`, which may be a wildcard.

@@ -19,8 +19,13 @@ use crate::proto::etcdserverpb::{HashKvResponse, Member};
 use crate::state::machine::members::Identity;
 use crate::state::machine::version::Version;
 
-/// How long a joining member waits for a response from each URL.
-const JOIN_LIMIT: Duration = Duration::from_secs(5);
+/// How long a joining member waits for a response from each URL, as in etcd. The peer may need a
+/// slow lookup to check our certificate.
+const JOIN_LIMIT: Duration = Duration::from_secs(10);
+
+/// How long the lookup of a peer's name may delay the start. A resolver has up to three name
+/// servers, and waits five seconds for each silent one.
+const LOOKUP_LIMIT: Duration = Duration::from_secs(12);
 
 /// Asks all `urls` for the cluster id and the member list, and returns the first response.
 ///
@@ -37,6 +42,7 @@ pub async fn members_of(
     for url in urls {
         let (inquiry, url) = (inquiry.clone(), url.clone());
         asking.spawn(async move {
+            PeerInquiry::look_up(&url).await?;
             let answer = tokio::time::timeout(JOIN_LIMIT, inquiry.members(&url)).await;
             answer.unwrap_or_else(|_| Err(format!("{url} does not answer")))
         });
@@ -70,6 +76,13 @@ impl PeerInquiry {
             ping_timeout: JOIN_LIMIT,
         });
         PeerInquiry { dialer }
+    }
+
+    /// Resolves the peer's name, so that a slow name server does not use up a question's timeout.
+    pub(crate) async fn look_up(url: &str) -> Result<(), String> {
+        let url: Url = url.parse().map_err(|error: UrlError| error.to_string())?;
+        let found = dial::resolve(&url, LOOKUP_LIMIT).await;
+        found.map(drop).map_err(|error| error.to_string())
     }
 
     /// The id of the peer's cluster, and its members.
