@@ -11,6 +11,9 @@
 //! A peer that runs stele gets etcd's protocol only if gRPC fails right after the peer has answered
 //! over HTTP/1.1, as behind a proxy. gRPC is then tried again for as long as that connection lasts.
 //!
+//! After `member update`, a working connection stays until it fails or a new URL answers. Operators
+//! update all URLs first and restart the members afterwards, for example to turn on TLS.
+//!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image).
 
@@ -39,8 +42,8 @@ const LAST_PAUSE: Duration = Duration::from_millis(500);
 /// Backoff after a peer has reported that this member was removed, or has turned out too old.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
-/// The longest pause between attempts to return to gRPC. Each attempt may add a line to a proxy's
-/// log.
+/// The longest pause between attempts to replace a working connection. Each attempt may add a line
+/// to the log of the peer or of a proxy.
 const LAST_UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 
 /// How often the round trip is measured.
@@ -154,9 +157,46 @@ impl Dialing {
         }
     }
 
+    /// Resolves with a connection that should replace the working one to `url`.
+    pub(super) async fn replacement(&self, url: &Url, link: &OwnLink) -> (Url, PeerConnection) {
+        let mut updates = self.urls.clone();
+        loop {
+            let urls = updates.borrow_and_update().clone();
+            let is_listed = urls.contains(url);
+            tokio::select! {
+                connection = self.upgrade(url, link), if is_listed => return (url.clone(), connection),
+                moved = self.follow(&urls), if !is_listed => return moved,
+                // `self.remote` owns the channel's sender, so `changed` cannot fail.
+                _ = updates.changed() => {}
+            }
+        }
+    }
+
+    /// Dials the peer's new URLs until one answers. Logs the failures of the first round.
+    async fn follow(&self, urls: &[Url]) -> (Url, PeerConnection) {
+        let mut pause = LAST_PAUSE;
+        loop {
+            for url in urls {
+                match self.dial(url).await {
+                    Ok(connection) => return (url.clone(), connection),
+                    Err(Disconnect::Failed(error)) if pause == LAST_PAUSE => warn!(
+                        member = format!("{:x}", self.remote.id),
+                        %url,
+                        error,
+                        "a member's new peer URL does not answer; keeping the old connection"
+                    ),
+                    // If the peer refuses this member, the working connection reports that too.
+                    Err(_) => {}
+                }
+            }
+            tokio::time::sleep(pause).await;
+            pause = (2 * pause).min(LAST_UPGRADE_PAUSE);
+        }
+    }
+
     /// Resolves when gRPC reaches a peer that runs stele and is connected over HTTP/1.1. Never
     /// resolves for other connections.
-    pub(super) async fn upgrade(&self, url: &Url, link: &OwnLink) -> PeerConnection {
+    async fn upgrade(&self, url: &Url, link: &OwnLink) -> PeerConnection {
         if !matches!(link, OwnLink::Etcd(link) if link.runs_stele()) {
             return std::future::pending().await;
         }
@@ -217,7 +257,6 @@ impl Dialing {
     fn note(&mut self, url: &Url, ended: Disconnect) {
         let member = format!("{:x}", self.remote.id);
         match ended {
-            Disconnect::Moved => {}
             Disconnect::TooOld => self.delay = REFUSED_PAUSE,
             Disconnect::Failed(reason) if self.last_error == reason => {}
             Disconnect::Failed(reason) => {
@@ -236,17 +275,8 @@ impl Dialing {
         }
     }
 
-    /// Pings until the connection fails or `url` is removed from the peer's URLs.
-    pub(super) async fn watch(&self, url: &Url, link: &OwnLink) -> Disconnect {
-        let mut urls = self.urls.clone();
-        tokio::select! {
-            // `self.remote` owns the channel's sender, so `wait_for` cannot fail.
-            _ = urls.wait_for(|urls| !urls.contains(url)) => Disconnect::Moved,
-            status = self.keep_pinging(link) => status.into(),
-        }
-    }
-
-    async fn keep_pinging(&self, link: &OwnLink) -> Status {
+    /// Pings until the connection fails.
+    pub(super) async fn keep_pinging(&self, link: &OwnLink) -> Status {
         loop {
             tokio::time::sleep(PING_PERIOD).await;
             match self.ping(link).await {

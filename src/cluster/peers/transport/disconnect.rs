@@ -13,8 +13,6 @@ pub(super) enum Disconnect {
     Removed,
     /// The peer runs a release of etcd that is refused. This has been logged.
     TooOld,
-    /// The peer's URLs have changed.
-    Moved,
 }
 
 impl Disconnect {

@@ -51,6 +51,8 @@ struct PeerRoute {
     /// Our own connection to the peer. `None` while we send over calls that the peer opened, which
     /// can carry only raft's messages.
     link: Option<OwnLink>,
+    /// The URL of `link`. After `member update`, it may no longer be one of the peer's URLs.
+    url: Option<Url>,
     since: Instant,
 }
 
@@ -113,7 +115,7 @@ impl Remote {
         }
     }
 
-    /// Updates the URLs. Reconnects only if the URL in use was removed.
+    /// Updates the URLs. If the URL in use was removed, its connection stays until another answers.
     pub(super) fn set_urls(&self, urls: Vec<Url>) {
         self.urls.send_if_modified(|current| {
             let is_new = *current != urls;
@@ -192,12 +194,17 @@ impl Remote {
         self.live.read().as_ref().map(|live| live.since)
     }
 
+    pub(super) fn url_in_use(&self) -> Option<Url> {
+        self.live.read().as_ref()?.url.clone()
+    }
+
     pub(super) fn link(&self) -> Option<OwnLink> {
         self.live.read().as_ref()?.link.clone()
     }
 
     /// Marks the peer as reachable. If `link` is `None`, we send over calls that the peer opened.
-    pub(super) fn set_live(&self, link: Option<OwnLink>) {
+    pub(super) fn set_live(&self, link: Option<(Url, OwnLink)>) {
+        let (url, link) = link.unzip();
         let mut live = self.live.write();
         let since = match &*live {
             // The peer was already reachable by another route.
@@ -207,7 +214,7 @@ impl Remote {
                 Instant::now()
             }
         };
-        *live = Some(PeerRoute { link, since });
+        *live = Some(PeerRoute { link, url, since });
     }
 
     /// Marks the peer as unreachable, drops its queued messages and tells raft.
@@ -231,10 +238,12 @@ impl Remote {
         &self,
         local: &LocalMember,
     ) -> Result<PeerClient<PeerLink>, Status> {
-        let urls = self.urls.borrow().clone();
+        let in_use = self.url_in_use();
+        let mut others = self.urls.borrow().clone();
+        others.retain(|url| Some(url) != in_use.as_ref());
         let mut failure =
             Status::unavailable(format!("member {:x} has no valid peer URL", self.id));
-        for url in urls {
+        for url in in_use.into_iter().chain(others) {
             let headers = handshake::headers(&local.settings, self.id);
             match local.dialer.dial(&url, headers).await {
                 Ok((link, connection)) => {

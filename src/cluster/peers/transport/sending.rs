@@ -52,9 +52,9 @@ async fn keep_sending(
     mut dialing: Dialing,
     lanes: &mut [LaneReceiver; 2],
 ) -> Infallible {
-    let mut upgraded = None;
+    let mut replacement = None;
     loop {
-        let Dialed { url, connection } = match upgraded.take() {
+        let Dialed { url, connection } = match replacement.take() {
             Some((url, connection)) => dialing.established(url, connection),
             None => tokio::select! {
                 dialed = dialing.connect() => dialed,
@@ -66,7 +66,7 @@ async fn keep_sending(
             PeerConnection::Stele(link, _) => OwnLink::Stele(link.clone()),
             PeerConnection::Etcd(session) => OwnLink::Etcd(session.link()),
         };
-        remote.set_live(Some(own.clone()));
+        remote.set_live(Some((url.clone(), own.clone())));
         let [fast, bulk] = lanes;
         let sending = async {
             match connection {
@@ -80,10 +80,10 @@ async fn keep_sending(
         };
         let ended = tokio::select! {
             ended = sending => ended,
-            ended = dialing.watch(&url, &own) => ended,
+            status = dialing.keep_pinging(&own) => status.into(),
             // The peer stays reachable, and its queued messages take the new connection.
-            connection = dialing.upgrade(&url, &own) => {
-                upgraded = Some((url.clone(), connection));
+            better = dialing.replacement(&url, &own) => {
+                replacement = Some(better);
                 continue;
             }
         };

@@ -670,11 +670,31 @@ async fn a_peer_is_dialed_again_only_if_the_url_in_use_is_removed() {
     let urls = vec![url.clone(), two.url.clone()];
     one.transport.set_peers(&[Peer { id: 2, urls }], &[]);
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert_eq!(remote.connected_since(), since);
+    assert_eq!(remote.url_in_use(), two.url.parse().ok());
 
     one.transport.set_peers(&[peer(2, &url)], &[]);
-    until("a new connection", || remote.connected_since() > since).await;
+    until("a new connection", || {
+        remote.url_in_use() == url.parse().ok()
+    })
+    .await;
+    assert_eq!(remote.connected_since(), since, "reachable all the time");
     one.assert_reaches(&two).await;
+}
+
+#[tokio::test]
+async fn a_connection_stays_while_the_new_url_does_not_answer() {
+    let (mut one, two) = pair().await;
+    let wrong = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", wrong.local_addr().unwrap());
+    one.transport.set_peers(&[peer(2, &url)], &[]);
+    // One round of dialing tries both protocols, so the third connection follows a failed round.
+    for _ in 0..3 {
+        drop(wrong.accept().await.unwrap());
+    }
+    assert!(one.has_connection(2));
+    one.assert_reaches(&two).await;
+    let mut for_snapshots = one.transport.peers().snapshot_client(2).await.unwrap();
+    for_snapshots.ping(PingRequest {}).await.unwrap();
 }
 
 #[tokio::test]
