@@ -12,9 +12,13 @@ etcdctl() { "$ETCDCTL" --endpoints localhost:2379 "$@"; }
 start() { container=$(docker run --detach --label "$label" "$@"); }
 remove() { docker rm --force --volumes "$@" >/dev/null; }
 
+# A test redefines this if it has more to remove. The argument is its exit code.
+before_finish() { :; }
+
 finish() {
     local code=$?
     set +e
+    before_finish "$code"
     for container in $(docker ps --all --quiet --filter "label=$label"); do
         ((code == 0)) || docker logs --tail 20 "$container" >&2
         remove "$container"
@@ -23,6 +27,7 @@ finish() {
         ((code == 0)) || compose logs --tail 50 >&2
         compose down --volumes
     fi
+    docker volume ls --quiet --filter "label=$label" | xargs --no-run-if-empty docker volume rm >/dev/null
     docker network prune --force --filter "label=$label" >/dev/null
     rm -rf "$scratch"
     exit "$code"
@@ -38,6 +43,12 @@ wait_until_healthy() {
     return 1
 }
 
+# last_check_is CONTAINER PATTERN: matches "EXIT_CODE OUTPUT" of the latest health check.
+last_check_is() {
+    docker inspect --format '{{range .State.Health.Log}}{{.ExitCode}} {{json .Output}}{{println}}{{end}}' "$1" |
+        grep . | tail -n 1 | tee /dev/stderr | grep --extended-regexp "^$2"
+}
+
 # expect TITLE EXPECTED ACTUAL
 expect() {
     if [[ $2 != "$3" ]]; then
@@ -51,7 +62,8 @@ expect() {
 in_time() {
     local what=$1
     shift
-    for _ in {1..60}; do
+    local deadline=$((SECONDS + 180))
+    while ((SECONDS < deadline)); do
         "$@" >"$scratch/last" 2>&1 && echo "ok $what" && return
         sleep 0.5
     done

@@ -66,7 +66,7 @@ const FROM_FILES: &[&str] = &[
     "ETCD_TRUSTED_CA_FILE",
 ];
 
-const DATA_DIR: &str = "/bitnami/etcd/data";
+pub(in crate::config) const DATA_DIR: &str = "/bitnami/etcd/data";
 
 /// Bitnami's defaults, as pairs of flag name and value.
 const DEFAULTS: &[(&str, &str)] = &[
@@ -88,6 +88,8 @@ const ANY_FLAG: &str = "ETCD_CFG_";
 pub(crate) struct BitnamiSettings {
     pub(crate) root_password: Option<Password>,
     pub(crate) initial_snapshot: Option<PathBuf>,
+    /// Whether the data directory is only Bitnami's default, so that another may replace it.
+    pub(crate) has_default_data_dir: bool,
 }
 
 /// Replaces Bitnami's variables in `variables` with etcd's. `is_given` says whether a flag is on
@@ -120,12 +122,16 @@ pub(crate) fn translate(
     read_files(variables, notices);
     check(variables, notices)?;
     let password = |text: &str| Password(Zeroizing::new(text.to_owned()));
+    take_any_flags(variables);
     let bitnami = BitnamiSettings {
         root_password: value_of(variables, ROOT_PASSWORD).map(password),
         initial_snapshot: initial_snapshot(variables)?,
+        // On Kubernetes, `docker/members` has already judged the member by Bitnami's directory.
+        has_default_data_dir: !is_given("data-dir")
+            && value_of(variables, "ETCD_DATA_DIR").is_none()
+            && !is_yes(variables, "ETCD_ON_K8S"),
     };
     variables.retain(|name, _| !OWN.contains(&name.as_str()));
-    take_any_flags(variables);
     for (flag, default) in DEFAULTS {
         if value_of(variables, &variable(flag)).is_none() && !is_given(flag) {
             variables.insert(variable(flag), (*default).to_owned());

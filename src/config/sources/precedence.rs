@@ -132,6 +132,11 @@ impl FlagValues {
         T::take(value).expect("a row's kind is that of its type")
     }
 
+    pub(crate) fn set(&mut self, Key { flag, .. }: Key<String>, text: &str) {
+        let value = flag.kind.parse(text).expect("any text is a valid string");
+        self.given.insert(flag.name, value);
+    }
+
     /// Whether the option differs from its default. Manifests often spell out defaults, which
     /// should cause no warning.
     pub(crate) fn differs_from_default(&self, flag: &Flag) -> bool {
