@@ -132,3 +132,22 @@ fn errors_are_plain_text_on_a_terminal_and_json_elsewhere() {
     let (_, text) = stele("--log-level=loud");
     assert!(text.starts_with(r#"{"level":"fatal""#), "{text}");
 }
+
+#[test]
+fn a_working_directory_that_cannot_be_entered_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    // Root ignores a directory's mode unless it gives up its capabilities.
+    let script = r#"[ "$(id -u)" != 0 ] || set -- setpriv --bounding-set=-all --inh-caps=-all "$@"
+        chmod 600 . && exec "$@""#;
+    let mut command = Command::new("sh");
+    command.current_dir(&dir).args(["-c", script, "sh"]);
+    command.arg(Program::Stele.path()).args([
+        "--listen-client-urls=http://127.0.0.1:0",
+        "--advertise-client-urls=http://127.0.0.1:0",
+        "--listen-peer-urls=http://127.0.0.1:0",
+    ]);
+    let (code, text) = output_of(&mut command);
+    let path = dir.path().canonicalize().unwrap();
+    let advice = format!("may not enter {},", path.display());
+    assert!(code == 1 && text.contains(&advice), "{text}");
+}

@@ -21,9 +21,17 @@ pub(super) fn diagnose(dir: &Path) -> Option<String> {
     let dir = std::path::absolute(dir).ok()?;
     // If the directory could not be created, the cause is in its parent.
     let existing = dir.ancestors().find(|path| path.exists())?;
+    let user = rustix::process::geteuid().as_raw();
+    if existing != dir && existing.is_dir() && access(existing, Access::EXEC_OK).is_err() {
+        return Some(format!(
+            "user {user} may not enter {}, which contains {}; \
+             allow that (chmod +x) or choose another directory",
+            existing.display(),
+            dir.display()
+        ));
+    }
     let depth = if existing == dir { DEPTH } else { 0 };
     if let Some((path, owner)) = find_foreign(existing, depth) {
-        let user = rustix::process::geteuid().as_raw();
         return Some(format!(
             "{} belongs to user {owner} and this process runs as user {user}; \
              give {} to user {user} (chown -R) or run as the owner",

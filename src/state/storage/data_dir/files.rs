@@ -193,11 +193,15 @@ pub(super) fn remove_durably(path: &Path) -> Result<(), OpenError> {
 /// Creates a directory and its missing parents. The parent of each new directory is synced, so that
 /// the new directory survives a power cut.
 pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
     let parent = parent_of(path);
-    create_dir_durably(parent)?;
+    match path.metadata() {
+        Ok(found) if found.is_dir() => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && parent != path => {
+            create_dir_durably(parent)?;
+        }
+        // Creating the directory fails below, with the reason.
+        _ => {}
+    }
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         Err(error) => Err(error),
