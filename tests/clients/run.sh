@@ -4,7 +4,7 @@
 #
 #   tests/clients/run.sh go|go35|streams|python|targets|etcd3gw|patroni|browser|rust|java|
 #                        javascript|protoloader|examples|coredns|etcdctl|grpcurl|tours|pages|
-#                        cluster|alerts|chart
+#                        generated|cluster|alerts|chart
 #   tests/clients/run.sh console|console-scale
 #   tests/clients/run.sh secure-go|secure-python|secure-java|secure-etcdctl|secure-etcd3gw|
 #                        secure-patroni|secure-browser
@@ -162,7 +162,7 @@ run_client() {
         CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --example client \
             --manifest-path "$here/rust/Cargo.toml"
         ;;
-    etcdctl | grpcurl | tours | pages | cluster | alerts)
+    etcdctl | grpcurl | generated | tours | pages | cluster | alerts)
         "$here/$client/main.sh"
         ;;
     *)
