@@ -23,7 +23,8 @@ RUN [ -n "$PREBUILT" ] || { scripts/install-build.sh && \
 COPY . .
 # The commit that `stele --version` prints.
 ARG STELE_GIT_SHA
-# Strip the debug information, which is most of the binary's size.
+# Strip the debug information, which is most of the binary's size. The other names are hard links,
+# because installers take them out with `docker cp`, which does not follow a symbolic link.
 RUN mkdir /out /licences && \
     if [ -n "$PREBUILT" ]; then \
         install -m 0755 "$PREBUILT" /out/stele; \
@@ -35,10 +36,10 @@ RUN mkdir /out /licences && \
     cp LICENSE /licences/ && \
     if [ -e NOTICES ]; then cp NOTICES /licences/; fi && \
     install -m 0755 docker/entry docker/etcdctl-login docker/healthcheck docker/members \
-        docker/start-member /out/ && \
+        docker/start-member docker/default-healthcheck /out/ && \
     chmod -R 0755 docker/bitnami && \
-    ln -s stele /out/etcd && \
-    ln -s stele /out/etcdutl
+    ln /out/stele /out/etcd && \
+    ln /out/stele /out/etcdutl
 
 # Builds etcd's own etcdctl, at the version that the tests use. Health checks, chart hooks and
 # operators run it inside the container.
@@ -66,7 +67,6 @@ RUN mkdir -p /out /licences /certificates && \
 FROM ${RUNTIME_IMAGE}
 LABEL org.opencontainers.image.title="stele" \
     org.opencontainers.image.description="A drop-in replacement for etcd: its 3.7 API over RocksDB" \
-    org.opencontainers.image.source="https://github.com/stele-db/stele" \
     org.opencontainers.image.licenses="Apache-2.0"
 # Compose files written for etcd's Alpine images check health with wget. Install BusyBox's wget,
 # because GNU's `wget --spider` sends a HEAD request, which /health refuses.
@@ -85,9 +85,10 @@ COPY --from=build /licences/ /usr/share/doc/stele/
 COPY --from=build /src/docker/bitnami/ /opt/bitnami/scripts/
 # The user has the name and id that scanners and charts expect. A new named volume inherits the
 # owner of its mount point, so create the mount points used with etcd's and Bitnami's images.
+# Any user may write to them, even without capabilities. The server's own folders are private.
 RUN echo 'etcd:x:1001:' >>/etc/group && \
     echo 'etcd:x:1001:1001:etcd:/var/lib/etcd:/usr/sbin/nologin' >>/etc/passwd && \
-    install -d -m 0700 -o 1001 -g 1001 /var/lib/etcd /etcd-data /bitnami/etcd /bitnami/etcd/data && \
+    install -d -m 1777 -o 1001 -g 0 /var/lib/etcd /etcd-data /bitnami/etcd /bitnami/etcd/data && \
     install -d -m 0775 -o 1001 -g 0 /opt/bitnami/etcd/conf && \
     ln -s /usr/local/bin /opt/bitnami/etcd/bin && \
     ln -s /usr/local/bin/entry /opt/bitnami/scripts/etcd/entrypoint.sh && \
@@ -95,15 +96,18 @@ RUN echo 'etcd:x:1001:' >>/etc/group && \
     stele --version && etcdctl version
 # Lets the server read ALLOW_NONE_AUTHENTICATION, ETCD_ROOT_PASSWORD and the like.
 ENV STELE_BITNAMI_VARIABLES=yes
+# Lets the server look for data at the default paths of the images that this one replaces.
+ENV STELE_IN_IMAGE=yes
 # As in etcd's image, USER is not set, because static pods and compose files mount directories and
 # keys that only root may read. `--user 1001` works as well.
 WORKDIR /var/lib/etcd
+# Without a volume of their own, Compose services keep their data in this one.
 VOLUME /var/lib/etcd
 EXPOSE 2379 2380
 # On SIGTERM the server drains, flushes and exits with 0.
 STOPSIGNAL SIGTERM
 # The interval is short because the first check runs only after one interval, and Docker before 25
 # has no --start-interval. Thirty retries keep the container healthy through an election.
-HEALTHCHECK --interval=1s --timeout=10s --start-period=30s --retries=30 \
-    CMD ["stele", "healthcheck", "--if-member"]
+HEALTHCHECK --interval=1s --timeout=20s --start-period=30s --retries=30 \
+    CMD ["default-healthcheck"]
 ENTRYPOINT ["entry"]

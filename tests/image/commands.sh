@@ -6,7 +6,7 @@ source tests/image/common.sh
 run_briefly() {
     start --publish 127.0.0.1:2379:2379 "${@:2}"
     wait_until_healthy "$container"
-    expect "$1" OK "$(etcdctl put a b)"
+    in_time "$1" etcdctl put a b
     remove "$container"
 }
 urls=(--listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://localhost:2379)
@@ -27,6 +27,28 @@ run_briefly "Bitnami's scripts" --env ALLOW_NONE_AUTHENTICATION=yes --user 1001 
     sh -ec 'cd /opt/bitnami/scripts/etcd; ./setup.sh; exec ./entrypoint.sh ./run.sh'
 run_briefly "Bitnami's variables switched off" --env ETCD_ROOT_PASSWORD=secret \
     --env STELE_BITNAMI_VARIABLES=no "$STELE_IMAGE"
+
+for user in 0:0 1000:1000 123456:0; do
+    hardened=(--user "$user" --cap-drop ALL --security-opt no-new-privileges)
+    run_briefly "hardened, as $user" "${hardened[@]}" --read-only "$STELE_IMAGE"
+    run_briefly "hardened, as $user, with a new volume" "${hardened[@]}" --read-only --volume /etcd-data \
+        "$STELE_IMAGE" --data-dir /etcd-data
+    run_briefly "hardened, as $user, with Bitnami's variables" "${hardened[@]}" \
+        --env ALLOW_NONE_AUTHENTICATION=yes "$STELE_IMAGE"
+done
+run_briefly "Bitnami's variables and a read-only root" --read-only --env ALLOW_NONE_AUTHENTICATION=yes "$STELE_IMAGE"
+for folder in /var/lib/etcd/data /bitnami/etcd/data; do
+    run_briefly "the user's own $folder" --user 1000:1000 --tmpfs "$folder:uid=1000" "$STELE_IMAGE" --data-dir "$folder"
+done
+
+start "$STELE_IMAGE" --data-dir /etcd-data
+wait_until_healthy "$container"
+expect 'the data is private' '' "$(docker exec "$container" find /etcd-data -mindepth 1 -maxdepth 1 ! -empty -perm /077)"
+expect 'one binary with three names' 3 "$(docker exec "$container" stat --format %h /usr/local/bin/stele)"
+for name in etcd etcdutl; do
+    docker cp "$container:/usr/local/bin/$name" "$scratch/"
+    expect "docker cp of $name" 'regular file' "$(LC_ALL=C stat --format %F "$scratch/$name")"
+done
 
 expect "Bitnami's image without a password" 1 "$(docker run --rm --env ALLOW_NONE_AUTHENTICATION=no "$STELE_IMAGE" \
     2>&1 | grep --count 'The ETCD_ROOT_PASSWORD environment variable is empty or not set')"

@@ -8,8 +8,7 @@ source tests/image/common.sh
 expect_check() {
     start "${@:3}"
     wait_until_healthy "$container"
-    expect "$1" "$2" "$(docker inspect "$container" \
-        --format '{{range .State.Health.Log}}{{if eq .ExitCode 0}}{{.Output}}{{end}}{{end}}' | sed -n 1p)"
+    in_time "$1" last_check_is "$container" "0 \"$2"
     remove "$container"
 }
 
@@ -31,5 +30,19 @@ expect_check 'a given port' passed --health-cmd 'healthcheck 2379 && echo passed
 
 expect 'the probe of a pod without a member' 1 \
     "$(docker run --rm "$STELE_IMAGE" /opt/bitnami/scripts/etcd/healthcheck.sh || echo $?)"
-start "$STELE_IMAGE" etcd --initial-cluster default=http://localhost:2380,absent=http://localhost:2381
-expect 'a member without a majority' 1 "$(docker exec "$container" stele healthcheck --if-member || echo $?)"
+
+# Compose puts its containers on such a network. They start first, so that they are past the grace
+# time when the container on the default network is.
+network=$(docker network create --label "$label" "stele-test-$$")
+alone=(etcd --initial-cluster 'default=http://localhost:2380,absent=http://localhost:2381')
+start --network "$network" --name "stele-test_waiting_$$" --hostname other "$STELE_IMAGE" "${alone[@]}"
+waiting=$container
+start --network "$network" "$STELE_IMAGE" etcd --quota-backend-bytes 1
+full=$container
+start "$STELE_IMAGE" "${alone[@]}"
+in_time 'no majority, on the default network' last_check_is "$container" '0 .*may be a Swarm task'
+expect 'no majority, for the command' 1 "$(docker exec "$container" stele healthcheck --if-member || echo $?)"
+in_time 'no majority, as under Compose' last_check_is "$waiting" '1 .*does not respond within'
+wait_until_healthy "$full"
+expect 'a put over the quota' 1 "$(docker exec "$full" etcdctl put a b 2>/dev/null || echo $?)"
+in_time 'an alarm, as under Compose' last_check_is "$full" '1 .*is unhealthy'

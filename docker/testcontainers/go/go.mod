@@ -1,4 +1,4 @@
-module github.com/stele-db/stele/docker/testcontainers/go
+module stele/testcontainers
 
 go 1.26.0
 

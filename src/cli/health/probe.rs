@@ -15,7 +15,7 @@ use crate::net::Url;
 use crate::net::dial::{self, DialError, Dialer};
 use crate::net::tls::{self, ClientTls, KeyPair, TlsError, Trust};
 
-/// Shorter than the image's health check timeout of 10 s, so that Docker records our error message.
+/// Shorter than the timeout of the image's health check, so that Docker records our error message.
 const TIME_LIMIT: Duration = Duration::from_secs(9);
 
 /// Returns a line that says why the member passes or fails.
