@@ -52,7 +52,7 @@ pub(super) fn read_error(error: rocksdb::Error) -> StorageError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::storage::tests::{open, put};
+    use crate::state::storage::tests::{open_with_fixed_files, put};
     use crate::state::storage::{Bounds, Column, Columns};
 
     const VALUE: &[u8] = &[7; 2000];
@@ -80,7 +80,7 @@ mod tests {
             .flat_map(|it| Column::ALL.map(|to| (it, to)))
         {
             let dir = tempfile::tempdir().unwrap();
-            let engine = open(dir.path());
+            let engine = open_with_fixed_files(dir.path());
             let generation = engine.generation();
             let read = || read(generation.snapshot().columns(), column);
             put(&engine, column, b"key", VALUE);
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn a_bulk_read_leaves_the_caches_as_they_are() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = open(dir.path());
+        let engine = open_with_fixed_files(dir.path());
         put(&engine, Column::Values, b"key", VALUE);
         engine.flush().unwrap();
         let generation = engine.generation();

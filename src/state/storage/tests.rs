@@ -66,6 +66,15 @@ pub(super) fn open(dir: &Path) -> Arc<Engine> {
     Arc::new(Engine::open(dir, &Settings::default()).unwrap())
 }
 
+/// Opens an engine without background compactions, for tests of what is cached or read from files.
+pub(super) fn open_with_fixed_files(dir: &Path) -> Arc<Engine> {
+    let settings = Settings {
+        is_stepped: true,
+        ..Settings::default()
+    };
+    Arc::new(Engine::open(dir, &settings).unwrap())
+}
+
 pub(super) fn put(engine: &Engine, column: Column, key: &[u8], value: &[u8]) {
     let mut batch = Batch::new();
     batch.put(column, key, value);

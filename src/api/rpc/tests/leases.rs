@@ -157,6 +157,7 @@ async fn a_response_that_was_held_back_does_not_report_an_outdated_ttl() {
     fixture.lessor.lead(term, Instant::now());
     tokio::time::sleep(Duration::from_millis(1100)).await;
     fixture.grant(8, 60).await;
+    let old_end = Instant::now() + Duration::from_secs(60);
     let requests = tokio_stream::iter([7, 8].map(|id| LeaseKeepAliveRequest { id }));
     let answering = async {
         let responses = fixture.lease().lease_keep_alive(requests).await;
@@ -164,6 +165,10 @@ async fn a_response_that_was_held_back_does_not_report_an_outdated_ttl() {
         while responses.message().await.unwrap().is_some() {}
     };
     let revoking = async {
+        // The response is held back only from the first renewal on.
+        while fixture.lessor.remaining(8, old_end).is_none() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         tokio::time::sleep(Duration::from_secs(2)).await;
         let (revoked_at, expiry) = (Instant::now(), command::LeaseExpiry { id: 7, term });
         fixture.consensus.propose_first(expiry).await.unwrap();

@@ -50,10 +50,15 @@ pub(super) struct Fixture {
     _dir: tempfile::TempDir,
 }
 
-/// Creates a store with `keys` keys under `k`, whose values are zeros.
+/// Creates a store with `keys` keys under `k`, whose values are zeros. RocksDB does not compact it
+/// in the background, because that would replace the files whose blocks a test has cached.
 pub(super) fn filled_store(keys: usize, value_bytes: usize) -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().unwrap();
-    let engine = Engine::open(dir.path(), &storage::Settings::default()).unwrap();
+    let settings = storage::Settings {
+        is_stepped: true,
+        ..storage::Settings::default()
+    };
+    let engine = Engine::open(dir.path(), &settings).unwrap();
     let (store, mut writer) = Store::open(Arc::new(engine)).unwrap();
     let mut staged = writer.begin();
     for key in 0..keys {
