@@ -15,7 +15,7 @@ use super::client::{
 };
 use super::convert::ConvertOptions;
 use super::dev::{self, DevOptions};
-use super::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure, check_exists};
+use super::failure::{EXIT_BAD_ARGS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, check_exists};
 use super::health::HealthOptions;
 use super::inspect::{self, InspectOptions};
 use super::print::Form;
@@ -148,6 +148,13 @@ pub(super) fn help() -> String {
 
 /// Runs a subcommand. `args` begins with the program's name.
 pub(super) fn run(args: Vec<OsString>) -> ExitCode {
+    if let Some(program) = program_of_watch(&args) {
+        eprintln!(
+            "Error: watch cannot run the program {program:?}; use etcdctl for that. If it is a \
+             range end, put -- before the key"
+        );
+        return ExitCode::from(EXIT_BAD_ARGS);
+    }
     let tools: Tools = match arguments::parse(args) {
         Ok(tools) => tools,
         Err(error) if error.use_stderr() => {
@@ -167,6 +174,14 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
             ExitCode::from(failure.code)
         }
     }
+}
+
+/// Finds the program in etcdctl's `watch KEY -- PROGRAM`. clap would take it for a range end.
+fn program_of_watch(args: &[OsString]) -> Option<String> {
+    let (command, rest) = args.split_at(args.iter().position(|arg| arg == "--")?);
+    let program = rest.get(1)?.to_string_lossy().into_owned();
+    let tools: Tools = arguments::parse(command.to_vec()).ok()?;
+    matches!(tools.tool, Tool::Watch(_)).then_some(program)
 }
 
 impl Tools {

@@ -201,6 +201,24 @@ async fn wait_for_text(output: &Path, text: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_does_not_take_a_program_for_a_range_end() {
+    let (server, dir) = (start().await, tempfile::tempdir().unwrap());
+    server.client().put("-b", "seen").await;
+    let refusal = "cannot run the program \"echo\"";
+    let cases = [
+        ("a -- echo", refusal),
+        ("a b -- echo -n x", refusal),
+        ("-- -a -c", "seen"),
+    ];
+    for (arguments, text) in cases {
+        let output = dir.path().join(arguments);
+        let line = format!(r#""$STELE" watch --rev 1 {arguments} 2>&1"#);
+        let _watch = Running::start(&server, &line, &output);
+        wait_for_text(&output, text).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_and_top_go_on_after_a_restart() {
     let (mut server, dir) = (start().await, tempfile::tempdir().unwrap());
     let (watched, shown) = (dir.path().join("watch"), dir.path().join("top"));
