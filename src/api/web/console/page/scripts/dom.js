@@ -169,7 +169,7 @@ export function disclosure(summary, content) {
 export function ask(title, action, content, submit) {
   const [dialog, failure] = [el("dialog", { ariaLabel: title }), el("div")];
   const cancel = button("Cancel", () => dialog.close());
-  const buttons = el("div", "bar end", cancel, el("button", "primary", action));
+  const buttons = el("div", "bar end", cancel, el("button", action === "Delete" ? "bad" : "primary", action));
   dialog.oncancel = () => !cancel.disabled;
   const accept = async () => {
     // Disable Cancel, because a request cannot be taken back once it has been sent.
