@@ -1,7 +1,7 @@
 //! stele: a drop-in replacement for etcd, over RocksDB.
 //!
-//! The supported interfaces are the server's protocols and its command line. The Rust modules are
-//! public for the project's tests and benchmarks.
+//! The supported interfaces are the server's protocols and its command line. The public Rust
+//! items stay as they were released, and new ones are private: see `docs/internals/rust-api.md`.
 //!
 //! ```text
 //! cli, config, node     the process: options, wiring, start and stop
@@ -12,7 +12,7 @@
 //! formats               etcd's bytes and files
 //! state                 the data, and how commands change it
 //!
-//! logging, metrics, proto
+//! logging, metrics, pinned, proto
 //! ```
 //!
 //! A layer imports only the layers below it. [`net`] serves [`api`] and [`cluster`], and knows no
@@ -33,6 +33,7 @@ pub mod net;
 
 pub mod logging;
 pub mod metrics;
+mod pinned;
 pub mod proto;
 
 #[cfg(feature = "internals")]

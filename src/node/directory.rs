@@ -18,11 +18,15 @@ use crate::state::storage::{Engine, IncompleteState};
 pub(super) fn open(
     config: &Config,
     mut dir: LockedDir,
+    owns_process: bool,
 ) -> Result<(DataDir, Arc<Engine>), StartError> {
     if dir.content() == DirContent::Etcd {
         import_etcd(config, &mut dir)?;
     }
-    let dir = dir.open(config.wal_dir.as_deref())?;
+    let mut dir = dir.open(config.wal_dir.as_deref())?;
+    if owns_process {
+        dir.pin(config.wal_dir.as_deref())?;
+    }
     divergence::check_none(dir.diverged_file())?;
     if let Some(state) = IncompleteState::find(&dir.state_dir())? {
         let wal_dir = dir.wal_dir(config.wal_dir.as_deref());

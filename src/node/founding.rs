@@ -33,14 +33,19 @@ pub(super) struct Opened {
     pub(super) store: Store,
 }
 
-pub(super) async fn open(config: &Config, dir: LockedDir) -> Result<Opened, StartError> {
+pub(super) async fn open(
+    config: &Config,
+    dir: LockedDir,
+    owns_process: bool,
+) -> Result<Opened, StartError> {
     // Ask the peers before anything is written, so that etcd can use the directory after a refusal.
     let planned = match dir.content() {
         DirContent::Empty => Some(plan(config).await?),
         DirContent::Etcd | DirContent::Stele => None,
     };
     let opening = config.clone();
-    let (data_dir, engine) = spawn_blocking(move || directory::open(&opening, dir)).await??;
+    let (data_dir, engine) =
+        spawn_blocking(move || directory::open(&opening, dir, owns_process)).await??;
     let identity = match (Identity::load(&engine)?, planned) {
         (Some(identity), _) => identity,
         (None, Some(planned)) => planned.write(engine.clone()).await?,

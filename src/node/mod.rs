@@ -179,6 +179,16 @@ impl Node {
     /// When a port, a certificate or the data directory cannot be used, or
     /// when the options do not fit the data or the cluster.
     pub async fn open(config: Config) -> Result<Node, StartError> {
+        Node::open_with(config, false).await
+    }
+
+    /// Like [`Node::open`], for a process that exits when its node stops. Such a node can keep its
+    /// folders open for good, so it follows them if they are moved ([`crate::pinned`]).
+    pub(crate) async fn open_as_process(config: Config) -> Result<Node, StartError> {
+        Node::open_with(config, true).await
+    }
+
+    async fn open_with(config: Config, owns_process: bool) -> Result<Node, StartError> {
         // Detect bad certificates, bad keys and busy ports before any data is converted. Lock the
         // directory before binding, because Unix sockets may be in it.
         let data_dir = lock_directory(&config).await?;
@@ -193,7 +203,7 @@ impl Node {
         let probes = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
-        let opened = founding::open(&config, data_dir).await?;
+        let opened = founding::open(&config, data_dir, owns_process).await?;
         // Bind the peer port only after `founding::open`, in which the members of a new cluster
         // query each other. If our port were bound but not served yet, their queries would hang
         // instead of failing.

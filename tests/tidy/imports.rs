@@ -26,6 +26,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("net", &[]),
     ("logging", &[]),
     ("metrics", &[]),
+    ("pinned", &[]),
     ("proto", &[]),
 ];
 
@@ -34,6 +35,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 const IMPORTS: &[(&str, &[&str])] = &[
     // Every module may import these (see FOR_ALL), so they must not import any module themselves.
     ("metrics", &[]),
+    ("pinned", &[]),
     ("proto", &[]),
     // The lowest layer handles only bytes, so it may not import `proto` (see `NO_PROTO`).
     ("bolt", &[]),
@@ -248,7 +250,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
 ];
 
 /// Every module may import these, except as listed in [`NO_PROTO`].
-const FOR_ALL: &[&str] = &["metrics", "proto"];
+const FOR_ALL: &[&str] = &["metrics", "pinned", "proto"];
 
 /// Modules that may not import the generated messages.
 const NO_PROTO: &[&str] = &["bolt", "storage", "logging", "main"];
@@ -278,6 +280,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "net",
             "node/discovery/service.rs",
             "proto",
+            "released",
         ],
     ),
     ("tonic_reflection", &["api/rpc"]),

@@ -186,7 +186,7 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
     let find_cause = || dirs.iter().flatten().find_map(|dir| diagnose(dir));
     let greeting = greeting(&config);
     let opened = tokio::select! {
-        opened = Node::open(config) => opened,
+        opened = Node::open_as_process(config) => opened,
         stop = signals.next() => {
             info!(signal = name(stop), "stopped while starting");
             return ExitCode::SUCCESS;

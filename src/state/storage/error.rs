@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use super::Column;
+use crate::pinned::with_real_paths;
 
 /// An I/O failure or corrupt data. These errors are local to one member, so they must never become
 /// a command's reply. During apply they stop the member.
 #[derive(Error, Debug, Clone, PartialEq, Eq)]
 pub enum StorageError {
-    #[error("storage engine: {0}")]
+    #[error("storage engine: {}", with_real_paths(.0))]
     Engine(String),
     /// The files of the state could not be moved or made durable.
-    #[error("{path}: {problem}")]
+    #[error("{}", with_real_paths(&format!("{}: {problem}", path.display())))]
     Files { path: PathBuf, problem: String },
     /// The state belongs to a cluster version that this release does not support.
     #[error("invalid downgrade: {0}")]

@@ -27,6 +27,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::OpenError;
+use crate::pinned;
 pub use conversion::Conversion;
 pub(super) use files::{at, refused};
 pub(crate) use files::{create_dir_durably, parent_of, sync_dir};
@@ -214,6 +215,7 @@ impl LockedDir {
         create_layout(&member).map_err(at(&member))?;
         Ok(DataDir {
             state_dir: member.join(STATE),
+            pinned_wal_dir: None,
             _lock: Some(lock_file(path, &etcd_database(path))?),
             root: self,
         })
@@ -224,6 +226,7 @@ impl LockedDir {
 #[derive(Debug)]
 pub struct DataDir {
     state_dir: PathBuf,
+    pinned_wal_dir: Option<PathBuf>,
     /// The file lock that etcd also takes. Unlike the directory lock, it works across NFS clients.
     _lock: Option<File>,
     root: LockedDir,
@@ -277,7 +280,27 @@ impl DataDir {
 
     /// The raft log's folder, given the value of `--wal-dir`.
     pub fn wal_dir(&self, option: Option<&Path>) -> PathBuf {
-        option.map_or_else(|| self.member_dir().join(WAL), Path::to_path_buf)
+        let dir = self.pinned_wal_dir.as_deref().or(option);
+        dir.map_or_else(|| self.member_dir().join(WAL), Path::to_path_buf)
+    }
+
+    /// Makes the paths of the log, and of all that the server writes in `snap/`, follow their
+    /// folders when these are moved. The folders stay open until the process exits.
+    pub(crate) fn pin(&mut self, wal_dir: Option<&Path>) -> Result<(), OpenError> {
+        let wal_dir = self.wal_dir(wal_dir);
+        create_dir_durably(&wal_dir).map_err(at(&wal_dir))?;
+        match (pinned::pin(&self.snap_dir()), pinned::pin(&wal_dir)) {
+            (Ok(snap_dir), Ok(wal_dir)) => {
+                self.state_dir = snap_dir.join("state");
+                self.pinned_wal_dir = Some(wal_dir);
+            }
+            (Err(error), _) | (_, Err(error)) => tracing::warn!(
+                %error,
+                "cannot reach the data directory through /proc; mount /proc, or never move or \
+                 replace the directory before this server has exited"
+            ),
+        }
+        Ok(())
     }
 }
 
@@ -304,6 +327,7 @@ pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
     };
     Ok(DataDir {
         state_dir,
+        pinned_wal_dir: None,
         // A copied directory may lack the lock file.
         _lock: exists(&locked)?.then(|| lock(path, &locked)).transpose()?,
         root,
