@@ -9,6 +9,8 @@
 mod audit;
 mod escape;
 mod outbox;
+#[path = "../released/logging.rs"]
+mod released;
 mod rotation;
 
 use std::fmt;
@@ -27,16 +29,19 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use crate::pinned::with_real_paths;
 pub use audit::{AuditClass, AuditLog, AuditSettings};
 pub(crate) use escape::{escape_controls, is_control_or_direction};
 use outbox::Outbox;
+#[doc(hidden)]
+pub use released::*;
 use rotation::RotatingFile;
 pub use rotation::Rotation;
 
 /// The `tracing` target for errors that end the process. They get the level `fatal`, as in etcd.
 pub const FATAL: &str = "stele::fatal";
 
-/// Limit on queued lines: about a megabyte, or a few seconds of heavy logging.
+/// Limit on one output's queued lines: about a megabyte, or a few seconds of heavy logging.
 const MAX_LINES: usize = 4096;
 
 /// What to log, how and where.
@@ -117,21 +122,18 @@ pub fn init(settings: &LogSettings) -> Result<(), OpenLogError> {
 fn subscriber(
     settings: &LogSettings,
 ) -> Result<impl Subscriber + Send + Sync + use<>, OpenLogError> {
-    let mut sinks: Vec<Box<dyn Write + Send>> = Vec::new();
+    let mut outboxes = Vec::new();
     for output in settings.outputs.clone() {
-        sinks.push(match output {
+        let mut sink: Box<dyn Write + Send> = match output {
             LogOutput::Stdout => Box::new(io::stdout()),
             LogOutput::Stderr => Box::new(io::stderr()),
             LogOutput::File(path) => open_file(&path, settings.rotation.clone())
                 .map_err(|source| OpenLogError::File { path, source })?,
-        });
+        };
+        // There is nowhere left to report a write error.
+        let outbox = Outbox::start(MAX_LINES, move |line| _ = sink.write_all(line.as_bytes()));
+        outboxes.push(outbox.map_err(OpenLogError::Thread)?);
     }
-    let outbox = Outbox::start(MAX_LINES, move |line| {
-        for sink in &mut sinks {
-            // There is nowhere left to report a write error.
-            let _ = sink.write_all(line.as_bytes());
-        }
-    });
     let layer = LineLayer {
         format: settings.format,
         is_terminal: match settings.outputs[..] {
@@ -139,11 +141,19 @@ fn subscriber(
             [LogOutput::Stderr] => io::stderr().is_terminal(),
             _ => false,
         },
-        outbox: outbox.map_err(OpenLogError::Thread)?,
+        outboxes,
     };
     // Keep only warnings and errors from libraries, because their debug output would bury ours.
+    // rustls warns of harmless habits of clients, such as an IP address as the server's name, on
+    // every connection. `net` logs the handshakes that fail.
+    let rustls = if settings.level >= Level::DEBUG {
+        Level::WARN
+    } else {
+        Level::ERROR
+    };
     let targets = Targets::new()
         .with_default(settings.level.min(Level::WARN))
+        .with_target("rustls", rustls)
         .with_target("stele", settings.level);
     Ok(tracing_subscriber::registry().with(targets).with(layer))
 }
@@ -164,27 +174,31 @@ struct LineLayer {
     format: LogFormat,
     /// Whether the only output is a terminal.
     is_terminal: bool,
-    outbox: Outbox,
+    /// One for each output, so that a stalled output does not stall the others.
+    outboxes: Vec<Outbox>,
 }
 
 impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let lost = self.outbox.take_lost();
-        if lost > 0 {
-            let report = Line {
-                level: "warn",
-                caller: "logging/outbox.rs".to_owned(),
-                message: "dropped log lines, because the log output is blocked or too slow"
-                    .to_owned(),
-                fields: vec![("lines", lost.into())],
-            };
-            self.outbox.send(report.format(self.format));
-        }
         let line = match *event.metadata().level() {
             Level::ERROR if self.is_terminal => Line::of(event).plain_text(),
             _ => Line::of(event).format(self.format),
         };
-        self.outbox.send(escape_controls(&line).into_owned());
+        let line = escape_controls(&line);
+        for outbox in &self.outboxes {
+            let lost = outbox.take_lost();
+            if lost > 0 {
+                let report = Line {
+                    level: "warn",
+                    caller: "logging/outbox.rs".to_owned(),
+                    message: "dropped log lines, because the log output is blocked or too slow"
+                        .to_owned(),
+                    fields: vec![("lines", lost.into())],
+                };
+                outbox.send(report.format(self.format));
+            }
+            outbox.send(line.to_string());
+        }
     }
 }
 
@@ -262,11 +276,11 @@ impl Line {
 
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.add(field, format!("{value:?}"));
+        self.record_str(field, &format!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(field, value);
+        self.add(field, with_real_paths(value));
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
@@ -350,6 +364,39 @@ mod tests {
     fn lower_levels_and_chatty_libraries_are_left_out() {
         assert_eq!(line(LogFormat::Json, || debug!("detail")), "");
         assert_eq!(line(LogFormat::Json, || info!(target: "h2", "frame")), "");
+        let sni = || warn!(target: "rustls::msgs::handshake", "Illegal SNI extension");
+        assert_eq!(line(LogFormat::Json, sni), "");
+    }
+
+    #[test]
+    fn a_stalled_output_does_not_stall_the_others() {
+        use std::os::fd::AsRawFd as _;
+        use std::time::{Duration, Instant};
+
+        let (unread, pipe) = io::pipe().unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let paths = [
+            format!("/proc/self/fd/{}", pipe.as_raw_fd()).into(),
+            file.path().into(),
+        ];
+        let settings = LogSettings {
+            outputs: paths.map(LogOutput::File).into(),
+            ..LogSettings::default()
+        };
+        tracing::subscriber::with_default(subscriber(&settings).unwrap(), move || {
+            // Closing the pipe at the end releases its writer.
+            let _unread = unread;
+            warn!("{}", "more than a pipe holds".repeat(50_000));
+            warn!("the last line");
+            let began = Instant::now();
+            while !fs::read_to_string(&file).unwrap().contains("the last line") {
+                assert!(
+                    began.elapsed() < Duration::from_secs(120),
+                    "the file stalls"
+                );
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        });
     }
 
     #[test]
