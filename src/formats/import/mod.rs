@@ -206,7 +206,8 @@ impl<'d> Import<'d> {
     /// Puts stele's files in place of etcd's. The state that [`Import::convert`] returned must have
     /// been dropped. The caller must then call [`LockedDir::open`].
     pub fn commit(self) -> Result<(), ImportError> {
-        Ok(self.files.commit(self.settings.keeps_etcd_files)?)
+        let keeps_files = self.settings.keeps_etcd_files;
+        Ok(self.files.commit_holding(keeps_files, self.source)?)
     }
 
     /// Adds the members to the state and applies `entries`. Returns the last applied entry.

@@ -11,6 +11,7 @@
 //! 5. etcd's files are deleted if the options say so. Finally `SWITCH` is deleted.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -44,8 +45,8 @@ struct Switch {
 /// An import under way. Dropping it before [`Replacement::commit`] removes the new files.
 pub struct Replacement<'d> {
     dir: &'d mut LockedDir,
-    /// etcd's database file. We lock it in the same way as etcd does.
-    database: File,
+    /// etcd's database file. We lock it in the same way as etcd does. The commit takes it.
+    database: Option<File>,
     old_wal_dir: PathBuf,
     new_wal_dir: PathBuf,
     has_separate_log: bool,
@@ -73,7 +74,7 @@ impl<'d> Replacement<'d> {
         };
         Ok(Replacement {
             dir,
-            database,
+            database: Some(database),
             old_wal_dir,
             new_wal_dir,
             has_separate_log: inside.is_none(),
@@ -82,7 +83,9 @@ impl<'d> Replacement<'d> {
 
     /// etcd's database file, or the folder `member` if that file is missing.
     pub fn old_database(&self) -> &File {
-        &self.database
+        self.database
+            .as_ref()
+            .expect("only the commit takes the file")
     }
 
     pub fn old_snap_dir(&self) -> PathBuf {
@@ -111,6 +114,15 @@ impl<'d> Replacement<'d> {
     /// Switches to the new files, which must be durable and closed.
     /// [`LockedDir::open`] does the remaining steps.
     pub fn commit(self, keeps_files: bool) -> Result<(), OpenError> {
+        self.commit_holding(keeps_files, ())
+    }
+
+    /// Like [`Replacement::commit`]. `open_files` owns etcd's other open files and their locks.
+    pub(crate) fn commit_holding(
+        mut self,
+        keeps_files: bool,
+        open_files: impl Sized,
+    ) -> Result<(), OpenError> {
         let path = self.dir.path.clone();
         let (mut kept, mut number) = (KEPT.to_owned(), 1);
         while exists(&path.join(&kept))? || exists(&self.old_wal_dir.join(&kept))? {
@@ -124,13 +136,23 @@ impl<'d> Replacement<'d> {
         };
         let text = serde_json::to_string(&switch).expect("strings and booleans are valid JSON");
         write_durably(&path.join(IMPORTING).join(SWITCH), &text).map_err(at(&path))?;
-        if exists(&etcd_database(&path))? {
-            let database = self.database.try_clone().and_then(KeptLock::new);
-            self.dir.kept_lock = Some(database.map_err(at(&path))?);
-        }
+        let has_database = exists(&etcd_database(&path))?;
         // Set this before the rename, which may take effect and still report an error.
         self.dir.content = DirContent::Stele;
-        rename_durably(&path.join(MEMBER), &path.join(switch.kept)).map_err(at(&path))?;
+        let put_aside = || rename_durably(&path.join(MEMBER), &path.join(&switch.kept));
+        match put_aside() {
+            // Windows and SMB refuse to rename a folder while a file in it is open. There the locks
+            // are not needed: if etcd has opened a file, the second attempt fails too.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                drop((self.database.take(), open_files));
+                put_aside()
+            }
+            outcome => outcome,
+        }
+        .map_err(at(&path))?;
+        if let Some(database) = self.database.take().filter(|_| has_database) {
+            self.dir.kept_lock = Some(KeptLock::new(database).map_err(at(&path))?);
+        }
         switch_member(&path)
     }
 
