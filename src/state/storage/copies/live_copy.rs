@@ -18,6 +18,8 @@ use crate::state::storage::data_dir::{create_dir_durably, refused};
 use crate::state::storage::state_dirs::{StateDirs, remove_dir};
 use crate::state::storage::{Engine, Generation, OpenError, Settings, StorageError};
 
+const WAY_OUT: &str = "restore a snapshot, or remove this member and add it again";
+
 /// The files that a [`Hold`] keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeldFiles {
@@ -94,12 +96,20 @@ impl IncompleteState {
     }
 
     fn find_in(dir: &Path) -> io::Result<Option<IncompleteState>> {
-        let manifest_name = match fs::read_to_string(dir.join("CURRENT")) {
+        let manifest_name = match fs::read(dir.join("CURRENT")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            name => name?.trim_end().to_owned(),
+            name => String::from_utf8_lossy(&name?).trim_end().to_owned(),
         };
+        let sizes = file_sizes(dir)?;
+        if !sizes.contains_key(&manifest_name) {
+            let shown = String::from_iter(manifest_name.chars().take(40));
+            return Err(io::Error::other(format!(
+                "the store is damaged: the file CURRENT must name a MANIFEST file in this folder, \
+                 but contains {shown:?}; {WAY_OUT}"
+            )));
+        }
         let manifest = fs::read(dir.join(&manifest_name))?;
-        match manifest::check(&manifest, &file_sizes(dir)?) {
+        match manifest::check(&manifest, &sizes) {
             // If the manifest has unknown fields, leave the check to RocksDB.
             None | Some(Verdict::Complete) => Ok(None),
             Some(Verdict::Lacks { file, usable_bytes }) => Ok(Some(IncompleteState {
@@ -118,7 +128,7 @@ impl IncompleteState {
         &self,
         is_enough: impl FnOnce(&Engine) -> Result<bool, StorageError>,
     ) -> Result<(), OpenError> {
-        let lost = || self.refusal("restore a snapshot, or remove this member and add it again");
+        let lost = || self.refusal(WAY_OUT);
         let usable = self.usable.as_ref().ok_or_else(lost)?;
         let trial = self.dir.with_file_name("trial");
         let failed = |error| StorageError::files(&self.dir, &error);
