@@ -82,7 +82,11 @@ fn name_first(args: Vec<OsString>) -> Vec<OsString> {
     while let Some(arg) = args.next() {
         let text = arg.to_string_lossy();
         if !text.starts_with('-') {
+            let has_subcommands = ordered.len() == 1 && text == "snapshot";
             ordered.push(arg);
+            if has_subcommands {
+                continue;
+            }
             break;
         }
         let has_value = match text.strip_prefix("--") {
@@ -119,6 +123,10 @@ mod tests {
                 "etcdutl snapshot status f --write-out=table -w json",
             ),
             ("etcdutl --help snapshot", "etcdutl snapshot --help"),
+            (
+                "etcdutl snapshot --data-dir d restore f",
+                "etcdutl snapshot restore f --data-dir d",
+            ),
             ("etcdutl version", "etcdutl version"),
             ("stele --hex put -- a -1", "stele put --hex -- a -1"),
         ] {

@@ -2,7 +2,7 @@
 //!
 //! Bitnami's variables can also make a server restore at startup ([`before_first_start`]).
 
-use std::path::PathBuf;
+use std::ffi::OsString;
 
 use clap::Args;
 use tracing::info;
@@ -24,11 +24,11 @@ pub(super) struct RestoreOptions {
     path: SnapshotPath,
     /// Path of the data directory, which must be missing or empty [default: NAME.stele, or
     /// NAME.etcd when called as etcdutl]
-    #[arg(long)]
-    data_dir: Option<PathBuf>,
+    #[arg(long, value_hint = clap::ValueHint::AnyPath)]
+    data_dir: Option<OsString>,
     /// Ignored, for compatibility with etcdutl: the server creates the log
     #[arg(long, hide = true)]
-    wal_dir: Option<PathBuf>,
+    wal_dir: Option<OsString>,
     /// Ignored, for compatibility with etcdutl
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
@@ -73,7 +73,9 @@ impl RestoreOptions {
                 self.initial_advertise_peer_urls
             ),
         ];
-        if let Some(dir) = &self.data_dir {
+        // As in etcdutl, an empty value means the default.
+        let data_dir = self.data_dir.as_ref().filter(|dir| !dir.is_empty());
+        if let Some(dir) = data_dir {
             args.push(format!("--data-dir={}", dir.display()));
         }
         let Action::Serve(mut config) = config::read(args, [])? else {
@@ -85,7 +87,7 @@ impl RestoreOptions {
         // Default to NAME.stele, which scripts written for stele's first release expect. But do not
         // create NAME.stele if NAME.etcd already has stele data: a server would then choose
         // NAME.stele and ignore the data in NAME.etcd.
-        if self.data_dir.is_none()
+        if data_dir.is_none()
             && !is_called_etcdutl()
             && DirContent::of(&config.data_dir)? != DirContent::Stele
         {
