@@ -28,6 +28,8 @@ pub(super) struct MemberFacts {
     /// `u64::MAX` if it has no quota.
     pub(super) quota_bytes: Result<u64, String>,
     pub(super) v2_api: Result<V2Api, String>,
+    /// Whether auth is on, and the member has answered MemberList without a login.
+    pub(super) has_open_member_list: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

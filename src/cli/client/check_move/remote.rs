@@ -21,9 +21,11 @@ use crate::formats::snapshot::{self, FileError, RestoreError, SnapshotFile};
 use crate::net::Url;
 use crate::node::comparable_hash;
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
+use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::proto::client::etcdserverpb::{
-    AlarmRequest, HashKvRequest, Member, MemberListRequest, StatusRequest, StatusResponse,
+    AlarmRequest, HashKvRequest, Member, MemberListRequest, RangeRequest, StatusRequest,
+    StatusResponse,
 };
 use crate::proto::etcdserverpb::{HashKvResponse, ResponseHeader};
 use crate::state::machine::release::Release;
@@ -171,6 +173,7 @@ impl AskedMember<'_> {
                     hash: Err(reason.clone()),
                     quota_bytes: Err(reason.clone()),
                     v2_api: Err(reason),
+                    has_open_member_list: false,
                 };
             }
         };
@@ -191,7 +194,35 @@ impl AskedMember<'_> {
             hash,
             quota_bytes,
             v2_api,
+            has_open_member_list: self.has_open_member_list(&url).await,
         }
+    }
+
+    /// Whether a client without a login may list the members, although it may not read keys.
+    async fn has_open_member_list(&self, url: &Url) -> bool {
+        let anonymous = Connector {
+            dialer: self.connector.dialer.clone(),
+            headers: http::HeaderMap::new(),
+        };
+        let asking = async |link: Link| {
+            let mut cluster = ClusterClient::new(link.clone());
+            answer(
+                ANSWER_LIMIT,
+                cluster.member_list(MemberListRequest::default()),
+            )
+            .await?;
+            let request = RangeRequest {
+                key: "\0".into(),
+                serializable: true,
+                ..RangeRequest::default()
+            };
+            let read = timeout(ANSWER_LIMIT, KvClient::new(link).range(request)).await;
+            Ok(
+                matches!(read, Ok(Err(refusal)) if refusal.message().ends_with("user name is empty")),
+            )
+        };
+        // A release that requires the login refuses the first call.
+        anonymous.with_link(url, asking).await.unwrap_or(false)
     }
 
     /// Returns the first URL at which the member answers, and its status. Behind a tunnel, only one

@@ -23,6 +23,7 @@ fn healthy() -> MoveFacts {
         hash: Ok(7),
         quota_bytes: Ok(2 * GB),
         v2_api: Ok(V2Api::Off),
+        has_open_member_list: false,
     };
     let local = |id| LocalFacts {
         name: format!("m{id}"),
@@ -100,6 +101,7 @@ const CASES: &[VerdictCase] = &[
     (|it| member(it).v2_api = Ok(V2Api::WithKeys), "Fail v2 API", "has keys on m1"),
     (|it| member(it).v2_api = Ok(V2Api::WithoutKeys), "Warn v2 API", "no client needs it"),
     (|it| member(it).v2_api = unknown(), "Warn v2 API", "etcdctl ls"),
+    (|it| member(it).has_open_member_list = true, "Warn clients", "MemberList"),
     (|it| local(it).options = OptionFacts::Refused("--odd".into()), "Fail options", "m1: --odd"),
     (|it| local(it).options = OptionFacts::Unknown("denied".into()), "Warn options", "denied"),
     (|it| local(it).options = accepted(&["--old"], 2 * GB, false), "Warn options", "--old"),
@@ -118,7 +120,7 @@ fn each_fact_has_its_verdict() {
         let mut lines = judge(&facts);
         assert_eq!(
             lines.chunk_by(|a, b| a.topic == b.topic).count(),
-            8,
+            8 + usize::from(expected.contains("clients")),
             "{lines:?}"
         );
         let reminder = lines.pop().unwrap().to_string();

@@ -81,12 +81,13 @@ impl TopicLines {
 
 pub(super) fn judge(facts: &MoveFacts) -> Vec<CheckLine> {
     type Rule = fn(&MoveFacts, &mut TopicLines);
-    let rules: [(&str, Rule); 8] = [
+    let rules: [(&str, Rule); 9] = [
         ("release", releases),
         ("hash", hashes),
         ("alarms", alarms),
         ("quota", quota),
         ("v2 API", v2_api),
+        ("clients", clients),
         ("options", options),
         ("disk", disks),
         ("backups", backups),
@@ -262,6 +263,16 @@ fn v2_api(facts: &MoveFacts, lines: &mut TopicLines) {
                 "Move their clients to the v3 API, then delete the keys",
             ),
         }
+    }
+}
+
+fn clients(facts: &MoveFacts, lines: &mut TopicLines) {
+    let mut members = facts.cluster.members.iter();
+    if members.any(|member| member.has_open_member_list) {
+        lines.warn(
+            "auth is on, and MemberList works without a login; stele requires one, as etcd 3.7 does",
+            "Upgrade clients that list the members before they log in, such as Patroni 4.0.6",
+        );
     }
 }
 
