@@ -22,6 +22,14 @@ for file in lib/systemd/system/stele.service share/{doc/stele/LICENSE,zsh/site-f
 done
 pass "the archive"
 
+if [[ $(uname -m) == x86_64 ]]; then
+    source "$repository/scripts/apt.sh"
+    command -v qemu-x86_64 >/dev/null || install_packages qemu-user
+    fails_with "an old CPU" "needs an x86-64-v2 CPU" qemu-x86_64 -cpu qemu64 "$scratch/bin/stele" --version
+    qemu-x86_64 -cpu Nehalem "$scratch/bin/stele" --version >/dev/null
+    pass "the oldest CPU"
+fi
+
 for library in rocksdb jemalloc lz4 zstd aws-lc-sys tokio; do
     # NOTICES must contain the heading of this library's licence text.
     grep -qE "^$library [0-9.]+\$" "$scratch/share/doc/stele/NOTICES"
