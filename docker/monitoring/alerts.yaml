@@ -55,3 +55,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its store"
+      - alert: SteleCertificateExpiring
+        expr: stele_certificate_expiry_timestamp_seconds - time() < 21 * 24 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "--{{ $labels.option }} of {{ $labels.instance }} has less than 21 days left: renew it"

@@ -523,6 +523,10 @@ metrics! {
 
     // New metrics go below this mark.
     @private
+    CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS: IntGaugeVec = metric(
+        "stele_certificate_expiry_timestamp_seconds",
+        "When the certificate in this option's file expires, in Unix time.",
+    ).by(&["option"]);
 }
 
 /// The names of all metrics except `process_*`.

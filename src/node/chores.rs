@@ -82,6 +82,9 @@ impl Chores {
             wal_dir,
             member.engine.clone(),
         ));
+        for file in settings::certificate_files(config) {
+            running.spawn(file.watch_expiry());
+        }
         Chores::supervise(running)
     }
 

@@ -7,6 +7,7 @@ use crate::cluster::peers::{transfer, transport};
 use crate::config::{AuthToken, AutoCompaction, Config};
 use crate::formats::entries::EntryDecoder;
 use crate::formats::import;
+use crate::net::tls::{CertificateFile, SelfMade};
 use crate::state::auth::{Jwt, JwtError, token};
 use crate::state::lease::Lessor;
 use crate::state::machine::members::Identity;
@@ -145,6 +146,32 @@ pub(super) fn faults(config: &Config) -> Option<rpc::FaultSettings> {
         .testing
         .has_faults
         .then_some(rpc::FaultSettings { chaos_seed })
+}
+
+/// The files whose expiry would break connections. Nobody verifies those of `--auto-tls`.
+pub(super) fn certificate_files(config: &Config) -> Vec<CertificateFile> {
+    let (client, peer) = (config.tls.as_ref(), config.peer_tls.listen.as_ref());
+    let [own, peer_own] = [client, peer].map(|tls| Some(&tls?.cert_file));
+    let [ca, peer_ca] = [client, peer].map(|tls| Some(&tls?.client_auth.as_ref()?.ca_file));
+    let dial = config.peer_tls.dial.as_ref();
+    let dialing = dial.and_then(|tls| Some(&tls.key_pair.as_ref()?.cert_file));
+    let files = [
+        ("cert-file", own),
+        ("trusted-ca-file", ca),
+        ("peer-cert-file", peer_own),
+        (
+            "peer-client-cert-file",
+            dialing.filter(|_| dialing != peer_own),
+        ),
+        ("peer-trusted-ca-file", peer_ca),
+    ];
+    let self_made = [&config.self_made.client, &config.self_made.peer];
+    let self_made = Vec::from_iter(self_made.into_iter().flatten().map(SelfMade::cert_file));
+    let watched = files.into_iter().filter_map(|(option, path)| {
+        let path = path.filter(|path| !self_made.contains(path))?;
+        Some(CertificateFile::new(option, path.clone()))
+    });
+    watched.collect()
 }
 
 #[cfg(test)]

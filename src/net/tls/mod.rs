@@ -17,6 +17,7 @@
 //! | `purpose` | extended key usage |
 //! | `version1` | X.509 versions that rustls cannot parse |
 //! | `revocation` | revocation lists |
+//! | `expiry` | the gauge and the warning before a member's own certificates expire |
 //! | `names` | allowed host names and common names |
 //! | `origin` | the comparison of a certificate with the remote address |
 //! | `rejection` | error messages for rejected certificates |
@@ -26,6 +27,7 @@
 mod authorities;
 mod client_auth;
 mod dialing;
+mod expiry;
 mod names;
 mod origin;
 mod purpose;
@@ -56,6 +58,7 @@ use x509_cert::der::{Decode, Encode};
 
 pub use client_auth::ClientAuth;
 pub use dialing::{ClientTls, KeyPair, Trust};
+pub(crate) use expiry::CertificateFile;
 use rejection::Rejection;
 pub use self_made::{SelfMade, SelfMadeError};
 pub use suites::is_cipher_suite;

@@ -2,7 +2,7 @@
 # Runs the alerts of etcd's monitoring mixin against three members. A healthy cluster under load
 # must raise none, and each fault must raise the same alerts as with real etcd (STELE_SERVER=etcd).
 #
-# stele's own alerts about space, from docker/monitoring, are checked too.
+# stele's own alerts about space and certificates, from docker/monitoring, are checked too.
 #
 # An alert normally fires after some minutes; here it counts as soon as its condition is true. We
 # skip the latency alerts, which a busy machine would trigger, and the four-hour growth forecast.
@@ -32,6 +32,7 @@ if ! [[ -x $tools/usr/bin/prometheus && -x $tools/usr/bin/jsonnet ]]; then
     cd "$OLDPWD"
 fi
 promtool=$tools/usr/bin/promtool
+"$promtool" test rules "$here/certificates.yaml" >&2
 version=$(sed -n 's/^\tgo.etcd.io\/etcd\/v3 \(v[0-9.]*\).*/\1/p' "$here/../../reference/go.mod")
 mixin=$(go mod download -json "go.etcd.io/etcd/v3@$version" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p')/contrib/mixin
 LD_LIBRARY_PATH=$(dirname "$tools"/usr/lib/*/libjsonnet.so.0) "$tools/usr/bin/jsonnet" --jpath "$mixin" \

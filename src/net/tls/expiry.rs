@@ -1,0 +1,134 @@
+//! Reports when the certificates of a member expire, in a gauge and in a daily warning.
+//!
+//! The files are read again every minute, because they can be renewed without a restart.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use axum::BoxError;
+use chrono::{DateTime, TimeDelta, Utc};
+use tracing::warn;
+
+use super::{certificates, rejection};
+use crate::metrics;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Warnings begin this long before the end. Tools renew a certificate of 90 days 30 days early, so
+/// they cause none.
+const NOTICE: TimeDelta = TimeDelta::days(21);
+
+/// A file with certificates that the member uses.
+pub(crate) struct CertificateFile {
+    /// The gauge's label. It is not the path, because `/metrics` needs no login.
+    option: &'static str,
+    path: PathBuf,
+    warned_at: Option<DateTime<Utc>>,
+}
+
+impl CertificateFile {
+    /// `option` is the name of the option that gives `path`.
+    pub(crate) fn new(option: &'static str, path: PathBuf) -> CertificateFile {
+        CertificateFile {
+            option,
+            path,
+            warned_at: None,
+        }
+    }
+
+    /// Checks the file until the future is dropped.
+    pub(crate) async fn watch_expiry(mut self) {
+        loop {
+            let checking = tokio::task::spawn_blocking(move || {
+                if let Some(warning) = self.check(Utc::now()) {
+                    warn!(option = self.option, file = %self.path.display(), "{warning}");
+                }
+                self
+            });
+            // Either the runtime is stopping, or the panic hook has logged the failure.
+            let Ok(checked) = checking.await else { return };
+            self = checked;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Sets the gauge, and returns a warning if one is due.
+    fn check(&mut self, now: DateTime<Utc>) -> Option<String> {
+        let warning = match self.expiry() {
+            Ok(end) => {
+                let gauges = &metrics::CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS;
+                gauges
+                    .with_label_values(&[self.option])
+                    .set(end.timestamp());
+                if end - now > NOTICE {
+                    return None;
+                }
+                let verb = if end < now { "expired" } else { "expires" };
+                format!("a certificate {verb} at {end}; replace the file, which needs no restart")
+            }
+            Err(error) => format!("cannot tell when a certificate expires: {error}"),
+        };
+        if self
+            .warned_at
+            .is_some_and(|at| (now - at).abs() < TimeDelta::days(1))
+        {
+            return None;
+        }
+        self.warned_at = Some(now);
+        Some(warning)
+    }
+
+    /// A chain ends with the first of its certificates to expire. A CA file ends with the last,
+    /// because it often keeps old authorities beside their successors.
+    fn expiry(&self) -> Result<DateTime<Utc>, BoxError> {
+        let all = certificates(&self.path)?;
+        // A system's CA file may have a few certificates that cannot be parsed.
+        let parsed = all.iter().filter_map(|der| rejection::parse(der).ok());
+        let ends = parsed.map(|it| it.tbs_certificate.validity.not_after.to_system_time());
+        let end = match self.option.ends_with("ca-file") {
+            true => ends.max(),
+            false => ends.min(),
+        };
+        Ok(end.ok_or("the file has no valid X.509 certificate")?.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    fn write(file: &tempfile::NamedTempFile, last_years: &[i32]) {
+        let pem = |year: &i32| {
+            let mut params = CertificateParams::default();
+            params.not_after = date_time_ymd(*year, 1, 1);
+            params
+                .self_signed(&KeyPair::generate().unwrap())
+                .unwrap()
+                .pem()
+        };
+        std::fs::write(file, String::from_iter(last_years.iter().map(pem))).unwrap();
+    }
+
+    #[test]
+    fn the_warning_comes_daily_until_the_file_is_renewed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write(&file, &[2041, 2040]);
+        let end: DateTime<Utc> = "2040-01-01T00:00:00Z".parse().unwrap();
+        let mut authorities = CertificateFile::new("test-ca-file", file.path().into());
+        assert_eq!(authorities.check(end), None);
+
+        let mut chain = CertificateFile::new("test-cert-file", file.path().into());
+        let mut check = |hours| chain.check(end + TimeDelta::hours(hours));
+        assert_eq!(check(-22 * 24), None);
+        assert!(check(-100).unwrap().contains("expires at 2040-01-01"));
+        assert_eq!(check(-77), None);
+        assert!(check(-76).is_some());
+        assert!(check(1).unwrap().contains("expired at"));
+        write(&file, &[2041]);
+        assert_eq!(check(30), None);
+        write(&file, &[]);
+        assert!(check(60).unwrap().contains("no certificate in"));
+    }
+}
