@@ -3,12 +3,13 @@
 use std::process::Command;
 
 use stele::proto::client::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, RangeRequest, RequestOp, SnapshotRequest,
+    CompactionRequest, DefragmentRequest, MemberAddRequest, RangeRequest, RequestOp,
+    SnapshotRequest,
 };
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::support::process::{Program, Server, Settings};
+use crate::support::process::{Membership, Program, Server, Settings};
 use crate::support::requests::{get_request, txn_request};
 
 /// Compiles `source`. The library lasts as long as the returned directory.
@@ -97,4 +98,60 @@ async fn a_filter_that_kills_for_changing_priorities_spares_the_server() {
         std::os::unix::process::ExitStatusExt::signal(&status),
         Some(31)
     );
+}
+
+/// The lookups of joining, of dialing and of the peer's certificate check all take six seconds.
+#[tokio::test]
+async fn a_member_joins_although_the_name_server_is_slow() {
+    let (mut settings, dir) = preloading("tests/process/slow_names.c");
+    let made = rcgen::generate_simple_self_signed(["peer.test".to_owned()]).unwrap();
+    for (option, pem) in [
+        ("peer-cert-file", made.cert.pem()),
+        ("peer-trusted-ca-file", made.cert.pem()),
+        ("peer-key-file", made.signing_key.serialize_pem()),
+    ] {
+        let file = dir.path().join(option);
+        std::fs::write(&file, pem).unwrap();
+        settings = settings.argument(&format!("--{option}={}", file.display()));
+    }
+    let mut listed = Vec::new();
+    let [(mut first, _), (mut second, url)] = ["first", "second"].map(|name| {
+        let mut server = Server::create(settings.clone());
+        let address = server.peer_address();
+        let port = address.rsplit(':').next().unwrap();
+        let url = format!("https://peer.test:{port}");
+        listed.push(format!("{name}={url}"));
+        let settings = server.settings_mut();
+        settings
+            .arguments
+            .push(format!("--listen-peer-urls=https://{address}"));
+        settings.membership = Some(Membership {
+            name: name.to_owned(),
+            advertised_peer_url: url.clone(),
+            initial_cluster: listed.join(","),
+            is_new_cluster: name == "first",
+        });
+        (server, url)
+    });
+    first.restart().await;
+    let add = MemberAddRequest {
+        peer_ur_ls: vec![url],
+        is_learner: false,
+    };
+    first.client().call(add).await.unwrap();
+    second.restart().await;
+    second.client().put("needs", "both").await;
+}
+
+#[tokio::test]
+async fn an_import_works_where_open_folders_cannot_be_renamed() {
+    let (settings, _dir) = preloading("tests/process/busy_folders.c");
+    let mut server = Server::start(settings).await;
+    server.client().put("key", "value").await;
+    server.stop().await;
+    let converted = server.convert_command().output().unwrap();
+    assert!(converted.status.success(), "{converted:?}");
+    server.restart().await;
+    assert!(server.data_dir().join("member.before-stele").exists());
+    assert_eq!(server.client().must(get_request("key")).await.count, 1);
 }

@@ -19,9 +19,11 @@ mod key_commands;
 mod leader;
 mod metrics;
 mod quotas;
+mod runbooks;
 mod sizes;
 mod start;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;
+mod warnings;
 mod write_rates;
