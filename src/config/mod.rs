@@ -16,6 +16,8 @@ mod help;
 mod ids;
 mod image;
 mod options;
+#[path = "../released/config.rs"]
+mod released;
 mod sources;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -46,6 +48,8 @@ pub use options::listening::Listen;
 pub use options::memory::MemoryShares;
 pub use options::testing::Testing;
 pub use options::tls::{AutoTls, PeerTls};
+#[doc(hidden)]
+pub use released::*;
 use sources::precedence::{FlagValues, Variables, value_of};
 pub use value::parse_duration;
 pub(crate) use value::{parse_bool, parse_size};

@@ -8,6 +8,17 @@ pub use crate::state::machine::*;
 use crate::state::mvcc::Changes;
 use crate::state::storage::StorageError;
 
+pub mod command {
+    pub use crate::state::machine::command::*;
+
+    pub type MemberChangeReply = Vec<super::Member>;
+}
+
+pub mod txn {
+    pub use crate::state::machine::command::ApplyError as ReadOnlyError;
+    pub use crate::state::machine::txn::*;
+}
+
 #[derive(Debug, Clone)]
 pub struct Contents {
     pub applied: (u64, u64),

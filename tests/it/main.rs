@@ -9,6 +9,7 @@ mod certainty;
 mod commands;
 mod compat;
 mod coverage;
+mod first_release;
 #[path = "../support/frames.rs"]
 #[allow(dead_code, reason = "other test binaries share the file")]
 mod frames;

@@ -84,6 +84,7 @@ const PAGES: &[&str] = &[
     "docs/internals/on-disk.md",
     "docs/internals/own-code.md",
     "docs/internals/replication.md",
+    "docs/internals/rust-api.md",
 ];
 
 /// Every path in backticks in [`PAGES`] must exist. If function names follow the

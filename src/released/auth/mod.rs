@@ -4,7 +4,12 @@ pub mod table;
 
 use std::sync::Arc;
 
-pub use crate::state::auth::*;
+pub use crate::state::auth::{AuthInfo as Identity, *};
+
+pub mod token {
+    pub use crate::state::auth::IssueError;
+    pub use crate::state::auth::token::{TokenKind as Kind, *};
+}
 
 impl Permissions {
     /// The user's name, if the user exists.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+pub use self::AuthTable as Table;
 use super::Permissions;
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::AuthUserAddRequest;

@@ -1,0 +1,160 @@
+//! Methods of earlier releases, which forward to their successors.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::cluster::consensus::replica::{Cancellable, ReadyOutput, Replica, StoredLog};
+use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::cluster::space::{CompactWhenFull, Disks, SpaceKeeper, StoreLimit};
+use crate::config::{ConfigError, Discovery, Initial};
+use crate::logging::AuditClass;
+use crate::net::Url;
+use crate::proto::command::MemberChange;
+use crate::proto::etcdserverpb::Member;
+use crate::state::lease::table::{GrantedLease, LeaseChange};
+use crate::state::lease::{Lessor, Remaining, Renewal};
+use crate::state::machine::command::Origin;
+use crate::state::machine::{Body, Command, Machine};
+use crate::state::storage::data_dir::DirContent;
+use crate::state::storage::{DataDir, Engine, EngineStats, NewDataDir, StorageError};
+
+#[doc(hidden)]
+impl AuditClass {
+    pub const NAMES: [(&str, AuditClass); 4] = [
+        ("read", AuditClass::Read),
+        ("write", AuditClass::Write),
+        ("auth", AuditClass::Auth),
+        ("admin", AuditClass::Admin),
+    ];
+}
+
+#[doc(hidden)]
+impl Command {
+    pub fn changes_data_only(&self) -> bool {
+        self.body.as_ref().is_some_and(Body::changes_data_only)
+    }
+}
+
+#[doc(hidden)]
+impl ConfigError {
+    pub fn is_usage(&self) -> bool {
+        matches!(self, ConfigError::Usage(_))
+    }
+}
+
+#[doc(hidden)]
+impl Consensus {
+    pub async fn change_membership(
+        &self,
+        change: MemberChange,
+    ) -> Result<Vec<Member>, ProposeError> {
+        self.propose(Origin::Member, change).await
+    }
+}
+
+#[doc(hidden)]
+impl DataDir {
+    pub fn raft_dir(&self) -> PathBuf {
+        self.wal_dir(None)
+    }
+}
+
+#[doc(hidden)]
+impl Engine {
+    pub fn figures(&self) -> EngineStats {
+        self.stats()
+    }
+
+    pub fn install(&self, dir: &Path) -> Result<(), StorageError> {
+        self.switch(self.open_next(dir)?)
+    }
+}
+
+#[doc(hidden)]
+impl Initial {
+    pub fn discovery(&self) -> Option<&Discovery> {
+        self.discovery.as_ref()
+    }
+
+    pub fn peer_urls(&self) -> &[Url] {
+        &self.peer_urls
+    }
+
+    pub fn with_found(&self, cluster: String) -> Initial {
+        let mut initial = self.clone();
+        initial.set_discovered(cluster);
+        initial
+    }
+}
+
+#[doc(hidden)]
+impl Lessor {
+    pub fn granted(&self, lease: GrantedLease) {
+        self.granted_at(lease, Instant::now());
+    }
+
+    pub fn granted_at(&self, lease: GrantedLease, now: Instant) {
+        self.apply(&LeaseChange::Granted(lease), now);
+    }
+
+    pub fn revoked(&self, id: i64) {
+        self.apply(&LeaseChange::Revoked { id }, Instant::now());
+    }
+
+    pub fn checkpointed(&self, id: i64, remaining_seconds: i64, sequence: u64) {
+        let change = LeaseChange::Checkpointed {
+            id,
+            remaining_seconds,
+            sequence,
+        };
+        self.apply(&change, Instant::now());
+    }
+
+    pub fn renew_at(&self, id: i64, now: Instant) -> Renewal {
+        self.renew(id, now)
+    }
+
+    pub fn remaining_at(&self, id: i64, now: Instant) -> Option<Remaining> {
+        self.remaining(id, now)
+    }
+}
+
+#[doc(hidden)]
+impl Machine {
+    pub fn background_step(&mut self) -> Result<bool, StorageError> {
+        self.compaction_step()
+    }
+}
+
+#[doc(hidden)]
+impl NewDataDir {
+    /// A directory that cannot be read counts as unfinished.
+    pub fn is_finished(path: &Path) -> bool {
+        matches!(DirContent::of(path), Ok(DirContent::Stele))
+    }
+}
+
+#[doc(hidden)]
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
+    pub fn is_saved(&self) -> bool {
+        self.is_persisted()
+    }
+
+    pub fn take(&mut self) -> Option<ReadyOutput<W, R>> {
+        self.take_output()
+    }
+}
+
+#[doc(hidden)]
+impl SpaceKeeper {
+    /// The keeper uses the engine of the store in `limit`.
+    pub fn new(
+        limit: Arc<StoreLimit>,
+        _engine: Arc<Engine>,
+        disks: Disks,
+        mode: CompactWhenFull,
+    ) -> Self {
+        Self::of(limit, disks, mode)
+    }
+}
