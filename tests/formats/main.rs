@@ -16,6 +16,7 @@
 mod admission;
 mod cluster;
 mod convert;
+mod counters;
 mod etcd;
 mod live_copy;
 mod real_servers;

@@ -1,8 +1,9 @@
 //! Replaces the members of the former release one at a time, while clients write and keep leases
-//! alive. `make upgrade` builds that release and runs the test.
+//! alive, and while leaders are killed. `make upgrade` builds that release and runs the tests.
 
 use std::fs;
 
+use crate::counters::Counters;
 use crate::real_servers::{check_agreement, restart_as};
 use crate::refusal;
 use crate::support::client::Client;
@@ -62,6 +63,31 @@ async fn a_rolling_upgrade_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs the former release: make upgrade"]
+async fn counters_match_when_leaders_are_killed_at_each_stage() {
+    let (old, new) = (Program::FormerStele, Program::Stele);
+    let mut cluster = Cluster::start(&[old; 3], Settings::new(old)).await;
+    for upgraded in 0..3 {
+        let counters = Counters::start(&cluster.servers);
+        counters.wait_for(10).await;
+        cluster.servers[upgraded].terminate().await;
+        restart_as(new, &mut cluster.servers[upgraded..=upgraded]).await;
+        counters.check(&cluster.servers).await;
+        // Member 0 runs this release, and member 2 the former one until the last stage.
+        for leader in [0, 2] {
+            cluster.lead(leader).await;
+            let counters = Counters::start(&cluster.servers);
+            counters.wait_for(10).await;
+            cluster.servers[leader].kill();
+            counters.wait_for(10).await;
+            cluster.restart(leader, None).await;
+            counters.check(&cluster.servers).await;
+        }
+    }
+    cluster.assert_agreement().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs the former release: make upgrade"]
 async fn a_member_enforces_the_write_rates_that_were_set_before_its_upgrade() {
     let (old, new) = (Program::FormerStele, Program::Stele);
     let mut cluster = Cluster::start(&[new, old, old], Settings::new(old)).await;
@@ -76,7 +102,7 @@ async fn a_member_enforces_the_write_rates_that_were_set_before_its_upgrade() {
     }
     assert_eq!(quota(0, "set /a/ --write-rate 1").await, "OK\n");
     assert_eq!(quota(0, "remove /gone/").await, "OK\n");
-    // The tool still manages quotas through a member without write rates.
+    // The tool also manages quotas through a member of the former release.
     assert_eq!(quota(1, "set /b/ --keys 1").await, "OK\n");
     assert!(quota(1, "list").await.contains(" /b/\n"));
     assert_eq!(quota(1, "remove /b/").await, "OK\n");
