@@ -160,6 +160,7 @@ impl Trial {
         let allowances = Allowances {
             compacted: highest_compaction(&operations),
             bare_responses: if has_etcd { 3 } else { 0 },
+            may_header_be_ahead: has_etcd,
         };
         let compared = watches::check(&history, &watches, allowances)?;
         let (requests, settled) = (operations.len(), found.settled);

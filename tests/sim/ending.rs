@@ -69,7 +69,7 @@ impl World {
             while life.hub.catch_up(&mut life.sweep) {}
         }
         for watch in &mut self.watches {
-            watch.receive(&mut self.around.oracle.lock());
+            watch.receive(None, &mut self.around.oracle.lock());
         }
     }
 

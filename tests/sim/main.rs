@@ -73,6 +73,8 @@ pub enum Fault {
     /// A progress response reports the store's revision instead of the last revision that was sent
     /// to the watcher (etcd issue 15220).
     ProgressAhead,
+    /// Events have the store's revision in their header, although more events follow.
+    HeaderAhead,
     /// One member skips one change of a permission.
     SkipPermission,
 }
@@ -222,6 +224,11 @@ fn renewals_that_wait_for_each_other_are_found() {
 #[test]
 fn a_skipped_permission_is_found() {
     find(Fault::SkipPermission, "auth as", 0);
+}
+
+#[test]
+fn a_header_ahead_of_events_is_found() {
+    find(Fault::HeaderAhead, "gets the header", 0);
 }
 
 #[test]

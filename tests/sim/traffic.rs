@@ -4,6 +4,7 @@ use std::task::{Context, Poll, Waker};
 
 use rand::Rng as _;
 
+use super::Fault;
 use super::clients::{Answer, InFlight, Op};
 use super::clock::{MILLISECOND, SECOND};
 use super::edge::Edge;
@@ -26,8 +27,10 @@ impl World {
         if self.rng.random_ratio(1, 4) {
             life.hub.catch_up(&mut life.sweep);
         }
+        let planted_header =
+            (self.around.fault == Some(Fault::HeaderAhead)).then(|| life.store.revision());
         for watch in self.watches.iter_mut().filter(|watch| watch.host == at) {
-            watch.receive(&mut self.around.oracle.lock());
+            watch.receive(planted_header, &mut self.around.oracle.lock());
         }
         self.poll_holder(at);
         for number in 0..self.clients.len() {

@@ -1,7 +1,7 @@
 //! Clients that watch all keys on one member and resume on another.
 //!
-//! Each revision must arrive once, complete, in order, and with the same events on every member. A
-//! progress response must arrive after all events up to its revision.
+//! Each revision must arrive once, complete, in order, and with the same events on every member. The
+//! header of events or of progress must not be ahead of an event that has yet to arrive.
 
 use std::task::{Context, Poll, Waker};
 
@@ -78,8 +78,8 @@ impl Watch {
         stream.handle.progress();
     }
 
-    /// Receives and checks all queued responses.
-    pub fn receive(&mut self, oracle: &mut Oracle) {
+    /// Receives and checks all queued responses. `planted_header` replaces the header of events.
+    pub fn receive(&mut self, planted_header: Option<i64>, oracle: &mut Oracle) {
         let mut context = Context::from_waker(Waker::noop());
         while let Some(stream) = &mut self.stream {
             let Poll::Ready(response) = stream.responses.poll_recv(&mut context) else {
@@ -91,7 +91,9 @@ impl Watch {
             };
             match response.body {
                 Body::Created => {}
-                Body::Events { events, .. } => self.events(&events, response.revision, oracle),
+                Body::Events { events, .. } => {
+                    self.events(&events, planted_header.unwrap_or(response.revision), oracle);
+                }
                 Body::Progress => self.progress(response.revision, oracle),
                 Body::Compacted { compact_revision } => {
                     if compact_revision <= self.next || compact_revision > oracle.compacted {
@@ -136,6 +138,13 @@ impl Watch {
             }
             self.next += 1;
             oracle.counts.watched += 1;
+        }
+        // Every revision has an event for this watch, so only one header is right.
+        let last = self.next - 1;
+        if revision != last {
+            oracle.fail(format!(
+                "a watch gets the header {revision} with events up to {last}"
+            ));
         }
     }
 

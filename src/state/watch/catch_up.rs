@@ -254,7 +254,7 @@ impl CatchUpGroup {
             let response = &member.response;
             if response.revisions >= RESPONSE_REVISIONS || response.bytes >= RESPONSE_BYTES {
                 member.copy_out();
-                member.flush(&mut shared.state.lock(), shared.history.revision());
+                member.flush(&mut shared.state.lock(), revision.revision);
             }
         }
         revision
@@ -288,7 +288,7 @@ impl CatchUpGroup {
             dropped.for_each(ClaimedWatcher::copy_out);
             let mut state = shared.state.lock();
             for member in members.iter_mut().filter(is_dropped) {
-                member.flush(&mut state, shared.history.revision());
+                member.flush(&mut state, reached - 1);
                 member.drop_compacted(&mut state, compacted, reached);
             }
         }
@@ -305,7 +305,7 @@ impl CatchUpGroup {
             let mut state = shared.state.lock();
             self.route_remaining(shared, &state);
             for member in &mut self.members[from..to] {
-                member.flush(&mut state, shared.history.revision());
+                member.flush(&mut state, self.reached - 1);
                 if std::mem::take(&mut member.is_active) && state.claimed(&member.claim).is_some() {
                     state.resume_at(member.claim.slot, member.claim.next.max(self.reached));
                 }
@@ -380,7 +380,10 @@ impl ClaimedWatcher {
 
     /// Queues the collected events as one response. If the queue is full, drops the events and
     /// parks the watcher. The events are read again once the queue has room.
-    fn flush(&mut self, state: &mut HubState, current: i64) {
+    ///
+    /// `served` is the last revision that was searched for this watcher, and goes into the header.
+    /// etcd reports the store's revision (WAT-25), so a client that resumes there loses events.
+    fn flush(&mut self, state: &mut HubState, served: i64) {
         let response = std::mem::take(&mut self.response);
         let count = response.events.len() as u64;
         if count == 0 {
@@ -390,7 +393,8 @@ impl ClaimedWatcher {
             self.is_active = false;
             return;
         };
-        if watcher.offer_events(response.events, current) {
+        debug_assert!(response.last <= served, "an event is ahead of its header");
+        if watcher.offer_events(response.events, served) {
             self.claim.next = response.last + 1;
             // Update `watcher.next` at once. If the watcher is suspended, the claim ends, and the
             // watcher later resumes from that revision.

@@ -18,7 +18,7 @@
 //!
 //! - Events arrive in order, without gaps or duplicates.
 //! - A revision is never split across responses.
-//! - Progress at revision r is sent only after every event up to r.
+//! - With events, progress or a denial at revision r, the watcher has every event up to r.
 //! - A stream's memory is bounded by its queue.
 //! - The writer never waits for a reader, and readers do not wait for each other.
 //!

@@ -1,4 +1,4 @@
-//! Plants faults in watches. Each fault breaks one of the nine rules in the module `watches`, and
+//! Plants faults in watches. Each fault breaks one of the rules in the module `watches`, and
 //! the error must name that rule.
 
 use super::planted::{assert_found, events_of, history, response, sent, watch};
@@ -128,6 +128,11 @@ fn bookmarkable() {
     // A progress response must also come after the events of the revision that it reports.
     let ahead = changed(|responses| responses.insert(4, response(5, Content::Progress)));
     assert_found(ahead, "bookmarkable");
+}
+
+#[test]
+fn header() {
+    assert_found(changed(|responses| responses[3].revision += 1), "header");
 }
 
 #[test]

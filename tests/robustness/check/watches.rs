@@ -1,4 +1,4 @@
-//! Checks watches against the nine rules of etcd's robustness suite.
+//! Checks watches against the nine rules of etcd's robustness suite, and stele's rule on headers.
 //!
 //! | rule | requirement |
 //! |---|---|
@@ -11,6 +11,7 @@
 //! | bookmarkable | progress follows all events up to its revision |
 //! | prev_kv | the previous value is sent exactly when requested, unless it is compacted |
 //! | is-create | create revision, version and value match the history |
+//! | header | no event up to the header's revision follows a response with events |
 //!
 //! Each stream is compared with the history event by event. Missing events at the end of a stream
 //! are caught by the trial, which ends only when every watcher has reached the last revision.
@@ -42,6 +43,8 @@ pub struct Allowances {
     /// needs no such allowance, but etcd starts a watch before it records the `prev_kv` option
     /// (3.7.3, v3rpc/watch.go).
     pub bare_responses: usize,
+    /// Turns off the rule on headers, which etcd does not keep (WAT-25).
+    pub may_header_be_ahead: bool,
 }
 
 pub fn check(
@@ -200,15 +203,21 @@ impl<'a> Reader<'a> {
             self.sent += 1;
         }
         self.is_open = is_partial;
-        if let Some(next) = self.expected.get(self.sent)
-            && revision_of(next) == self.newest()
-            && !is_partial
-        {
-            return Err(format!(
+        match self.expected.get(self.sent).filter(|_| !is_partial) {
+            Some(next) if revision_of(next) == self.newest() => Err(format!(
                 "atomic: {next:?} does not come with its revision but later"
-            ));
+            )),
+            Some(next)
+                if revision_of(next) <= response.revision
+                    && !self.allowances.may_header_be_ahead =>
+            {
+                Err(format!(
+                    "header: {} is ahead of {next:?}",
+                    response.revision
+                ))
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Describes which rule an unexpected event breaks.

@@ -70,8 +70,10 @@ impl HubState {
         }
         let next = rest.next().map(|(&slot, _)| slot);
         for (slot, reason) in expired {
+            // A client may watch again from this header, so it must not cover withheld events.
+            let served = current.min(self.watchers[slot as usize].next - 1);
             let watcher = self.remove(slot);
-            let denial = Response::new(watcher.id, current, Body::Denied(reason));
+            let denial = Response::new(watcher.id, served, Body::Denied(reason));
             watcher.queue.offer(denial);
         }
         next

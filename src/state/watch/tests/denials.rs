@@ -35,7 +35,7 @@ fn a_denied_watcher_gets_nothing_but_its_cancellation() {
     // Another change of permissions does not extend the grace period.
     permit(&hub, "alice");
     hub.tick_suspended(1);
-    responses.expect(&[r#"1 Denied("denied") @3"#, r#"2 Denied("denied") @3"#]);
+    responses.expect(&[r#"1 Denied("denied") @2"#, r#"2 Denied("denied") @1"#]);
     assert_eq!(hub.shared.state.lock().counts(), (1, 0, 1));
 }
 

@@ -446,6 +446,25 @@ fn long_histories_come_in_responses_of_a_thousand_revisions() {
     assert_eq!(sizes.collect::<Vec<_>>(), [0, 2000, 2000, 1000]);
 }
 
+#[test]
+fn a_header_is_not_ahead_of_the_events_that_follow() {
+    let headers = |key: &str, revisions: usize, every: usize| {
+        let script = Scripted::default();
+        for number in 0..revisions {
+            script.commit(&[(if number % every == 0 { key } else { "b" }, EventKind::Put)]);
+        }
+        let hub = hub(&script, HubSettings::default());
+        let (handle, mut responses) = hub.open_stream();
+        handle.create(watch(key, FIRST));
+        catch_up(&hub);
+        Vec::from_iter(responses.all().iter().skip(1).map(|each| each.revision))
+    };
+    // The first response ends at the limit on its revisions, on its bytes, and on a turn.
+    assert_eq!(headers("a", 1500, 1), [1001, 1501]);
+    assert_eq!(headers(&"a".repeat(400_000), 4, 1), [4, 5]);
+    assert_eq!(headers("a", 20_000, 9000), [16_001, 20_001]);
+}
+
 /// Covers WAT-44c.
 #[test]
 fn closing_a_stream_leaves_nothing_behind() {
@@ -525,7 +544,7 @@ fn an_unpublished_revision_is_not_read_from_the_store() {
     handle.progress();
     responses.expect(&[
         "0 Created @4",
-        "0 events @4: 2/0/a/Put 3/0/a/Put",
+        "0 events @3: 2/0/a/Put 3/0/a/Put",
         "-1 Progress @3",
         "0 events @4: 4/0/a/Put",
         "-1 Progress @4",

@@ -125,6 +125,8 @@ impl Client {
                 }
                 assert!(revision >= last, "header {revision}, event {last}");
                 watched.next = last + 1;
+                let missing = watched.owed(&script, revision);
+                assert_eq!(missing.first(), None, "{watch_id} got header {revision}");
             }
             Body::Canceled => {
                 assert!(self.watchers.remove(&watch_id).is_some());
