@@ -176,15 +176,20 @@ async fn restore_range_waits_for_the_rate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_compared_value_counts_if_the_transaction_writes() {
+async fn a_compared_value_counts_where_the_transaction_writes() {
     let server = Server::start(Settings::new(Program::Stele)).await;
     stele(&server, "quota set /a/ --write-rate 1").unwrap();
     // "/a/2" and "/b/2" in base64.
-    let compare = json!([{"key": "L2EvMg==", "target": "VALUE", "value": "A".repeat(100_000)}]);
-    let write = json!({"compare": compare, "failure": [{"request_put": {"key": "L2IvMg=="}}]});
+    let compare = json!([{"key": "L2EvMg==", "target": "VALUE", "value": "A".repeat(1_000_000)}]);
     let txn = async |body| post(&server, "kv/txn", body).await["message"].clone();
-    assert_eq!(txn(write.clone()).await, Value::Null);
-    assert_eq!(txn(write).await, REFUSAL);
+    // A new rate has no debt. Its burst is enough for the key alone.
+    for (rate, op) in [(200, "request_put"), (201, "request_delete_range")] {
+        stele(&server, &format!("quota set /b/ --write-rate {rate}")).unwrap();
+        let write = json!({"compare": compare, "failure": [{op: {"key": "L2IvMg=="}}]});
+        assert_eq!(txn(write.clone()).await, Value::Null);
+        assert_eq!(txn(write).await, REFUSAL);
+    }
+    assert_only_one_put_passes(&server.client(), "/a/1").await;
     assert_eq!(txn(json!({"compare": compare})).await, Value::Null);
 }
 

@@ -222,6 +222,7 @@ impl Handles {
                 faults: faults.clone(),
                 fragment_bytes: max_message_bytes,
                 progress_interval: settings.progress_notify_interval,
+                future_warning: Default::default(),
             }),
             lease: contenders.lease.clone(),
             keep_alive: KeepAliveService {
@@ -293,6 +294,7 @@ impl Handles {
             write_limiter: Default::default(),
             max_request_bytes: self.settings.max_request_bytes,
             max_txn_ops: self.settings.max_txn_ops,
+            txn_ops_warning: Default::default(),
         }
     }
 

@@ -43,6 +43,12 @@ impl Caller {
         self.connection.as_ref()?.remote
     }
 
+    /// The client's address, for the log.
+    pub(in crate::api::rpc) fn address(&self) -> String {
+        self.remote()
+            .map_or_else(|| "unix socket".to_owned(), |it| it.to_string())
+    }
+
     pub(in crate::api::rpc) fn is_console(&self) -> bool {
         self.connection.as_ref().is_some_and(|it| it.is_console)
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use tonic::{Result, Status};
 
+use super::once_a_minute::OnceAMinute;
 use crate::api::rpc::access::{Auditor, Call, Caller, Watches, end_status, reason};
 use crate::api::rpc::faults::Faults;
 use crate::api::rpc::grpc::{IntoReply, Pipe, Streaming};
@@ -30,6 +31,10 @@ const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 /// noticeably to the cost of an event.
 const MEASURED_EACH: u8 = 16;
 
+/// A watch that starts more revisions ahead of the store causes a warning. A smaller lead is normal
+/// for a client that comes from a faster member.
+const FAR_FUTURE_REVISIONS: i64 = 1000;
+
 pub(crate) struct WatchService {
     pub(crate) watches: Watches,
     pub(crate) header: HeaderSource,
@@ -39,6 +44,7 @@ pub(crate) struct WatchService {
     pub(crate) fragment_bytes: usize,
     /// The interval between progress notifications. Zero selects the default.
     pub(crate) progress_interval: Duration,
+    pub(crate) future_warning: OnceAMinute,
 }
 
 impl WatchService {
@@ -79,7 +85,11 @@ impl WatchService {
                         pipe.fail(fault);
                         break;
                     }
+                    let start_revision = request.start_revision;
                     let outcome = self.watches.create(handle, caller, request).await;
+                    if outcome.is_ok() {
+                        self.warn_if_far_ahead(caller, start_revision);
+                    }
                     let outcome = outcome.inspect_err(|&refusal| handle.refuse(reason(refusal)));
                     if let Some(entry) = entry {
                         let outcome = outcome.map_err(Status::from);
@@ -93,6 +103,21 @@ impl WatchService {
             }
         }
         Ok(())
+    }
+
+    fn warn_if_far_ahead(&self, caller: &Caller, start_revision: i64) {
+        let revision = self.header.current().unwrap_or_default().revision;
+        let is_far = start_revision.saturating_sub(revision) > FAR_FUTURE_REVISIONS;
+        if is_far && self.future_warning.is_due(Instant::now()) {
+            tracing::warn!(
+                client = caller.address(),
+                start_revision,
+                revision,
+                "a watch starts at a future revision, and gets no events until this member reaches \
+                 it; if the store was restored from a backup, restart the client, or restore with \
+                 --bump-revision and --mark-compacted; this is logged at most once a minute"
+            );
+        }
     }
 
     async fn tick(&self, handle: &StreamHandle) -> ! {
@@ -204,7 +229,8 @@ fn to_wire(response: watch::Response, header: Option<ResponseHeader>) -> WatchRe
 }
 
 /// Splits a response into non-empty fragments smaller than `limit_bytes` (WAT-31, WAT-32). A single
-/// event is never split, even if it is larger.
+/// event is never split, even if it is larger. All fragments have the whole response's header,
+/// because clientv3 joins them under the header of the first.
 fn cut(mut response: WatchResponse, limit_bytes: usize) -> Vec<WatchResponse> {
     if response.events.len() < 2 || response.encoded_len() < limit_bytes {
         return vec![response];

@@ -68,11 +68,25 @@ pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// The smallest `max_ops` that allows this transaction. The decoder limits the depth.
+pub(super) fn txn_ops(request: &TxnRequest) -> usize {
+    let ops = request.success.iter().chain(&request.failure);
+    let nested = ops.map(|op| match &op.request {
+        Some(Op::RequestTxn(nested)) => txn_ops(nested),
+        _ => 0,
+    });
+    own_ops(request) + nested.max().unwrap_or(0)
+}
+
+fn own_ops(request: &TxnRequest) -> usize {
+    let longer_branch = request.success.len().max(request.failure.len());
+    longer_branch.max(request.compare.len())
+}
+
 /// Validates a transaction's size and operations. For a nested transaction, `max_ops` is reduced by
 /// the number of its parent's operations (TXN-20, TXN-21).
 fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), Refusal> {
-    let longer_branch = request.success.len().max(request.failure.len());
-    let ops = longer_branch.max(request.compare.len());
+    let ops = own_ops(request);
     refuse_if(ops > max_ops || depth > MAX_TXN_DEPTH, status::TOO_MANY_OPS)?;
     let lacks_key = request.compare.iter().any(|compare| compare.key.is_empty());
     refuse_if(lacks_key, status::EMPTY_KEY)?;

@@ -7,12 +7,13 @@ mod write_limiter;
 
 use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tonic::Result;
 
 use super::contention::ContentionRecorder;
-use crate::api::rpc::access::{Authorizer, Call, WriteRefusal, guarded_read};
+use super::once_a_minute::OnceAMinute;
+use crate::api::rpc::access::{Authorizer, Call, Caller, WriteRefusal, guarded_read};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::quota;
 use crate::api::rpc::responses::{KvReader, ListResponse, run_blocking};
@@ -54,6 +55,7 @@ pub(crate) struct KvService {
     pub(crate) max_request_bytes: usize,
     /// The limit on a transaction's operations (TXN-20).
     pub(crate) max_txn_ops: usize,
+    pub(crate) txn_ops_warning: OnceAMinute,
 }
 
 impl KvService {
@@ -176,7 +178,9 @@ impl KvService {
         if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
             // Quota errors come before validation errors (GEN-24). An invalid transaction may have
             // a million operations, so another thread computes its cost and frees its memory.
-            let cost = run_blocking(move || Ok(quota::txn_cost(&message))).await?;
+            let measure = move || Ok((quota::txn_cost(&message), validate::txn_ops(&message)));
+            let (cost, operations) = run_blocking(measure).await?;
+            self.warn_if_too_many(&caller, operations);
             return Err(match self.limit.has_room(cost).await {
                 true => refusal.into(),
                 false => NoSpace.into(),
@@ -219,6 +223,19 @@ impl KvService {
         self.reader.header.fill(&mut reply.header);
         let response = ListResponse::measure(reply).await?;
         Ok(self.reader.memory.hold_anyway(response))
+    }
+
+    /// Clients match the text of etcd's error, so only the log can name the option.
+    fn warn_if_too_many(&self, caller: &Caller, operations: usize) {
+        if operations > self.max_txn_ops && self.txn_ops_warning.is_due(Instant::now()) {
+            tracing::warn!(
+                client = caller.address(),
+                operations,
+                limit = self.max_txn_ops,
+                "refused a transaction with too many operations; split it, or raise --max-txn-ops \
+                 on every member; this is logged at most once a minute"
+            );
+        }
     }
 
     pub(crate) async fn compact(

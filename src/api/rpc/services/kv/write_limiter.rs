@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::api::rpc::services::once_a_minute::OnceAMinute;
 use crate::metrics;
 use crate::proto::etcdserverpb::compare::TargetUnion;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -21,10 +22,6 @@ use crate::state::mvcc::Store;
 /// A bucket holds the bytes of this much time. Other clients' writes wait behind a burst in the
 /// raft log, so it is short.
 const BURST: Duration = Duration::from_millis(100);
-
-/// A runaway client is refused thousands of times a second. The member logs one of the refusals in
-/// this time, and the metric counts all of them.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The bytes that one request writes under each prefix that has a rate.
 #[derive(Default)]
@@ -43,26 +40,35 @@ impl WriteCharges {
     }
 
     /// Counts the compared values and the puts of both branches, because all of them are written to
-    /// the raft log.
+    /// the raft log. Compared values are charged to the prefixes that the transaction writes.
+    /// Otherwise a user who may only read a prefix could use up its rate.
     pub(super) fn of_txn(store: &Store, txn: &TxnRequest) -> WriteCharges {
         let mut charges = WriteCharges::default();
-        charges.add_txn(store, txn);
+        let compared_bytes = charges.add_txn(store, txn);
+        charges.0.retain(|_, charge| {
+            charge.bytes += compared_bytes;
+            charge.bytes > 0
+        });
         charges
     }
 
-    fn add_txn(&mut self, store: &Store, txn: &TxnRequest) {
+    /// Adds the puts, and the deletions at no cost. Returns the size of the compared values.
+    fn add_txn(&mut self, store: &Store, txn: &TxnRequest) -> usize {
+        let mut compared_bytes = 0;
         for compare in &txn.compare {
             if let Some(TargetUnion::Value(value)) = &compare.target_union {
-                self.add_key(store, &compare.key, value.len());
+                compared_bytes += value.len();
             }
         }
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
                 Some(Op::RequestPut(put)) => self.add_put(store, put),
-                Some(Op::RequestTxn(nested)) => self.add_txn(store, nested),
-                _ => {}
+                Some(Op::RequestDeleteRange(delete)) => self.add_key(store, &delete.key, 0),
+                Some(Op::RequestTxn(nested)) => compared_bytes += self.add_txn(store, nested),
+                Some(Op::RequestRange(_)) | None => {}
             }
         }
+        compared_bytes
     }
 
     fn add_put(&mut self, store: &Store, put: &PutRequest) {
@@ -97,6 +103,7 @@ impl WriteCharges {
 #[derive(Default)]
 pub(crate) struct WriteLimiter {
     buckets: Mutex<WriteBuckets>,
+    warning: OnceAMinute,
 }
 
 impl WriteLimiter {
@@ -111,13 +118,12 @@ impl WriteLimiter {
         let Err(exceeded) = taken else {
             return true;
         };
-        let should_warn = buckets.is_warning_due(now);
         drop(buckets);
         let prefix = exceeded.prefix.escape_ascii().to_string();
         metrics::STELE_WRITE_RATE_REFUSALS_TOTAL
             .with_label_values(&[&prefix])
             .inc();
-        if should_warn {
+        if self.warning.is_due(now) {
             tracing::warn!(
                 prefix,
                 bytes_per_second = exceeded.bytes_per_second,
@@ -133,7 +139,6 @@ impl WriteLimiter {
 #[derive(Default)]
 struct WriteBuckets {
     by_prefix: BTreeMap<Bytes, WriteBucket>,
-    warned_at: Option<Instant>,
 }
 
 impl WriteBuckets {
@@ -178,14 +183,6 @@ impl WriteBuckets {
     fn keep_only(&mut self, rates: &[WriteRate]) {
         let has_rate = |prefix: &Bytes| rates.binary_search_by(|it| it.prefix.cmp(prefix)).is_ok();
         self.by_prefix.retain(|prefix, _| has_rate(prefix));
-    }
-
-    fn is_warning_due(&mut self, now: Instant) -> bool {
-        let is_due = self.warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL);
-        if is_due {
-            self.warned_at = Some(now);
-        }
-        is_due
     }
 }
 
@@ -275,13 +272,6 @@ mod tests {
         let mut take = |limit| buckets.take(&write(&[&rate("a", limit)], 1000), now);
         let passed = [1, 1, 2, 2].map(|limit| take(limit).is_ok());
         assert_eq!(passed, [true, false, true, false]);
-    }
-
-    #[test]
-    fn a_warning_is_due_once_a_minute() {
-        let (mut buckets, start) = (WriteBuckets::default(), Instant::now());
-        let due = (0..150).filter(|&at| buckets.is_warning_due(start + Duration::from_secs(at)));
-        assert_eq!(Vec::from_iter(due), [0, 60, 120]);
     }
 
     #[test]

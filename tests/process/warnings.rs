@@ -1,0 +1,54 @@
+//! Tests the warnings about clients' mistakes: each names the client, and is not repeated.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
+use stele::proto::client::etcdserverpb::{WatchCreateRequest, WatchRequest};
+
+use crate::calls::post;
+use crate::support::process::{Program, Server, Settings};
+
+/// Stops the server, and returns the only line of its log that contains `text`.
+async fn only_warning(mut server: Server, text: &str) -> Value {
+    server.stop().await;
+    let log = fs::read_to_string(server.log_path()).unwrap();
+    let lines = Vec::from_iter(log.lines().filter(|line| line.contains(text)));
+    assert_eq!(lines.len(), 1, "{log}");
+    let warning: Value = serde_json::from_str(lines[0]).unwrap();
+    let client = warning["client"].as_str().unwrap();
+    assert!(client.starts_with("127."), "{warning}");
+    warning
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_with_too_many_operations_is_logged() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    // The first transaction is refused only because its operations are empty.
+    for count in [127, 128, 500] {
+        let nested = json!({"request_txn": {"failure": vec![json!({}); count]}});
+        let refusal = post(&server, "kv/txn", json!({"success": [nested]})).await;
+        assert_eq!(refusal["code"], 3);
+    }
+    let warning = only_warning(server, "--max-txn-ops").await;
+    assert_eq!(warning["operations"], 129);
+    assert_eq!(warning["limit"], 128);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_far_in_the_future_is_logged() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    let client = server.client();
+    for start_revision in [i64::MIN, 0, 1001, 1002, i64::MAX] {
+        let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: "a".into(),
+            start_revision,
+            ..WatchCreateRequest::default()
+        }));
+        let mut stream = client.stream(WatchRequest { request_union }).await.unwrap();
+        assert!(stream.message().await.unwrap().unwrap().created);
+    }
+    let warning = only_warning(server, "a future revision").await;
+    assert_eq!(warning["start_revision"], 1002);
+    assert_eq!(warning["revision"], 1);
+}
