@@ -10,7 +10,7 @@ target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 # Real etcd and its tools.
 reference := $(target)/reference
 clients := etcdctl grpcurl tours pages cluster alerts go go35 streams python targets etcd3gw patroni \
-    browser console rust java javascript protoloader examples coredns \
+    browser console rust java javascript protoloader generated examples coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
 # Cargo, with the RocksDB that `make prerequisites` has built.
@@ -38,7 +38,12 @@ real_servers := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(
 chosen_etcd := STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd}
 # Lets a test mount file systems that no other process sees.
 own_mounts := unshare --mount $$([[ $$EUID == 0 ]] || echo --map-root-user) env
-conditions := $(real_servers) $(own_mounts) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1
+# The release build as a prerequisite, unless the caller has chosen a binary.
+chosen_server := $(if $(STELE_BINARY),prerequisites,server)
+failover_go := "$$(scripts/install-go.sh)/go" -C tests/clients/go/failover
+failover_client := $(abspath $(target))/clients/failover
+conditions := STELE_FAILOVER_CLIENT='$(failover_client)' $(real_servers) $(own_mounts) \
+    $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 kubeload_go := "$$(scripts/install-go.sh)/go" -C benches/kubernetes
 
@@ -195,7 +200,7 @@ envtest: ## controller-runtime's envtest on stele, with conda-forge's kube-apise
 .PHONY: robustness
 robustness: prerequisites etcd ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
 	$(chosen_etcd) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 \
-	    --skip crash:: --skip conditions::
+	    --skip crash:: --skip conditions:: --skip failover::
 	STELE_ROBUSTNESS_SUBJECT=mixed STELE_ROBUSTNESS_ROUNDS=$${STELE_ROBUSTNESS_ROUNDS:-16} $(chosen_etcd) \
 	    $(cargo_test) --test robustness -- --ignored --nocapture random_faults
 
@@ -205,14 +210,31 @@ robustness-short: prerequisites ## six robustness trials, in about two minutes
 	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375
 
 .PHONY: conditions
-conditions: server etcd ## etcd and stele on slow networks and disks, in ten minutes; tests/robustness/conditions/mod.rs lists the settings
+conditions: $(chosen_server) etcd failover-client ## etcd and stele on slow networks and disks, in 20 minutes; tests/robustness/conditions/mod.rs lists the settings
 	@scripts/install-fuse.sh
 	$(conditions) conditions::$(OPTIONS)
 
 .PHONY: conditions-short
-conditions-short: server etcd ## three combinations of these conditions, with generous timeouts
+conditions-short: $(chosen_server) etcd ## three combinations of these conditions, with generous timeouts
 	@scripts/install-fuse.sh
 	STELE_CONDITIONS_SHORT=1 $(conditions) conditions::side_by_side
+
+.PHONY: failover
+failover: $(chosen_server) etcd failover-client ## what etcd's Go client feels when a member fails; OPTIONS=side_by_side or kills for one part
+	@scripts/install-fuse.sh
+	$(conditions) failover::$(OPTIONS)
+
+.PHONY: failover-short
+failover-short: $(chosen_server) failover-client ## 20 killed leaders cause no error and no wrong counter, in about a minute
+	STELE_FAILOVER_SHORT=1 $(conditions) failover::kills
+
+.PHONY: failover-client
+failover-client:
+	$(failover_go) build -o '$(failover_client)' .
+
+.PHONY: promise
+promise: prerequisites ## the public Rust API must be that of the former release, from git's history
+	tests/promise/run.sh '$(target)'
 
 .PHONY: upgrade
 upgrade: prerequisites ## a rolling upgrade from the former release, which is built from git's history
@@ -264,9 +286,11 @@ kubernetes-samples: etcd ## record the values of `make bench-kubernetes` from a 
 lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
 	scripts/lint-scripts.sh $(target)/tools
 	tests/clients/console/lint.sh $(target)/tools
-	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes | diff /dev/null -
+	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes tests/clients/go/failover | diff /dev/null -
 	$(kubeload_go) vet .
 	$(kubeload_go) test .
+	$(failover_go) vet .
+	$(failover_go) test .
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
 	$(cargo) clippy $(cargo_flags) $(incremental) $(test_features) --all-targets -- -D warnings
