@@ -56,7 +56,6 @@ use crate::logging::AuditLog;
 use crate::net::listener::{BindError, PortServices};
 use crate::net::tls::{SelfMadeError, TlsError};
 use crate::state::auth::JwtError;
-use crate::state::machine::Published;
 use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
 use crate::state::storage::{Engine, OpenError, StorageError};
 use crate::state::watch::Hub;
@@ -139,8 +138,8 @@ pub struct Node {
     threads: consensus::Threads,
     peers: Peers,
     outgoing: OutgoingSnapshots,
-    published: Arc<Published>,
-    member_id: u64,
+    #[cfg(test)]
+    published: Arc<crate::state::machine::Published>,
     hub: Arc<Hub>,
     client_addrs: Vec<SocketAddr>,
     /// Becomes true once clients are served.
@@ -259,8 +258,8 @@ impl Node {
             threads: member.threads,
             peers: member.peers,
             outgoing: member.outgoing,
+            #[cfg(test)]
             published: member.published,
-            member_id,
             hub: member.hub,
             client_addrs,
             is_ready,
@@ -358,19 +357,18 @@ impl Node {
         drop(data_dir);
     }
 
-    /// Transfers leadership, so that the peers need not wait for an election timeout. As in etcd,
-    /// the new leader is the voter that has been connected for longest.
+    /// Transfers leadership, so that the peers need not wait for an election timeout. The new
+    /// leader is the connected voter with the longest log.
     async fn hand_over(&self) {
         if !self.consensus.status().is_leader || self.consensus.has_failed() {
             return;
         }
-        let members = self.published.members();
-        let others = members
-            .iter()
-            .filter(|each| each.id != self.member_id && !each.is_learner);
-        let connected =
-            others.filter_map(|each| Some((self.peers.connected_for(each.id)?, each.id)));
-        let Some((_, to)) = connected.max() else {
+        let successors = match self.consensus.successors().await {
+            Ok(successors) => successors,
+            Err(error) => return warn!(%error, "leadership transfer failed"),
+        };
+        let is_connected = |id: &u64| self.peers.connected_for(*id).is_some();
+        let Some(to) = successors.into_iter().find(is_connected) else {
             return;
         };
         let transfer = self.consensus.transfer_leadership(to);

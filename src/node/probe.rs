@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::api::rpc::status;
 use crate::api::web;
 use crate::api::web::BoxFuture;
-use crate::cluster::consensus::Consensus;
+use crate::cluster::consensus::{Consensus, Fitness, ProposeError};
 use crate::metrics;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member, RangeRequest};
 use crate::state::machine::Published;
@@ -45,7 +45,13 @@ impl web::MemberProbe for Probe {
 
     fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
-            self.consensus.read_barrier().await.map_err(status::text)?;
+            let passed = tokio::select! {
+                biased;
+                // etcd gives this error too, but only after the request timeout.
+                () = self.consensus.wait_for_fitness(Fitness::is_unfit) => Err(ProposeError::Timeout),
+                passed = self.consensus.read_barrier() => passed,
+            };
+            passed.map_err(status::text)?;
             let store = self.store.clone();
             let read = tokio::task::spawn_blocking(move || read_any_key(&store));
             read.await.map_err(|error| error.to_string())?

@@ -9,7 +9,7 @@ use tonic::Result;
 
 use super::access::{Auditor, Authorizer, Call, Caller, Right};
 use super::faults::Faults;
-use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Leadership, Method, RawMessage};
+use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Method, RawMessage};
 use super::services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionService, HealthService,
     KeepAliveService, KvService, LeaseService, MaintenanceService, ReflectionService, SpaceService,
@@ -60,7 +60,6 @@ pub(super) struct Api {
     pub(super) faults: Faults,
 
     pub(super) consensus: Consensus,
-    pub(super) leadership: Leadership,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) auditor: Option<Auditor>,
     pub(super) tracer: Option<Tracer>,

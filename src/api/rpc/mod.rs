@@ -55,7 +55,6 @@ pub use access::{
 use api::Api;
 pub use faults::FaultSettings;
 use faults::Faults;
-use grpc::Leadership;
 pub use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
 use responses::{KvReader, MemoryBudget};
@@ -228,6 +227,7 @@ impl Handles {
             keep_alive: KeepAliveService {
                 lease: contenders.lease.clone(),
                 faults: faults.clone(),
+                shutdown: self.shutdown.clone(),
             },
             console: ConsoleService::new(
                 contenders.kv.clone(),
@@ -269,7 +269,6 @@ impl Handles {
             alpha_reflection: ReflectionService::new(Builder::build_v1alpha, has_faults),
             faults,
             consensus: self.consensus.clone(),
-            leadership: Leadership::follow(self.consensus.clone(), settings.election_timeout),
             authorizer: self.authorizer(),
             auditor,
             tracer: settings.traces.clone().map(Tracer::start),

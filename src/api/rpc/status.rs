@@ -387,6 +387,15 @@ impl From<ProposeError> for Status {
     }
 }
 
+/// The status for a client's proposal or read barrier. As in etcd, a request that no leader has got
+/// fails with `DeadlineExceeded`, after which the Go client sends it again (GEN-13).
+pub(super) fn of_request(error: ProposeError) -> Status {
+    match error {
+        ProposeError::NoLeader => DEADLINE_EXCEEDED.into(),
+        _ => error.into(),
+    }
+}
+
 /// The text that clients see for this error. Health checks use it too.
 pub fn text(error: ProposeError) -> String {
     Status::from(error).message().to_owned()

@@ -34,6 +34,7 @@ pub enum ProposeError {
     TooLarge,
     #[error("too many requests")]
     TooManyRequests,
+    /// The request was withdrawn before a leader could commit it. It is safe to repeat.
     #[error("no leader")]
     NoLeader,
     #[error("leader changed")]

@@ -16,6 +16,7 @@
 //! | `log/` | opens the log ([`crate::formats::wal`]) and makes it agree with the store |
 //! | `replica/` | raft and the rules around it, without threads, clock or disk |
 //! | `snapshot` | how raft asks for a snapshot, and how one is installed |
+//! | `ticket` | whether a caller can still withdraw its command |
 //!
 //! ```text
 //!  proposer ──> threads/drive ──> threads/log_writer ──> wal
@@ -46,6 +47,7 @@ pub mod stepped;
 #[cfg(test)]
 pub(crate) mod tests;
 mod threads;
+mod ticket;
 
 pub use error::{ConsensusStartError, ProposeError};
 pub(super) use outbox::MAX_WAITING_BYTES;
@@ -54,6 +56,7 @@ pub use proposer::{Consensus, ProposalBatch, timeout_at};
 #[cfg(test)]
 pub(super) use queues::inbox::DriveEvent;
 pub use queues::inbox::{Events, Full, PeerInbox, inbox};
+pub(crate) use replica::Fitness;
 pub use replica::Progress;
 pub use settings::{ConsensusSettings, ENTRIES_PER_FLUSH};
 pub use shared::GroupStatus;

@@ -1,7 +1,7 @@
 //! The interface through which the drive loop (the loop that runs raft) sends messages to peers.
 //!
-//! As raft requires, a leader sends at once, and other members send only after the entries that a
-//! message refers to are durable.
+//! A leader sends at once. Other members send votes and append responses only after the writes
+//! that they refer to are durable.
 
 use raft::eraftpb::Message;
 

@@ -198,7 +198,7 @@ impl From<WriteRefusal> for Status {
     fn from(refusal: WriteRefusal) -> Status {
         match refusal {
             WriteRefusal::Token(refusal) => refusal.into(),
-            WriteRefusal::Proposal(error) => error.into(),
+            WriteRefusal::Proposal(error) => status::of_request(error),
         }
     }
 }

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::authorizer::{Authorizer, Principal};
 use super::caller::Caller;
-use crate::api::rpc::status::Refusal;
+use crate::api::rpc::status::{self, Refusal};
 use crate::api::rpc::timing::CallStep;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
@@ -25,7 +25,7 @@ pub async fn guarded_read<R: ReadRequest, Reading: Future>(
     read: impl FnOnce(R) -> Reading,
 ) -> Result<(Reading::Output, Principal), ReadRefusal> {
     if !request.is_serializable() {
-        let passed = consensus.read_barrier().await;
+        let passed = consensus.client_read_barrier().await;
         passed.map_err(ReadRefusal::Barrier)?;
         CallStep::LeaderConfirmed.done();
     }
@@ -80,7 +80,7 @@ pub enum ReadRefusal {
 impl From<ReadRefusal> for Status {
     fn from(refusal: ReadRefusal) -> Status {
         match refusal {
-            ReadRefusal::Barrier(error) => error.into(),
+            ReadRefusal::Barrier(error) => status::of_request(error),
             ReadRefusal::Token(refusal) => refusal.into(),
             ReadRefusal::Denied(denied) => denied.into(),
         }

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use http::HeaderMap;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -16,7 +17,7 @@ use super::io::CallIo;
 use super::message::{self, MessageReader};
 use super::metadata::CallMetadata;
 use super::record::{CallRecord, Tally};
-use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming};
+use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming, leadership};
 use crate::api::rpc::access::Caller;
 use crate::api::rpc::api::{Api, RunMethod};
 use crate::api::rpc::responses::Reservation;
@@ -32,6 +33,8 @@ pub struct ActiveCall {
     deadline: Option<Instant>,
     /// Resolves when the leader is lost. Set only for streams that require a leader (GEN-19).
     leader_lost: Option<BoxFuture<()>>,
+    /// The request, for as long as the call may be sent to another member.
+    pub(super) detour: Option<Bytes>,
     /// The response's memory reservation, released when the last byte has been sent.
     memory: Option<Arc<Reservation>>,
 }
@@ -89,7 +92,11 @@ impl ActiveCall {
             deadline: metadata
                 .timeout
                 .and_then(|timeout| now.checked_add(timeout)),
-            leader_lost: follows_leader.then(|| api.faults.or_outage(api.leadership.lost())),
+            leader_lost: follows_leader.then(|| {
+                api.faults
+                    .or_outage(leadership::lost(&api.consensus, method))
+            }),
+            detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
             memory: None,
         })
     }
@@ -135,6 +142,7 @@ impl ActiveCall {
         }
         self.stage = CallStage::Finished;
         self.deadline = None;
+        self.detour = None;
     }
 
     fn advance(
@@ -152,6 +160,9 @@ impl ActiveCall {
                         Cardinality::BidiStream => RawMessage::empty(self.reader),
                         _ => ready!(self.reader.only(transport, tally))?,
                     };
+                    if let Some(copy) = &mut self.detour {
+                        copy.clone_from(&request.bytes);
+                    }
                     CallStage::Running(run(Arc::clone(api), std::mem::take(caller), request))
                 }
                 CallStage::Running(running) => {
@@ -160,6 +171,7 @@ impl ActiveCall {
                         ready!(self.record.steps.during(now, || running.as_mut().poll(cx)))?;
                     self.record
                         .answered(api.tracer.as_ref(), &api.console.slow_calls, Code::Ok);
+                    self.detour = None;
                     transport.keep(0);
                     match reply {
                         CallReply::Encoded(encoded) => {
@@ -233,7 +245,10 @@ fn admit(
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     tally.client_version(record.method, metadata.client_api_version)?;
-    let lacks_leader = metadata.requires_leader && (group.leader == 0 || api.faults.has_outage());
+    let lacks_leader = metadata.requires_leader
+        && (group.leader == 0
+            || leadership::is_lost(&api.consensus, record.method)
+            || api.faults.has_outage());
     status::refuse_if(lacks_leader, status::NO_LEADER)
 }
 

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::call::ActiveCall;
+use super::detour::{CHECK_PERIOD, Detours};
 use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
@@ -27,6 +28,8 @@ pub struct GrpcConnection {
     connection: Arc<ClientInfo>,
     batch: ProposalBatch,
     tally: Tally,
+    /// Set while the member sends calls away.
+    detours: Option<Detours>,
 }
 
 /// All gRPC services. Cheap to clone.
@@ -60,6 +63,7 @@ impl GrpcServices {
             connection,
             batch: ProposalBatch::new(self.api.consensus.clone()),
             tally: Tally::default(),
+            detours: None,
         }
     }
 }
@@ -77,9 +81,24 @@ impl Service for GrpcConnection {
 
     fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
         let Some(call) = call else { return };
-        let timeout = self.batch.collect(stream.now(), || {
-            call.poll(&self.services.api, stream, &mut self.tally, cx);
-        });
+        let (api, tally, now) = (&self.services.api, &mut self.tally, stream.now());
+        let mut timeout = self
+            .batch
+            .collect(now, || call.poll(api, stream, tally, cx));
+        // Only a call that waits for consensus has a timeout.
+        if timeout.is_some() && call.detour.is_some() {
+            if !api.consensus.sends_away() {
+                self.detours = None;
+                timeout = timeout.min(Some(now + CHECK_PERIOD));
+            } else if let Some(request) = call.detour.take()
+                && let detours = self.detours.get_or_insert_with(|| Detours::new(now))
+                && detours.grant(&request, call.deadline(), now)
+            {
+                timeout = self
+                    .batch
+                    .send_away(now, || call.poll(api, stream, tally, cx));
+            }
+        }
         if let Some(time) = timeout.into_iter().chain(call.deadline()).min() {
             stream.wake_at(time);
         }

@@ -114,7 +114,7 @@ impl MessageReader {
 }
 
 pub(in crate::api::rpc) struct RawMessage {
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     is_compressed: bool,
     reader: MessageReader,
 }

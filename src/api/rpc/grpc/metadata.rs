@@ -29,6 +29,7 @@ pub(super) struct CallMetadata<'h> {
     path: &'h [u8],
     content_type: Option<&'h [u8]>,
     encoding: Option<&'h [u8]>,
+    user_agent: Option<&'h [u8]>,
     /// The name and value of an invalid header.
     malformed: Option<(&'h [u8], &'h [u8])>,
     pub(super) client_api_version: Option<&'h [u8]>,
@@ -60,6 +61,7 @@ impl<'h> CallMetadata<'h> {
                 b"content-type" => &mut metadata.content_type,
                 b"grpc-encoding" => &mut metadata.encoding,
                 b"client-api-version" => &mut metadata.client_api_version,
+                b"user-agent" => &mut metadata.user_agent,
                 b"token" => &mut metadata.token,
                 b"traceparent" => &mut metadata.traceparent,
                 b"hasleader" => &mut leader,
@@ -120,6 +122,16 @@ impl<'h> CallMetadata<'h> {
             (None, _) => unknown_path(&String::from_utf8_lossy(self.path)),
         };
         Err((200, Status::unimplemented(text)))
+    }
+
+    /// Whether the call comes from etcd's Go client. A generated Go client sends no API version.
+    pub(super) fn is_of_go_client(&self) -> bool {
+        let mut products = self
+            .user_agent
+            .unwrap_or_default()
+            .split(|byte| *byte == b' ');
+        self.client_api_version.is_some()
+            && products.any(|product| product.starts_with(b"grpc-go/"))
     }
 
     pub(super) fn is_gzip(&self) -> bool {

@@ -13,6 +13,17 @@ use crate::metrics;
 
 const CODES: usize = 17;
 
+/// These methods change nothing before their last wait for consensus.
+const ONE_STEP_METHODS: [&str; 7] = [
+    "Range",
+    "Put",
+    "DeleteRange",
+    "Txn",
+    "LeaseGrant",
+    "LeaseRevoke",
+    "Authenticate",
+];
+
 /// Whether a method streams its requests or responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::api::rpc) enum Cardinality {
@@ -28,6 +39,8 @@ pub(in crate::api::rpc) struct Method {
     pub(super) service: &'static str,
     /// Whether the response may depend on a later call, such as an unlock.
     pub(super) waits_for_other_calls: bool,
+    /// Whether a call may be sent to another member while it waits for consensus.
+    pub(super) may_detour: bool,
     labels: [&'static str; 3],
     counters: OnceLock<MethodCounters>,
     seconds: OnceLock<Histogram>,
@@ -54,6 +67,7 @@ impl Method {
             cardinality,
             service,
             waits_for_other_calls: ["Lock", "Campaign"].contains(&name),
+            may_detour: service.starts_with("etcdserverpb.") && ONE_STEP_METHODS.contains(&name),
             labels,
             counters: OnceLock::new(),
             seconds: OnceLock::new(),

@@ -14,11 +14,13 @@
 //! method       a method's name and counters
 //! record       a call's metrics, span and slow-request line
 //! leadership   ends streams that require a leader
+//! detour       sends calls to other members
 //! ```
 
 mod bridge;
 mod call;
 mod connection;
+mod detour;
 mod io;
 mod leadership;
 mod message;
@@ -29,7 +31,6 @@ mod reply;
 mod streaming;
 
 pub use connection::{GrpcConnection, GrpcServices};
-pub(super) use leadership::Leadership;
 pub(super) use message::{RawMessage, encode, prefix};
 pub(super) use method::{Cardinality, Method};
 pub(super) use reply::{CallReply, IntoReply};

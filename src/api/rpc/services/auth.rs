@@ -182,7 +182,8 @@ impl AuthService {
     ) -> Result<pb::AuthenticateResponse> {
         let pb::AuthenticateRequest { name, password } = call.message;
         let password = Zeroizing::new(password);
-        self.consensus.read_barrier().await?;
+        let passed = self.consensus.client_read_barrier().await;
+        passed.map_err(status::of_request)?;
         let mut verified = None;
         loop {
             let permissions = self.authorizer.permissions();
@@ -225,7 +226,7 @@ impl AuthService {
         match self.consensus.propose(Origin::Member, login).await {
             Ok(token) => Ok(Some(token)),
             Err(ProposeError::Rejected(CommandError::LoginOutdated)) => Ok(None),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(status::of_request(error)),
         }
     }
 
@@ -260,7 +261,8 @@ impl AuthService {
         let origin = self.authorizer.origin(caller).await?;
         let change = Some(change);
         let command = AuthChange { change };
-        self.consensus.propose(origin, command).await?;
+        let proposed = self.consensus.propose(origin, command).await;
+        proposed.map_err(status::of_request)?;
         Ok(self.header.current())
     }
 }

@@ -253,10 +253,10 @@ impl Contenders {
 }
 
 /// Converts the error of a KV, lease or watch call that was made for a lock or an election. As in
-/// etcd, the text is kept and the code becomes `Unknown` (LCK-5). The shutdown error keeps its
-/// code, so that clients retry on another member.
+/// etcd, the text is kept and the code becomes `Unknown` (LCK-5). A shutdown and a withdrawn write
+/// keep their codes, so that clients retry on another member.
 pub(crate) fn outer(error: Status) -> Status {
-    if Refusal::behind(&error) == Some(status::STOPPED) {
+    if let Some(status::STOPPED | status::DEADLINE_EXCEEDED) = Refusal::behind(&error) {
         return error;
     }
     Status::unknown(error.message())

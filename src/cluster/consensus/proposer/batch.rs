@@ -17,7 +17,7 @@ use std::task::Poll;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::{Consensus, Proposal, Reader, Waiter};
+use super::{Consensus, Proposal, ProposeError, Reader, Waiter};
 
 thread_local! {
     /// This thread's current batch. It is set only while [`ProposalBatch::collect`] runs.
@@ -36,6 +36,8 @@ struct Collected {
     now: Instant,
     /// The earliest timeout of the call that is being polled.
     timeout: Option<Instant>,
+    /// That call should fail now, if its client can safely repeat it.
+    is_sent_away: bool,
 }
 
 /// Callers that are not queued for the drive loop yet.
@@ -57,14 +59,27 @@ impl ProposalBatch {
     /// call's earliest timeout, if any. The call must be polled again at that time.
     #[must_use]
     pub fn collect(&mut self, now: Instant, poll: impl FnOnce()) -> Option<Instant> {
+        self.run(now, false, poll)
+    }
+
+    /// Like [`ProposalBatch::collect`]. A client's read, or a command that can be withdrawn, fails
+    /// with `NoLeader` instead of waiting.
+    #[must_use]
+    pub(crate) fn send_away(&mut self, now: Instant, poll: impl FnOnce()) -> Option<Instant> {
+        self.run(now, true, poll)
+    }
+
+    fn run(&mut self, now: Instant, is_sent_away: bool, poll: impl FnOnce()) -> Option<Instant> {
         let new = || {
             Box::new(Collected {
                 callers: Callers::default(),
                 now,
                 timeout: None,
+                is_sent_away,
             })
         };
-        self.collected.get_or_insert_with(new).now = now;
+        let collected = self.collected.get_or_insert_with(new);
+        (collected.now, collected.is_sent_away) = (now, is_sent_away);
         CURRENT.set(self.collected.take());
         let guard = TakeBack(&mut self.collected);
         poll();
@@ -111,6 +126,19 @@ pub fn timeout_at<F: Future>(
                 timer.as_mut().poll(cx).map(|()| None)
             }
         })
+    })
+}
+
+/// Waits for `work`. Fails with `NoLeader` if the call is sent away and `withdraw` succeeds.
+pub(super) fn unless_sent_away<T>(
+    mut work: Pin<&mut impl Future<Output = Result<T, ProposeError>>>,
+    withdraw: impl Fn() -> bool,
+) -> impl Future<Output = Result<T, ProposeError>> {
+    let is_sent_away =
+        || CURRENT.with_borrow(|batch| batch.as_ref().is_some_and(|batch| batch.is_sent_away));
+    poll_fn(move |cx| match work.as_mut().poll(cx) {
+        Poll::Pending if is_sent_away() && withdraw() => Poll::Ready(Err(ProposeError::NoLeader)),
+        polled => polled,
     })
 }
 

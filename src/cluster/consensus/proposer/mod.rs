@@ -3,7 +3,8 @@
 //!
 //! A proposal gets a typed reply within the request timeout. `Ok` means durable, applied and
 //! visible (invariant 1 in ARCHITECTURE.md). A refusal by the state machine means that nothing has
-//! changed. After a timeout the command may still take effect (GEN-13).
+//! changed. After a timeout the command may still take effect (GEN-13), and after `NoLeader` it
+//! never will.
 //!
 //! Proposals and reads are queued for the *drive loop*, which runs raft. *Permits* limit the number
 //! and the total size of the proposals in flight.
@@ -25,9 +26,10 @@ use super::queues::callers::{CallerQueue, CallerQueues, Refused};
 use super::queues::channel::{Sender, TrySendError};
 use super::queues::inbox::DriveEvent;
 use super::queues::waiter::{Milestone, Outcome, Reader, Waiter};
-use super::replica::{Progress, Proposal};
+use super::replica::{Fitness, Progress, Proposal};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
+use super::ticket::Ticket;
 use crate::formats::entries;
 use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
@@ -160,9 +162,14 @@ impl Consensus {
     ) -> Result<(R::Reply, Option<Box<TxnReport>>), ProposeError> {
         let _pending = Pending::begin();
         let began = batch::now();
-        let submitted = pin!(self.submit(origin, request, priority, until));
+        let ticket = Ticket::default();
+        let submitted = pin!(self.submit(origin, request, priority, until, &ticket));
+        let withdraw = || priority == Priority::Ordinary && ticket.withdraw();
+        let submitted = pin!(batch::unless_sent_away(submitted, withdraw));
         let outcome = match timeout_at(began + self.inner.request_timeout, submitted).await {
-            None | Some(Err(ProposeError::Timeout)) => Err(self.cause_of_timeout(began.into_std())),
+            None | Some(Err(ProposeError::Timeout)) => {
+                Err(self.cause_of_timeout(began.into_std(), &ticket))
+            }
             Some(outcome) => outcome,
         };
         if let Err(error) = &outcome
@@ -182,6 +189,7 @@ impl Consensus {
         request: impl Request,
         priority: Priority,
         until: Milestone,
+        ticket: &Ticket,
     ) -> Outcome {
         let inner = &*self.inner;
         if inner.shared.lifecycle.is_stopped() || inner.shared.membership.is_removed() {
@@ -204,7 +212,7 @@ impl Consensus {
             checked => checked?,
         }
         let (reply, outcome) = oneshot::channel();
-        let mut proposal = self.encode(header, body, reply, until)?;
+        let mut proposal = self.encode(header, body, reply, until, ticket.clone())?;
         if priority == Priority::Ordinary {
             let bytes = proposal.entry.data.len();
             proposal.waiter.permit = Some(inner.permits.acquire(bytes).await?);
@@ -241,6 +249,7 @@ impl Consensus {
         body: Body,
         reply: oneshot::Sender<Outcome>,
         until: Milestone,
+        ticket: Ticket,
     ) -> Result<Proposal<Waiter>, ProposeError> {
         let inner = &*self.inner;
         if !inner.published.may_propose(&body) {
@@ -254,6 +263,7 @@ impl Consensus {
             until,
             changes_data_only: body.changes_data_only(),
             permit: None,
+            ticket,
         };
         let entry = match published.uses_etcd_format() {
             true => entries::encode(header, body, || published.stele_members()),
@@ -299,11 +309,14 @@ impl Consensus {
         }
     }
 
-    /// Chooses among etcd's three timeout errors, as its `parseProposeCtxErr` does.
-    fn cause_of_timeout(&self, began: Instant) -> ProposeError {
+    /// Chooses among etcd's three timeout errors, as its `parseProposeCtxErr` does. A command that
+    /// still waits for a leader is withdrawn instead.
+    fn cause_of_timeout(&self, began: Instant, ticket: &Ticket) -> ProposeError {
         let shared = &self.inner.shared;
         let two_elections = 2 * self.inner.election_timeout.as_millis() as u64;
-        if shared.raft.lost_leader_since(began, two_elections) {
+        if (shared.raft.leader() == 0 || self.sends_away()) && ticket.withdraw() {
+            ProposeError::NoLeader
+        } else if shared.raft.lost_leader_since(began, two_elections) {
             ProposeError::TimeoutLeaderFailed
         } else if shared.raft.lost_contact_since(began) {
             ProposeError::TimeoutConnectionLost
@@ -320,9 +333,15 @@ impl Consensus {
     /// readers share one request.
     ///
     /// # Errors
-    /// `LeaderChanged` after an election, `Timeout` after the request timeout.
+    /// `Timeout` after the request timeout.
     pub fn read_barrier(&self) -> impl Future<Output = Result<(), ProposeError>> {
         self.barrier(Milestone::Applied)
+    }
+
+    /// Like [`Consensus::read_barrier`], for a call that has changed nothing so far. It fails with
+    /// `NoLeader` under [`ProposalBatch::send_away`].
+    pub(crate) async fn client_read_barrier(&self) -> Result<(), ProposeError> {
+        batch::unless_sent_away(pin!(self.read_barrier()), || true).await
     }
 
     /// Like [`Consensus::read_barrier`], but does not wait for the apply thread. When it returns, a
@@ -418,6 +437,27 @@ impl Consensus {
         self.send(DriveEvent::AskProgress { member_id, reply })?;
         let answered = async { answer.await.map_err(|_| ProposeError::Stopped) };
         self.bounded(answered).await
+    }
+
+    /// The voters that could follow this leader, the best one first.
+    pub(crate) async fn successors(&self) -> Result<Vec<u64>, ProposeError> {
+        let (reply, answer) = oneshot::channel();
+        self.send(DriveEvent::AskSuccessors(reply))?;
+        let answered = async { answer.await.map_err(|_| ProposeError::Stopped) };
+        self.bounded(answered).await
+    }
+
+    pub(crate) fn fitness(&self) -> Fitness {
+        self.inner.shared.fitness.get()
+    }
+
+    /// [`Fitness::sends_away`], without a lock.
+    pub(crate) fn sends_away(&self) -> bool {
+        self.inner.shared.fitness.sends_away()
+    }
+
+    pub(crate) async fn wait_for_fitness(&self, is_wanted: fn(Fitness) -> bool) {
+        self.inner.shared.fitness.wait_for(is_wanted).await;
     }
 
     /// Resolves when this member is removed from the cluster. It should then be stopped (CLU-8).

@@ -53,9 +53,12 @@ pub(in crate::cluster) enum DriveEvent {
         member_id: u64,
         reply: oneshot::Sender<Option<Progress>>,
     },
+    AskSuccessors(oneshot::Sender<Vec<u64>>),
     Received(Received),
     /// The last message to this peer was not sent.
     Unreachable(u64),
+    /// This peer's process seems to have ended.
+    Gone(u64),
     /// A snapshot transfer to a peer has succeeded or failed.
     SnapshotSent {
         id: u64,
@@ -179,6 +182,12 @@ impl PeerInbox {
     pub fn unreachable(&self, id: u64) {
         // Losing this report is harmless: raft notices the missing message at the next heartbeat.
         let _ = self.send(DriveEvent::Unreachable(id));
+    }
+
+    /// Reports that a peer's connections have closed and that its port refuses new ones.
+    pub(crate) fn gone(&self, id: u64) {
+        // Losing this report is harmless: the election then waits for its timeout.
+        let _ = self.send(DriveEvent::Gone(id));
     }
 
     /// Reports whether a snapshot has reached a peer. After a `MsgSnapshot`, raft sends

@@ -4,6 +4,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::replica::Cancellable;
+use crate::cluster::consensus::ticket::Ticket;
 use crate::state::machine::Reply;
 use crate::state::machine::txn::TxnReport;
 
@@ -29,6 +30,7 @@ pub(in crate::cluster::consensus) struct Waiter {
     /// See [`changes_data_only`](crate::state::machine::command::Body::changes_data_only).
     pub(in crate::cluster::consensus) changes_data_only: bool,
     pub(in crate::cluster::consensus) permit: Option<OwnedSemaphorePermit>,
+    pub(in crate::cluster::consensus) ticket: Ticket,
 }
 
 impl Cancellable for Waiter {

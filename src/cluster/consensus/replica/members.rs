@@ -1,6 +1,7 @@
 //! Membership changes, leadership transfers, and stepping down.
 
-use raft::StateRole;
+use std::cmp::Reverse;
+
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Message, MessageType};
 
 use super::{Cancellable, Replica, StoredLog};
@@ -120,60 +121,36 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// The responsive voter with the longest matching log.
-    pub(super) fn best_successor(&self) -> Option<u64> {
+    fn best_successor(&self) -> Option<u64> {
+        self.successors().first().copied()
+    }
+
+    /// The other voters that respond, the one with the longest matching log first.
+    pub(in crate::cluster::consensus) fn successors(&self) -> Vec<u64> {
         let progress = self.node.raft.prs();
         let voters = progress.conf().voters();
         let others = progress.iter().filter(|&(&id, _)| {
             id != self.id && voters.contains(id) && self.has_heard(id, self.election_ticks)
         });
-        let best = others.max_by_key(|&(&id, progress)| (progress.matched, id));
-        best.map(|(&id, _)| id)
+        let mut others: Vec<_> = others.collect();
+        others.sort_unstable_by_key(|&(&id, progress)| Reverse((progress.matched, id)));
+        others.into_iter().map(|(&id, _)| id).collect()
     }
 
-    /// Whether this member can safely start an election and become the leader now.
-    pub(super) fn may_campaign(&self) -> bool {
-        let is_log_durable =
-            self.is_persisted() && self.node.raft.raft_log.unstable_entries().is_empty();
-        !self.writes.is_installing() && (is_log_durable || !self.is_sole_voter())
-    }
-
-    /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, depending on its rank by
-    /// id. By itself, raft would wait for up to two timeouts. The early retry helps after a split
-    /// vote. It also helps when only one member can win, and the voters ignored its first request
-    /// because they had recently heard from the old leader. Retrying early requires pre-vote:
-    /// otherwise each retry would raise the term and reset the other voters' election timers.
-    pub(super) fn hurry_candidate(&mut self) {
-        let raft = &mut self.node.raft;
-        let is_candidate = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
-        if !self.has_pre_vote || !is_candidate {
+    /// A leader whose disk has been overtaken for an election timeout transfers its leadership, and
+    /// steps down if that fails. Otherwise it would lead forever, because heartbeats need no disk.
+    pub(super) fn step_down_if_overtaken(&mut self) {
+        if !self.is_leader() {
             return;
         }
-        let voters = raft.prs().conf().voters().ids();
-        let rank = voters.iter().filter(|voter| *voter < self.id).count() % 3;
-        let wait = raft.election_timeout() * (4 + 2 * rank) / 10;
-        let until = raft.randomized_election_timeout();
-        let waited = until.saturating_sub(wait.max(1));
-        raft.election_elapsed = raft.election_elapsed.max(waited);
-    }
-
-    /// A leader whose disk has stalled for an election timeout transfers its leadership, and steps
-    /// down if that fails. Otherwise it would lead forever, because sending heartbeats needs no
-    /// disk.
-    pub(super) fn step_down_if_stalled(&mut self) {
-        let Some(stalled) = self.writes.stalled_ticks(self.tick) else {
-            return;
-        };
-        if !self.is_leader() || self.is_sole_voter() {
-            return;
-        }
-        if stalled == self.election_ticks {
+        let overtaken = self.backlog.overtaken_ticks();
+        if overtaken == self.election_ticks {
             tracing::warn!(
                 "the log has not been written for an election timeout (slow disk); transferring \
                  the leadership"
             );
             self.step_aside();
-        } else if stalled >= 2 * self.election_ticks {
+        } else if overtaken >= 2 * self.election_ticks {
             tracing::warn!("the log is still not written (slow disk); stepping down as leader");
             self.step_down();
         }

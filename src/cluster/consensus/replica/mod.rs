@@ -24,8 +24,10 @@
 //!   while another is pending.
 //! - A proposal can be bound to one term, and then fails unless this member leads that term. Raft
 //!   by itself would forward the proposal to the next leader instead.
-//! - A failed candidate retries within one election timeout. The delay depends on its rank among
-//!   the voters' ids.
+//! - A command that was lost with its leader is proposed again, and a read is repeated.
+//! - Elections start earlier when the leader's process is gone, and later on slow disks.
+//! - A leader hands over when the other members write faster by an election timeout.
+//! - Messages that promise nothing do not wait for the disk.
 //! - A removed leader repeats its commit index for an election timeout.
 //! - Committed entries can be held back while the machine is busy. Heartbeats, votes and appends
 //!   go on meanwhile.
@@ -43,11 +45,17 @@
 //! | `reads` | readers that wait for a read index |
 //! | `held` | messages of peers that raft cannot take yet |
 //! | `writes` | which log writes are durable; the term and the vote |
+//! | `backlog` | the size and the age of the unfinished writes |
+//! | `elections` | what has happened since the leader was lost |
+//! | `fitness` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
 //! | `log_view` | the log as raft sees it |
 //! | `trimming`, `transfers` | which applied entries the peers still need |
 
 mod applying;
+mod backlog;
+mod elections;
+mod fitness;
 mod held;
 mod log_view;
 mod members;
@@ -67,10 +75,16 @@ use raft::{RawNode, StateRole};
 use rustc_hash::FxHashMap;
 
 use super::snapshot::SnapshotSource;
+use super::ticket::Ticket;
 use crate::state::log_id::LogId;
 use crate::state::machine::Conf;
 use crate::state::machine::members::FIRST_ENTRY;
 use applying::Applying;
+use backlog::Backlog;
+pub(super) use backlog::MAX_WRITES;
+use elections::Election;
+use fitness::Contact;
+pub(crate) use fitness::Fitness;
 use held::HeldMessages;
 pub(super) use log_view::LogView;
 pub use log_view::{Recovered, StoredLog};
@@ -122,6 +136,8 @@ pub struct Replica<L: StoredLog, W, R> {
     election_ticks: u64,
     has_pre_vote: bool,
     tick: u64,
+    election: Election,
+    contact: Contact,
 
     // Input that waits for raft.
     proposals: Proposals<W>,
@@ -131,9 +147,12 @@ pub struct Replica<L: StoredLog, W, R> {
 
     // Raft's output, until the disk and the machine have dealt with it.
     writes: Writes,
+    backlog: Backlog,
     applying: Applying,
     /// Messages to send now, even if this member is no longer the leader.
     urgent: Vec<Message>,
+    /// A heartbeat response that waits for the next tick.
+    late_response: Option<Message>,
     farewell: Option<Farewell>,
     last_role: Role,
 
@@ -174,13 +193,17 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             election_ticks: config.election_tick as u64,
             has_pre_vote: config.pre_vote,
             tick: 0,
+            election: Election::default(),
+            contact: Contact::default(),
             proposals: Proposals::new(),
             reads: ReadRounds::new(id, start.run, start.read_retry_ticks),
             forwarded_reads: ForwardedReads::default(),
             held: HeldMessages::default(),
             writes,
+            backlog: Backlog::default(),
             applying,
             urgent: Vec::new(),
+            late_response: None,
             farewell: None,
             last_role,
             heard: FxHashMap::default(),
@@ -198,7 +221,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     pub fn propose(&mut self, proposal: Proposal<W>) {
-        self.proposals.add(proposal, self.node.raft.term);
+        self.propose_with(proposal, Ticket::default());
+    }
+
+    /// Like [`Replica::propose`], for a caller that may withdraw the command.
+    pub(super) fn propose_with(&mut self, proposal: Proposal<W>, ticket: Ticket) {
+        self.proposals.add(proposal, ticket);
     }
 
     /// Queues linearizable reads for the next read index request.
@@ -252,21 +280,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if let Some(context) = context {
             self.node.read_index(context);
         }
-        // Skip raft's tick if an election would be unsafe. Raft must not read the log during a
-        // snapshot install, and a sole voter must not win before its log is durable.
-        if self.applying.is_held() && self.applying.may_have_unsent_conf() && !self.is_leader() {
-            // An election would read all held entries into memory. Count the tick all the same, so
-            // that this member votes for another one when the leader falls silent.
-            let raft = &mut self.node.raft;
-            raft.election_elapsed = raft.election_timeout().min(raft.election_elapsed + 1);
-        } else if self.may_campaign() || self.is_leader() {
-            self.node.tick();
-            self.hurry_candidate();
-        }
-        if self.writes.is_installing() {
-            self.answer_last_heartbeat();
-        }
-        self.step_down_if_stalled();
+        self.backlog.tick(self.node.raft.raft_log.committed);
+        self.tick_raft();
+        self.tick_contact();
+        self.urgent.extend(self.late_response.take());
+        self.step_down_if_overtaken();
         self.send_farewell();
         self.note_transfers();
         self.check_indexes();

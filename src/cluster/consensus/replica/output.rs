@@ -14,7 +14,7 @@ pub struct ReadyOutput<W, R> {
     pub messages: Vec<Message>,
     pub write: Option<LogWrite>,
     pub apply: ApplyWork<W, R>,
-    /// Readers that must fail because the leader changed while they waited for a read index.
+    /// Always empty: a read is repeated under the next leader.
     pub failed_reads: Vec<R>,
     /// Callers whose proposals require this member to lead a specific term, which it does not.
     pub deposed: Vec<W>,
@@ -90,6 +90,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     fn next_output(&mut self) -> Option<ReadyOutput<W, R>> {
+        if !self.is_leader() {
+            self.let_messages_pass_the_disk();
+        }
         if self.writes.is_installing() {
             let messages = std::mem::take(&mut self.urgent);
             return (!messages.is_empty()).then(|| ReadyOutput::sending(messages));
@@ -113,20 +116,37 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         !self.urgent.is_empty() || (!self.writes.is_installing() && has_more())
     }
 
-    /// During a snapshot install, sends the latest heartbeat response although raft's other output
-    /// is held back. The leader may need this member for its quorum, and a heartbeat response does
-    /// not claim that anything is durable. At most one response is sent per tick, because each
-    /// response makes the leader resend an append.
-    pub(super) fn answer_last_heartbeat(&mut self) {
-        let responses = self.node.raft.msgs.extract_if(.., |message| {
-            message.get_msg_type() == MessageType::MsgHeartbeatResponse
+    /// Raft makes all messages of a follower wait for the log. This takes out those that do not
+    /// claim that anything is durable. Pre-votes stay, so that a stalled member starts no election.
+    ///
+    /// Each heartbeat response makes the leader send an append, and each read causes a heartbeat.
+    /// So a member that cannot write sends only its last response of each tick, which confirms the
+    /// earlier reads too.
+    fn let_messages_pass_the_disk(&mut self) {
+        use MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex};
+        let is_slow = self.writes.is_installing() || self.backlog.sync_ticks() > self.pause_ticks();
+        let passing = self.node.raft.msgs.extract_if(.., |message| {
+            matches!(
+                message.msg_type,
+                MsgHeartbeatResponse | MsgPropose | MsgReadIndex
+            )
         });
-        self.urgent.extend(responses.last());
+        for message in passing {
+            match is_slow && message.msg_type == MsgHeartbeatResponse {
+                true => self.late_response = Some(message),
+                false => self.urgent.push(message),
+            }
+        }
     }
 
     /// Records that the log write with this number is durable, along with all earlier writes.
     pub fn persisted(&mut self, number: u64) {
-        self.writes.finish(number, self.tick);
+        let was_voting = !self.writes.is_vote_persisted();
+        self.writes.finish(number);
+        self.backlog.finish(number);
+        if was_voting && self.writes.is_vote_persisted() {
+            self.pause_for_votes();
+        }
         self.node.on_persist_ready(self.writes.durable_ready());
         self.apply_confs();
         if self.writes.finish_install() {
@@ -140,6 +160,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let mut output = ReadyOutput::sending(std::mem::take(&mut self.urgent));
         output.deposed = self.proposals.take_deposed();
         self.take_role(&ready, &mut output);
+        self.note_vote();
         for state in ready.take_read_states() {
             if let Some(readers) = self.reads.answered(&state.request_ctx) {
                 output.apply.reads.push((state.index, readers));
@@ -175,12 +196,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             write.hard_state = self.writes.take_hard_state();
         }
         // `write.messages` must also wait for earlier writes. If such a write is pending, issue an
-        // empty write to carry the messages.
-        if must_sync || (!write.messages.is_empty() && !self.is_persisted()) {
-            self.writes.issue(self.tick);
-            output.write = Some(write);
-        } else {
+        // empty write to carry the messages. Drop them if there is no room: raft tolerates that.
+        if !must_sync && self.is_persisted() {
             output.messages.append(&mut write.messages);
+        } else if must_sync || !(write.messages.is_empty() || self.backlog.is_full()) {
+            self.writes.issue();
+            self.backlog.add(&write);
+            output.write = Some(write);
         }
         self.node.advance_append_async(ready);
         if self.is_persisted() {
@@ -196,6 +218,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let metadata = snapshot.get_metadata();
         self.node.mut_store().restore(metadata);
         self.applying.send_snapshot(metadata.index);
+        self.proposals.never_repeat_attempts();
         metadata.into()
     }
 
@@ -212,7 +235,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                 self.transfers.clear();
             }
             output.role = Some(role);
-            output.failed_reads = self.reads.leader_changed(role.leader, role.term);
+            self.reads.leader_changed(role.leader, role.term);
+            if role.leader != 0 {
+                self.note_leader(self.election.has_voted_in(role.term));
+            }
         }
     }
 
@@ -223,10 +249,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         };
         self.applying.send(&committed, self.writes.issued());
         self.node.mut_store().forget_to(last.index);
+        let term = last.term;
         let with_waiter = |entry| {
             let waiter = self.proposals.take_waiter(&entry);
             (entry, waiter)
         };
-        committed.into_iter().map(with_waiter).collect()
+        let entries = committed.into_iter().map(with_waiter).collect();
+        self.proposals.queue_lost(term);
+        entries
     }
 }

@@ -58,6 +58,7 @@ struct Round<R> {
     /// The number of the round's first request. A response to that request or to any retry ends the
     /// round, because all these requests were sent after the readers arrived.
     first_request: u64,
+    began_at_tick: u64,
     asked_at_tick: u64,
     /// The leader to which the round's first request was sent.
     leader: u64,
@@ -102,6 +103,7 @@ impl<R> ReadRounds<R> {
         self.round = Some(Round {
             readers: std::mem::take(&mut self.waiting),
             first_request: self.last_request,
+            began_at_tick: tick,
             asked_at_tick: tick,
             leader,
             term,
@@ -148,16 +150,24 @@ impl<R> ReadRounds<R> {
             .map(|round| round.readers)
     }
 
-    /// Ends the round if it began under another leader, and returns its readers.
-    pub(super) fn leader_changed(&mut self, leader: u64, term: u64) -> Vec<R> {
+    /// The age of the running round, or 0.
+    pub(super) fn round_ticks(&self, tick: u64) -> u64 {
+        self.round
+            .as_ref()
+            .map_or(0, |round| tick - round.began_at_tick)
+    }
+
+    /// If the round began under another leader, its readers join the next round.
+    pub(super) fn leader_changed(&mut self, leader: u64, term: u64) {
         let ended = self
             .round
             .take_if(|round| leader != 0 && (round.leader != leader || round.term != term));
-        ended.map_or_else(Vec::new, |round| round.readers)
+        self.waiting
+            .extend(ended.into_iter().flat_map(|round| round.readers));
     }
 
     /// A context consists of the member id, the run and the request number.
-    fn next_context(&mut self) -> Vec<u8> {
+    pub(super) fn next_context(&mut self) -> Vec<u8> {
         self.last_request += 1;
         let words = [self.member_id, self.run, self.last_request];
         words.iter().flat_map(|word| word.to_be_bytes()).collect()

@@ -37,6 +37,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             }
             MessageType::MsgSnapshot if self.writes.is_installing() => {}
             MessageType::MsgAppendResponse if message.reject => self.step_rejection(message),
+            // The leader sends the entries again after a heartbeat.
+            MessageType::MsgAppend if self.backlog.is_full() => {}
+            MessageType::MsgRequestPreVote => self.step_pre_vote(message),
+            MessageType::MsgRequestVoteResponse if message.reject => {
+                self.step_refused_vote(message)
+            }
+            MessageType::MsgReadIndexResp if message.term == self.node.raft.term => {
+                self.contact.is_in_doubt = false;
+                self.step_raft(message);
+            }
             _ => self.step_raft(message),
         }
     }
@@ -53,6 +63,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Tells raft that the last message to this peer could not be sent.
     pub fn unreachable(&mut self, id: u64) {
+        self.contact.is_in_doubt |= id == self.node.raft.leader_id;
         self.node.report_unreachable(id);
     }
 
@@ -68,7 +79,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.transfers.sent(id, ok, self.tick);
     }
 
-    fn step_raft(&mut self, message: Message) {
+    pub(super) fn step_raft(&mut self, message: Message) {
         // Raft refuses stale messages and those of unknown peers.
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, "raft refused a message");
@@ -108,6 +119,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Gives raft a message, or holds it if raft would drop it now.
     fn step_or_hold(&mut self, arrival: Arrival) {
+        let Message { msg_type, term, .. } = arrival.message;
+        if msg_type == MessageType::MsgPropose && term != 0 && self.led_term() != Some(term) {
+            // Its sender proposes it again under the next leader.
+            return;
+        }
         if self.must_hold(&arrival.message) {
             self.held.hold(arrival);
             return;
@@ -128,6 +144,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         match message.get_msg_type() {
             MessageType::MsgPropose if is_leader => {
                 raft.lead_transferee.is_some()
+                    || self.backlog.is_full()
                     || raft.has_pending_conf() && has_conf_change(message)
             }
             MessageType::MsgPropose => raft.leader_id == 0,
@@ -170,10 +187,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             return;
         }
         let raft = &self.node.raft;
-        if raft.leader_id == 0 || raft.lead_transferee.is_some() {
+        if !self.can_propose() || raft.lead_transferee.is_some() {
             return;
         }
-        let entries = self.proposals.take_commands();
+        let term = raft.term;
+        let entries = self.proposals.take_commands(term);
         if self.is_leader() {
             self.step_proposal(entries);
         } else {
@@ -185,17 +203,29 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                     bytes += entry.data.len();
                     part.push(entry);
                 }
-                self.step_proposal(part);
+                // Raft would forward the commands without a term, and any leader could append them.
+                self.send_to_leader(MessageType::MsgPropose, term, part);
             }
         }
         while !(self.is_leader() && self.node.raft.has_pending_conf())
-            && let Some(entry) = self.proposals.next_conf_change()
+            && let Some(entry) = self.proposals.next_conf_change(term)
         {
             match self.is_leader() {
                 true => self.append_conf_change(vec![entry]),
                 false => self.step_proposal(vec![entry]),
             }
         }
+    }
+
+    pub(super) fn send_to_leader(&mut self, msg_type: MessageType, term: u64, entries: Vec<Entry>) {
+        self.urgent.push(Message {
+            msg_type,
+            from: self.id,
+            to: self.node.raft.leader_id,
+            term,
+            entries: entries.into(),
+            ..Message::default()
+        });
     }
 
     /// Appends the commands that are bound to this leader's term, and fails those of other terms.

@@ -68,7 +68,6 @@ impl Vote {
 ///
 /// - `persisted <= issued <= ready`, and none of them falls.
 /// - `vote_write <= issued`, except while a `Ready` is being taken.
-/// - `waiting_since` is set exactly while `persisted < issued`.
 /// - The term and the commit index never fall, and a vote does not change within its term.
 /// - No write replaces a committed entry.
 /// - No `Ready` is taken while a snapshot is being installed.
@@ -87,8 +86,6 @@ pub(super) struct Writes {
     committed: u64,
     /// A changed hard state that needs no sync of its own. It is persisted with a later write.
     unwritten_hard_state: Option<HardState>,
-    /// The tick since which no write has finished, although one is pending.
-    waiting_since: Option<u64>,
     /// The write that belongs to the snapshot being installed, if any.
     installing: Option<u64>,
 }
@@ -104,7 +101,6 @@ impl Writes {
             vote_write: 0,
             committed: hard_state.commit,
             unwritten_hard_state: None,
-            waiting_since: None,
             installing: None,
         }
     }
@@ -150,14 +146,13 @@ impl Writes {
     }
 
     /// Records that the write of the last `Ready` is handed out.
-    pub(super) fn issue(&mut self, tick: u64) {
+    pub(super) fn issue(&mut self) {
         debug_assert!(self.ready > self.issued, "a `Ready` has at most one write");
-        self.waiting_since.get_or_insert(tick);
         self.issued = self.ready;
     }
 
     /// Records that the write with this number is durable, along with all earlier writes.
-    pub(super) fn finish(&mut self, number: u64, tick: u64) {
+    pub(super) fn finish(&mut self, number: u64) {
         let (persisted, issued) = (self.persisted, self.issued);
         assert!(
             (persisted..=issued).contains(&number),
@@ -165,7 +160,6 @@ impl Writes {
              the last"
         );
         self.persisted = number;
-        self.waiting_since = (!self.are_all_persisted()).then_some(tick);
     }
 
     /// Ends the install of a snapshot if its write is durable. Returns whether it has ended now.
@@ -192,12 +186,6 @@ impl Writes {
 
     pub(super) fn is_installing(&self) -> bool {
         self.installing.is_some()
-    }
-
-    /// For how many ticks no write has finished. `None` if no write is pending.
-    pub(super) fn stalled_ticks(&self, tick: u64) -> Option<u64> {
-        debug_assert_eq!(self.waiting_since.is_none(), self.are_all_persisted());
-        self.waiting_since.map(|since| tick - since)
     }
 
     /// The last `Ready` that raft may treat as durable.

@@ -5,10 +5,12 @@
 //! | `raft_status` | leader, term, indexes, and when contact was lost |
 //! | `membership` | whether this member is alone, a learner, or removed |
 //! | `lifecycle` | whether it has caught up, is stopping, or has failed |
+//! | `fitness` | whether it can serve its clients |
 //! | `lease_entries` | the grants and revocations that are not applied yet |
 //!
 //! This file has the checks that need state from more than one of those files.
 
+mod fitness;
 mod lease_entries;
 mod lifecycle;
 mod membership;
@@ -18,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::queues::callers::CallerQueues;
 use crate::state::machine::Conf;
+use fitness::SharedFitness;
 use lease_entries::LeaseEntries;
 use lifecycle::Lifecycle;
 use membership::Membership;
@@ -28,6 +31,7 @@ pub(super) struct SharedState {
     pub(super) raft: RaftStatus,
     pub(super) membership: Membership,
     pub(super) lifecycle: Lifecycle,
+    pub(super) fitness: SharedFitness,
     pub(super) waiting: CallerQueues,
     pub(super) lease_entries: LeaseEntries,
     /// The latest term whose first entry is applied.
@@ -49,6 +53,7 @@ impl SharedState {
             raft: RaftStatus::new(term, applied_index),
             lifecycle: Lifecycle::new(membership.is_alone()),
             membership,
+            fitness: SharedFitness::default(),
             waiting,
             lease_entries: LeaseEntries::default(),
             opened_term: AtomicU64::new(0),

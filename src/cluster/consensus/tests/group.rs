@@ -368,7 +368,12 @@ async fn without_a_majority_requests_time_out_and_say_why() {
     }
     let began = Instant::now();
     let error = cluster[leader].propose(put("k", "v")).await.unwrap_err();
-    let timeouts = [ProposeError::Timeout, ProposeError::TimeoutConnectionLost];
+    // The leader keeps the command from raft if it has already missed its followers.
+    let timeouts = [
+        ProposeError::Timeout,
+        ProposeError::TimeoutConnectionLost,
+        ProposeError::NoLeader,
+    ];
     assert!(timeouts.contains(&error), "{error}");
     let timeout = Duration::from_secs(5) + 2 * ELECTION_TIMEOUT;
     assert!(began.elapsed() >= timeout, "GEN-13");

@@ -385,10 +385,10 @@ impl SteppedFollower {
     }
 }
 
-/// When the log's disk stalls, the log writer's queue fills up. The drive loop must not block on
+/// When the log's disk stalls, the log writer's queue grows. The drive loop must not block on
 /// that queue, because the log writer may itself be blocked on the drive loop's inbox.
 #[test]
-fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
+fn a_long_log_queue_does_not_hold_up_the_drive_loop() {
     let mut follower = SteppedFollower::start();
     for index in 2..10 {
         follower.follow(index, Bytes::new());
@@ -405,7 +405,7 @@ fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
     follower.stepped.tick();
     assert_eq!(follower.log.base_id(), applied);
     assert!(follower.persist());
-    assert!((200..399).contains(&follower.log.last_index()));
+    assert_eq!(follower.log.last_index(), 399);
 }
 
 #[test]

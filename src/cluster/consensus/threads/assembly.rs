@@ -14,7 +14,7 @@ use crate::cluster::consensus::proposer::{self, Consensus};
 use crate::cluster::consensus::queues::channel::{Receiver, Sender, bounded};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Events};
 use crate::cluster::consensus::replica::raft_logger::raft_logger;
-use crate::cluster::consensus::replica::{LogWrite, Replica, ReplicaStart};
+use crate::cluster::consensus::replica::{LogWrite, MAX_WRITES, Replica, ReplicaStart};
 use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
@@ -22,9 +22,6 @@ use crate::formats::wal::{Metadata, Wal, WalError, WalSettings};
 use crate::state::machine::members::Identity;
 use crate::state::machine::{Conf, Effects, Machine};
 use crate::state::storage::Engine;
-
-/// Limit on queued log writes. The log writer merges all queued writes into one.
-const LOG_QUEUE: usize = 256;
 
 /// How consensus reaches the other members.
 pub struct Links {
@@ -143,7 +140,7 @@ pub(in crate::cluster::consensus) fn assemble(
 
     let published = machine.published();
     let drive_inbox = events.sender;
-    let (log_queue, writes) = bounded(LOG_QUEUE);
+    let (log_queue, writes) = bounded(MAX_WRITES);
     let (flusher, flushes) = bounded(1);
     let log_writer = LogWriter::new(settings, log, shared.clone());
     let applier = Applier::new(

@@ -14,11 +14,11 @@
 //! a small group of entries itself if waking the apply thread would gain nothing.
 //!
 //! While a leader syncs its log, new proposals stay queued and wake no thread. They form the next
-//! group commit.
+//! group commit. A tick takes them all the same, so that the followers can overtake a stalled disk.
 //!
 //! The loop never waits for the log writer or the apply thread, because they may be waiting for it.
 //! While the apply queue is full, committed entries stay in the log, and everything else goes on.
-//! While the log's queue is full, the loop takes no output from raft. In both cases proposals
+//! While the log's queue is full, the replica takes no more entries. In both cases proposals
 //! accumulate up to the limit on commands in flight (`proposer::permits`).
 
 use std::sync::Arc;
@@ -53,7 +53,7 @@ const INLINE_APPLY_BYTES: usize = 32 << 10;
 /// throughput.
 const FEW_PROCESSORS: usize = 2;
 
-/// How often the loop checks whether a full log queue or apply queue has room again.
+/// How often the loop checks whether a full apply queue has room again.
 const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
 
 /// How long shutdown waits for the work in flight.
@@ -210,6 +210,11 @@ impl Drive {
                 // Fails if the caller has given up.
                 let _ = reply.send(replica.progress(member_id));
             }
+            DriveEvent::AskSuccessors(reply) => {
+                // Fails if the caller has given up.
+                let _ = reply.send(replica.successors());
+            }
+            DriveEvent::Gone(id) => replica.peer_gone(id),
             DriveEvent::Received(received) => replica.step(received.take()),
             DriveEvent::Unreachable(id) => replica.unreachable(id),
             DriveEvent::SnapshotSent { id, ok } => replica.snapshot_sent(id, ok),
@@ -244,15 +249,16 @@ impl Drive {
         let proposals = self.parts.shared.waiting.proposals.take();
         let has_any = !proposals.is_empty();
         for proposal in proposals {
-            self.parts.replica.propose(proposal);
+            let ticket = proposal.waiter.ticket.clone();
+            self.parts.replica.propose_with(proposal, ticket);
         }
         has_any
     }
 
     /// Feeds raft and dispatches its output until there is no more. Returns false if a full
-    /// queue may be holding back some output.
+    /// apply queue may be holding back some output.
     fn advance(&mut self) -> bool {
-        while self.parts.log_queue.room() > 0 {
+        loop {
             let replica = &mut self.parts.replica;
             let is_apply_full = self.parts.apply.is_full();
             replica.hold_committed(is_apply_full);
@@ -264,7 +270,6 @@ impl Drive {
                 None => return !is_apply_full,
             }
         }
-        false
     }
 
     /// Passes raft's output on. If `is_inline` is true, this thread may write the log and apply
@@ -281,6 +286,8 @@ impl Drive {
                 tracing::info!(leader, term = role.term, role = ?role.role, "the leader has changed");
             }
             let is_leader = role.role == raft::StateRole::Leader;
+            // A client that sees the leader must not find the member cut off.
+            shared.fitness.set(self.parts.replica.fitness());
             shared.raft.set_role(role.leader, role.term, is_leader);
         }
         if !output.messages.is_empty() {
@@ -288,10 +295,6 @@ impl Drive {
         }
         if let Some(index) = output.committed {
             shared.raft.set_committed_index(index);
-        }
-        for reader in output.failed_reads {
-            metrics::SERVER_READ_INDEXES_FAILED_TOTAL.inc();
-            reader.fail(ProposeError::LeaderChanged);
         }
         for waiter in output.deposed {
             // Sending fails if the caller has given up.
@@ -321,7 +324,7 @@ impl Drive {
     }
 
     fn queue_write(&self, write: LogWrite) {
-        // `advance` has checked for room. The log writer ends only after a failure, which
+        // The replica limits its writes. The log writer ends only after a failure, which
         // ends this loop too.
         let _ = self.parts.log_queue.force_send(write);
     }
@@ -369,12 +372,14 @@ impl Drive {
 
     pub(in crate::cluster::consensus) fn tick(&mut self, is_late: bool) {
         self.parts.readers.drop_abandoned();
+        self.take_proposals();
         let DriveParts {
             replica, shared, ..
         } = &mut self.parts;
         if replica.tick(shared.raft.applied_index()) {
             metrics::SERVER_SLOW_READ_INDEXES_TOTAL.inc();
         }
+        shared.fitness.set(replica.fitness());
         let followers = replica.followers();
         if is_late && followers > 0 {
             metrics::SERVER_HEARTBEAT_SEND_FAILURES_TOTAL.inc_by(followers as u64);

@@ -77,6 +77,8 @@ pub(super) struct Dialing {
     last_error: String,
     /// Whether the last connection used etcd's protocol.
     was_http1: bool,
+    /// The URL of the last connection, and when that connection ended.
+    lost: Option<(Url, Instant)>,
 }
 
 impl Dialing {
@@ -90,6 +92,7 @@ impl Dialing {
             pause: FIRST_PAUSE,
             last_error: String::new(),
             was_http1: etcd::is_forced(),
+            lost: None,
         }
     }
 
@@ -108,10 +111,25 @@ impl Dialing {
             for url in urls {
                 match self.dial(&url).await {
                     Ok(connection) => return self.established(url, connection),
-                    Err(ended) => self.note(&url, ended),
+                    Err(ended) => {
+                        if matches!(ended, Disconnect::Refused(_)) && self.suggests_crash(&url) {
+                            self.local.inbox.gone(self.remote.id);
+                        }
+                        self.note(&url, ended);
+                    }
                 }
             }
         }
+    }
+
+    /// Whether a refusal at `url` means that the peer's process has ended: the URL worked a moment
+    /// ago, and the peer's own connection has closed too. A peer that may run etcd does not count,
+    /// because a leader of etcd relies on the election timeout when it renews leases.
+    fn suggests_crash(&self, url: &Url) -> bool {
+        let has_just_worked = self.lost.as_ref().is_some_and(|(lost, at)| {
+            lost == url && at.elapsed() < self.local.settings.election_timeout
+        });
+        has_just_worked && !self.was_http1 && self.calls.borrow().open().is_none()
     }
 
     /// Doubles the backoff. Jitter keeps members that restart together from dialing together.
@@ -179,12 +197,16 @@ impl Dialing {
             for url in urls {
                 match self.dial(url).await {
                     Ok(connection) => return (url.clone(), connection),
-                    Err(Disconnect::Failed(error)) if pause == LAST_PAUSE => warn!(
-                        member = format!("{:x}", self.remote.id),
-                        %url,
-                        error,
-                        "a member's new peer URL does not answer; keeping the old connection"
-                    ),
+                    Err(Disconnect::Failed(error) | Disconnect::Refused(error))
+                        if pause == LAST_PAUSE =>
+                    {
+                        warn!(
+                            member = format!("{:x}", self.remote.id),
+                            %url,
+                            error,
+                            "a member's new peer URL does not answer; keeping the old connection"
+                        )
+                    }
                     // If the peer refuses this member, the working connection reports that too.
                     Err(_) => {}
                 }
@@ -241,6 +263,7 @@ impl Dialing {
 
     /// Records the end of a connection. Resets the backoff if the connection had been stable.
     pub(super) fn ended(&mut self, url: &Url, ended: Disconnect, lasted: Duration) {
+        self.lost = Some((url.clone(), Instant::now()));
         if lasted > LAST_PAUSE {
             self.pause = FIRST_PAUSE;
         }
@@ -258,8 +281,9 @@ impl Dialing {
         let member = format!("{:x}", self.remote.id);
         match ended {
             Disconnect::TooOld => self.delay = REFUSED_PAUSE,
-            Disconnect::Failed(reason) if self.last_error == reason => {}
-            Disconnect::Failed(reason) => {
+            Disconnect::Failed(reason) | Disconnect::Refused(reason)
+                if self.last_error == reason => {}
+            Disconnect::Failed(reason) | Disconnect::Refused(reason) => {
                 warn!(member, %url, error = reason, "failed to connect to a member");
                 self.last_error = reason;
             }

@@ -1,5 +1,7 @@
 //! Why a connection to a peer was not established, or has ended.
 
+use std::io::ErrorKind;
+
 use tonic::Status;
 
 use super::handshake;
@@ -9,6 +11,8 @@ use crate::net::dial::DialError;
 pub(super) enum Disconnect {
     /// Contains the reason to log.
     Failed(String),
+    /// Nothing listens on the port. Contains the reason to log.
+    Refused(String),
     /// The peer says that this member has been removed.
     Removed,
     /// The peer runs a release of etcd that is refused. This has been logged.
@@ -53,6 +57,11 @@ impl From<DialError> for DialFailure {
         match error {
             DialError::Tls { source, .. } if source.is_protocol_refused() => {
                 DialFailure::Protocol(failed)
+            }
+            DialError::Connect { ref source, .. }
+                if source.kind() == ErrorKind::ConnectionRefused =>
+            {
+                DialFailure::Final(Disconnect::Refused(error.to_string()))
             }
             DialError::Http { .. } => DialFailure::Protocol(failed),
             _ => DialFailure::Final(failed),

@@ -123,21 +123,24 @@ impl KvService {
 
     /// Charges a write to the rates of its prefixes, or refuses it. A write that is too large or
     /// not permitted costs nothing, and gets its usual error later.
+    ///
+    /// Returns what was charged.
     pub(super) async fn check_write_rates(
         &self,
         caller: &Caller,
         write: &impl Message,
         charges: WriteCharges,
         permit: impl FnOnce(&Check<'_>) -> Result<(), Denied>,
-    ) -> Result<()> {
+    ) -> Result<WriteCharges> {
         if charges.is_empty() || write.encoded_len() > self.max_request_bytes {
-            return Ok(());
+            return Ok(WriteCharges::default());
         }
         let principal = self.authorizer.recognise(caller).await?;
-        let is_permitted = principal.check(permit).is_ok();
-        if is_permitted && !self.write_limiter.admit(&self.reader.store, &charges) {
-            return Err(status::TOO_MANY_REQUESTS.into());
+        if principal.check(permit).is_err() {
+            return Ok(WriteCharges::default());
         }
-        Ok(())
+        let is_admitted = self.write_limiter.admit(&self.reader.store, &charges);
+        status::refuse_if(!is_admitted, status::TOO_MANY_REQUESTS)?;
+        Ok(charges)
     }
 }

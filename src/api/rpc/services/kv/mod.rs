@@ -20,7 +20,7 @@ use crate::api::rpc::responses::{KvReader, ListResponse, run_blocking};
 use crate::api::rpc::status;
 use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::api::rpc::validate;
-use crate::cluster::consensus::Consensus;
+use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::space::{Deleter, NoSpace, StoreLimit};
 use crate::metrics;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -102,18 +102,28 @@ impl KvService {
         if self.reader.store.may_exceed_quota(&[&message]) {
             Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
         }
+        let mut charged = WriteCharges::default();
         if self.reader.store.has_write_rates() {
             let charges = WriteCharges::of_put(&self.reader.store, &message);
             let permit = |check: &Check<'_>| check.put(&message);
-            Box::pin(self.check_write_rates(&caller, &message, charges, permit)).await?;
+            charged = Box::pin(self.check_write_rates(&caller, &message, charges, permit)).await?;
         }
         self.prefetch(&caller, &message).await?;
         let (key, value_bytes) = (message.key.clone(), message.value.len());
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
-        let mut reply = proposal.await.inspect_err(count_quota_refusal)?;
+        let mut reply = proposal
+            .await
+            .inspect_err(|refusal| self.note_refusal(refusal, &charged))?;
         self.contention.write(&key, value_bytes);
         self.reader.header.fill(&mut reply.header);
         Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
+    }
+
+    fn note_refusal(&self, refusal: &WriteRefusal, charged: &WriteCharges) {
+        match refusal {
+            WriteRefusal::Proposal(ProposeError::NoLeader) => self.write_limiter.refund(charged),
+            _ => count_quota_refusal(refusal),
+        }
     }
 
     pub(crate) async fn delete_range(
@@ -200,10 +210,11 @@ impl KvService {
         if txn::may_exceed_quota(&self.reader.store, &message) {
             Box::pin(self.check_prefix_quotas(&caller, message.clone())).await?;
         }
+        let mut charged = WriteCharges::default();
         if author != TxnAuthor::Server && self.reader.store.has_write_rates() {
             let charges = WriteCharges::of_txn(&self.reader.store, &message);
             let permit = |check: &Check<'_>| check.txn(&message);
-            Box::pin(self.check_write_rates(&caller, &message, charges, permit)).await?;
+            charged = Box::pin(self.check_write_rates(&caller, &message, charges, permit)).await?;
         }
         let deletes = quota::deletes(&message);
         let _deleting = self
@@ -213,7 +224,9 @@ impl KvService {
         let proposal = self
             .authorizer
             .propose_reported(&caller, RequestKind::Txn, message);
-        let (mut reply, report) = proposal.await.inspect_err(count_quota_refusal)?;
+        let (mut reply, report) = proposal
+            .await
+            .inspect_err(|refusal| self.note_refusal(refusal, &charged))?;
         let report = report.expect("the machine reports on each transaction");
         self.contention.branch(&report.request, &reply);
         if author == TxnAuthor::Client {

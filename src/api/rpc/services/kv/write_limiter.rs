@@ -133,6 +133,16 @@ impl WriteLimiter {
         }
         false
     }
+
+    /// Takes back the charges of a write that was withdrawn, because its client sends it again.
+    pub(super) fn refund(&self, charges: &WriteCharges) {
+        let mut buckets = self.buckets.lock();
+        for (prefix, charge) in &charges.0 {
+            if let Some(bucket) = buckets.by_prefix.get_mut(prefix) {
+                bucket.balance_bytes += charge.bytes as f64;
+            }
+        }
+    }
 }
 
 /// The limiter's state. It reads no clock.

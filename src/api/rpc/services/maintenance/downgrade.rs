@@ -37,7 +37,8 @@ impl MaintenanceService {
         // Cancelling while no downgrade is enabled succeeds, as in etcd.
         if action != Action::Validate && target != self.published.downgrade() {
             let origin = self.authorizer.origin(&caller).await?;
-            self.consensus.propose(origin, Downgrade { target }).await?;
+            let proposed = self.consensus.propose(origin, Downgrade { target }).await;
+            proposed.map_err(status::of_request)?;
             if let Some(target) = target {
                 tracing::warn!(
                     "target-version" = target.text(),

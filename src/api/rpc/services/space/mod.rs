@@ -203,7 +203,7 @@ impl SpaceService {
         let origin = self.authorizer.origin(caller).await?;
         match self.consensus.propose(origin, request).await {
             Err(ProposeError::NotCapable) => Err(status::QUOTAS_NOT_SUPPORTED.into()),
-            outcome => Ok(outcome?),
+            outcome => outcome.map_err(status::of_request),
         }
     }
 }

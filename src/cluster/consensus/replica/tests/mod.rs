@@ -1,6 +1,10 @@
 //! Replicas without threads, disk or clock. Each test decides when messages arrive and when
 //! writes become durable.
 
+mod elections;
+mod fitness;
+mod lost_commands;
+
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -53,7 +57,6 @@ struct Member {
     /// The applied commands, each with its local caller.
     commands: Vec<(Bytes, Option<Name>)>,
     reads: Vec<(u64, Name)>,
-    failed_reads: Vec<Name>,
     writes: VecDeque<LogWrite>,
     /// If true, writes become durable at once.
     is_disk_fast: bool,
@@ -133,7 +136,6 @@ fn member(id: u64, conf: &Conf) -> Member {
         applied,
         commands: Vec::new(),
         reads: Vec::new(),
-        failed_reads: Vec::new(),
         writes: VecDeque::new(),
         is_disk_fast: true,
         is_conf_decided: true,
@@ -143,22 +145,25 @@ fn member(id: u64, conf: &Conf) -> Member {
 }
 
 impl Member {
-    fn propose(&mut self, id: u64, text: &'static str) {
-        self.propose_in_term(id, text, None);
+    fn propose(&mut self, id: u64, text: &'static str) -> Ticket {
+        self.propose_in_term(id, text, None)
     }
 
-    fn propose_in_term(&mut self, id: u64, text: &'static str, leader_term: Option<u64>) {
+    fn propose_in_term(&mut self, id: u64, text: &'static str, leader_term: Option<u64>) -> Ticket {
         let entry = Entry {
             data: Bytes::from_static(text.as_bytes()),
             context: Bytes::copy_from_slice(&id.to_be_bytes()),
             ..Entry::default()
         };
-        self.replica.propose(Proposal {
+        let (waiter, ticket) = (Name(id), Ticket::default());
+        let proposal = Proposal {
             id,
             entry,
             leader_term,
-            waiter: Name(id),
-        });
+            waiter,
+        };
+        self.replica.propose_with(proposal, ticket.clone());
+        ticket
     }
 
     fn propose_conf(&mut self, id: u64, kind: ConfChangeType, member_id: u64) {
@@ -195,7 +200,6 @@ impl Member {
         let mut sent = Vec::new();
         while let Some(output) = self.next_output() {
             sent.extend(output.messages);
-            self.failed_reads.extend(output.failed_reads);
             self.deposed.extend(output.deposed);
             self.writes.extend(output.write);
             if let Some(snapshot) = output.apply.snapshot {
@@ -337,6 +341,34 @@ impl Group {
         (0..count).for_each(|_| self.tick(id));
     }
 
+    fn tick_all(&mut self, count: usize) {
+        for _ in 0..count {
+            (1..=self.members.len() as u64).for_each(|id| self.tick(id));
+        }
+    }
+
+    /// Lets time pass on disks whose syncs take the given numbers of ticks.
+    fn tick_with_syncs(&mut self, sync_ticks: &[u64], count: usize) {
+        for (member, ticks) in self.members.iter_mut().zip(sync_ticks) {
+            member.is_disk_fast = *ticks == 0;
+        }
+        for _ in 0..count {
+            self.tick_all(1);
+            for (id, ticks) in (1..).zip(sync_ticks) {
+                if self.at(id).replica.backlog.sync_ticks() >= *ticks {
+                    self.sync(id);
+                }
+            }
+            self.settle();
+        }
+    }
+
+    /// The leader and the term that a member knows.
+    fn leader_at(&mut self, id: u64) -> (u64, u64) {
+        let role = self.at(id).replica.role();
+        (role.leader, role.term)
+    }
+
     /// Persists a member's writes, and queues the messages that waited for them.
     fn sync(&mut self, id: u64) {
         let sent = self.at(id).sync();
@@ -427,7 +459,7 @@ fn readers_share_a_round_and_see_what_was_committed() {
 }
 
 #[test]
-fn a_leader_cut_off_answers_no_reader() {
+fn a_leader_cut_off_answers_readers_only_through_the_next_leader() {
     let mut group = Group::led(3);
     group.cut = vec![1];
     group.at(1).replica.read(vec![Name(1)]);
@@ -439,8 +471,12 @@ fn a_leader_cut_off_answers_no_reader() {
     assert_eq!(group.at(1).reads, []);
     group.cut.clear();
     group.tick(2);
-    assert_eq!(group.at(1).failed_reads, [Name(1)]);
-    assert_eq!(group.at(1).reads, []);
+    let newer = group.at(2).applied;
+    assert_eq!(
+        group.at(1).reads,
+        [(newer, Name(1))],
+        "the read is repeated"
+    );
 }
 
 #[test]
@@ -773,7 +809,15 @@ fn a_joining_member_stays_quiet_and_installs_a_snapshot() {
     }
     joining.is_disk_fast = false;
     joining.replica.step(snapshot(4, &conf(&[1, 2, 3], &[4])));
-    assert_eq!(joining.carry_out(), [], "sent before the install");
+    let sent: Vec<_> = joining
+        .carry_out()
+        .iter()
+        .map(Message::get_msg_type)
+        .collect();
+    assert_eq!(sent, [MsgReadIndex], "only the probe precedes the install");
+    joining
+        .replica
+        .step(with_entry(message(MsgReadIndexResp, 1, 4, 50), "probe"));
     assert_eq!(joining.applied, 50);
     assert!(joining.replica.writes.is_installing());
     // Ticks during the install cause no output.

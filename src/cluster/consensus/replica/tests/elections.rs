@@ -1,0 +1,83 @@
+//! Elections after a crash and on slow disks.
+
+use super::*;
+
+#[test]
+fn a_leader_whose_process_is_gone_is_replaced_without_a_tick() {
+    let orders: [&[u64]; 4] = [&[2, 3], &[3, 2], &[2, 3, 4, 5], &[5, 3, 2, 4]];
+    for order in orders {
+        for (is_at_once, lagging) in [(true, 0), (false, 0), (true, 3), (false, 3)] {
+            let mut group = Group::led(order.len() as u64 + 1);
+            group.cut = vec![lagging];
+            group.write(1);
+            group.cut = vec![1];
+            for &id in order {
+                group.at(id).replica.peer_gone(1);
+                if !is_at_once {
+                    group.settle();
+                }
+            }
+            group.settle();
+            let (leader, term) = group.leader_at(2);
+            assert!(leader > 1 && term == 3, "{order:?} {is_at_once} {lagging}");
+        }
+    }
+}
+
+#[test]
+fn the_evidence_of_a_minority_deposes_no_leader() {
+    let mut group = Group::led(5);
+    for _ in 0..3 * ELECTION_TICKS {
+        group.at(4).replica.peer_gone(1);
+        group.at(5).replica.peer_gone(1);
+        group.at(3).replica.peer_gone(2);
+        group.settle();
+        group.tick_all(1);
+    }
+    assert_eq!(group.leader_at(5), (1, 2));
+}
+
+#[test]
+fn without_pre_vote_an_election_waits_for_its_timeout() {
+    let mut group = Group::led(3);
+    group.at(2).replica.has_pre_vote = false;
+    group.at(2).replica.peer_gone(1);
+    assert_eq!(group.at(2).carry_out(), []);
+}
+
+#[test]
+fn an_election_completes_on_slow_disks() {
+    for syncs in [[0, 5, 5], [0, 12, 12], [0, 30, 30], [0, 0, 30]] {
+        let mut group = Group::led(3);
+        // Only member 2 can win, so raft's random timeouts cannot split the vote.
+        group.cut = vec![3];
+        group.write(1);
+        group.cut = vec![1];
+        group.tick_with_syncs(&syncs, 30 * ELECTION_TICKS);
+        let (leader, term) = group.leader_at(3);
+        assert!(leader == 2 && term <= 6, "{syncs:?}: term {term}");
+    }
+}
+
+#[test]
+fn a_leader_stays_while_no_majority_writes_faster() {
+    for syncs in [[12, 12, 12], [30, 30, 30], [30, 0, 30], [0, 30, 30]] {
+        let mut group = Group::led(3);
+        for id in 0..20 {
+            group.tick_with_syncs(&syncs, 7);
+            group.at(1).propose(id, "x");
+            assert_eq!(group.at(1).replica.fitness(), Fitness::default());
+        }
+        group.tick_with_syncs(&syncs, 7 * ELECTION_TICKS);
+        assert_eq!(group.leader_at(2), (1, 2), "{syncs:?}");
+        assert_eq!(group.at(1).answered().len(), 20);
+    }
+}
+
+#[test]
+fn a_stalled_voter_is_the_last_choice_as_a_successor() {
+    let mut group = Group::led(3);
+    group.at(3).is_disk_fast = false;
+    group.write(1);
+    assert_eq!(group.at(1).replica.successors(), [2, 3]);
+}

@@ -1,0 +1,82 @@
+//! Members that are cut off, or whose disks have stalled.
+
+use super::*;
+
+#[test]
+fn a_member_that_is_cut_off_keeps_commands_and_then_gives_up() {
+    for id in [1, 3] {
+        let mut group = Group::led(3);
+        group.cut = vec![id];
+        group.tick_all(3);
+        let ticket = group.at(id).propose(7, "kept");
+        group.tick_all(ELECTION_TICKS);
+        assert_eq!(group.at(id).replica.fitness(), Fitness::default());
+        group.tick_all(ELECTION_TICKS);
+        let fitness = group.at(id).replica.fitness();
+        assert!(fitness.sends_away && !fitness.is_unfit());
+        group.tick_all(ELECTION_TICKS);
+        assert!(group.at(id).replica.fitness().is_cut_off && ticket.withdraw());
+    }
+}
+
+#[test]
+fn a_member_is_fit_as_soon_as_it_knows_a_leader() {
+    let mut group = Group::led(3);
+    group.cut = vec![3];
+    group.tick_all(4 * ELECTION_TICKS);
+    group.cut.clear();
+    group.tick(1);
+    assert_eq!(group.at(3).replica.fitness(), Fitness::default());
+}
+
+#[test]
+fn after_a_lost_message_commands_wait_until_the_leader_responds() {
+    let mut group = Group::led(3);
+    group.lost = Some(MsgReadIndex);
+    group.at(3).replica.unreachable(1);
+    group.at(3).propose(7, "x");
+    group.tick_all(3 * ELECTION_TICKS);
+    assert!(group.at(3).replica.fitness().is_cut_off && group.at(1).texts().is_empty());
+    group.lost = None;
+    group.tick_all(2);
+    assert_eq!(group.at(3).answered(), [7]);
+    assert_eq!(group.at(3).replica.fitness(), Fitness::default());
+}
+
+#[test]
+fn a_stalled_follower_is_unfit_but_still_confirms_reads() {
+    let mut group = Group::led(3);
+    group.at(3).is_disk_fast = false;
+    group.write(1);
+    group.at(3).propose(7, "passes the disk");
+    group.tick_all(ELECTION_TICKS);
+    assert!(group.at(3).replica.fitness().sends_away);
+    group.at(3).propose(8, "kept");
+    group.cut = vec![2];
+    group.at(1).replica.read(vec![Name(9)]);
+    group.tick_all(2 * ELECTION_TICKS);
+    assert_eq!(group.at(1).texts(), ["x", "passes the disk"]);
+    assert_eq!(group.at(1).reads.len(), 1);
+    let fitness = group.at(3).replica.fitness();
+    assert!(fitness.is_stalled && !fitness.is_cut_off);
+    group.tick_with_syncs(&[0, 0, 0], 2);
+    assert_eq!(group.at(3).answered(), [7, 8]);
+    assert_eq!(group.at(3).replica.fitness(), Fitness::default());
+}
+
+#[test]
+fn a_full_backlog_refuses_entries_and_catches_up_later() {
+    let large: &str = "x".repeat(32 << 20).leak();
+    let mut group = Group::led(3);
+    group.at(3).is_disk_fast = false;
+    for id in 0..12 {
+        group.at(1).propose(id, large);
+        group.tick_all(1);
+    }
+    let waiting = group.at(3).writes.iter().flat_map(|write| &write.entries);
+    assert_eq!(waiting.count(), 8);
+    group.tick_all(3 * ELECTION_TICKS);
+    assert_eq!(group.leader_at(3), (1, 2));
+    group.tick_with_syncs(&[0, 0, 0], 3);
+    assert_eq!(group.at(3).commands.len(), 12);
+}
