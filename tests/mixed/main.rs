@@ -21,6 +21,7 @@ mod divergence;
 mod forwarding;
 mod http1_proxy;
 mod in_place;
+mod late_write;
 mod load;
 mod membership;
 #[cfg(feature = "failpoints")]

@@ -77,6 +77,8 @@ pub enum Fault {
     HeaderAhead,
     /// One member skips one change of a permission.
     SkipPermission,
+    /// A forwarded command loses its term, so the leader of a later term may append it.
+    ForwardInAnyTerm,
 }
 
 fn seeds() -> Range<u64> {
@@ -219,6 +221,11 @@ fn a_renewal_that_waits_for_the_apply_thread_is_found() {
 #[test]
 fn renewals_that_wait_for_each_other_are_found() {
     find(Fault::RenewOneByOne, "is unanswered", 0);
+}
+
+#[test]
+fn a_command_that_commits_twice_is_found() {
+    find(Fault::ForwardInAnyTerm, "is committed twice", 0);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use prost::Message as _;
 
-use stele::formats::entries::EntryDecoder;
+use stele::formats::entries::{EntryDecoder, proposal_id};
 use stele::formats::wal::Wal;
 use stele::proto::client::mvccpb;
 use stele::state::auth::Permissions;
@@ -42,6 +42,8 @@ pub struct Oracle {
     pub members: MemberList,
     /// The highest log index that any member has applied.
     entry: u64,
+    /// The log index of each proposal, by its id. No proposal is committed twice.
+    proposals: HashMap<u64, u64>,
     pub counts: Counts,
 }
 
@@ -124,6 +126,15 @@ impl Oracle {
             let Some(command) = command else { continue };
             let (header, body) = (command.header.unwrap_or_default(), command.body);
             let body = body.expect("it was applied");
+            // The founders' entries have the id 0.
+            if let Some(id @ 1..) = proposal_id(&entry)
+                && let Some(first) = self.proposals.insert(id, entry.index)
+            {
+                let second = entry.index;
+                self.fail(format!(
+                    "proposal {id} is committed twice: at {first} and {second}"
+                ));
+            }
             if let Body::MemberChange(change) = &body {
                 self.members.change(change);
             }

@@ -56,6 +56,7 @@ impl World {
             Event::Leave(..) => self.leave(at),
             Event::Chore(..) => self.chore(at),
             Event::Unreachable(_, _, peer) => life.inbox.unreachable(peer),
+            Event::Gone(_, _, peer) => stele::internals::peer_gone(&life.inbox, peer),
             Event::SnapshotSent { peer, is_ok, .. } => {
                 life.inbox.snapshot_sent(peer, is_ok);
                 self.note(|| format!("the state of {number} has come to {peer}: {is_ok}"));
@@ -124,6 +125,11 @@ impl World {
 
     fn deliver(&mut self, at: usize, mut message: Message) {
         self.skip_permission(at, &mut message);
+        if self.around.fault == Some(Fault::ForwardInAnyTerm)
+            && message.msg_type == MessageType::MsgPropose
+        {
+            message.term = 0;
+        }
         let from = message.from;
         if is_like_etcd(self.seed, from) || is_like_etcd(self.seed, message.to) {
             mixed::strip(&mut message);
@@ -266,6 +272,8 @@ impl World {
                 Some(delay) if self.hosts[host].life.is_some() => {
                     let delay = if is_snapshot {
                         (delay * 20).min(SECOND)
+                    } else if self.outlasts_its_term(&message) {
+                        self.rng.random_range(SECOND / 2..3 * SECOND)
                     } else {
                         delay
                     };
@@ -280,6 +288,12 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Some forwarded commands take so long that the leader may change meanwhile.
+    fn outlasts_its_term(&mut self, message: &Message) -> bool {
+        let is_troubled = !self.troubles.is_steady && !self.is_healed();
+        is_troubled && message.msg_type == MessageType::MsgPropose && self.rng.random_ratio(1, 50)
     }
 
     fn plan_apply(&mut self, at: usize) {

@@ -108,8 +108,22 @@ impl World {
 
     fn crash_for_a_while(&mut self, at: usize) {
         self.crash_host(at);
+        // Either the process has ended, or the whole host is silent.
+        if self.rng.random() {
+            self.refuse_connections(at);
+        }
         let after = self.rng.random_range(20 * MILLISECOND..3 * SECOND);
         self.plan(after, Event::Trouble(Trouble::Restart(at)));
+    }
+
+    fn refuse_connections(&mut self, at: usize) {
+        for other in (0..self.hosts.len()).filter(|other| *other != at) {
+            let after = self.rng.random_range(MILLISECOND..40 * MILLISECOND);
+            self.plan(
+                after,
+                Event::Gone(other, self.hosts[other].lives, at as u64 + 1),
+            );
+        }
     }
 
     /// Chooses the member for a fault. Prefers the leader, because a fault there matters most.
@@ -184,6 +198,8 @@ impl World {
                 self.plan(after, Event::Trouble(Trouble::FastDisk(at)));
             }
             84..90 => self.move_leadership(),
+            // Safety must not depend on the member being dead.
+            90..93 => self.refuse_connections(at),
             _ => self.crash_for_a_while(at),
         }
     }

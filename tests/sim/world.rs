@@ -59,6 +59,8 @@ pub enum Event {
         is_ok: bool,
     },
     Unreachable(usize, u64, u64),
+    /// The port of this peer has refused a connection.
+    Gone(usize, u64, u64),
     Deliver(usize, Box<Message>),
     Client(usize),
     GiveUp(usize, u64),
@@ -353,6 +355,7 @@ impl World {
             | Event::Leave(host, life)
             | Event::Flushed(host, life)
             | Event::Chore(host, life)
+            | Event::Gone(host, life, _)
             | Event::Unreachable(host, life, _)
             | Event::SnapshotSent { host, life, .. } => (*host, Some(*life)),
             Event::Deliver(host, _) => (*host, None),

@@ -1,0 +1,131 @@
+//! What clients get when a leader crashes, a member has no quorum, or a member stops.
+
+use std::time::Duration;
+
+use stele::proto::client::etcdserverpb::{LeaseKeepAliveRequest, PutRequest, RangeRequest};
+use tokio_stream::StreamExt as _;
+use tonic::transport::Endpoint;
+use tonic::{Code, Request};
+
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
+use crate::support::cluster::agreement::run_stele;
+use crate::support::process::{Program, Server, Settings};
+use crate::support::wait::Wait;
+
+fn put(key: &'static str) -> PutRequest {
+    PutRequest {
+        key: key.into(),
+        value: vec![0; 10_000].into(),
+        ..PutRequest::default()
+    }
+}
+
+fn get(serializable: bool) -> RangeRequest {
+    RangeRequest {
+        key: "a/".into(),
+        serializable,
+        ..RangeRequest::default()
+    }
+}
+
+/// A connection with the user agent of Go. Its calls need [`with_version`] too.
+fn go_client(member: &Server) -> Client {
+    let endpoint = Endpoint::from_shared(member.url()).unwrap();
+    Client::on(
+        endpoint
+            .user_agent("grpc-go/1.70.0")
+            .unwrap()
+            .connect_lazy(),
+    )
+}
+
+fn with_version<M>(message: M) -> Request<M> {
+    let mut request = Request::new(message);
+    request
+        .metadata_mut()
+        .insert("client-api-version", "3.7".parse().unwrap());
+    request
+}
+
+/// The followers' election timeout is longer than the client's, so silence cannot elect them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crashed_leader_is_replaced_before_the_election_timeout() {
+    let prepare = |number, server: &mut Server| {
+        let options = match number {
+            0 => "--election-timeout=5000",
+            _ => "--election-timeout=50000 --initial-election-tick-advance=false",
+        };
+        server
+            .settings_mut()
+            .arguments
+            .extend(options.split(' ').map(String::from));
+    };
+    let settings = Settings::new(Program::Stele);
+    let mut cluster = Cluster::start_with(&[Program::Stele; 3], settings, prepare).await;
+    let client = cluster.servers[1].client().timeout(Duration::from_secs(40));
+    let before = client.put("a/", "").await;
+    assert_eq!(cluster.leader().await, 0);
+    cluster.servers[0].pause();
+    let crash = async {
+        // Lets the calls reach the leader's socket.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        cluster.servers[0].kill();
+    };
+    let (written, read, ()) = tokio::join!(client.call(put("a/")), client.call(get(false)), crash);
+    read.unwrap();
+    assert_eq!(written.unwrap().header.unwrap().revision, before + 1);
+    assert_eq!(client.put("a/", "").await, before + 2);
+}
+
+/// Covers GEN-13.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_that_raft_never_had_can_be_repeated() {
+    let mut cluster = Cluster::start(&[Program::Stele; 2], Settings::new(Program::Stele)).await;
+    // One put uses up this rate for minutes, unless it is refunded.
+    let wait = Wait::until("the write rate is set");
+    loop {
+        let output = run_stele("quota set a/ --write-rate 10", &cluster.urls()[..1], false).await;
+        if output.status.success() {
+            break;
+        }
+        wait.again(output).await;
+    }
+    cluster.servers[1].kill();
+    let (plain, go) = (cluster.servers[0].client(), go_client(&cluster.servers[0]));
+
+    // A read that waits in vain gets `Unavailable`, so this one was sent away.
+    let sent_away = go.kv().range(with_version(get(false))).await;
+    assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
+    for key in ["a/1", "a/2"] {
+        let sent_away = go.kv().put(with_version(put(key))).await;
+        assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
+    }
+    go.kv().range(with_version(get(true))).await.unwrap();
+
+    let (written, read) = tokio::join!(plain.call(put("a/3")), plain.call(get(false)));
+    assert_eq!(written.unwrap_err().message(), "context deadline exceeded");
+    assert_eq!(read.unwrap_err().message(), "etcdserver: request timed out");
+
+    cluster.servers[1].restart().await;
+    plain.insist(put("b")).await.unwrap();
+    assert_eq!(plain.count("a", 0).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_member_ends_keep_alive_streams() {
+    let mut server = Server::start(Settings::new(Program::Stele)).await;
+    let client = server.client();
+    client.grant(7, 60).await;
+    let requests =
+        tokio_stream::once(LeaseKeepAliveRequest { id: 7 }).chain(tokio_stream::pending());
+    let mut responses = client
+        .lease()
+        .lease_keep_alive(requests)
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 60);
+    let (ended, ()) = tokio::join!(responses.message(), server.stop());
+    assert_eq!(ended.unwrap_err().message(), "etcdserver: server stopped");
+}
