@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
-use std::net::TcpListener;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
+use tokio::net::TcpSocket;
 
 const FIRST: u32 = 20_000;
 const BLOCKS: u32 = 10;
@@ -69,9 +69,17 @@ pub fn free_port() -> Port {
     for _ in 0..BLOCK_PORTS {
         let offset = GIVEN.fetch_add(1, Ordering::Relaxed) % BLOCK_PORTS;
         let port = u16::try_from(BLOCK.first + offset).expect("the range ends below 65536");
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() && TAKEN.lock().insert(port) {
+        if probe(port).is_ok() && TAKEN.lock().insert(port) {
             return Port(port);
         }
     }
     panic!("no free port from {} on", BLOCK.first);
+}
+
+/// Fails if the port is in use. The probe does not listen, because that would keep the port from its
+/// owner: a child that another thread is starting holds a copy of the socket for a moment.
+fn probe(port: u16) -> std::io::Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(([127, 0, 0, 1], port).into())
 }

@@ -314,7 +314,7 @@ impl Server {
             .spawn();
         let child =
             child.unwrap_or_else(|error| panic!("cannot run {}: {error}", program.display()));
-        if let Some(proxy) = &self.proxy {
+        if let Some(proxy) = &mut self.proxy {
             proxy.register(child.id());
         }
         self.child = Some(child);
@@ -399,6 +399,8 @@ impl Server {
     /// Sends SIGKILL and waits until the process has exited.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
+            // The port must refuse by the time that the peers see their connections end.
+            self.proxy.iter_mut().for_each(Proxy::refuse);
             // An error means that the process has already exited.
             let _ = child.kill();
             child.wait().expect("a child of ours can be waited for");
@@ -471,7 +473,10 @@ impl Server {
     /// The status of a child that has ended by itself; `None` while it runs.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         let child = self.child.as_mut()?;
-        child.try_wait().expect("a child of ours can be waited for")
+        let status = child.try_wait();
+        let status = status.expect("a child of ours can be waited for")?;
+        self.proxy.iter_mut().for_each(Proxy::refuse);
+        Some(status)
     }
 
     pub fn is_running(&mut self) -> bool {
@@ -518,7 +523,8 @@ impl Server {
 
     /// The URL that peers connect to.
     pub fn advertised_peer_url(&self) -> String {
-        self.proxy.as_ref().map_or(self.peer_url(), Proxy::url)
+        let url = |proxy: &Proxy| format!("{}://{}", self.settings.peer_scheme, proxy.address);
+        self.proxy.as_ref().map_or(self.peer_url(), url)
     }
 
     /// Chooses another peer port for the next start.

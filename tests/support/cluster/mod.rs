@@ -173,7 +173,8 @@ impl Cluster {
         self.servers.iter_mut().enumerate().map(log).collect()
     }
 
-    fn keep_logs(&self) -> std::io::Result<PathBuf> {
+    /// Copies the logs to a folder that outlives the test.
+    pub fn keep_logs(&self) -> std::io::Result<PathBuf> {
         let kept = tempfile::Builder::new().prefix("stele-logs-").tempdir()?;
         for (number, server) in self.servers.iter().enumerate() {
             if server.log_path().exists() {
