@@ -4,7 +4,7 @@
 //! ([`load`]) and watchers ([`watcher`]) use all members while faults are injected ([`fault`]).
 //! Then every response and event is compared with a single history ([`check`]). [`scenarios`]
 //! reproduces known bugs of etcd, by issue number. [`conditions`] compares stele with etcd on slow
-//! networks and disks.
+//! networks and disks, and [`failover`] measures what their clients feel when a member fails.
 //!
 //! `make test` runs the [`crash`] faults and the checkers' own tests. The other trials take
 //! minutes; `make robustness` runs them, one at a time.
@@ -17,17 +17,19 @@
 //! | STELE_ROBUSTNESS_FAULT | inject only this [`fault::Fault`] | all |
 //! | STELE_ROBUSTNESS_SUBJECT | `etcd`: run against real etcd (`STELE_REFERENCE_ETCD`), to validate the checks; `mixed`: both kinds in one cluster, with a majority of etcd for even seeds | `stele` |
 //!
-//! No timing is asserted. The write outage after each loss of the leader is printed, in election
-//! timeouts.
+//! A trial asserts no timing. The write outage after each loss of the leader is printed, in
+//! election timeouts.
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod chaos;
 mod check;
 mod clock;
+mod columns;
 mod compiler;
 mod conditions;
 mod crash;
+mod failover;
 mod fault;
 mod links;
 mod load;
@@ -36,6 +38,7 @@ mod record;
 mod request;
 mod rights;
 mod scenarios;
+mod stage;
 #[path = "../support/mod.rs"]
 mod support;
 mod trial;

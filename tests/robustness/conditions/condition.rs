@@ -49,7 +49,7 @@ pub const NAMES: [(&str, Condition); 8] = [
 ];
 
 const READ_MS: u64 = 2;
-/// At 50 ms etcd no longer keeps up with the load, and its failed calls would excuse stele's.
+/// At 50 ms etcd no longer keeps up with the load, which leaves little to compare.
 const SYNC_MS: u64 = 20;
 const CORES: u64 = 64;
 

@@ -3,6 +3,7 @@
 //!
 //! A *row* is a set of [`condition`]s. For each row and each server, [`run`] starts three members
 //! and puts the [`load`] on them. [`table`] prints the counts and judges them. No time is judged.
+//! A [`sweep`] makes one condition harsher until the servers stop serving.
 //!
 //! To add a condition, add a variant of [`Condition`] and its name. To add to the load, add a
 //! function to [`load::run`]. The tests mount file systems, so `make conditions` runs them in a
@@ -15,6 +16,9 @@
 //! | STELE_CONDITIONS_SEED | repeats the pairs and the clients' choices, but not the timing | from the clock |
 //! | STELE_CONDITIONS_SECONDS | how long a row lasts on each server. The slow client's backlog grows with it | 12, short: 11 |
 //! | STELE_CONDITIONS_SHORT | three fixed rows, with a long TTL and a long election timeout | off |
+//! | STELE_SWEEPS | the sweeps, such as `all-syncs+kill,latency` | all |
+//! | STELE_SWEEP_STEPS | their steps in milliseconds or writers, such as `450,1200` | each sweep's own |
+//! | STELE_SWEEP_CLUSTERS | how many steps run at once. Those of the load always run alone | 12 |
 //! | STELE_ROBUSTNESS_SUBJECT | `etcd` runs the test of 10,000 leases on etcd, which keeps them only through the leader | `stele` |
 
 mod condition;
@@ -22,15 +26,17 @@ mod load;
 mod run;
 mod scene;
 mod slow_apply;
-mod slow_disk;
+pub mod slow_disk;
 mod slow_link;
+mod sweep;
 mod table;
 
 use std::time::Duration;
 
 use rand::seq::IndexedRandom as _;
 
-use self::condition::{Condition, NAMES, set_latency};
+pub use self::condition::set_latency;
+use self::condition::{Condition, NAMES};
 use self::scene::{LEADER, Scale};
 use self::table::Row;
 use crate::plan::Plan;

@@ -21,6 +21,7 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
 struct delay {
@@ -31,12 +32,19 @@ struct delay {
 static struct delay reads, syncs;
 static struct fuse *fuse;
 
+static long long now_us(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000000LL + now.tv_nsec / 1000;
+}
+
+/* A waiting call notices a new delay within 20 ms, so that a test can end a stall. */
 static void wait_for(struct delay *delay) {
-    unsigned milliseconds = delay->milliseconds;
-    if (milliseconds > 0) {
-        delay->count++;
-        usleep(milliseconds * 1000);
-    }
+    if (delay->milliseconds == 0) return;
+    delay->count++;
+    long long start_us = now_us(), left_us;
+    while ((left_us = start_us + delay->milliseconds * 1000LL - now_us()) > 0)
+        usleep(left_us < 20000 ? left_us : 20000);
 }
 
 /* The mirrored directory is the working directory. */

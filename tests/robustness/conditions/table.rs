@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::condition::{self, Condition};
+use crate::columns::align;
 
 /// What happened to one server in one row.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +37,7 @@ pub struct Row {
 impl Row {
     pub fn has_failed(&self) -> bool {
         match (&self.etcd, &self.stele) {
-            (Some(etcd), Some(stele)) => !faults(etcd, stele).is_empty(),
+            (Some(etcd), Some(stele)) => !faults(&self.conditions, etcd, stele).is_empty(),
             _ => true,
         }
     }
@@ -45,43 +46,49 @@ impl Row {
         let (Some(etcd), Some(stele)) = (&self.etcd, &self.stele) else {
             return "FAILED: see the panic above".to_owned();
         };
-        match faults(etcd, stele).join(", ") {
+        match faults(&self.conditions, etcd, stele).join(", ") {
             faults if faults.is_empty() => "ok".to_owned(),
             faults => format!("FAILED: {faults}"),
         }
     }
 }
 
-/// The faults that only stele had. A broken guarantee counts even if etcd broke one too.
-fn faults(etcd: &Tally, stele: &Tally) -> Vec<&'static str> {
+/// The counts in which stele is worse than etcd. Nothing excuses a broken guarantee, or a lease
+/// that is lost under a slow apply (invariant 12 of ARCHITECTURE.md).
+fn faults(conditions: &[Condition], etcd: &Tally, stele: &Tally) -> Vec<&'static str> {
     let is_judged = |error: &&String| !(stele.are_timeouts_excused && error.contains("timed out"));
-    let has_failed_calls = stele.failed_calls.iter().any(|error| is_judged(&error));
-    let has_broken_watches = !stele.broken_watches.is_empty();
+    let failed_calls = stele.failed_calls.iter().filter(is_judged).count();
+    let broken_watches = stele.broken_watches.len();
+    let excused_leases = match conditions.contains(&Condition::SlowApply) {
+        true => 0,
+        false => etcd.lost_leases,
+    };
     let columns = [
-        ("lost leases", stele.lost_leases > 0, etcd.lost_leases > 0),
-        ("elections", stele.elections > 0, etcd.elections > 0),
+        ("lost leases", stele.lost_leases, excused_leases),
         (
-            "failed calls",
-            has_failed_calls,
-            !etcd.failed_calls.is_empty(),
+            "elections",
+            stele.elections as usize,
+            etcd.elections as usize,
         ),
-        (
-            "broken watches",
-            has_broken_watches,
-            !etcd.broken_watches.is_empty(),
-        ),
-        ("a broken guarantee", !stele.violations.is_empty(), false),
+        ("failed calls", failed_calls, etcd.failed_calls.len()),
+        ("broken watches", broken_watches, etcd.broken_watches.len()),
+        ("a broken guarantee", stele.violations.len(), 0),
     ];
-    let is_fault =
-        |(name, on_stele, on_etcd): (_, bool, bool)| (on_stele && !on_etcd).then_some(name);
+    let is_fault = |(name, on_stele, on_etcd)| (on_stele > allowance(on_etcd)).then_some(name);
     columns.into_iter().filter_map(is_fault).collect()
+}
+
+/// The most failures that stele may have. Counts vary between runs, so it gets a margin of half
+/// of etcd's count, rounded up.
+fn allowance(on_etcd: usize) -> usize {
+    on_etcd + on_etcd.div_ceil(2)
 }
 
 /// The table, followed by the errors behind its counts.
 pub fn render(rows: &[Row]) -> String {
     const HEADINGS: &str =
         "row|server|lost leases|elections|failed calls|broken watches|peak MiB|effect|verdict";
-    let mut lines: Vec<Vec<String>> = vec![HEADINGS.split('|').map(str::to_owned).collect()];
+    let mut lines = vec![HEADINGS.to_owned()];
     let mut notes = String::new();
     for row in rows {
         let name = condition::name(&row.conditions);
@@ -90,22 +97,13 @@ pub fn render(rows: &[Row]) -> String {
             ("stele", &row.stele, String::new(), row.verdict()),
         ] {
             let counts = tally.as_ref().map(cells).unwrap_or_default();
-            lines.push([&[label, server.to_owned()][..], &counts, &[verdict]].concat());
+            lines.push(format!("{label}|{server}|{}|{verdict}", counts.join("|")));
             for (error, times) in tally.iter().flat_map(errors) {
                 notes += &format!("\n{name}, {server}, {times} times: {error:.600}");
             }
         }
     }
-    let width = |column: usize| lines.iter().map(|line| line[column].len()).max();
-    let widths: Vec<usize> = (0..lines[0].len()).filter_map(width).collect();
-    let mut text = String::new();
-    for line in &lines {
-        let pad = |(cell, width): (&String, &usize)| format!("{cell:<width$}  ");
-        let padded: String = line.iter().zip(&widths).map(pad).collect();
-        text += padded.trim_end();
-        text.push('\n');
-    }
-    text + &notes
+    align(&lines) + &notes
 }
 
 fn cells(tally: &Tally) -> [String; 6] {
@@ -131,6 +129,32 @@ fn errors(tally: &Tally) -> BTreeMap<&String, usize> {
         *errors.entry(error).or_default() += 1;
     }
     errors
+}
+
+#[test]
+fn a_failure_of_the_reference_excuses_only_a_similar_number() {
+    let kinds: [fn(&mut Tally, usize); 4] = [
+        |tally, count| tally.lost_leases = count,
+        |tally, count| tally.elections = count as u64,
+        |tally, count| tally.failed_calls = vec!["no leader".to_owned(); count],
+        |tally, count| tally.broken_watches = vec!["reset".to_owned(); count],
+    ];
+    let has_failed = |condition, kind: usize, counts: [usize; 2]| {
+        let [etcd, stele] = counts.map(|count| {
+            let mut tally = Tally::default();
+            kinds[kind](&mut tally, count);
+            tally
+        });
+        !faults(&[condition], &etcd, &stele).is_empty()
+    };
+    for kind in 0..kinds.len() {
+        for (etcd, allowed) in [(0, 0), (1, 2), (100, 150)] {
+            assert!(!has_failed(Condition::SlowSyncs, kind, [etcd, allowed]));
+            assert!(has_failed(Condition::SlowSyncs, kind, [etcd, allowed + 1]));
+        }
+        let is_lease = kind == 0;
+        assert_eq!(has_failed(Condition::SlowApply, kind, [2_000, 1]), is_lease);
+    }
 }
 
 #[test]
