@@ -45,7 +45,9 @@ fetch_suite() {
     while read -r folder; do
         (cd "$copy" && go mod edit -dropreplace="$folder")
     done < <(sed -n 's/^\t\(go\.etcd\.io[^ ]*\) => .*/\1/p' "$copy/go.mod")
-    (cd "$copy" && go mod edit -toolchain=none)
+    # Use the versions of tests/reference, or Go would compile etcd a second time.
+    sed -n 's/^\t\(google\.golang\.org[^ ]*\) \(v[^ ]*\).*/-require=\1@\2/p' "$repository/tests/reference/go.mod" |
+        (cd "$copy" && xargs go mod edit -toolchain=none -droprequire=go.etcd.io/etcd/cache/v3)
     # Add the checksums of etcd's modules from tests/reference.
     cat "$repository/tests/reference/go.sum" >>"$copy/go.sum"
     mv "$copy" "$suite/tests"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs etcd's own test suites with stele in place of etcd and etcdutl. The suites are the packages
-# common and e2e of go.etcd.io/etcd/tests/v3, at the version pinned in tests/reference. They use the
-# real etcdctl.
+# common, e2e and integration of go.etcd.io/etcd/tests/v3, at the version pinned in tests/reference.
+# They use the real etcdctl.
 #
 #   scripts/etcd-tests.sh REFERENCE    the directory of `make etcd`
 #
@@ -28,13 +28,44 @@ only=${STELE_ETCD_TESTS:-.}
 # The longest tests take three minutes with etcd on two cores, and etcd's framework allows 100
 # seconds for a single step.
 seconds=${STELE_ETCD_TESTS_SECONDS:-300}
-PACKAGES=(common e2e)
+# A package is named by the last part of its folder.
+FOLDERS=(common e2e integration
+    integration/clientv3{,/concurrency,/connectivity,/experimental/recipes,/lease,/watch})
+declare -A folder_of
+for folder in "${FOLDERS[@]}"; do folder_of[${folder##*/}]=$suite/tests/$folder; done
 logs=$target/etcd-tests/logs
 
+# Makes the integration suite start processes. Go's overlay leaves the files as they are for the other
+# suites. cache_test.go is left out, because it tests a client library from another module.
+write_overlay() {
+    local file tests=$suite/tests edited=
+    for file in framework/{config,integration}/cluster.go integration/clientv3/{kv,watch/watch}_test.go; do
+        sed -f "$repository/tests/etcd/process.sed" "$tests/$file" >"$suite/${file//\//-}"
+        edited+="\"$tests/$file\": \"$suite/${file//\//-}\", "
+    done
+    cat >"$suite/overlay.json" <<END
+{"Replace": {
+    $edited
+    "$tests/framework/integration/process.go": "$repository/tests/etcd/process.go",
+    "$tests/integration/cache_test.go": ""
+}}
+END
+}
+
+# set_options PACKAGE: puts the package's options for go into the array `options`.
+set_options() {
+    case $1 in
+    common | e2e) options=(-tags e2e) ;;
+    *) options=(-overlay "$suite/overlay.json") ;;
+    esac
+}
+
+# compile PACKAGE...
 compile() {
-    local package
-    for package in "${PACKAGES[@]}"; do
-        suite_go test -c -tags e2e -o "$suite/$package.test" "./$package"
+    local package options
+    for package; do
+        set_options "$package"
+        suite_go test -c -vet=off "${options[@]}" -o "$suite/$package.test" "${folder_of[$package]}"
     done
     mkdir -p "$suite/bin"
     # Copy the binary, so that a concurrent build cannot change it during the run.
@@ -46,11 +77,15 @@ compile() {
     fi
 }
 
+# Reads the sources, so that only the packages of the selected tests need to be compiled.
 list_tests() {
-    local package
-    for package in "${PACKAGES[@]}"; do
-        (cd "$suite/tests/$package" && "$suite/$package.test" -test.list .) |
-            sed -n "s/^Test/$package\/&/p"
+    local package options files
+    for package in "${FOLDERS[@]##*/}"; do
+        set_options "$package"
+        files=$(suite_go list -find "${options[@]}" \
+            -f '{{join .TestGoFiles " "}} {{join .XTestGoFiles " "}}' "${folder_of[$package]}") || return
+        (cd "${folder_of[$package]}" && xargs cat <<<"$files") |
+            sed -n "s/^func \(Test\w*\)(\w* \*testing\.T).*/$package\/\1/p"
     done
 }
 
@@ -59,7 +94,8 @@ run_one() {
     local package=$1 test=$2 log=$3
     mkdir "$scratch/tmp"
     (
-        cd "$suite/tests/$package"
+        cd "${folder_of[$package]}"
+        export STELE_BINARY=$suite/bin/etcd
         # Remove default data directories left by earlier tests.
         rm -rf ./*.etcd ./*.stele
         # test2json's markers distinguish the framework's output from the servers'. Go's timeout is
@@ -101,7 +137,7 @@ may_fail() {
 
 read_list() {
     local name kind reason number=0 known
-    known=$'\n'$(list_tests)$'\n'
+    known=$'\n'$all_tests$'\n'
     while IFS=$'\t' read -r name kind reason; do
         number=$((number + 1))
         [[ -z $name || $name == \#* ]] && continue
@@ -148,7 +184,8 @@ judge() {
 [[ -x $server ]] || die "there is no server at $server (make server builds it)"
 command -v curl >/dev/null || install_packages curl
 prepare_suite
-compile
+write_overlay
+all_tests=$(list_tests)
 declare -A list
 read_list
 scratch=$(mktemp -d)
@@ -156,8 +193,10 @@ trap 'rm -rf "$scratch"' EXIT
 
 passed=0 failed=0 skipped=0 known=0
 surprises=()
-mapfile -t tests < <(list_tests | grep -E -- "$only")
+mapfile -t tests < <(grep -E -- "$only" <<<"$all_tests")
 ((${#tests[@]} > 0)) || die "no test matches $only"
+mapfile -t packages < <(printf '%s\n' "${tests[@]%%/*}" | uniq)
+compile "${packages[@]}"
 for test in "${tests[@]}"; do
     begun=$SECONDS
     log=$logs/$test.log
