@@ -4,6 +4,10 @@
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
+if [[ -n $(docker ps --quiet) ]]; then
+    echo 'swarm.sh: stop all containers first; leaving a swarm can cut them off from their networks' >&2
+    exit 1
+fi
 docker swarm init --advertise-addr 127.0.0.1 --listen-addr 127.0.0.1 >/dev/null
 before_finish() {
     (($1 == 0)) || docker service ps --no-trunc "${members[@]}" >&2
