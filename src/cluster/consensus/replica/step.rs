@@ -41,7 +41,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             MessageType::MsgAppend if self.backlog.is_full() => {}
             MessageType::MsgRequestPreVote => self.step_pre_vote(message),
             MessageType::MsgRequestVoteResponse if message.reject => {
-                self.step_refused_vote(message)
+                self.step_refused_vote(message);
             }
             MessageType::MsgReadIndexResp if message.term == self.node.raft.term => {
                 self.contact.is_in_doubt = false;

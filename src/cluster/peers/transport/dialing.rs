@@ -205,7 +205,7 @@ impl Dialing {
                             %url,
                             error,
                             "a member's new peer URL does not answer; keeping the old connection"
-                        )
+                        );
                     }
                     // If the peer refuses this member, the working connection reports that too.
                     Err(_) => {}
