@@ -22,7 +22,7 @@ const VOLUME: &str = "/var/lib/etcd";
 /// Sets `--data-dir` if it has a default value and another default suits the container better.
 ///
 /// # Errors
-/// If the choice is ambiguous, or if a new store would be created while a volume is hidden.
+/// If the choice is ambiguous, or if a new store would be created while data may be hidden.
 pub(super) fn place_data(
     values: &mut FlagValues,
     has_bitnami_default: bool,
@@ -37,10 +37,12 @@ pub(super) fn place_data(
     let absolute = |dir: PathBuf| std::path::absolute(&dir).unwrap_or(dir);
     let name = values.get(flags::NAME);
     let of_etcd = absolute(default_data_dir(&name));
-    let default = match path(values, flags::DATA_DIR).map(absolute) {
+    let given = path(values, flags::DATA_DIR);
+    let default = match given.clone().map(absolute) {
         None => of_etcd.clone(),
         Some(dir) if has_bitnami_default && !values.is_from_file => dir,
         Some(dir) if dir.starts_with(VOLUME) && !has_data(&dir) => {
+            given.map_or(Ok(()), |given| check_none_below_root(&given, &dir))?;
             return mounts.check_none_hidden(&dir);
         }
         Some(_) => return Ok(()),
@@ -57,6 +59,22 @@ pub(super) fn place_data(
         values.set(flags::DATA_DIR, &chosen.to_string_lossy());
     }
     Ok(())
+}
+
+/// etcd's image ran in `/` up to 3.5.6, so a relative `--data-dir` led elsewhere than to `empty`.
+/// The option is the user's choice, so it is refused and not replaced.
+fn check_none_below_root(given: &Path, empty: &Path) -> Result<(), ConfigError> {
+    let former = Path::new("/").join(given);
+    if !has_data(&former) {
+        return Ok(());
+    }
+    invalid(format!(
+        "--data-dir {} means {} in this image, which has no data, but {} has a member's data; set \
+         --data-dir to one of these two paths",
+        given.display(),
+        empty.display(),
+        former.display()
+    ))
 }
 
 /// Prefers a directory with data, then one in a volume, then one that can be written.
@@ -203,6 +221,17 @@ mod tests {
                 "{with_data}; {volumes}"
             );
         }
+    }
+
+    #[test]
+    fn a_relative_directory_is_refused_if_its_data_is_below_the_root() {
+        let former = tempfile::tempdir().unwrap();
+        let given = former.path().strip_prefix("/").unwrap();
+        let check = || check_none_below_root(given, &Path::new(VOLUME).join(given));
+        check().unwrap();
+        fs::create_dir(former.path().join("member")).unwrap();
+        let refusal = check().unwrap_err().to_string();
+        assert!(refusal.contains(&format!("but /{} has", given.display())));
     }
 
     #[test]

@@ -39,6 +39,7 @@ new_volume
 write --volume "$volume:/default.etcd" --workdir / "${etcd[@]}"
 expect_data "the default of etcd 3.5.6" --volume "$volume:/default.etcd" --entrypoint etcd "$STELE_IMAGE"
 expect_data "Bitnami's default without its variables" --volume "$volume:/bitnami/etcd/data" "$STELE_IMAGE"
+expect_refusal 'but /data.etcd has' --volume "$volume:/data.etcd" "$STELE_IMAGE" --data-dir data.etcd
 expect_refusal 'both /var/lib/etcd/default.etcd and /default.etcd' \
     --volume "$first:/var/lib/etcd" --volume "$volume:/default.etcd" "${bitnami[@]}" "$STELE_IMAGE"
 
