@@ -523,7 +523,7 @@ metrics! {
 
     // New metrics go below this mark.
     @private
-    CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS: IntGaugeVec = metric(
+    STELE_CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS: IntGaugeVec = metric(
         "stele_certificate_expiry_timestamp_seconds",
         "When the certificate in this option's file expires, in Unix time.",
     ).by(&["option"]);

@@ -56,7 +56,7 @@ impl CertificateFile {
     fn check(&mut self, now: DateTime<Utc>) -> Option<String> {
         let warning = match self.expiry() {
             Ok(end) => {
-                let gauges = &metrics::CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS;
+                let gauges = &metrics::STELE_CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS;
                 gauges
                     .with_label_values(&[self.option])
                     .set(end.timestamp());
