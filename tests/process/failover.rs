@@ -1,5 +1,6 @@
 //! What clients get when a leader crashes, a member has no quorum, or a member stops.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use stele::proto::client::etcdserverpb::{LeaseKeepAliveRequest, PutRequest, RangeRequest};
@@ -97,19 +98,25 @@ async fn calls_that_raft_never_had_can_be_repeated() {
     // A read that waits in vain gets `Unavailable`, so this one was sent away.
     let sent_away = go.kv().range(with_version(get(false))).await;
     assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
-    for key in ["a/1", "a/2"] {
-        let sent_away = go.kv().put(with_version(put(key))).await;
-        assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
+    let mut waiting = pin!(async { tokio::join!(plain.call(put("c/1")), plain.call(get(false))) });
+    let detours = async {
+        for key in ["a/1", "a/2"] {
+            let sent_away = go.kv().put(with_version(put(key))).await;
+            assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
+        }
+        go.kv().range(with_version(get(true))).await.unwrap();
+    };
+    tokio::select! {
+        () = detours => {}
+        _ = &mut waiting => panic!("the Go client's calls have waited too"),
     }
-    go.kv().range(with_version(get(true))).await.unwrap();
-
-    let (written, read) = tokio::join!(plain.call(put("a/3")), plain.call(get(false)));
+    let (written, read) = waiting.await;
     assert_eq!(written.unwrap_err().message(), "context deadline exceeded");
     assert_eq!(read.unwrap_err().message(), "etcdserver: request timed out");
 
     cluster.servers[1].restart().await;
     plain.insist(put("b")).await.unwrap();
-    assert_eq!(plain.count("a", 0).await, 0);
+    assert_eq!(plain.count("a", 0).await + plain.count("c", 0).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

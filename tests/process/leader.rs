@@ -8,6 +8,7 @@ use tonic::{Request, Status};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
+use crate::support::web::fetch;
 
 /// Opens a watch stream that requires a leader, and waits for its first response or its error.
 async fn watch_with_leader(member: &Server, request: Option<WatchRequest>) -> Result<(), Status> {
@@ -32,6 +33,20 @@ async fn a_stream_is_accepted_as_soon_as_the_leader_is_back() {
     members[1].kill();
     let ended = watch_with_leader(&members[0], None).await;
     assert_eq!(ended.unwrap_err().message(), "etcdserver: no leader");
+    // The probe fails without waiting for its read to time out.
+    let get = async |path| fetch(&members[0].address(), "GET", path).await.unwrap();
+    let failed_reads = async || {
+        let (_, metrics) = get("/metrics").await;
+        let mut lines = metrics.lines();
+        lines
+            .find(|line| line.starts_with("etcd_server_read_indexes_failed_total"))
+            .unwrap()
+            .to_owned()
+    };
+    let before = failed_reads().await;
+    let (code, text) = get("/readyz").await;
+    assert!(code == 503 && text.contains("request timed out"), "{text}");
+    assert_eq!(failed_reads().await, before);
 
     members[1].spawn();
     let wait = Wait::until("there is a leader");

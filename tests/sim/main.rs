@@ -190,27 +190,27 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 fn acknowledging_before_the_sync_is_found() {
     // This fault also makes raft panic when a follower loses acknowledged entries. Skip those runs,
     // and look for a loss that clients can see.
-    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 58);
+    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 78);
 }
 
 #[test]
 fn a_read_without_read_index_is_found() {
-    find(Fault::ReadWithoutIndex, "had been shown", 0);
+    find(Fault::ReadWithoutIndex, "had been shown", 29);
 }
 
 #[test]
 fn a_read_by_the_clock_is_found() {
-    find(Fault::LeaseReads, "had been shown", 236);
+    find(Fault::LeaseReads, "had been shown", 239);
 }
 
 #[test]
 fn a_deposed_leaders_revocation_is_found() {
-    find(Fault::ExpireInAnyTerm, "lease", 73);
+    find(Fault::ExpireInAnyTerm, "lease", 87);
 }
 
 #[test]
 fn an_unconfirmed_renewal_is_found() {
-    find(Fault::RenewUnconfirmed, "lease", 669);
+    find(Fault::RenewUnconfirmed, "lease", 861);
 }
 
 #[test]

@@ -140,6 +140,11 @@ impl Authorizer {
         request: R,
     ) -> Result<(R::Reply, Option<Box<TxnReport>>), WriteRefusal> {
         let timer = Timer::request(kind);
+        if caller.token.is_some() && self.consensus.sends_away() {
+            // The token may be newer than this member's state. Wait where the call can be sent away.
+            let passed = Box::pin(self.consensus.client_read_barrier()).await;
+            passed.map_err(|_| WriteRefusal::Proposal(ProposeError::NoLeader))?;
+        }
         let origin = self.origin(caller).await.map_err(WriteRefusal::Token)?;
         let proposal = self.consensus.propose_reported(origin, request);
         let reply = proposal.await.map_err(WriteRefusal::Proposal)?;

@@ -17,6 +17,7 @@ use super::detour::{CHECK_PERIOD, Detours};
 use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
+use super::{Cardinality, leadership};
 use crate::api::rpc::api::Api;
 use crate::api::rpc::responses::Reservation;
 use crate::cluster::consensus::ProposalBatch;
@@ -76,6 +77,20 @@ impl Service for GrpcConnection {
         let metadata = CallMetadata::read(head.method(), head.path(), head.fields());
         let connection = Some(Arc::clone(&self.connection));
         let (api, turns) = (&self.services.api, self.services.decoding_turns);
+        if api.consensus.sends_away()
+            && metadata.requires_leader
+            && metadata.is_of_go_client()
+            && let Ok((method, _)) = metadata.check()
+            && method.cardinality == Cardinality::BidiStream
+            && leadership::is_lost(&api.consensus, method)
+            && let detours = self
+                .detours
+                .get_or_insert_with(|| Detours::new(stream.now()))
+            && detours.grant_stream(method.path, stream.now())
+        {
+            stream.reset(ErrorCode::RefusedStream);
+            return None;
+        }
         ActiveCall::open(api, turns, &metadata, connection, stream, &mut self.tally)
     }
 

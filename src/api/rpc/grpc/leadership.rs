@@ -17,6 +17,6 @@ fn rule(method: &Method) -> fn(Fitness) -> bool {
     match method.path {
         // Renewals need no disk, and a client that knows no other member would lose its leases.
         "/etcdserverpb.Lease/LeaseKeepAlive" => |fitness| fitness.is_cut_off,
-        _ => Fitness::is_unfit,
+        _ => |fitness| fitness.is_cut_off || fitness.is_stalled,
     }
 }

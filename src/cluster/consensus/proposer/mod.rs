@@ -314,7 +314,8 @@ impl Consensus {
     fn cause_of_timeout(&self, began: Instant, ticket: &Ticket) -> ProposeError {
         let shared = &self.inner.shared;
         let two_elections = 2 * self.inner.election_timeout.as_millis() as u64;
-        if (shared.raft.leader() == 0 || self.sends_away()) && ticket.withdraw() {
+        if (shared.raft.leader() == 0 || self.fitness() != Fitness::default()) && ticket.withdraw()
+        {
             ProposeError::NoLeader
         } else if shared.raft.lost_leader_since(began, two_elections) {
             ProposeError::TimeoutLeaderFailed

@@ -58,8 +58,7 @@ impl Backlog {
         self.bytes += bytes;
         let sync = self.sync.get_or_insert_default();
         let first = write.entries.first().map(|entry| entry.index);
-        let snapshot = write.snapshot.map(|(index, _)| index);
-        sync.first_new_index = sync.first_new_index.or(snapshot).or(first);
+        sync.first_new_index = sync.first_new_index.or(first);
     }
 
     /// Records that the write with this number is durable, along with all earlier writes.

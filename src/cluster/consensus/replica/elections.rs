@@ -30,6 +30,10 @@ pub(super) struct Election {
 }
 
 impl Election {
+    pub(super) fn has_voted(&self) -> bool {
+        self.votes > 0
+    }
+
     pub(super) fn has_voted_in(&self, term: u64) -> bool {
         self.voted_term == term
     }
@@ -43,7 +47,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         self.node.raft.leader_id = 0;
         if self.node.raft.promotable() && self.may_campaign() && !self.may_hold_conf_change() {
-            self.election.contest_ends = self.tick + self.election_ticks.div_ceil(3);
+            // A request waits for the running sync and for the one after it.
+            let sync_ticks = self
+                .backlog
+                .sync_ticks()
+                .max(self.backlog.last_sync_ticks());
+            self.election.contest_ends =
+                self.tick + self.election_ticks.div_ceil(3) + 2 * sync_ticks;
             // Raft does not campaign while it believes that a membership change is unapplied.
             self.applied(self.node.store().applied_index());
             self.campaign();
@@ -136,7 +146,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     fn waits_for_votes(&self) -> bool {
-        let is_writing = self.election.votes > 0 && !self.writes.is_vote_persisted();
+        let is_writing = self.election.has_voted() && !self.writes.is_vote_persisted();
         is_writing || self.tick <= self.election.pause_ends
     }
 

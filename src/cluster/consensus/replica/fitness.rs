@@ -1,17 +1,23 @@
 //! Whether this member can serve its clients.
 //!
-//! It cannot while it is *out of touch* with its leader or its majority, or while its disk is
-//! *stalled*: overtaken (see `backlog`) for longer than its previous sync took. The longer that
-//! lasts, the more the member does. Times are in election timeouts:
+//! There are three kinds of trouble:
 //!
-//! | the member | out of touch | stalled |
-//! |---|---|---|
-//! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 |
-//! | sends clients to other members | 2 | 1 |
-//! | ends streams that require a leader, and is not ready | 3 | 3 |
+//! - It is *out of touch* with its leader or its majority.
+//! - Its disk is *stalled*: a committed entry has waited for it longer than the previous sync took.
+//! - The log is *stuck*: no further entry becomes both committed and durable. The cause may be the
+//!   other members' disks.
+//!
+//! The longer the trouble lasts, the more the member does. Times are in election timeouts:
+//!
+//! | the member | out of touch | stalled | stuck |
+//! |---|---|---|---|
+//! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 | 4 |
+//! | sends clients to other members | 2 | 1 | |
+//! | ends streams that require a leader | 3 | 3 | |
+//! | is not ready | 3 | 3 | 4 |
 //!
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
-//! So that rule waits for as long as an election takes.
+//! So that rule waits until an election has had time to begin, and spares a member that has voted.
 
 use raft::eraftpb::{Entry, MessageType};
 
@@ -19,6 +25,9 @@ use super::{Cancellable, Replica, StoredLog};
 
 /// As in etcd, streams survive this many election timeouts without a leader (GEN-19).
 const TIMEOUTS_UNTIL_UNFIT: u64 = 3;
+
+/// With syncs of this many election timeouts, most writes would time out anyway.
+const TIMEOUTS_UNTIL_STUCK: u64 = 4;
 
 /// The default is a member that serves.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,12 +38,25 @@ pub(crate) struct Fitness {
     pub(crate) is_cut_off: bool,
     /// The member applies nothing. It can still renew leases.
     pub(crate) is_stalled: bool,
+    /// No write finishes here, and perhaps on no other member either.
+    pub(crate) is_stuck: bool,
 }
 
 impl Fitness {
     pub(crate) fn is_unfit(self) -> bool {
-        self.is_cut_off || self.is_stalled
+        self.is_cut_off || self.is_stalled || self.is_stuck
     }
+}
+
+/// For how long the log has not advanced.
+#[derive(Default)]
+pub(super) struct Standstill {
+    /// The last entry that is both committed and durable.
+    index: u64,
+    /// The ticks for which a later entry has been waiting.
+    ticks: u64,
+    /// Those of them at which that entry was committed already.
+    disk_ticks: u64,
 }
 
 #[derive(Default)]
@@ -51,9 +73,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let out_of_touch = (self.tick - self.contact.last_tick) / self.election_ticks;
         let stalled = self.stalled_ticks() / self.election_ticks;
         Fitness {
-            sends_away: out_of_touch >= 2 || stalled >= 1,
+            sends_away: (out_of_touch >= 2 && !self.election.has_voted()) || stalled >= 1,
             is_cut_off: out_of_touch >= TIMEOUTS_UNTIL_UNFIT,
             is_stalled: stalled >= TIMEOUTS_UNTIL_UNFIT,
+            is_stuck: self.is_stuck(),
         }
     }
 
@@ -63,7 +86,30 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.node.raft.leader_id == self.last_role.leader
             && self.is_in_touch()
             && self.stalled_ticks() <= self.pause_ticks()
-            && !self.backlog.is_full()
+            && self.has_room_for_entries()
+    }
+
+    /// Entries stay in memory until they are committed and durable.
+    pub(super) fn has_room_for_entries(&self) -> bool {
+        !self.backlog.is_full() && !self.is_stuck()
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.standstill.ticks >= TIMEOUTS_UNTIL_STUCK * self.election_ticks
+    }
+
+    /// Ends the standstill if the log has advanced, and then adds `ticks` to it.
+    pub(super) fn note_standstill(&mut self, ticks: u64) {
+        let log = &self.node.raft.raft_log;
+        let index = log.committed.min(log.persisted);
+        if index != self.standstill.index {
+            self.standstill = Standstill {
+                index,
+                ..Standstill::default()
+            };
+        }
+        self.standstill.ticks += ticks * u64::from(index < log.last_index());
+        self.standstill.disk_ticks += ticks * u64::from(index < log.committed);
     }
 
     /// The longest pause that is no sign of trouble.
@@ -113,6 +159,6 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     fn stalled_ticks(&self) -> u64 {
         let usual = self.backlog.last_sync_ticks();
         let usual = usual.min(TIMEOUTS_UNTIL_UNFIT * self.election_ticks);
-        self.backlog.overtaken_ticks().saturating_sub(usual)
+        self.standstill.disk_ticks.saturating_sub(usual)
     }
 }

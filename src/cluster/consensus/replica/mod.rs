@@ -83,8 +83,8 @@ use applying::Applying;
 use backlog::Backlog;
 pub(super) use backlog::MAX_WRITES;
 use elections::Election;
-use fitness::Contact;
 pub(crate) use fitness::Fitness;
+use fitness::{Contact, Standstill};
 use held::HeldMessages;
 pub(super) use log_view::LogView;
 pub use log_view::{Recovered, StoredLog};
@@ -138,6 +138,7 @@ pub struct Replica<L: StoredLog, W, R> {
     tick: u64,
     election: Election,
     contact: Contact,
+    standstill: Standstill,
 
     // Input that waits for raft.
     proposals: Proposals<W>,
@@ -195,6 +196,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             tick: 0,
             election: Election::default(),
             contact: Contact::default(),
+            standstill: Standstill::default(),
             proposals: Proposals::new(),
             reads: ReadRounds::new(id, start.run, start.read_retry_ticks),
             forwarded_reads: ForwardedReads::default(),
@@ -281,6 +283,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.node.read_index(context);
         }
         self.backlog.tick(self.node.raft.raft_log.committed);
+        self.note_standstill(1);
         self.tick_raft();
         self.tick_contact();
         self.urgent.extend(self.late_response.take());

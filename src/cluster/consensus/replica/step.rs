@@ -54,6 +54,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Gives raft the queued messages, proposals and reads that it can take now.
     pub fn feed_raft(&mut self) {
         if !self.writes.is_installing() {
+            self.note_standstill(0);
             self.release_held();
             self.propose_queued();
             self.propose_as_leader();
@@ -144,7 +145,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         match message.get_msg_type() {
             MessageType::MsgPropose if is_leader => {
                 raft.lead_transferee.is_some()
-                    || self.backlog.is_full()
+                    || !self.has_room_for_entries()
                     || raft.has_pending_conf() && has_conf_change(message)
             }
             MessageType::MsgPropose => raft.leader_id == 0,

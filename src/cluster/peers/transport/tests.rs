@@ -993,3 +993,27 @@ async fn certificates_decide_who_is_a_member() {
     ];
     join_all(cases.map(check)).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusing_peer_is_gone_only_once_its_own_connection_has_closed() {
+    // A refusal counts for one election timeout after the connection was lost.
+    let patient = TransportSettings {
+        election_timeout: Duration::from_secs(60),
+        ..settings(1)
+    };
+    let (mut one, mut two) = (Endpoint::start(patient, LOOPBACK, None), start(2));
+    one.connect(two.peer()).await;
+    two.connect(one.peer()).await;
+    two.assert_reaches(&one).await;
+    let is_gone = || {
+        let mut events = std::iter::from_fn(|| one.events.next());
+        events.any(|event| matches!(event, DriveEvent::Gone(2)))
+    };
+    two.shutdown.cancel();
+    (&mut two.serving).await.unwrap();
+    // Lets some dials fail.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert!(!is_gone());
+    two.transport.peers().close();
+    wait_for("the report", || is_gone().then_some(())).await;
+}

@@ -81,3 +81,17 @@ fn a_stalled_voter_is_the_last_choice_as_a_successor() {
     group.write(1);
     assert_eq!(group.at(1).replica.successors(), [2, 3]);
 }
+
+#[test]
+fn pre_votes_that_wait_for_slow_disks_do_not_split_the_vote() {
+    let mut group = Group::led(3);
+    for _ in 0..2 {
+        group.tick_with_syncs(&[6, 6, 6], ELECTION_TICKS);
+        group.write(1);
+    }
+    group.cut = vec![1];
+    group.at(2).replica.peer_gone(1);
+    group.at(3).replica.peer_gone(1);
+    group.tick_with_syncs(&[6, 6, 6], 3 * ELECTION_TICKS);
+    assert_eq!(group.leader_at(2), (3, 3));
+}

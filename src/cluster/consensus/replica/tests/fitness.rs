@@ -80,3 +80,44 @@ fn a_full_backlog_refuses_entries_and_catches_up_later() {
     group.tick_with_syncs(&[0, 0, 0], 3);
     assert_eq!(group.at(3).commands.len(), 12);
 }
+
+#[test]
+fn a_stall_is_seen_even_if_no_entry_follows_it() {
+    let mut group = Group::led(3);
+    group.at(3).is_disk_fast = false;
+    group.write(2);
+    let _stalled = group.at(3).writes.split_off(1);
+    group.sync(3);
+    group.tick_all(ELECTION_TICKS);
+    assert!(group.at(3).replica.fitness().sends_away);
+}
+
+#[test]
+fn without_a_majority_that_writes_no_member_is_ready() {
+    let mut group = Group::led(3);
+    group.cut = vec![2];
+    group.at(3).is_disk_fast = false;
+    group.write(1);
+    group.tick_all(4 * ELECTION_TICKS);
+    for id in [1, 3] {
+        let stuck = Fitness {
+            is_stuck: true,
+            ..Fitness::default()
+        };
+        assert_eq!(group.at(id).replica.fitness(), stuck);
+        let ticket = group.at(id).propose(7, "kept");
+        group.settle();
+        assert!(ticket.withdraw());
+    }
+    group.tick_with_syncs(&[0, 0, 0], 2);
+    assert_eq!(group.at(1).replica.fitness(), Fitness::default());
+}
+
+#[test]
+fn a_slow_election_sends_no_client_to_the_failed_leader() {
+    let mut group = Group::led(3);
+    group.cut = vec![1];
+    group.tick_with_syncs(&[0, 50, 50], 3 * ELECTION_TICKS);
+    let candidate = (2..=3).find(|id| group.leader_at(*id) == (0, 3));
+    assert!(!group.at(candidate.unwrap()).replica.fitness().sends_away);
+}
