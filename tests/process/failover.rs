@@ -1,7 +1,7 @@
 //! What clients get when a leader crashes, a member has no quorum, or a member stops.
 
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use stele::proto::client::etcdserverpb::{LeaseKeepAliveRequest, PutRequest, RangeRequest};
 use tokio_stream::StreamExt as _;
@@ -13,6 +13,8 @@ use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::run_stele;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
+
+const NO_LEADER: &str = "etcdserver: no leader";
 
 fn put(key: &'static str) -> PutRequest {
     PutRequest {
@@ -46,6 +48,15 @@ fn with_version<M>(message: M) -> Request<M> {
     request
         .metadata_mut()
         .insert("client-api-version", "3.7".parse().unwrap());
+    request
+}
+
+/// A stream of the Go client that requires a leader.
+fn silent_stream<M>() -> Request<tokio_stream::Pending<M>> {
+    let mut request = with_version(tokio_stream::pending());
+    request
+        .metadata_mut()
+        .insert("hasleader", "true".parse().unwrap());
     request
 }
 
@@ -135,4 +146,30 @@ async fn a_stopping_member_ends_keep_alive_streams() {
     assert_eq!(responses.message().await.unwrap().unwrap().ttl, 60);
     let (ended, ()) = tokio::join!(responses.message(), server.stop());
     assert_eq!(ended.unwrap_err().message(), "etcdserver: server stopped");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn detours_leave_streams_a_way_to_another_member() {
+    let mut cluster = Cluster::start(&[Program::Stele; 2], Settings::new(Program::Stele)).await;
+    cluster.servers[1].kill();
+    let go = go_client(&cluster.servers[0]);
+    let watch = async || {
+        let mut responses = go.watch().watch(silent_stream()).await?.into_inner();
+        responses.message().await
+    };
+    let wait = Wait::until("a watch is reset");
+    while watch().await.unwrap_err().message() == NO_LEADER {
+        wait.again(NO_LEADER).await;
+    }
+    assert_eq!(watch().await.unwrap_err().message(), NO_LEADER);
+
+    let began = Instant::now();
+    let refused = go.lease().lease_keep_alive(silent_stream()).await;
+    assert_eq!(refused.unwrap_err().message(), NO_LEADER);
+    let sent_away = go.kv().range(with_version(get(false))).await;
+    assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
+    assert!(
+        began.elapsed() > Duration::from_millis(500),
+        "the detour did not wait for the next keep-alive stream"
+    );
 }

@@ -15,9 +15,9 @@ use tonic::{Code, Status};
 use super::call::ActiveCall;
 use super::detour::{CHECK_PERIOD, Detours};
 use super::io::{CallIo, Headers};
+use super::leadership::{self, KEEP_ALIVE, WATCH};
 use super::metadata::CallMetadata;
 use super::record::Tally;
-use super::{Cardinality, leadership};
 use crate::api::rpc::api::Api;
 use crate::api::rpc::responses::Reservation;
 use crate::cluster::consensus::ProposalBatch;
@@ -81,15 +81,16 @@ impl Service for GrpcConnection {
             && metadata.requires_leader
             && metadata.is_of_go_client()
             && let Ok((method, _)) = metadata.check()
-            && method.cardinality == Cardinality::BidiStream
             && leadership::is_lost(&api.consensus, method)
-            && let detours = self
-                .detours
-                .get_or_insert_with(|| Detours::new(stream.now()))
-            && detours.grant_stream(method.path, stream.now())
         {
-            stream.reset(ErrorCode::RefusedStream);
-            return None;
+            let now = stream.now();
+            let detours = self.detours.get_or_insert_with(|| Detours::new(now));
+            if method.path == KEEP_ALIVE {
+                detours.pause(now);
+            } else if method.path == WATCH && detours.grant_watch() {
+                stream.reset(ErrorCode::RefusedStream);
+                return None;
+            }
         }
         ActiveCall::open(api, turns, &metadata, connection, stream, &mut self.tally)
     }
@@ -102,11 +103,12 @@ impl Service for GrpcConnection {
             .collect(now, || call.poll(api, stream, tally, cx));
         // Only a call that waits for consensus has a timeout.
         if timeout.is_some() && call.detour.is_some() {
+            timeout = timeout.min(Some(now + CHECK_PERIOD));
             if !api.consensus.sends_away() {
                 self.detours = None;
-                timeout = timeout.min(Some(now + CHECK_PERIOD));
-            } else if let Some(request) = call.detour.take()
-                && let detours = self.detours.get_or_insert_with(|| Detours::new(now))
+            } else if let detours = self.detours.get_or_insert_with(|| Detours::new(now))
+                && !detours.is_paused(now)
+                && let Some(request) = call.detour.take()
                 && detours.grant(&request, call.deadline(), now)
             {
                 timeout = self
@@ -127,6 +129,12 @@ impl Service for GrpcConnection {
         };
         if let Some(mut call) = call {
             call.record.finish(code, &mut self.tally);
+            if let Some(detours) = &mut self.detours
+                && call.record.method.path == KEEP_ALIVE
+                && self.services.api.consensus.fitness().is_cut_off
+            {
+                detours.pause(Instant::now());
+            }
         }
     }
 

@@ -7,8 +7,9 @@
 //! better member, so a call that keeps coming back waits here too, as it would on etcd. A call is
 //! recognised by its request and its deadline.
 //!
-//! Detours disturb the client's round robin, so that each new stream could land on this member. Such
-//! a stream is first reset with `REFUSED_STREAM`, which gRPC retries once on its next endpoint.
+//! Detours shift the client's round robin, so that each new stream could land on this member. A new
+//! watch is therefore reset with `REFUSED_STREAM`, which gRPC retries on its next endpoint. That
+//! does not work for keep-alives, so detours pause while the client reopens that stream.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -28,9 +29,8 @@ const DEADLINE_MILLIS: u128 = 100;
 /// A call that has not come back within this time has found another member.
 const FORGET_AFTER: Duration = Duration::from_secs(1);
 
-/// A stream that comes back within this time gets "no leader". The Go client reopens a failed
-/// keep-alive stream after 500 ms.
-const RESET_PERIOD: Duration = Duration::from_millis(400);
+/// The Go client reopens a failed keep-alive stream after 500 ms.
+const PAUSE: Duration = Duration::from_millis(750);
 
 /// Bounds a connection's table to about a megabyte. Further calls wait.
 const MAX_CALLS: usize = 16_384;
@@ -40,8 +40,8 @@ pub(super) struct Detours {
     began: Instant,
     last_cleanup: Instant,
     calls: HashMap<u64, Detour>,
-    /// When a stream of each method was last reset.
-    resets: HashMap<&'static str, Instant>,
+    pause_ends: Instant,
+    has_reset_watch: bool,
 }
 
 enum Detour {
@@ -55,20 +55,25 @@ impl Detours {
             began: now,
             last_cleanup: now,
             calls: HashMap::new(),
-            resets: HashMap::new(),
+            pause_ends: now,
+            has_reset_watch: false,
         }
     }
 
-    /// Whether to reset a new stream of the method with this path.
-    pub(super) fn grant_stream(&mut self, path: &'static str, now: Instant) -> bool {
-        let is_due = self
-            .resets
-            .get(path)
-            .is_none_or(|last| now >= *last + RESET_PERIOD);
-        if is_due {
-            self.resets.insert(path, now);
-        }
-        is_due
+    /// Whether to reset a new watch stream. Every second one gets "no leader" instead, so that a
+    /// client without a better member learns the reason.
+    pub(super) fn grant_watch(&mut self) -> bool {
+        self.has_reset_watch = !self.has_reset_watch;
+        self.has_reset_watch
+    }
+
+    /// Call this when a keep-alive stream has failed.
+    pub(super) fn pause(&mut self, now: Instant) {
+        self.pause_ends = now + PAUSE;
+    }
+
+    pub(super) fn is_paused(&self, now: Instant) -> bool {
+        now < self.pause_ends
     }
 
     /// Whether to send this call away.
@@ -115,14 +120,6 @@ mod tests {
             assert_eq!(granted.count(), 12);
             assert!(detours.grant(b"b", deadline, began + 1000 * BACKOFF));
         }
-    }
-
-    #[test]
-    fn a_stream_that_comes_back_at_once_is_not_reset() {
-        let began = Instant::now();
-        let mut detours = Detours::new(began);
-        let mut grant = |path, pauses: u32| detours.grant_stream(path, began + pauses * BACKOFF);
-        assert!(grant("a", 0) && grant("b", 0) && !grant("a", 1) && grant("a", 20));
     }
 
     #[test]

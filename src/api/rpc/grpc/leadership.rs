@@ -3,6 +3,9 @@
 use super::{BoxFuture, Method};
 use crate::cluster::consensus::{Consensus, Fitness};
 
+pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
 /// Resolves when a stream of this method must end.
 pub(super) fn lost(consensus: &Consensus, method: &Method) -> BoxFuture<()> {
     let (consensus, is_lost) = (consensus.clone(), rule(method));
@@ -16,7 +19,7 @@ pub(super) fn is_lost(consensus: &Consensus, method: &Method) -> bool {
 fn rule(method: &Method) -> fn(Fitness) -> bool {
     match method.path {
         // Renewals need no disk, and a client that knows no other member would lose its leases.
-        "/etcdserverpb.Lease/LeaseKeepAlive" => |fitness| fitness.is_cut_off,
+        KEEP_ALIVE => |fitness| fitness.is_cut_off,
         _ => |fitness| fitness.is_cut_off || fitness.is_stalled,
     }
 }

@@ -30,8 +30,12 @@ pub(super) struct Election {
 }
 
 impl Election {
-    pub(super) fn has_voted(&self) -> bool {
-        self.votes > 0
+    /// For how many election timeouts after the leader's failure a new one can be expected.
+    pub(super) fn longest_timeouts(&self) -> u64 {
+        match self.votes {
+            0 => 2,
+            _ => 2 + MAX_EXTRA_TIMEOUTS,
+        }
     }
 
     pub(super) fn has_voted_in(&self, term: u64) -> bool {
@@ -146,7 +150,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     fn waits_for_votes(&self) -> bool {
-        let is_writing = self.election.has_voted() && !self.writes.is_vote_persisted();
+        let is_writing = self.election.votes > 0 && !self.writes.is_vote_persisted();
         is_writing || self.tick <= self.election.pause_ends
     }
 

@@ -17,7 +17,7 @@
 //! | is not ready | 3 | 3 | 4 |
 //!
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
-//! So that rule waits until an election has had time to begin, and spares a member that has voted.
+//! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
 
 use raft::eraftpb::{Entry, MessageType};
 
@@ -73,7 +73,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let out_of_touch = (self.tick - self.contact.last_tick) / self.election_ticks;
         let stalled = self.stalled_ticks() / self.election_ticks;
         Fitness {
-            sends_away: (out_of_touch >= 2 && !self.election.has_voted()) || stalled >= 1,
+            sends_away: out_of_touch >= self.election.longest_timeouts() || stalled >= 1,
             is_cut_off: out_of_touch >= TIMEOUTS_UNTIL_UNFIT,
             is_stalled: stalled >= TIMEOUTS_UNTIL_UNFIT,
             is_stuck: self.is_stuck(),

@@ -24,6 +24,9 @@ impl SharedFitness {
                 "this member is not ready: it waits for its disk while the other members write"
             );
         }
+        if fitness.is_stuck && !before.is_unfit() {
+            tracing::warn!("this member is not ready: no write commits; check the members' disks");
+        }
         self.sends_away.store(fitness.sends_away, Ordering::Relaxed);
         self.current.send_replace(fitness);
     }

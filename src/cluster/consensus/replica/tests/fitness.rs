@@ -120,4 +120,6 @@ fn a_slow_election_sends_no_client_to_the_failed_leader() {
     group.tick_with_syncs(&[0, 50, 50], 3 * ELECTION_TICKS);
     let candidate = (2..=3).find(|id| group.leader_at(*id) == (0, 3));
     assert!(!group.at(candidate.unwrap()).replica.fitness().sends_away);
+    group.tick_all(3 * ELECTION_TICKS);
+    assert!(group.at(candidate.unwrap()).replica.fitness().sends_away);
 }
