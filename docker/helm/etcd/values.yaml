@@ -21,6 +21,9 @@ image:
 
 # Raising this number adds members. Lowering it removes the members with the highest ordinals.
 replicaCount: 1
+# Recommended: auto. A member that has lost its volume or its log then replaces itself, and a cluster
+# is founded only if all pods are empty. If empty, a script adds each empty pod with etcdctl.
+initialClusterState: ""
 updateStrategy:
   type: RollingUpdate
 podManagementPolicy: Parallel
@@ -115,6 +118,8 @@ persistence:
   selector: {}
 
 resources: {}
+# The liveness and startup probes only check that the member listens. The readiness probe needs a
+# majority. A damaged member passes all three, because it may have the only copy of the data.
 livenessProbe:
   enabled: true
   initialDelaySeconds: 10

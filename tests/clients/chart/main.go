@@ -31,6 +31,7 @@ const patience = 2 * time.Minute
 var variants = [][]string{
 	{},
 	{"replicaCount=3"},
+	{"replicaCount=3", "initialClusterState=auto", "startupProbe.enabled=true"},
 	{"auth.rbac.create=false", "persistence.enabled=false", "podAntiAffinityPreset=hard"},
 	{"auth.rbac.existingSecret=mine", "auth.rbac.existingSecretPasswordKey=password", "auth.token.type=simple"},
 	{"auth.client.secureTransport=true", "auth.client.existingSecret=certs", "auth.client.enableAuthentication=true",
@@ -41,6 +42,14 @@ var variants = [][]string{
 		"extraEnvVars[0].name=ETCD_CFG_MAX_TXN_OPS", "extraEnvVars[0].value=\"200\"", "image.digest=sha256:0",
 		"service.type=NodePort", "service.nodePorts.client=30000", "resources.limits.memory=1Gi",
 		"persistence.storageClass=-", "image.pullSecrets[0]=key", "pdb.maxUnavailable=1", "tolerations[0].operator=Exists"},
+}
+
+// Values that the chart must refuse, each with a part of its error.
+var refusals = map[string]string{
+	"replicaCounts=3":         "replicaCounts",
+	"initialClusterState=new": "initialClusterState",
+	"initialClusterState=auto,podManagementPolicy=OrderedReady": "needs podManagementPolicy=Parallel",
+	"initialClusterState=auto,startFromSnapshot.enabled=true":   "cannot start from a snapshot",
 }
 
 func main() {
@@ -66,10 +75,19 @@ func run() {
 			render(chart, values, moment)
 		}
 	}
-	_, err := command("helm", "template", "db", chart, "--set", "replicaCounts=3")
-	check(err != nil, "a value that the chart does not know was taken")
+	for values, text := range refusals {
+		output, err := exec.Command("helm", "template", "db", chart, "--set", values).CombinedOutput()
+		check(err != nil && strings.Contains(string(output), text), fmt.Sprintf("%s: %s", values, output))
+	}
 	fmt.Println("chart: rendered", len(variants), "sets of values")
+	for _, state := range []string{"", "auto"} {
+		fmt.Printf("chart: initialClusterState=%q\n", state)
+		runCluster(chart, repository, server, state)
+	}
+}
 
+// Installs the chart, loses a volume, and scales up and down.
+func runCluster(chart, repository, server, state string) {
 	scratch := must(os.MkdirTemp("", "chart"))
 	defer os.RemoveAll(scratch)
 	pods := newPods(scratch, repository, server)
@@ -77,17 +95,22 @@ func run() {
 	clientPort, peerPort := freePort(), freePort()
 	values := func(replicas int) []string {
 		return []string{fmt.Sprintf("replicaCount=%d", replicas), "auth.rbac.rootPassword=secret",
+			"initialClusterState=" + state, "startupProbe.enabled=true",
 			fmt.Sprintf("containerPorts.client=%d", clientPort), fmt.Sprintf("containerPorts.peer=%d", peerPort)}
 	}
 	pods.endpoint = func(number int) string { return fmt.Sprintf("%s:%d", address(number), clientPort) }
 
 	installed := render(chart, values(3), "--no-hooks")
+	expectProbes(installed, false)
+	pods.launch(installed, 0)
+	expectProbes(installed, true)
+	fmt.Println("chart: a pod that waits for its peers is not killed")
 	pods.start(installed, 0, 1, 2)
 	pods.expect(0, "OK\n", "put", "greeting", "hello")
 	for number := range 3 {
 		pods.expect(number, "hello\n", "get", "--print-value-only", "greeting")
 	}
-	_, err = command("etcdctl", "--endpoints", pods.endpoint(0), "get", "greeting")
+	_, err := command("etcdctl", "--endpoints", pods.endpoint(0), "get", "greeting")
 	check(err != nil, "a client without a password was served")
 	fmt.Println("chart: three pods are a cluster with a user root")
 
@@ -113,6 +136,15 @@ func run() {
 	check(strings.Count(members, "started") == 3 && strings.Count(members, "\n") == 3, "members after leaving: "+members)
 	pods.expect(0, "OK\n", "put", "greeting", "bye")
 	fmt.Println("chart: grown to five members and back to three")
+
+	pods.start(render(chart, values(4), "--is-upgrade"), 3)
+	pods.expect(3, "bye\n", "get", "--print-value-only", "greeting")
+	fmt.Println("chart: a pod with the volume of a removed member is a member again")
+
+	// This is etcdctl's output when the script `members` replaces a member.
+	log := must(os.ReadFile(filepath.Join(scratch, installed.pod(1)+".log")))
+	isByScript := regexp.MustCompile(`(?m)^Member +\w+ removed from cluster`).Match(log)
+	check(isByScript == (state == ""), fmt.Sprint("the script replaced the member: ", isByScript))
 }
 
 func settings(values []string) []string {
@@ -129,6 +161,8 @@ type objects struct {
 	job     batchv1.Job
 	secrets map[string]map[string][]byte
 }
+
+func (o objects) pod(number int) string { return fmt.Sprintf("%s-%d", o.set.Name, number) }
 
 var kind = regexp.MustCompile(`(?m)^kind: (\w+)$`)
 
@@ -183,9 +217,14 @@ func (p *pods) volume(number int) string {
 	return filepath.Join(p.scratch, fmt.Sprintf("data-%d", number))
 }
 
-// Starts the pods together and waits until they are healthy. Like Kubernetes, it restarts any pod
-// that exits.
-func (p *pods) start(from objects, numbers ...int) {
+// Starts a pod's process, unless it is running.
+func (p *pods) launch(from objects, number int) {
+	if process := p.running[number]; process != nil {
+		if !hasEnded(process) {
+			return
+		}
+		process.Wait()
+	}
 	container := from.set.Spec.Template.Spec.Containers[0]
 	for _, mount := range container.VolumeMounts {
 		for _, volume := range from.set.Spec.Template.Spec.Volumes {
@@ -194,29 +233,42 @@ func (p *pods) start(from objects, numbers ...int) {
 			}
 		}
 	}
-	name := func(number int) string { return fmt.Sprintf("%s-%d", from.set.Name, number) }
-	launch := func(number int) {
-		process := p.process(container, name(number), number, "entry")
-		p.running[number] = process
-		must(0, process.Start())
-	}
-	for _, number := range numbers {
-		launch(number)
-	}
+	process := p.process(container, from.pod(number), number, "entry")
+	must(0, process.Start())
+	p.running[number] = process
+}
+
+// Starts the pods together and waits until they are healthy. Like Kubernetes, it restarts any pod
+// that exits.
+func (p *pods) start(from objects, numbers ...int) {
 	deadline := time.Now().Add(patience)
 	for waiting := numbers; len(waiting) > 0; {
+		for _, number := range numbers {
+			p.launch(from, number)
+		}
 		if _, err := p.tryAsk(waiting[0], "endpoint", "health"); err == nil {
 			waiting = waiting[1:]
 			continue
 		}
-		for _, number := range numbers {
-			if hasEnded(p.running[number]) {
-				p.running[number].Wait()
-				launch(number)
-			}
-		}
-		check(time.Now().Before(deadline), name(waiting[0])+" does not become healthy")
+		check(time.Now().Before(deadline), from.pod(waiting[0])+" does not become healthy\n"+p.logs())
 		time.Sleep(200 * time.Millisecond)
+	}
+}
+
+// Waits until both probes that can kill a pod pass, or until both fail. They look only at the port's
+// number, so at most one pod may be running.
+func expectProbes(from objects, shouldPass bool) {
+	container := from.set.Spec.Template.Spec.Containers[0]
+	deadline := time.Now().Add(patience)
+	for _, probe := range []*corev1.Probe{container.StartupProbe, container.LivenessProbe} {
+		for {
+			_, err := command(probe.Exec.Command[0], probe.Exec.Command[1:]...)
+			if (err == nil) == shouldPass {
+				break
+			}
+			check(time.Now().Before(deadline), fmt.Sprintf("the probe %v returns %v", probe.Exec.Command, err))
+			time.Sleep(200 * time.Millisecond)
+		}
 	}
 }
 
@@ -230,7 +282,10 @@ func (p *pods) writeSecret(path string, files map[string][]byte) {
 	directory := filepath.Join(p.scratch, path)
 	must(0, os.MkdirAll(directory, 0o755))
 	for name, content := range files {
-		must(0, os.WriteFile(filepath.Join(directory, name), content, 0o600))
+		// Replace the file atomically, because another pod may be reading it.
+		file := filepath.Join(directory, name)
+		must(0, os.WriteFile(file+".new", content, 0o600))
+		must(0, os.Rename(file+".new", file))
 	}
 }
 

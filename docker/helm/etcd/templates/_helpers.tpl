@@ -63,6 +63,19 @@ labels:
 {{- join "," $members }}
 {{- end }}
 
+{{/* Without `auto`, only the pods of the first installation may create a new cluster. */}}
+{{- define "etcd.initialClusterState" -}}
+{{- if not .Values.initialClusterState }}
+{{- .Release.IsInstall | ternary "new" "existing" }}
+{{- else if ne .Values.podManagementPolicy "Parallel" }}
+{{- fail "initialClusterState=auto needs podManagementPolicy=Parallel, because the first pod waits for the others" }}
+{{- else if .Values.startFromSnapshot.enabled }}
+{{- fail "initialClusterState=auto cannot start from a snapshot; install without auto, then upgrade with auto and startFromSnapshot.enabled=false" }}
+{{- else }}
+{{- .Values.initialClusterState }}
+{{- end }}
+{{- end }}
+
 {{- define "etcd.hasPassword" -}}
 {{- with .Values.auth.rbac }}{{ if .create }}yes{{ end }}{{ end }}
 {{- end }}

@@ -88,9 +88,8 @@ spec:
               value: {{ include "etcd.scheme" .Values.auth.peer }}://$(MY_POD_NAME).{{ include "etcd.domain" . }}:{{ .Values.containerPorts.peer }}
             - name: ETCD_INITIAL_CLUSTER_TOKEN
               value: {{ .Values.initialClusterToken }}
-            # Only the pods of the first installation may create a new cluster.
             - name: ETCD_INITIAL_CLUSTER_STATE
-              value: {{ .Release.IsInstall | ternary "new" "existing" }}
+              value: {{ include "etcd.initialClusterState" . }}
             - name: ETCD_LOG_LEVEL
               value: {{ .Values.logLevel }}
             {{- with .Values.autoCompactionMode }}
@@ -148,14 +147,15 @@ spec:
           {{- $probe := get $.Values $key }}
           {{- if $probe.enabled }}
           {{ $key }}:
-            {{- if eq $key "livenessProbe" }}
-            # Check only the port. Restarting a member would not bring back a lost majority.
-            tcpSocket:
-              port: client
-            {{- else }}
             exec:
+              {{- if eq $key "readinessProbe" }}
               command: [healthcheck, {{ $.Values.containerPorts.client | quote }}]
-            {{- end }}
+              {{- else }}
+              # Check only that the client port listens (state 0A). A restart does not help a member
+              # that waits for its peers or fetches a store. Such a member accepts no connection
+              # yet, so tcpSocket would fail once the port's backlog is full.
+              command: [grep, -qs, {{ printf ":%04X 0*:0000 0A" (int $.Values.containerPorts.client) | quote }}, /proc/net/tcp, /proc/net/tcp6]
+              {{- end }}
             {{- omit $probe "enabled" | toYaml | nindent 12 }}
           {{- end }}
           {{- end }}
