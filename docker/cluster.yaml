@@ -1,5 +1,6 @@
 # Three members on ports 2379, 22379 and 32379, each with its data in a named volume.
 #
+#   export ETCD_INITIAL_CLUSTER_STATE=auto    # recommended; see below
 #   docker compose -f docker/cluster.yaml up
 #   etcdctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status --cluster -w table
 #
@@ -30,8 +31,8 @@ x-environment: &environment
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   # This must be the same on all members, because they compute the member and cluster ids from it.
   ETCD_INITIAL_CLUSTER: stele1=http://stele1:2380,stele2=http://stele2:2380,stele3=http://stele3:2380
-  # Set this to `existing` for a member that is added later or replaces a lost one. A member that
-  # already has data ignores the setting.
+  # With `auto` on all members, one that has lost its volume or its log replaces itself. Otherwise,
+  # add such a member with etcdctl, and start it with `existing`.
   ETCD_INITIAL_CLUSTER_STATE: ${ETCD_INITIAL_CLUSTER_STATE:-new}
   ETCD_INITIAL_CLUSTER_TOKEN: stele-cluster
 

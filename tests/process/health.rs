@@ -1,12 +1,16 @@
 //! Tests that `stele healthcheck` finds a member's listener by reading the options of the member's
-//! process.
+//! process, and what it and `stele status` say about a damaged member.
 
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::process::Command;
 
 use crate::command_line::output_of;
 use crate::support::ports::{Port, free_port};
 use crate::support::process::{Program, Server, Settings};
-use crate::support::requests::put_request;
+use crate::support::requests::{get_request, put_request};
+use crate::support::wait::Wait;
 
 const TLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/tls");
 
@@ -45,6 +49,63 @@ async fn the_exit_code_follows_the_members_health() {
     assert!(code == 1 && text.contains("unhealthy (503"), "{text}");
 }
 
+/// Flips a bit of `part` in each table below `dir` that contains it.
+fn damage_tables(dir: &Path, part: &[u8]) {
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            damage_tables(&path, part);
+        } else if path.extension().is_some_and(|it| it == "sst") {
+            let bytes = fs::read(&path).unwrap();
+            if let Some(offset) = bytes.windows(part.len()).position(|it| it == part) {
+                let file = fs::File::options().write(true).open(&path).unwrap();
+                file.write_all_at(&[part[0] ^ 1], offset as u64).unwrap();
+            }
+        }
+    }
+}
+
+/// The damaged key is the first one, which `/health` reads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_sole_member_passes_and_its_status_names_the_file() {
+    const MARK: &str = "stele: this member is damaged: ";
+    let settings = Settings::new(Program::Stele)
+        .argument("--stele-scrub-period=1s")
+        .argument("--stele-cache-bytes=1");
+    let mut server = Server::start(settings).await;
+    let endpoints = format!("--endpoints={}", server.url());
+    let status = |form| {
+        let args = ["status", "--cluster", "--command-timeout=10m", "-w", form];
+        let (code, text) = output_of(
+            Command::new(Program::Stele.path())
+                .args(args)
+                .arg(&endpoints),
+        );
+        assert_eq!(code, 0, "{text}");
+        text
+    };
+    // No byte repeats, so compression leaves the value as it is.
+    let value = Vec::from_iter(0..=u8::MAX);
+    server.client().put("a", value.clone()).await;
+    assert!(!status("simple").contains(MARK));
+
+    // A restart writes the tables.
+    server.stop().await;
+    server.restart().await;
+    damage_tables(&server.data_dir(), &value[100..116]);
+    let wait = Wait::until("the status shows the damage");
+    while !status("simple").contains(MARK) {
+        wait.again(server.log_tail()).await;
+    }
+    for form in ["simple", "table", "json"] {
+        let text = status(form);
+        assert!(text.contains(MARK) && text.contains(".sst"), "{text}");
+    }
+    server.client().call(get_request("a")).await.unwrap_err();
+    let (code, text) = check(&server, &[]);
+    assert_eq!(code, 0, "{text}");
+}
+
 #[test]
 fn another_program_is_no_healthy_member() {
     let (code, text) = healthcheck(std::process::id(), &[]);
@@ -64,7 +125,7 @@ async fn the_listener_may_come_from_a_configuration_file() {
         "listen-client-urls": server.url(),
         "listen-client-http-urls": format!("unix://{path}/http"),
     });
-    std::fs::write(&file, options.to_string()).unwrap();
+    fs::write(&file, options.to_string()).unwrap();
     server.spawn();
     server.wait_until_ready().await.unwrap();
     assert_eq!(
