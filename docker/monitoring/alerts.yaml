@@ -55,6 +55,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its store"
+      - alert: SteleMemberDamaged
+        expr: stele_member_damaged == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged file and is not repaired yet: see its log"
+      # A repair during the start can precede the first scrape, so `increase` alone would miss it.
+      - alert: SteleMemberRepaired
+        expr: >-
+          increase(stele_repairs_total[1h]) > 0
+          or (stele_repairs_total > 0 and ignoring (kind) time() - process_start_time_seconds < 3600)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired itself ({{ $labels.kind }}): check its disk"
       - alert: SteleCertificateExpiring
         expr: stele_certificate_expiry_timestamp_seconds - time() < 21 * 24 * 3600
         for: 10m

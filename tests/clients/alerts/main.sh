@@ -2,7 +2,7 @@
 # Runs the alerts of etcd's monitoring mixin against three members. A healthy cluster under load
 # must raise none, and each fault must raise the same alerts as with real etcd (STELE_SERVER=etcd).
 #
-# stele's own alerts about space and certificates, from docker/monitoring, are checked too.
+# stele's own alerts about space, certificates and damage, from docker/monitoring, are checked too.
 #
 # An alert normally fires after some minutes; here it counts as soon as its condition is true. We
 # skip the latency alerts, which a busy machine would trigger, and the four-hour growth forecast.
@@ -32,7 +32,7 @@ if ! [[ -x $tools/usr/bin/prometheus && -x $tools/usr/bin/jsonnet ]]; then
     cd "$OLDPWD"
 fi
 promtool=$tools/usr/bin/promtool
-"$promtool" test rules "$here/certificates.yaml" >&2
+"$promtool" test rules "$here"/*.yaml >&2
 version=$(sed -n 's/^\tgo.etcd.io\/etcd\/v3 \(v[0-9.]*\).*/\1/p' "$here/../../reference/go.mod")
 mixin=$(go mod download -json "go.etcd.io/etcd/v3@$version" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p')/contrib/mixin
 LD_LIBRARY_PATH=$(dirname "$tools"/usr/lib/*/libjsonnet.so.0) "$tools/usr/bin/jsonnet" --jpath "$mixin" \
@@ -102,6 +102,13 @@ done
 says 'of a cluster that is well'
 near_limit() { query 'ALERTS{alertname="SteleQuotaNear"}' | grep --count SteleQuotaNear || true; }
 equals 'members near their limit at first' 0 "$(near_limit)"
+is_stele() { [[ $(query stele_space_limit_bytes) == *'=>'* ]]; }
+if is_stele; then
+    # damage.yaml assumes that these series exist before any damage.
+    contains 'sound members' '=> 3 ' "$(query 'count(stele_member_damaged == 0)')"
+    contains 'three kinds of repair on each member' '=> 9 ' \
+        "$(query 'count(stele_repairs_total == 0 and ignoring (kind) process_start_time_seconds)')"
+fi
 
 head -c 1000000 /dev/urandom >"$scratch/value"
 number=0
@@ -112,7 +119,7 @@ for _ in {1..12}; do
     sleep 0.3
 done
 says 'without space' etcdDatabaseQuotaLowSpace etcdHighNumberOfFailedGRPCRequests
-if query stele_space_limit_bytes | grep --quiet '=>'; then
+if is_stele; then
     equals 'members near their limit' 3 "$(near_limit)"
 fi
 
