@@ -28,10 +28,14 @@ const CHECKS_PER_FILE_DROP: u32 = 4;
 
 /// When writes pause, the store is flushed once its unflushed bytes, multiplied by the number of
 /// idle checks in the pause, reach this value. So a full memtable is flushed soon and a smaller one
-/// later. At most `LONGEST_PAUSE` checks count, so a memtable below a quarter of this size is not
-/// flushed: it does not slow reads, and would only make a small file.
+/// later. At most `LONGEST_PAUSE` checks count, so a memtable below a quarter of this size waits for
+/// [`MAX_UNFLUSHED_CHECKS`]: it does not slow reads, and would only make a small file.
 const WORTH_A_FLUSH_BYTES: u64 = 4 << 20;
 const LONGEST_PAUSE: u64 = 4;
+
+/// Any change is flushed after this many checks, which take five minutes. Until then, the raft log
+/// has its only copy on this disk. Each flush makes new files, so a shorter time would make many.
+const MAX_UNFLUSHED_CHECKS: u32 = 600;
 
 #[derive(Debug, Error)]
 enum TrimFailure {
@@ -55,6 +59,8 @@ struct IdleChecks {
     unflushed_bytes: u64,
     /// Consecutive checks without a write.
     pause: u64,
+    /// Checks since the oldest unflushed write.
+    age: u32,
 }
 
 impl IdleChecks {
@@ -65,11 +71,17 @@ impl IdleChecks {
         } else {
             0
         };
+        let was_flushed = unflushed_bytes == 0 || unflushed_bytes < self.unflushed_bytes;
+        self.age = if was_flushed {
+            0
+        } else {
+            self.age.saturating_add(1)
+        };
         self.unflushed_bytes = unflushed_bytes;
     }
 
     fn is_worth_a_flush(&self) -> bool {
-        self.unflushed_bytes * self.pause >= WORTH_A_FLUSH_BYTES
+        self.unflushed_bytes * self.pause >= WORTH_A_FLUSH_BYTES || self.age >= MAX_UNFLUSHED_CHECKS
     }
 }
 
@@ -101,16 +113,17 @@ impl Trimmer {
         }
     }
 
-    /// Flushes the store even though the apply thread has not asked, for two reasons. First, files
+    /// Flushes the store even though the apply thread has not asked, for three reasons. First, files
     /// that a compaction has made obsolete are not deleted until a flush. Second, range reads are
     /// slow on a memtable with many versions of its keys, and RocksDB by itself would not flush
-    /// that memtable until the next write.
+    /// that memtable until the next write. Third, damage to the raft log costs all unflushed writes.
     fn flush_if_useful(&self, checks: &mut IdleChecks) -> Result<(), TrimFailure> {
         checks.record(self.engine.unflushed_bytes());
         let frees_files =
             checks.count.is_multiple_of(CHECKS_PER_FILE_DROP) && self.engine.has_droppable_files();
         if (checks.is_worth_a_flush() || frees_files) && self.engine.has_room_to_flush() {
             self.engine.flush()?;
+            checks.age = 0;
         }
         Ok(())
     }
@@ -172,6 +185,26 @@ mod tests {
         }
         assert_eq!(segments, [3, 1]);
         serving.join().unwrap().unwrap();
+    }
+
+    #[test]
+    fn a_small_change_is_flushed_after_five_minutes() {
+        let time_until_flush = |unflushed_bytes: fn(u32) -> u32| {
+            let mut checks = IdleChecks::default();
+            let count = (1..10_000).find(|count| {
+                checks.record(unflushed_bytes(*count).into());
+                checks.is_worth_a_flush()
+            });
+            count.map(|count| (IDLE_CHECK * count).as_secs())
+        };
+        assert_eq!(time_until_flush(|_| 1), Some(300));
+        assert_eq!(time_until_flush(|count| count), Some(300), "no pause");
+        assert_eq!(time_until_flush(|_| 0), None);
+        assert_eq!(
+            time_until_flush(|count| 1 + count % 500),
+            None,
+            "other flushes"
+        );
     }
 
     #[test]
