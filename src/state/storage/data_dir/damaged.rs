@@ -1,0 +1,74 @@
+//! Finds the store and the log in a data directory whose small files may be damaged or missing.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::files::{at, lock, names_in, refused};
+use super::notes::{NOTES, Note};
+use super::{DIVERGED, DirContent, FORMAT, FORMAT_PREFIX, FORMAT_VERSION, MEMBER, SNAP, WAL};
+use super::{etcd_database, has_state, is_state_file};
+use crate::state::storage::OpenError;
+
+/// A data directory that is only read. No server can start on it until this is dropped.
+pub(crate) struct DamagedDir {
+    /// The folder of RocksDB. It may be missing.
+    pub(crate) store: PathBuf,
+    pub(crate) wal: PathBuf,
+    /// A file by which the member has recorded that its data may differ from its cluster's.
+    pub(crate) mark: Option<PathBuf>,
+    _locks: (Option<File>, File),
+}
+
+impl DamagedDir {
+    pub(crate) fn open(path: &Path) -> Result<DamagedDir, OpenError> {
+        check_kind(path)?;
+        let (member, database) = (path.join(MEMBER), etcd_database(path));
+        let file_lock = database.exists().then(|| lock(path, &database));
+        let locks = (file_lock.transpose()?, lock(path, path)?);
+
+        // Without a usable marker, the newest state is taken. Each state has only committed data.
+        let snap = member.join(SNAP);
+        let marker = fs::read(snap.join("state.current")).unwrap_or_default();
+        let mut states = names_in(&snap)?;
+        states.retain(|name| is_state_file(name) && snap.join(name).is_dir());
+        states.sort_by_key(|it| (it.as_bytes() == marker.trim_ascii(), it.len(), it.clone()));
+        let store = snap.join(states.last().map_or("state", String::as_str));
+        // A file that this user may not read must not count as lost.
+        for file in names_in(&store)?.iter().map(|name| store.join(name)) {
+            if let Err(error) = File::open(&file)
+                && error.kind() == ErrorKind::PermissionDenied
+            {
+                return Err(at(&file)(error));
+            }
+        }
+        let marks = [DIVERGED, NOTES[Note::Forgot as usize]].map(|name| snap.join(name));
+        Ok(DamagedDir {
+            store,
+            wal: member.join(WAL),
+            mark: marks.into_iter().find(|mark| mark.exists()),
+            _locks: locks,
+        })
+    }
+}
+
+fn check_kind(path: &Path) -> Result<(), OpenError> {
+    let format = fs::read_to_string(path.join(MEMBER).join(FORMAT)).unwrap_or_default();
+    let version = format.trim_end().strip_prefix(FORMAT_PREFIX);
+    let version = version.and_then(|version| version.parse().ok());
+    if version <= Some(FORMAT_VERSION) && (version.is_some() || has_state(path)?) {
+        return Ok(());
+    }
+    let problem = match DirContent::of(path)? {
+        DirContent::Empty => {
+            "it has no data; pass a snapshot file, or the folder that contains member/"
+        }
+        DirContent::Etcd => {
+            "it belongs to etcd; start the server on it, or restore its file member/snap/db"
+        }
+        DirContent::Stele => {
+            "it is not in the current format; start the server on a copy of it first"
+        }
+    };
+    Err(refused(path, problem))
+}
