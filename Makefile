@@ -44,6 +44,7 @@ failover_go := "$$(scripts/install-go.sh)/go" -C tests/clients/go/failover
 failover_client := $(abspath $(target))/clients/failover
 conditions := STELE_FAILOVER_CLIENT='$(failover_client)' $(real_servers) $(own_mounts) \
     $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1
+repair := $(real_servers) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 3
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 kubeload_go := "$$(scripts/install-go.sh)/go" -C benches/kubernetes
 
@@ -141,6 +142,12 @@ older-etcd: server etcd ## moves in place and random requests, beside the oldest
 crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 for more
 	$(real_servers) $(cargo_test) --test robustness nothing_acknowledged_is_lost
 
+.PHONY: power-loss
+power-loss: $(chosen_server) ## as root: cut the power under a real file system; STELE_POWER_ROUNDS=300 for more
+	@scripts/install-mkfs.sh "$${STELE_POWER_FILE_SYSTEM:-ext4}"
+	@scripts/install-fuse.sh
+	$(real_servers) $(own_mounts) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 power::$(OPTIONS)
+
 .PHONY: space
 space: server etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
 	skip=; (: </dev/loop-control) || { skip='--skip blocks_of_ext4'; echo "NOT RUN without root and a loop device: $$skip"; }; \
@@ -200,7 +207,7 @@ envtest: ## controller-runtime's envtest on stele, with conda-forge's kube-apise
 .PHONY: robustness
 robustness: prerequisites etcd ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
 	$(chosen_etcd) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 \
-	    --skip crash:: --skip conditions:: --skip failover::
+	    --skip crash:: --skip conditions:: --skip failover:: --skip power:: --skip repair::
 	STELE_ROBUSTNESS_SUBJECT=mixed STELE_ROBUSTNESS_ROUNDS=$${STELE_ROBUSTNESS_ROUNDS:-16} $(chosen_etcd) \
 	    $(cargo_test) --test robustness -- --ignored --nocapture random_faults
 
@@ -231,6 +238,15 @@ failover-short: $(chosen_server) failover-client ## 20 killed leaders cause no e
 .PHONY: failover-client
 failover-client:
 	$(failover_go) build -o '$(failover_client)' .
+
+.PHONY: repair
+repair: $(chosen_server) ## members repair 200 damages and survive wipes; OPTIONS=damages, wipes or timing for one part
+	$(repair) repair::$(OPTIONS) $(if $(OPTIONS),,--skip repair::timing)
+	$(if $(OPTIONS),,$(repair) repair::timing)
+
+.PHONY: repair-short
+repair-short: $(chosen_server) ## 15 damages, some wipes and each rule of repair, in about two minutes
+	STELE_REPAIR_SHORT=1 $(repair) repair::$(OPTIONS) --skip repair::timing
 
 .PHONY: promise
 promise: prerequisites ## the public Rust API must be that of the former release, from git's history

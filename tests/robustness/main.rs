@@ -5,6 +5,7 @@
 //! Then every response and event is compared with a single history ([`check`]). [`scenarios`]
 //! reproduces known bugs of etcd, by issue number. [`conditions`] compares stele with etcd on slow
 //! networks and disks, and [`failover`] measures what their clients feel when a member fails.
+//! [`power`] cuts the power under a real file system, and [`repair`] damages files.
 //!
 //! `make test` runs the [`crash`] faults and the checkers' own tests. The other trials take
 //! minutes; `make robustness` runs them, one at a time.
@@ -34,7 +35,9 @@ mod fault;
 mod links;
 mod load;
 mod plan;
+mod power;
 mod record;
+mod repair;
 mod request;
 mod rights;
 mod scenarios;

@@ -1,0 +1,131 @@
+//! One real file system for each member, on the disks of `volatile_disks.c`.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
+
+use tempfile::TempDir;
+
+use crate::compiler::compile;
+use crate::support::wait::Wait;
+
+static PROGRAM: LazyLock<PathBuf> =
+    LazyLock::new(|| compile("power/volatile_disks.c", &["-lfuse3"]));
+
+/// Unmounted when dropped.
+pub struct Disks {
+    root: TempDir,
+    child: Child,
+    count: usize,
+}
+
+impl Disks {
+    /// The seed decides which sectors a cut loses.
+    pub fn new(count: usize, file_system: &str, seed: u64) -> Disks {
+        let root = tempfile::tempdir().unwrap();
+        let devices = root.path().join("devices");
+        std::fs::create_dir(&devices).unwrap();
+        let child = Command::new(&*PROGRAM)
+            .arg(devices)
+            .arg(seed.to_string())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            // It must outlive the file systems, also after Ctrl-C. It exits when its stdin ends.
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        let mut disks = Disks { root, child, count };
+        assert!(disks.have_power());
+        disks.on_each(&format!("mkdir $disk; mkfs.{file_system} -q devices/$disk"));
+        disks.mount();
+        disks
+    }
+
+    pub fn flag(&self, member: usize) -> String {
+        format!("--data-dir={}/{member}/data", self.root.path().display())
+    }
+
+    /// Makes everything durable that was written so far.
+    pub fn sync(&self) {
+        self.on_each("sync --file-system $disk");
+    }
+
+    pub fn remove_data(&self) {
+        self.on_each("rm -r $disk/data");
+        self.sync();
+    }
+
+    /// Lets the power fail during a later flush of any disk. 1 is the next flush.
+    pub fn cut_during_flush(&mut self, number: u32) {
+        self.command(&format!("cut {number}"));
+    }
+
+    pub fn cut_now(&mut self) {
+        self.command("cut 0");
+    }
+
+    pub fn have_power(&mut self) -> bool {
+        self.command("state")
+    }
+
+    pub fn reject_writes_with(&mut self, text: &str) {
+        self.command(&format!("reject {text}"));
+    }
+
+    pub fn accept_all_writes(&mut self) {
+        self.command("reject");
+    }
+
+    /// Drops the kernel's caches, and lets the file systems recover from a cut. No member may run.
+    pub async fn reboot(&mut self) {
+        assert!(!self.have_power(), "unmounting would save the caches");
+        self.on_each("umount $disk");
+        let wait = Wait::until("the loop devices are detached");
+        while !self.command("restore") {
+            wait.again(()).await;
+        }
+        self.mount();
+    }
+
+    fn mount(&self) {
+        self.on_each("mount -o loop devices/$disk $disk");
+    }
+
+    /// Returns whether the power is on.
+    fn command(&mut self, command: &str) -> bool {
+        const EXITED: &str = "the disks' program has exited; it needs root and /dev/fuse";
+        let input = self.child.stdin.as_mut().expect("stdin is a pipe");
+        let (command, mut answer) = (format!("{command}\n"), String::new());
+        input.write_all(command.as_bytes()).expect(EXITED);
+        let output = self.child.stdout.as_mut().expect("stdout is a pipe");
+        BufReader::new(output).read_line(&mut answer).unwrap();
+        assert!(!answer.is_empty(), "{EXITED}");
+        answer == "on\n"
+    }
+
+    fn on_each(&self, script: &str) {
+        for disk in 0..self.count {
+            let output = Command::new("sh")
+                .args(["-ec", script])
+                .env("disk", disk.to_string())
+                .current_dir(&self.root)
+                .output()
+                .unwrap();
+            assert!(
+                output.status.success() || std::thread::panicking(),
+                "{script}: {output:?}"
+            );
+        }
+    }
+}
+
+impl Drop for Disks {
+    fn drop(&mut self) {
+        self.on_each("umount --lazy $disk");
+        // `wait` closes the child's stdin first.
+        let exited = self.child.wait();
+        exited.expect("a child of ours can be waited for");
+    }
+}
