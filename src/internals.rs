@@ -3,7 +3,46 @@
 //! The module exists only with the feature `internals`. It has functions that forward to
 //! `pub(crate)` items, and re-exports of `pub` items from private modules.
 
+use std::sync::Arc;
+
+use crate::cluster::consensus::{self, ConsensusSettings, ConsensusStartError};
+use crate::formats::wal::{Losses, Wal, WalError, WalSettings};
+use crate::state::machine::members::Identity;
+use crate::state::machine::{self, Machine};
+use crate::state::storage::{Engine, StorageError};
+
 /// Reports that a peer's port refuses connections, as the transport does.
-pub fn peer_gone(inbox: &crate::cluster::consensus::PeerInbox, id: u64) {
+pub fn peer_gone(inbox: &consensus::PeerInbox, id: u64) {
     inbox.gone(id);
+}
+
+/// Like [`Wal::open`], but refuses a log with any sign of lost writes.
+pub fn open_wal_strictly(
+    settings: &WalSettings,
+    member_id: u64,
+    applied: u64,
+    history_entries: u64,
+) -> Result<Option<Wal>, WalError> {
+    Wal::open_checked(
+        settings,
+        member_id,
+        applied,
+        history_entries,
+        Losses::Refused,
+    )
+}
+
+/// Opens the log as a member with other voters does.
+pub fn open_log_strictly(
+    settings: &ConsensusSettings,
+    wal: &WalSettings,
+    machine: &Machine,
+    engine: &Engine,
+) -> Result<Arc<Wal>, ConsensusStartError> {
+    consensus::open_log_checked(settings, wal, machine, engine, 0, Losses::Refused)
+}
+
+/// Makes a peer's checkpoint the store of the member `identity`, as a repair does.
+pub fn adopt(copy: &Engine, identity: Identity) -> Result<(), StorageError> {
+    machine::adopt(copy, identity).map(drop)
 }

@@ -87,6 +87,24 @@ impl Disk {
         self.0.lock().failure_in = Some(operations);
     }
 
+    /// Cuts the last segment of a stopped member, so that at least one written byte is lost.
+    pub fn truncate_log(&self, rng: &mut StdRng) {
+        let layers = self.0.lock();
+        let Files { names, contents } = &layers.visible;
+        let last = names.iter().rfind(|(name, _)| name.ends_with(".wal"));
+        let inode = *last.expect("the member has started").1;
+        let end = contents[inode].iter().rposition(|byte| *byte != 0);
+        let end = end.expect("a segment has a header");
+        drop(layers);
+        // Prefer small losses, which the store cannot reveal. Records begin at multiples of 8.
+        let max_lost = [end, end.min(100)][rng.random_range(0..2)];
+        let size = end - rng.random_range(0..=max_lost);
+        let size = size - size % [1, 8][rng.random_range(0..2)];
+        self.submit(Operation::Truncate(inode, size)).unwrap();
+        self.submit(Operation::Sync(inode)).unwrap();
+        self.complete();
+    }
+
     fn submit(&self, mut operation: Operation) -> io::Result<()> {
         let mut layers = self.0.lock();
         let mut outcome = Ok(());

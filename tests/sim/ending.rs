@@ -27,11 +27,15 @@ impl World {
     pub fn begin_ending(&mut self) {
         self.ending.first_client = self.clients.len();
         for at in 0..self.hosts.len() {
-            let number = self.clients.len();
-            let client = Client::new(number as u64 + 1, at, USERS[0]);
-            self.clients.push(client);
-            self.plan(SECOND, Event::Client(number));
+            self.plan_last_write(at);
         }
+    }
+
+    pub fn plan_last_write(&mut self, at: usize) {
+        let number = self.clients.len();
+        self.clients
+            .push(Client::new(number as u64 + 1, at, USERS[0]));
+        self.plan(SECOND, Event::Client(number));
     }
 
     /// Returns a client's final operation after the faults are repaired, or `None` once that
@@ -57,6 +61,9 @@ impl World {
 
     /// Runs the final checks.
     pub fn check_ending(&mut self) {
+        if let Some(loss) = self.troubles.loss {
+            self.fail(format!("{loss:?} is not repaired"));
+        }
         self.catch_up_watches();
         if let Err(problem) = self.compare_members() {
             self.fail(problem);

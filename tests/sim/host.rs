@@ -12,13 +12,14 @@ use parking_lot::Mutex;
 use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
 use stele::api::rpc::Authorizer;
 use stele::cluster::consensus::replica::conf_state;
-use stele::cluster::consensus::stepped::{MemberParts, Stepped, open_log};
+use stele::cluster::consensus::stepped::{MemberParts, Stepped};
 use stele::cluster::consensus::{
-    self, Consensus, ConsensusSettings, Links, Peer, PeerInbox, SnapshotInstaller, SnapshotSource,
-    Transport,
+    self, Consensus, ConsensusSettings, ConsensusStartError, Links, Peer, PeerInbox,
+    SnapshotInstaller, SnapshotSource, Transport,
 };
 use stele::formats::entries::EntryDecoder;
-use stele::formats::wal::Wal;
+use stele::formats::wal::{self, Directory as _, Wal};
+use stele::internals;
 use stele::proto::etcdserverpb::Member;
 use stele::state::auth::Tokens;
 use stele::state::lease::Lessor;
@@ -56,8 +57,16 @@ pub struct Host {
     pub entries_per_flush: u64,
     pub catch_up_entries: Option<u64>,
     pub election_ticks: usize,
-    /// The member was removed or never added, so it is not restarted.
+    /// The member was removed, never added or has lost its log, so it is not restarted.
     pub is_gone: bool,
+    pub is_wiped: bool,
+    /// The store is a peer's, and the member has not started on it yet.
+    pub is_adopting: bool,
+    /// The member has applied this entry, and would apply it again after a crash without any peer.
+    pub known_index: u64,
+    /// The options for a start on an empty directory.
+    initial_members: Vec<Member>,
+    initial_start: members::Start,
     /// The freshly bootstrapped store, which the member's first start uses.
     fresh: Option<Engine>,
 }
@@ -110,7 +119,7 @@ pub struct Surroundings {
 }
 
 impl Host {
-    pub fn new(id: u64, root: &Path) -> Host {
+    pub fn new(id: u64, root: &Path, members: &[Member], start: members::Start) -> Host {
         Host {
             id,
             dir: root.join(format!("{id}")),
@@ -126,19 +135,58 @@ impl Host {
             catch_up_entries: None,
             election_ticks: 10,
             is_gone: false,
+            is_wiped: false,
+            is_adopting: false,
+            known_index: 0,
+            initial_members: members.to_vec(),
+            initial_start: start,
             fresh: None,
         }
     }
 
-    pub fn bootstrap(&mut self, members: &[Member], start: members::Start) {
-        std::fs::create_dir_all(&self.dir).unwrap();
-        let identity = Identity {
+    pub fn bootstrap(&mut self) {
+        std::fs::create_dir(&self.dir).unwrap();
+        let (engine, members) = (self.open_engine(), &self.initial_members);
+        self.identity()
+            .bootstrap(&engine, members, self.initial_start)
+            .unwrap();
+        self.fresh = Some(engine);
+    }
+
+    pub fn wipe(&mut self) {
+        assert!(self.life.is_none());
+        std::fs::remove_dir_all(&self.dir).unwrap();
+        (self.disk, self.is_wiped) = (Disk::default(), true);
+        self.bootstrap();
+    }
+
+    /// Replaces the store with a checkpoint of a peer's, and keeps the log.
+    pub fn adopt(&mut self, peer: &Engine) {
+        assert!(self.life.is_none());
+        std::fs::remove_dir_all(&self.dir).unwrap();
+        std::fs::create_dir(&self.dir).unwrap();
+        peer.checkpoint(&self.dir.join("state")).unwrap();
+        internals::adopt(&self.open_engine(), self.identity()).unwrap();
+        self.is_adopting = true;
+    }
+
+    /// The index that a peer's store must have reached to fit this log.
+    pub fn first_log_index(&self) -> u64 {
+        // The real function reads only names, but from a real directory.
+        let names = tempfile::tempdir_in(&self.dir).unwrap();
+        for name in self.disk.list().unwrap() {
+            std::fs::write(names.path().join(name), "").unwrap();
+        }
+        wal::first_index(names.path())
+            .unwrap()
+            .expect("the member has started")
+    }
+
+    fn identity(&self) -> Identity {
+        Identity {
             cluster_id: 1,
             member_id: self.id,
-        };
-        let engine = self.open_engine();
-        identity.bootstrap(&engine, members, start).unwrap();
-        self.fresh = Some(engine);
+        }
     }
 
     fn open_engine(&self) -> Engine {
@@ -155,7 +203,8 @@ impl Host {
         Engine::open(&self.dir.join("state"), &settings).unwrap()
     }
 
-    pub fn start(&mut self, around: &Surroundings) {
+    /// Even a sole member opens its log strictly, because no crash may look like a loss.
+    pub fn start(&mut self, around: &Surroundings) -> Result<(), ConsensusStartError> {
         assert!(self.life.is_none());
         self.lives += 1;
         let engine = self.fresh.take().unwrap_or_else(|| self.open_engine());
@@ -200,9 +249,10 @@ impl Host {
             decoder: EntryDecoder::default(),
         };
         let (inbox, events) = consensus::inbox();
-        let log = open_log(&settings, &self.disk.wal_settings(), &machine, &engine)
-            .unwrap_or_else(|error| panic!("the log of member {}: {error}", self.id));
+        let log =
+            internals::open_log_strictly(&settings, &self.disk.wal_settings(), &machine, &engine)?;
         self.disk.complete();
+        self.is_adopting = false;
         let parts = MemberParts {
             machine,
             log: log.clone(),
@@ -227,8 +277,7 @@ impl Host {
                 config.read_only_option = raft::ReadOnlyOption::LeaseBased;
             }
         };
-        let (consensus, stepped) = Stepped::start(&settings, parts, configure)
-            .unwrap_or_else(|error| panic!("member {} does not start: {error}", self.id));
+        let (consensus, stepped) = Stepped::start(&settings, parts, configure)?;
         let authorizer = Authorizer::new(published, tokens, consensus.clone());
         self.life = Some(Life {
             authorizer: Arc::new(authorizer),
@@ -252,6 +301,7 @@ impl Host {
             chores_until: 0,
             last_read: 0,
         });
+        Ok(())
     }
 
     /// Kills the process. Returns how many file operations of the log are lost.
@@ -266,6 +316,13 @@ impl Host {
 impl Life {
     pub fn take_messages(&self) -> Vec<Message> {
         std::mem::take(&mut *self.outgoing.lock())
+    }
+
+    /// Whether a learner has caught up with this leader, as `MemberPromote` requires.
+    pub fn may_promote(&self, learner: u64) -> bool {
+        let committed = self.consensus.status().committed_index;
+        let progress = self.stepped.progress(learner);
+        progress.is_some_and(|it| it.is_recent_active && it.matched * 10 >= committed * 9)
     }
 
     /// Runs one step of the apply loop.

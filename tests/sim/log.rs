@@ -1,11 +1,12 @@
 //! Tests the raft log in isolation on the simulated disk.
 //!
 //! In a simulated cluster, writes are small and crashes rarely interrupt one. Here every crash
-//! interrupts a write or a log repair, and writes span many sectors.
+//! interrupts a write or a log repair, and writes span many sectors. No crash may look like a loss.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use stele::formats::wal::{Entry, HardState, Metadata, Wal, WalError};
+use stele::internals::open_wal_strictly;
 
 use super::disk::Disk;
 use super::seeds;
@@ -52,7 +53,7 @@ fn a_crash_or_a_full_disk_leaves_all_of_a_write_or_none() {
             for _ in 0..rng.random_range(1..3) {
                 disk.crash(rng);
                 let history = model.base.0 - acknowledged.base.0;
-                let opened = Wal::open(&settings, OWNER.member_id, model.base.0, history);
+                let opened = open_wal_strictly(&settings, OWNER.member_id, model.base.0, history);
                 wal = opened
                     .unwrap_or_else(|error| panic!("seed {seed}: {error}"))
                     .unwrap();

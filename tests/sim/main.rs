@@ -7,6 +7,7 @@
 //! clients are users whose permissions keep changing. In half of the runs some members behave like
 //! etcd ([`mixed`]). Members are up to 50 ms apart. In every sixth run slow applies are the only
 //! fault, and a client with many leases must get each renewal answered in time ([`holder`]).
+//! In half of the other runs, members also lose their store, their log's end or both ([`damage`]).
 //!
 //! [`oracle`] checks each response against the order of revisions. Planted faults
 //! ([`Fault`]) test the checks. [`cases`] plays fixed sequences of events, and [`log`] tests the
@@ -26,6 +27,7 @@ mod accounts;
 mod cases;
 mod clients;
 mod clock;
+mod damage;
 mod disk;
 mod edge;
 mod ending;
@@ -79,6 +81,8 @@ pub enum Fault {
     SkipPermission,
     /// A forwarded command loses its term, so the leader of a later term may append it.
     ForwardInAnyTerm,
+    /// Requests do not tell a wiped member that it has started before.
+    NoReminder,
 }
 
 fn seeds() -> Range<u64> {
@@ -152,6 +156,15 @@ fn no_seed_violates_anything() {
         failed.is_empty(),
         "violations in seeds {failed:?}; STELE_SIM_SEED=<seed> shows the steps"
     );
+    let damages = [
+        total.replaced_stores,
+        total.refused_logs,
+        total.stopped_wipes,
+    ];
+    assert!(
+        seeds().count() < 200 || !damages.contains(&0),
+        "a kind of damage never occurs"
+    );
 }
 
 /// A crash is the hardest thing to repeat, because what survives it must not depend on RocksDB's
@@ -190,27 +203,27 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 fn acknowledging_before_the_sync_is_found() {
     // This fault also makes raft panic when a follower loses acknowledged entries. Skip those runs,
     // and look for a loss that clients can see.
-    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 78);
+    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 95);
 }
 
 #[test]
 fn a_read_without_read_index_is_found() {
-    find(Fault::ReadWithoutIndex, "had been shown", 29);
+    find(Fault::ReadWithoutIndex, "had been shown", 31);
 }
 
 #[test]
 fn a_read_by_the_clock_is_found() {
-    find(Fault::LeaseReads, "had been shown", 239);
+    find(Fault::LeaseReads, "had been shown", 242);
 }
 
 #[test]
 fn a_deposed_leaders_revocation_is_found() {
-    find(Fault::ExpireInAnyTerm, "lease", 87);
+    find(Fault::ExpireInAnyTerm, "lease", 90);
 }
 
 #[test]
 fn an_unconfirmed_renewal_is_found() {
-    find(Fault::RenewUnconfirmed, "lease", 861);
+    find(Fault::RenewUnconfirmed, "lease", 922);
 }
 
 #[test]
@@ -226,6 +239,11 @@ fn renewals_that_wait_for_each_other_are_found() {
 #[test]
 fn a_command_that_commits_twice_is_found() {
     find(Fault::ForwardInAnyTerm, "is committed twice", 0);
+}
+
+#[test]
+fn the_vote_of_a_wiped_member_is_found() {
+    find(Fault::NoReminder, "sends MsgRequestVoteResponse", 0);
 }
 
 #[test]

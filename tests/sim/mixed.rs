@@ -16,13 +16,21 @@ pub fn is_like_etcd(seed: u64, member_id: u64) -> bool {
     seed & 2 != 0 && (member_id + (seed >> 2)).is_multiple_of(2)
 }
 
-/// Clears the fields that only raft-rs uses. Called for each message to or from an etcd-like
-/// member.
+/// Clears the fields that only raft-rs or stele uses. Called for each message to or from an
+/// etcd-like member.
 pub fn strip(message: &mut Message) {
     use MessageType::{MsgAppend, MsgHeartbeat};
     message.commit_term = 0;
     if !matches!(message.msg_type, MsgAppend | MsgHeartbeat) {
         message.commit = 0;
+    }
+    strip_reminder(message);
+}
+
+/// Clears the hint that the receiver has started before. Raft uses that field only in rejections.
+pub fn strip_reminder(message: &mut Message) {
+    if !message.reject {
+        message.reject_hint = 0;
     }
 }
 

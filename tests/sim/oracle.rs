@@ -40,6 +40,10 @@ pub struct Oracle {
     pub leases: BTreeMap<i64, Lease>,
     pub accounts: Accounts,
     pub members: MemberList,
+    /// The members that have published their client URLs.
+    pub started: HashSet<u64>,
+    /// The index of the last entry that has changed the members or `started`.
+    pub last_member_entry: u64,
     /// The highest log index that any member has applied.
     entry: u64,
     /// The log index of each proposal, by its id. No proposal is committed twice.
@@ -58,6 +62,9 @@ pub struct Counts {
     pub watched: u64,
     pub progress: u64,
     pub crashes: u64,
+    pub replaced_stores: u64,
+    pub refused_logs: u64,
+    pub stopped_wipes: u64,
     pub conf_changes: u64,
     pub logins: u64,
     pub auth_changes: u64,
@@ -81,6 +88,9 @@ impl Counts {
             (&mut self.watched, other.watched),
             (&mut self.progress, other.progress),
             (&mut self.crashes, other.crashes),
+            (&mut self.replaced_stores, other.replaced_stores),
+            (&mut self.refused_logs, other.refused_logs),
+            (&mut self.stopped_wipes, other.stopped_wipes),
             (&mut self.conf_changes, other.conf_changes),
             (&mut self.logins, other.logins),
             (&mut self.auth_changes, other.auth_changes),
@@ -137,6 +147,13 @@ impl Oracle {
             }
             if let Body::MemberChange(change) = &body {
                 self.members.change(change);
+                self.last_member_entry = entry.index;
+            }
+            if let Body::Publish(publish) = &body
+                && let Some(member) = &publish.member
+                && self.started.insert(member.id)
+            {
+                self.last_member_entry = entry.index;
             }
             let may_have_etcd = !self.members.are_among(&header.stele_members);
             for value in self

@@ -7,7 +7,7 @@ use raft::eraftpb::{Message, MessageType};
 use rand::Rng as _;
 use stele::cluster::chores::expire_leases::counting_term;
 use stele::formats::entries::EntryDecoder;
-use stele::proto::etcdserverpb::LeaseRevokeRequest;
+use stele::proto::etcdserverpb::{LeaseRevokeRequest, Member};
 use stele::state::machine::command::{AuthChangeKind, Body, LeaseExpiry, Origin, Publish};
 use stele::state::machine::version::Version;
 
@@ -33,6 +33,13 @@ impl World {
             Event::Synced(..) => {
                 host.disk.complete();
                 life.is_syncing = false;
+                let known = life
+                    .stepped
+                    .machine()
+                    .applied()
+                    .0
+                    .min(life.log.hard_state().commit);
+                host.known_index = host.known_index.max(known);
                 life.stepped.report_persisted();
                 self.note(|| format!("member {number} has synced"));
             }
@@ -130,6 +137,9 @@ impl World {
         {
             message.term = 0;
         }
+        if self.around.fault == Some(Fault::NoReminder) {
+            mixed::strip_reminder(&mut message);
+        }
         let from = message.from;
         if is_like_etcd(self.seed, from) || is_like_etcd(self.seed, message.to) {
             mixed::strip(&mut message);
@@ -214,8 +224,9 @@ impl World {
             life.is_drive_planned = false;
             life.stepped.drive();
             if life.consensus.has_failed() {
-                self.fail(format!("member {} has stopped by itself", at + 1));
-                return;
+                // A real member may still send what it has queued.
+                self.send(at);
+                return self.check_stop(at);
             }
             self.write(at);
             self.send(at);
@@ -262,6 +273,7 @@ impl World {
             return;
         };
         for message in life.take_messages() {
+            self.check_silence(at, &message);
             let (from, to) = (message.from, message.to);
             self.around.oracle.lock().counts.messages += 1;
             let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
@@ -318,7 +330,7 @@ impl World {
         }
     }
 
-    /// Expires leases like `chores::expire_leases`.
+    /// Publishes the member like `node`, and expires leases like `chores::expire_leases`.
     fn chore(&mut self, at: usize) {
         let now = self.now();
         let host = &mut self.hosts[at];
@@ -328,17 +340,23 @@ impl World {
             life.chores.clear();
         }
         let published = life.stepped.machine().published();
-        let publishes = self.traffic.has_accounts && !is_like_etcd(self.seed, host.id);
-        if publishes && published.version_of(host.id) != Some(Version::OWN) {
-            // Publish this member's version, as `node` does at startup. Some rules for roles depend
-            // on whether all members run stele.
+        let has_started = |it: &Member| it.id == host.id && !it.client_ur_ls.is_empty();
+        if !published.members().iter().any(has_started) {
+            // Some rules for roles depend on whether all members run stele.
+            let has_version = self.traffic.has_accounts && !is_like_etcd(self.seed, host.id);
             let publish = Publish {
-                member: Some(member(host.id)),
-                version: Some(Version::OWN),
+                member: Some(Member {
+                    client_ur_ls: vec![format!("http://member-{}:2379", host.id)],
+                    ..member(host.id)
+                }),
+                version: has_version.then_some(Version::OWN),
             };
             let consensus = life.consensus.clone();
             life.chores.push(Box::pin(async move {
-                let _ = consensus.propose(Origin::Member, publish).await;
+                // After a failure, the next chore tries again.
+                if consensus.read_barrier().await.is_ok() {
+                    let _ = consensus.propose(Origin::Member, publish).await;
+                }
             }));
         }
         let term = counting_term(&life.consensus, &life.lessor, self.around.clock.instant());

@@ -9,6 +9,7 @@ use stele::state::machine::command::{MemberChange, MemberChangeKind, Origin};
 use stele::state::machine::members;
 
 use super::clock::{MILLISECOND, SECOND};
+use super::damage::Loss;
 use super::host::{ELECTION_TIMEOUT, Pending};
 use super::world::{Event, World, member};
 
@@ -18,6 +19,8 @@ pub enum Trouble {
     Next,
     Crash(usize),
     Restart(usize),
+    /// The next step in replacing a member that has lost its log.
+    Replace,
     Unblock,
     Flap(u32, usize),
     CalmNetwork,
@@ -33,7 +36,9 @@ pub struct Troubles {
     /// At each event, a member crashes with a probability of 1 / `crash_one_in`. 0 disables these
     /// crashes.
     crash_one_in: u32,
-    has_conf_changes: bool,
+    pub has_conf_changes: bool,
+    pub has_damage: bool,
+    pub loss: Option<Loss>,
     mean_gap: u64,
     /// Leaders are sometimes paused for longer than a lease's TTL.
     pub has_pauses: bool,
@@ -59,6 +64,8 @@ impl Troubles {
             mean_gap: rng.random_range(300 * MILLISECOND..1500 * MILLISECOND),
             has_pauses: rng.random_ratio(1, 4),
             is_steady: rng.random_ratio(1, 6),
+            has_damage: rng.random(),
+            loss: None,
             conf_change: None,
             conf_change_until: 0,
             members: members.max(3),
@@ -87,6 +94,7 @@ impl World {
                 }
             }
             Trouble::Restart(at) => self.start_host(at),
+            Trouble::Replace => self.replace_lost_member(),
             Trouble::Unblock => self.network.unblock(),
             Trouble::Flap(left, at) => {
                 self.network.unblock();
@@ -106,7 +114,7 @@ impl World {
         }
     }
 
-    fn crash_for_a_while(&mut self, at: usize) {
+    pub fn crash_for_a_while(&mut self, at: usize) {
         self.crash_host(at);
         // Either the process has ended, or the whole host is silent.
         if self.rng.random() {
@@ -116,7 +124,7 @@ impl World {
         self.plan(after, Event::Trouble(Trouble::Restart(at)));
     }
 
-    fn refuse_connections(&mut self, at: usize) {
+    pub fn refuse_connections(&mut self, at: usize) {
         for other in (0..self.hosts.len()).filter(|other| *other != at) {
             let after = self.rng.random_range(MILLISECOND..40 * MILLISECOND);
             self.plan(
@@ -154,6 +162,9 @@ impl World {
             return self.change_members();
         }
         let at = self.victim();
+        if self.troubles.has_damage && self.rng.random_ratio(1, 3) {
+            return self.damage(at);
+        }
         if self.troubles.has_pauses && self.rng.random_ratio(1, 3) {
             let at = self.leader().unwrap_or(at);
             return self.pause(at, 2 * SECOND..6 * SECOND);
@@ -280,18 +291,21 @@ impl World {
         }
     }
 
-    /// Starts a membership change, unless one is still pending.
+    /// The leader, unless it is paused or a membership change is still pending.
+    pub fn leader_for_change(&mut self) -> Option<usize> {
+        self.poll_conf_change();
+        let leader = self
+            .leader()
+            .filter(|_| self.troubles.conf_change.is_none());
+        leader.filter(|at| self.hosts[*at].paused_until <= self.now())
+    }
+
+    /// Starts a random membership change.
     fn change_members(&mut self) {
-        if self.troubles.conf_change.is_some() {
-            return;
-        }
-        let Some(at) = self.leader() else { return };
-        let Some(life) = &self.hosts[at].life else {
+        let Some(at) = self.leader_for_change() else {
             return;
         };
-        if self.hosts[at].paused_until > self.now() {
-            return;
-        }
+        let life = self.hosts[at].life.as_ref().expect("the leader runs");
         let members = life.stepped.machine().published().members();
         let voters: Vec<u64> = members
             .iter()
@@ -300,19 +314,10 @@ impl World {
             .collect();
         let learner = members.iter().find(|member| member.is_learner);
         let (kind, changed) = match learner {
-            Some(learner) => {
-                // Promote only a learner that has caught up, as `MemberPromote` does.
-                let progress = life.stepped.progress(learner.id);
-                let committed = life.consensus.status().committed_index;
-                let is_ready = progress.is_some_and(|progress| {
-                    progress.is_recent_active && progress.matched * 10 >= committed * 9
-                });
-                if is_ready {
-                    (MemberChangeKind::Promote, learner.id)
-                } else {
-                    return;
-                }
+            Some(learner) if life.may_promote(learner.id) => {
+                (MemberChangeKind::Promote, learner.id)
             }
+            Some(_) => return,
             None if voters.len() as u64 > self.troubles.members
                 || voters.len() > 1 && self.rng.random_ratio(1, 4) =>
             {
@@ -322,6 +327,13 @@ impl World {
             None if self.hosts.len() >= 8 => return,
             None => (MemberChangeKind::AddLearner, self.hosts.len() as u64 + 1),
         };
+        self.propose_change(at, kind, changed);
+    }
+
+    /// Proposes a change through the leader, and starts the member if it is new.
+    pub fn propose_change(&mut self, at: usize, kind: MemberChangeKind, changed: u64) {
+        let life = self.hosts[at].life.as_ref().expect("the leader runs");
+        let members = life.stepped.machine().published().members();
         let consensus = life.consensus.clone();
         let mut change = MemberChange {
             member: Some(member(changed)),
@@ -341,10 +353,13 @@ impl World {
             .poll(&mut Context::from_waker(Waker::noop()));
         self.troubles.conf_change = poll.is_pending().then_some(asking);
         self.troubles.conf_change_until = self.now() + 5 * SECOND;
-        if kind == MemberChangeKind::AddLearner {
+        if changed > self.hosts.len() as u64 {
             let mut known: Vec<Member> = members.to_vec();
             known.push(member(changed));
             self.add_host(changed, &known, members::Start::Joining);
+            if self.is_healed() {
+                self.plan_last_write(self.hosts.len() - 1);
+            }
         }
         self.settle(at);
     }

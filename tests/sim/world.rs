@@ -191,6 +191,7 @@ impl World {
         }
         if let Some(fault) = fault {
             troubles.is_steady = matches!(fault, Fault::RenewAfterApply | Fault::RenewOneByOne);
+            troubles.has_damage = fault == Fault::NoReminder;
         }
         around.oracle.lock().members = MemberList::of_founders(count);
         let mut world = World {
@@ -252,13 +253,13 @@ impl World {
 
     /// Bootstraps and starts a member.
     pub fn add_host(&mut self, id: u64, members: &[Member], start: members::Start) {
-        let mut host = Host::new(id, &self.root);
+        let mut host = Host::new(id, &self.root, members, start);
         host.tick = self.rng.random_range(93..=107) * MILLISECOND;
         // Vary the election timeouts, because equal ones would split the vote forever.
         host.election_ticks = 10 + (self.rng.random_range(0..3) * 3 + id as usize) % 9;
         host.entries_per_flush = self.troubles.entries_per_flush;
         host.catch_up_entries = self.troubles.catch_up_entries;
-        host.bootstrap(members, start);
+        host.bootstrap();
         self.hosts.push(host);
         self.start_host(self.hosts.len() - 1);
     }
@@ -268,9 +269,10 @@ impl World {
         if host.life.is_some() || host.is_gone {
             return;
         }
-        host.start(&self.around);
+        let started = host.start(&self.around);
         let (life, tick) = (host.lives, host.tick);
         self.note(|| format!("member {} starts", at + 1));
+        self.check_start(at, started);
         let first = self.rng.random_range(0..tick);
         self.plan(first, Event::Tick(at, life));
         self.plan(500 * MILLISECOND, Event::Chore(at, life));
@@ -294,6 +296,16 @@ impl World {
         let lost = self.hosts[at].crash(&mut self.rng);
         self.around.oracle.lock().counts.crashes += 1;
         self.note(|| format!("member {} crashes, {lost} file operations are lost", at + 1));
+    }
+
+    /// Drops the messages on their way to a member, as the end of its connections does.
+    pub fn lose_messages_to(&mut self, at: usize) {
+        for (key, event) in std::mem::take(&mut self.events) {
+            match event {
+                Event::Deliver(to, message) if to == at => self.lose(at, &message),
+                event => _ = self.events.insert(key, event),
+            }
+        }
     }
 
     pub fn now(&self) -> u64 {

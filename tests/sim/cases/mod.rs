@@ -3,6 +3,7 @@
 //! The seed still decides which member leads, and how long each message and sync takes.
 
 mod leases;
+mod wipes;
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
