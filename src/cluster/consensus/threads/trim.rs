@@ -33,9 +33,9 @@ const CHECKS_PER_FILE_DROP: u32 = 4;
 const WORTH_A_FLUSH_BYTES: u64 = 4 << 20;
 const LONGEST_PAUSE: u64 = 4;
 
-/// Any change is flushed after this many checks, which take five minutes. Until then, the raft log
+/// Any change is flushed after this many checks, which take an hour. Until then, the raft log
 /// has its only copy on this disk. Each flush makes new files, so a shorter time would make many.
-const MAX_UNFLUSHED_CHECKS: u32 = 600;
+const MAX_UNFLUSHED_CHECKS: u32 = 7200;
 
 #[derive(Debug, Error)]
 enum TrimFailure {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_change_is_flushed_after_five_minutes() {
+    fn a_small_change_is_flushed_after_an_hour() {
         let time_until_flush = |unflushed_bytes: fn(u32) -> u32| {
             let mut checks = IdleChecks::default();
             let count = (1..10_000).find(|count| {
@@ -197,8 +197,8 @@ mod tests {
             });
             count.map(|count| (IDLE_CHECK * count).as_secs())
         };
-        assert_eq!(time_until_flush(|_| 1), Some(300));
-        assert_eq!(time_until_flush(|count| count), Some(300), "no pause");
+        assert_eq!(time_until_flush(|_| 1), Some(3600));
+        assert_eq!(time_until_flush(|count| count), Some(3600), "no pause");
         assert_eq!(time_until_flush(|_| 0), None);
         assert_eq!(
             time_until_flush(|count| 1 + count % 500),
