@@ -1,8 +1,8 @@
 //! Installs a snapshot, which is a copy of another member's state.
 //!
 //! A member receives a snapshot when it joins or falls too far behind. All rows are replaced except
-//! the one with this member's identity. Before switching over, the member loads the snapshot as it
-//! would at startup, so an unreadable snapshot never replaces a working state.
+//! this member's identity and the index of the install. Before switching over, the member loads the
+//! snapshot as it would at startup, so an unreadable snapshot never replaces a working state.
 
 use std::path::Path;
 
@@ -12,7 +12,10 @@ use super::version::Versions;
 use super::{AuthTable, LeaseTable, Machine, Reloaded};
 use crate::state::log_id::LogId;
 use crate::state::mvcc;
-use crate::state::storage::{Batch, Column, Engine, StorageError};
+use crate::state::storage::{Batch, Column, Engine, Lookup as _, StorageError};
+
+/// Row of `Meta`: the applied index (big-endian) with which this member got its state from a peer.
+const INSTALLED: &[u8] = b"installed";
 
 /// A snapshot's raft metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +40,34 @@ pub fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError
         applied: mvcc::applied_in(&checkpoint)?.into(),
         conf: Members::open(&checkpoint)?.conf(),
     })
+}
+
+/// Durably makes a copy of a peer's state the state of the member `identity`, and returns its last
+/// entry. Fails if this release does not support the state's cluster version.
+pub(crate) fn adopt(copy: &Engine, identity: Identity) -> Result<LogId, StorageError> {
+    Versions::open(copy)?;
+    let applied = mvcc::applied_in(copy)?;
+    copy.write(own_rows(Some(identity), applied))?;
+    copy.flush()?;
+    Ok(applied)
+}
+
+fn own_rows(identity: Option<Identity>, applied: LogId) -> Batch {
+    let mut rows = Batch::new();
+    if let Some(identity) = identity {
+        identity.put(&mut rows);
+    }
+    rows.put(Column::Meta, INSTALLED, &applied.index.to_be_bytes());
+    rows
+}
+
+/// Whether the state is still as a peer has sent it. Only then can it be ahead of a sound log.
+pub(crate) fn is_just_installed(state: &Engine) -> Result<bool, StorageError> {
+    let (row, applied) = (
+        state.get(Column::Meta, INSTALLED)?,
+        mvcc::applied_in(state)?,
+    );
+    Ok(row.is_some_and(|row| row == applied.index.to_be_bytes()))
 }
 
 impl Machine {
@@ -72,11 +103,7 @@ impl Machine {
         let auth = AuthTable::open(state)?;
         let alarms = Alarms::open(state)?;
         let members = Members::open(state)?;
-        let mut own = Batch::new();
-        if let Some(identity) = Identity::load(&engine)? {
-            identity.put(&mut own);
-        }
-        engine.write_next(&next, own)?;
+        engine.write_next(&next, own_rows(Identity::load(&engine)?, applied))?;
         self.writer.switch(next)?;
 
         self.leases = leases;

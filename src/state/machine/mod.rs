@@ -39,6 +39,7 @@ pub use command::{Body, Command, CommandError, Deletion, Reply, Request};
 pub use contents::Contents;
 pub use imported::ImportedCluster;
 pub use install::{Description, describe};
+pub(crate) use install::{adopt, is_just_installed};
 pub use members::Conf;
 pub use published::{EtcdAuth, Published};
 pub use quotas::put_quota;

@@ -77,6 +77,7 @@ pub use store::{DeletionSize, Store};
 pub use whole_store::check::Checked;
 pub use whole_store::hash::HashKv;
 pub use whole_store::load::{Earlier, Loader};
+pub(crate) use whole_store::rescue::{StoreLosses, rescue};
 pub use whole_store::scan::Changes;
 pub use writing::quotas::QuotaError;
 pub(crate) use writing::quotas::{put_quota, quotas_in};

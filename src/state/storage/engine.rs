@@ -2,7 +2,7 @@
 //! installed. A *generation* is one open RocksDB instance.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use super::{Batch, OpenError, Settings, StorageError};
 /// full disk and accept later batches, leaving a gap in the state. Stopping the member is safer.
 pub struct Engine {
     present: ArcSwap<Generation>,
-    dirs: Mutex<StateDirs>,
+    pub(super) dirs: Mutex<StateDirs>,
     pub(super) memory: Memory,
     write_options: WriteOptions,
     failure: OnceLock<StorageError>,
@@ -46,6 +46,8 @@ pub struct Engine {
     pub(super) log_holds: AtomicU64,
     /// See [`Engine::spare_log_segments`].
     pub(super) spared_log_segments: AtomicUsize,
+    /// See [`Engine::suspect`].
+    pub(super) is_suspected: AtomicBool,
 }
 
 /// An open state that [`Engine::switch`] can make current. If it is dropped without a switch, the
@@ -89,6 +91,7 @@ impl Engine {
             promised_bytes: AtomicU64::new(0),
             log_holds: AtomicU64::new(0),
             spared_log_segments: 0.into(),
+            is_suspected: false.into(),
         })
     }
 
@@ -360,7 +363,15 @@ impl Engine {
 
     fn fail(&self, error: StorageError) -> StorageError {
         self.failure.get_or_init(|| error.clone());
-        error
+        // A merge that reads a damaged file makes the next write fail.
+        match &error {
+            StorageError::Engine(text)
+                if text.starts_with("Corruption") || text.contains("random read") =>
+            {
+                self.present().damage.note(error)
+            }
+            _ => error,
+        }
     }
 }
 

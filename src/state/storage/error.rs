@@ -38,6 +38,25 @@ impl StorageError {
         }
     }
 
+    /// Whether a read has failed because a file has lost its content. RocksDB's C API tells the kind
+    /// of an error only in its text.
+    pub(crate) fn is_damage(&self) -> bool {
+        const SIGNS: [&str; 3] = [
+            "Corruption: ",
+            "No such file or directory",
+            "Input/output error",
+        ];
+        let (StorageError::Engine(text) | StorageError::Files { problem: text, .. }) = self else {
+            return false;
+        };
+        SIGNS.iter().any(|sign| text.contains(sign))
+    }
+
+    /// A file with a wrong content, in RocksDB's words.
+    pub(super) fn damaged(path: &Path, problem: &str) -> StorageError {
+        StorageError::Engine(format!("Corruption: {}: {problem}", path.display()))
+    }
+
     pub(super) fn files(path: &Path, error: &io::Error) -> StorageError {
         StorageError::Files {
             path: path.to_path_buf(),

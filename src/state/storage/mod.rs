@@ -33,6 +33,7 @@ mod work;
 pub use batch::{Batch, MetaRows};
 pub(crate) use cached::if_cached;
 pub use columns::Column;
+pub(crate) use copies::damaged::{DamagedStore, Hole, Unreadable};
 pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
 pub(crate) use disk::{MIN_FREE_BYTES, ROOMY_BYTES, free_bytes, used_bytes};

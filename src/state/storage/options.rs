@@ -111,6 +111,11 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     // Callers flush before they close the engine. RocksDB's own flush while closing cannot report
     // an error, and sleeps for a second after one.
     options = options.get_options_from_string("avoid_flush_during_shutdown=true")?;
+    // The manifest gets a checksum of each whole file, so `soundness` can verify one file at a time.
+    options = options
+        .get_options_from_string("file_checksum_gen_factory=FileChecksumGenCrc32cFactory")?;
+    // A start and each pass of the scrub read the whole manifest.
+    options.set_max_manifest_file_size(16 << 20);
     if settings.is_stepped {
         // A simulation opens thousands of tiny stores. Preallocated manifests, threads that
         // open files, and the text log would take a third of its time.

@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 
 use fail::fail_point;
 
-use super::OpenError;
 use super::data_dir::{at, create_dir_durably, parent_of, refused, sync_dir};
+use super::{OpenError, StorageError};
 
 /// The number of the first directory, the one without a number in its name.
 const FIRST: u64 = 1;
@@ -51,9 +51,19 @@ impl StateDirs {
             current: FIRST,
         };
         let marker = dirs.marker();
-        let name = match fs::read_to_string(&marker) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(dirs),
-            text => text.map_err(at(&marker))?.trim_end().to_owned(),
+        let name = match fs::read(&marker) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return match dirs.numbers().unwrap_or_default()[..] {
+                    [] | [FIRST, ..] => Ok(dirs),
+                    [number, ..] => Err(refused(
+                        &marker,
+                        format!("is missing; write the line state-{number} into it"),
+                    )),
+                };
+            }
+            text => String::from_utf8_lossy(&text.map_err(at(&marker))?)
+                .trim_end()
+                .to_owned(),
         };
         let problem = match dirs.number_of(&name) {
             Some(number) if dirs.path(number).is_dir() => {
@@ -110,14 +120,47 @@ impl StateDirs {
     /// Removes every state directory except the current one. A removal can fail while a reader in
     /// this process is closing that state. The directory is then removed at the next startup.
     fn remove_others(&self) -> io::Result<()> {
-        for entry in fs::read_dir(parent_of(&self.first))? {
-            let entry = entry?;
-            let number = self.number_of(&entry.file_name().to_string_lossy());
-            if number.is_some_and(|number| number != self.current) {
-                let _ = remove_dir(&entry.path());
-            }
+        for number in self
+            .numbers()?
+            .into_iter()
+            .filter(|number| *number != self.current)
+        {
+            let _ = remove_dir(&self.path(number));
         }
         Ok(())
+    }
+
+    /// The numbers of the directories that exist, in ascending order.
+    fn numbers(&self) -> io::Result<Vec<u64>> {
+        let mut numbers = Vec::new();
+        for entry in fs::read_dir(parent_of(&self.first))? {
+            numbers.extend(self.number_of(&entry?.file_name().to_string_lossy()));
+        }
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    /// Makes `dir` the current state of a closed engine, whatever the marker says.
+    pub(super) fn replace(first: &Path, dir: &Path) -> io::Result<()> {
+        let mut dirs = StateDirs {
+            first: first.to_path_buf(),
+            current: FIRST,
+        };
+        dirs.current = dirs.numbers()?.pop().unwrap_or(FIRST);
+        dirs.move_to_next(dir)?;
+        dirs.switch()
+    }
+
+    /// Fails if the next start would not find the current directory.
+    pub(super) fn verify(&self) -> Result<(), StorageError> {
+        match StateDirs::find(&self.first) {
+            Ok(found) if found.current == self.current => Ok(()),
+            Err(OpenError::Io { path, source }) => Err(StorageError::files(&path, &source)),
+            _ => Err(StorageError::damaged(
+                &self.marker(),
+                "does not name the current state",
+            )),
+        }
     }
 
     fn marker(&self) -> PathBuf {
@@ -218,6 +261,10 @@ mod tests {
             fill(&root.path().join(name), "");
         }
         fill(&root.path().join("state-3"), "");
+        // Without the first state, this may be the current one, whose marker was lost.
+        assert!(StateDirs::open(&root.path().join("state")).is_err());
+        assert!(root.path().join("state-3").exists());
+        fs::create_dir(root.path().join("state")).unwrap();
         StateDirs::open(&root.path().join("state")).unwrap();
         fs::remove_dir(root.path().join("state")).unwrap();
         assert_eq!(names(root.path()), similar);

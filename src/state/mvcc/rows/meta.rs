@@ -4,7 +4,7 @@ use crate::state::log_id::LogId;
 use crate::state::storage::{Batch, Column, Lookup, StorageError};
 
 /// Index and term (u64, u64) of the last raft entry in the state.
-pub(super) const APPLIED: &[u8] = b"applied";
+pub(crate) const APPLIED: &[u8] = b"applied";
 /// The compacted revision (i64).
 pub(crate) const COMPACT_SCHEDULED: &[u8] = b"compact/scheduled";
 /// The revision (i64) of the last compaction whose rows have all been removed.

@@ -1,9 +1,11 @@
 //! Work on all rows at once, for snapshots, hashes and tools.
 //!
 //! `scan` yields the changes that etcd's database would hold, and `hash` hashes them. `load` fills
-//! an empty store with such changes. `check` verifies every row.
+//! an empty store with such changes. `check` verifies every row. `rescue` copies the sound rows of
+//! a damaged store.
 
 pub(super) mod check;
 pub(super) mod hash;
 pub(super) mod load;
+pub(super) mod rescue;
 pub(super) mod scan;

@@ -21,8 +21,8 @@ impl Engine {
         self.flush()?;
         let generation = self.generation();
         if generation.has_hard_links() {
-            rocksdb::checkpoint::Checkpoint::new(&generation.db)?.create_checkpoint(dir)?;
-            return Ok(());
+            let made = rocksdb::checkpoint::Checkpoint::new(&generation.db)?.create_checkpoint(dir);
+            return made.map_err(|error| generation.damage.note(error.into()));
         }
         self.copy_files(dir).inspect_err(|_| {
             // Remove the partial copy, which may have filled the disk. Report the original error.

@@ -92,7 +92,10 @@ impl IncompleteState {
     /// missing file and which replaces the manifest.
     pub fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {
         let dir = StateDirs::find(state_dir)?.current();
-        Ok(IncompleteState::find_in(&dir).map_err(|error| StorageError::files(&dir, &error))?)
+        IncompleteState::find_in(&dir).map_err(|error| match error.kind() {
+            io::ErrorKind::Other => refused(&dir, error.to_string()),
+            _ => StorageError::files(&dir, &error).into(),
+        })
     }
 
     fn find_in(dir: &Path) -> io::Result<Option<IncompleteState>> {
@@ -154,7 +157,11 @@ impl IncompleteState {
 
     pub fn refusal(&self, way_out: &str) -> OpenError {
         let problem = format!("the file {} is missing or too short", self.lacking);
-        refused(&self.dir, format!("{problem}; {way_out}"))
+        let manifest = &self.manifest_name;
+        refused(
+            &self.dir,
+            format!("{problem}, or {manifest} is damaged; {way_out}"),
+        )
     }
 
     /// Links the state's files into the folder `to`, and writes `manifest` there in place of the

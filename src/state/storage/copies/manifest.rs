@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 
 use prost::encoding::decode_varint;
 
-const BLOCK_BYTES: usize = 32 << 10;
+pub(super) const BLOCK_BYTES: usize = 32 << 10;
 /// A fragment's header: checksum (4 bytes), length (2) and kind (1).
 const HEADER_BYTES: usize = 7;
 /// The combined size of a blob file's header and footer.
@@ -49,11 +49,71 @@ pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Ver
     }))
 }
 
+/// A table or blob file that a state needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StateFile {
+    /// Newer files have higher numbers.
+    pub(crate) number: u64,
+    pub(crate) bytes: u64,
+    pub(in crate::state::storage) name: String,
+    /// The CRC-32C of the whole file. Earlier releases did not record it.
+    pub(in crate::state::storage) checksum: Option<u32>,
+}
+
+pub(in crate::state::storage) struct Listing {
+    /// The oldest first.
+    pub(in crate::state::storage) files: Vec<StateFile>,
+    /// The highest number of any file that was ever added.
+    pub(in crate::state::storage) last_number: u64,
+    /// Whether every record of the manifest is readable.
+    pub(in crate::state::storage) is_whole: bool,
+}
+
+/// The files of the manifest's last state. Returns `None` if it contains an unknown field.
+pub(in crate::state::storage) fn list(manifest: &[u8]) -> Option<Listing> {
+    // An empty directory lacks exactly the files that the state needs.
+    let (mut needed, no_files) = (LackingFiles::default(), HashMap::new());
+    let (mut offset, mut edit) = (0, Vec::new());
+    while let Some(end) = read_record(manifest, offset, &mut edit) {
+        offset = end;
+        needed.apply(EditReader(&edit), &no_files)?;
+    }
+    let oldest_blob = needed.oldest_blobs.values().min().unwrap_or(&u64::MAX);
+    let blobs = needed
+        .lacking_blobs
+        .keys()
+        .filter(|blob| *blob >= oldest_blob);
+    let blobs = blobs.map(|&number| (number, blob_name(number)));
+    let tables = needed
+        .lacking_tables
+        .iter()
+        .map(|&number| (number, table_name(number)));
+    let file = |(number, name)| {
+        let (bytes, checksum) = needed.added[&number];
+        StateFile {
+            number,
+            bytes,
+            name,
+            checksum,
+        }
+    };
+    let mut files: Vec<_> = tables.chain(blobs).map(file).collect();
+    files.sort_unstable_by_key(|file| file.number);
+    Some(Listing {
+        files,
+        last_number: needed.added.into_keys().max().unwrap_or(0),
+        is_whole: offset == manifest.len(),
+    })
+}
+
 /// Reassembles the record at `offset`. Returns its end offset, or `None` if the record is torn.
-fn read_record(manifest: &[u8], mut offset: usize, record: &mut Vec<u8>) -> Option<usize> {
+pub(super) fn read_record(
+    manifest: &[u8],
+    mut offset: usize,
+    record: &mut Vec<u8>,
+) -> Option<usize> {
     const FULL: u8 = 1;
     const LAST: u8 = 4;
-    const CHECKSUM_MASK: u32 = 0xa282_ead8;
     record.clear();
     loop {
         if BLOCK_BYTES - offset % BLOCK_BYTES < HEADER_BYTES {
@@ -62,10 +122,7 @@ fn read_record(manifest: &[u8], mut offset: usize, record: &mut Vec<u8>) -> Opti
         let (checksum, rest) = manifest.get(offset..)?.split_first_chunk()?;
         let (len, rest) = rest.split_first_chunk()?;
         let checked = rest.get(..=usize::from(u16::from_le_bytes(*len)))?;
-        let found = crc32c::crc32c(checked)
-            .rotate_right(15)
-            .wrapping_add(CHECKSUM_MASK);
-        if found != u32::from_le_bytes(*checksum) {
+        if masked_crc(checked) != u32::from_le_bytes(*checksum) {
             return None;
         }
         let (kind, fragment) = checked.split_first()?;
@@ -77,6 +134,12 @@ fn read_record(manifest: &[u8], mut offset: usize, record: &mut Vec<u8>) -> Opti
     }
 }
 
+/// The checksum of a fragment's kind and content.
+pub(super) fn masked_crc(bytes: &[u8]) -> u32 {
+    const MASK: u32 = 0xa282_ead8;
+    crc32c::crc32c(bytes).rotate_right(15).wrapping_add(MASK)
+}
+
 /// Tracks a state's missing or truncated files by file number.
 #[derive(Default)]
 struct LackingFiles {
@@ -85,6 +148,8 @@ struct LackingFiles {
     lacking_blobs: HashMap<u64, u64>,
     /// Maps a table file to the oldest blob file that it refers to.
     oldest_blobs: HashMap<u64, u64>,
+    /// The size and the checksum of every file that was ever added.
+    added: HashMap<u64, (u64, Option<u32>)>,
 }
 
 impl LackingFiles {
@@ -105,7 +170,8 @@ impl LackingFiles {
                 }
                 tag::BLOB_ADDED => {
                     let [number, values, bytes] = edit.numbers()?;
-                    let _checksum = (edit.bytes()?, edit.bytes()?);
+                    let (_method, checksum) = (edit.bytes()?, edit.bytes()?);
+                    self.added.insert(number, (bytes, crc32c_of(checksum)));
                     edit.extensions(0)?;
                     if sizes.get(&blob_name(number)) < Some(&(bytes + BLOB_FRAME_BYTES)) {
                         self.lacking_blobs.insert(number, values);
@@ -133,10 +199,14 @@ impl LackingFiles {
     fn add_table(&mut self, edit: &mut EditReader<'_>, sizes: &HashMap<String, u64>) -> Option<()> {
         const END: u64 = 1;
         const OLDEST_BLOB: u64 = 4;
+        const CHECKSUM: u64 = 7;
         let [_level, number, bytes] = edit.numbers()?;
         let _key_range = (edit.bytes()?, edit.bytes()?);
         let _sequence_range = edit.numbers::<2>()?;
-        if let Some(blob) = edit.extensions(END)?.get(&OLDEST_BLOB) {
+        let extensions = edit.extensions(END)?;
+        let checksum = extensions.get(&CHECKSUM).copied().and_then(crc32c_of);
+        self.added.insert(number, (bytes, checksum));
+        if let Some(blob) = extensions.get(&OLDEST_BLOB) {
             self.oldest_blobs.insert(number, EditReader(blob).number()?);
         }
         if sizes.get(&table_name(number)) < Some(&bytes) {
@@ -156,6 +226,10 @@ impl LackingFiles {
         let is_needed = self.oldest_blobs.values().any(|oldest| oldest <= blob);
         is_needed.then(|| blob_name(*blob))
     }
+}
+
+fn crc32c_of(field: &[u8]) -> Option<u32> {
+    field.try_into().ok().map(u32::from_be_bytes)
 }
 
 fn table_name(number: u64) -> String {

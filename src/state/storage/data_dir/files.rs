@@ -98,7 +98,7 @@ pub(super) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
 
 /// Every step of a restore, an import, an upgrade or a conversion for etcd ends with a rename or a
 /// removal. The failpoints let tests crash the process at each of them.
-pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fail_point!("data_dir_step", |_| std::process::abort());
     fs::rename(from, to)?;
     sync_dir(parent_of(to))?;

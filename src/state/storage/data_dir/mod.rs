@@ -14,8 +14,11 @@
 //! ignored, as in etcd.
 
 mod conversion;
+mod damaged;
 mod files;
 mod kept;
+mod notes;
+mod repairs;
 mod replacement;
 mod restoring;
 #[cfg(test)]
@@ -29,10 +32,12 @@ use std::path::{Path, PathBuf};
 use super::OpenError;
 use crate::pinned;
 pub use conversion::Conversion;
+pub(crate) use damaged::DamagedDir;
 pub(super) use files::{at, refused};
-pub(crate) use files::{create_dir_durably, parent_of, sync_dir};
+pub(crate) use files::{create_dir_durably, parent_of, rename_durably, sync_dir};
 use files::{exists, has_entries, lock, lock_file, names_in, write_durably};
 use kept::KeptLock;
+pub(crate) use notes::{Note, Notes};
 pub use replacement::Replacement;
 pub use restoring::NewDataDir;
 
@@ -51,8 +56,8 @@ const OUTGOING: &str = "outgoing";
 const INCOMING: &str = "incoming";
 const ALARM: &str = "nospace";
 const DIVERGED: &str = "diverged";
-/// The names that stele uses in [`SNAP`], except for the placeholder and the state.
-const MEMBER_FILES: [&str; 4] = [OUTGOING, INCOMING, ALARM, DIVERGED];
+/// The names that stele uses in [`SNAP`], except for the placeholder, the state and the notes.
+const MEMBER_FILES: [&str; 5] = [OUTGOING, INCOMING, ALARM, DIVERGED, repairs::REPAIRED];
 
 /// The content of [`DATABASE`], which keeps etcd from starting in this directory. etcd opens that
 /// file first, and stops because it is not a bbolt database. If the file were missing or empty,
@@ -107,7 +112,7 @@ impl DirContent {
             return content.ok_or_else(|| refused(path, problem));
         }
         match (read_format(&member)?, is_placeholder) {
-            (Some(_), Some(false)) => Err(refused(
+            (Some(_), Some(false)) if !is_blank(&etcd_database(path)) => Err(refused(
                 path,
                 "member/snap/db was overwritten; to put a backup in place, \
                  move the whole folder member away first",
@@ -338,14 +343,25 @@ pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
 /// left by a crash is never mistaken for etcd's.
 fn create_layout(member: &Path) -> io::Result<()> {
     create_dir_durably(member)?;
-    if !member.join(FORMAT).try_exists()? {
+    if format_in(&member.join(FORMAT)).ok().flatten().is_none() {
         write_format(member)?;
     }
     create_dir_durably(&member.join(SNAP))?;
-    if !member.join(DATABASE).try_exists()? {
+    if !member.join(DATABASE).try_exists()? || is_blank(&member.join(DATABASE)) {
         write_durably(&member.join(DATABASE), PLACEHOLDER)?;
     }
     create_dir_durably(&member.join(WAL))
+}
+
+fn is_blank(file: &Path) -> bool {
+    fs::metadata(file).is_ok_and(|file| file.len() == 0)
+}
+
+/// The version that a file [`FORMAT`] names, or `None` if its text is garbled.
+fn format_in(file: &Path) -> io::Result<Option<u32>> {
+    let text = String::from_utf8_lossy(&fs::read(file)?).into_owned();
+    let version = text.trim_end().strip_prefix(FORMAT_PREFIX);
+    Ok(version.and_then(|version| version.parse().ok()))
 }
 
 fn write_format(dir: &Path) -> io::Result<()> {
@@ -359,14 +375,14 @@ fn read_format(dir: &Path) -> Result<Option<u32>, OpenError> {
     if !exists(&file)? {
         return Ok(None);
     }
-    let text = fs::read_to_string(&file).map_err(at(&file))?;
-    let version = text.trim_end().strip_prefix(FORMAT_PREFIX);
-    let problem = match version.and_then(|version| version.parse().ok()) {
+    let problem = match format_in(&file).map_err(at(&file))? {
         Some(version @ 1..=FORMAT_VERSION) => return Ok(Some(version)),
         Some(version) => format!(
             "written in format {version}, this version of stele reads formats 1 to \
              {FORMAT_VERSION}; use the release that wrote it, or a later one"
         ),
+        // Only format 3 has the state in `snap/`, and later ones keep the form of this file.
+        None if dir.ends_with(MEMBER) && has_state(parent_of(dir))? => return Ok(Some(3)),
         None => format!("the file {FORMAT} is not one that stele writes"),
     };
     Err(refused(dir, problem))

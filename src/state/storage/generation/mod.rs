@@ -5,12 +5,15 @@
 //! [`super::state_dirs`] manages their directories.
 
 pub(super) mod blob_files;
+pub(super) mod damage;
 mod merges;
+mod soundness;
 mod trash;
 
 use super::disk::{SPARE_BYTES, free_bytes};
 use super::options::{self, Memory};
 use super::{Column, StorageError};
+use damage::DamageMark;
 use merges::{AMPLE_BYTES, Merges, PAUSABLE};
 use parking_lot::Mutex;
 use rocksdb::{
@@ -25,6 +28,7 @@ use trash::Trash;
 pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) trash: Trash,
+    pub(super) damage: DamageMark,
     droppable: Mutex<Droppable>,
     last_dead_log_key: LastDeadKey,
     merges: Mutex<Merges>,
@@ -88,7 +92,8 @@ impl Generation {
         let last_dead_log_key = LastDeadKey::default();
         let columns = descriptors(memory, paused, &last_dead_log_key)?;
         let db = DB::open_cf_descriptors(&database, dir, columns)?;
-        let generation = Generation::new(db, trash, last_dead_log_key);
+        let mut generation = Generation::new(db, trash, last_dead_log_key);
+        generation.damage = DamageMark::of(dir);
         if let Some(free_bytes) = scarce_bytes {
             generation.merges.lock().paused = PAUSABLE.to_vec();
             generation.fit_merges(free_bytes)?;
@@ -116,6 +121,7 @@ impl Generation {
         Generation {
             db,
             trash,
+            damage: DamageMark::default(),
             droppable: Mutex::default(),
             last_dead_log_key,
             merges: Mutex::default(),

@@ -63,6 +63,7 @@ pub(crate) type Row<'a> = (&'a [u8], &'a [u8]);
 /// An iterator over one column. It does not see writes made after its creation.
 pub(crate) struct Rows<'a> {
     iterator: DBRawIterator<'a>,
+    generation: &'a Generation,
 }
 
 impl Rows<'_> {
@@ -80,7 +81,11 @@ impl Rows<'_> {
     /// until it moves.
     pub(crate) fn row(&self) -> Result<Option<Row<'_>>, StorageError> {
         match self.iterator.item() {
-            None => self.iterator.status().map(|()| None).map_err(read_error),
+            None => self
+                .iterator
+                .status()
+                .map(|()| None)
+                .map_err(|error| self.generation.read_error(error)),
             row => Ok(row),
         }
     }
@@ -164,7 +169,9 @@ impl<'a> Columns<'a> {
     pub(crate) fn get(self, column: Column, key: &[u8]) -> Result<Option<Value<'a>>, StorageError> {
         let (db, handle) = (&self.generation.db, self.generation.handle(column));
         let found = db.get_pinned_cf_opt(handle, key, &self.options());
-        Ok(found.map_err(read_error)?.map(Value))
+        Ok(found
+            .map_err(|error| self.generation.read_error(error))?
+            .map(Value))
     }
 
     /// Looks up several keys, which must be in ascending order. This is cheaper than separate
@@ -185,7 +192,9 @@ impl<'a> Columns<'a> {
             let (db, handle) = (&self.generation.db, self.generation.handle(column));
             let found = db.batched_multi_get_cf_opt(handle, keys, true, &self.options());
             let found = found.into_iter().map(|value| Ok(value?.map(Value)));
-            found.collect()
+            found
+                .collect::<Result<_, _>>()
+                .map_err(|error| self.generation.read_error(error))
         })
     }
 
@@ -204,6 +213,7 @@ impl<'a> Columns<'a> {
         }
         Rows {
             iterator: db.raw_iterator_cf_opt(handle, options),
+            generation: self.generation,
         }
     }
 
@@ -263,6 +273,10 @@ impl Lookup for Engine {
 }
 
 impl Generation {
+    fn read_error(&self, error: rocksdb::Error) -> StorageError {
+        self.damage.note(read_error(error))
+    }
+
     pub(crate) fn snapshot(self: &Arc<Self>) -> Snapshot {
         Snapshot::new(self, None)
     }

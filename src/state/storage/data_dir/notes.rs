@@ -1,0 +1,99 @@
+//! Small files in which a member remembers things that must outlast its store and its log.
+//!
+//! A note is its text, and a last line with the text's CRC-32C. A damaged note counts as missing.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
+
+use super::DataDir;
+use super::files::{remove_durably, write_durably};
+use crate::state::storage::OpenError;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Note {
+    /// Exists once the member has had a log. See [`Notes::is_original`].
+    Origin,
+    /// Exists if the log must never be used again. The text says why.
+    Forgot,
+    /// The member's ids, and its peers' URLs.
+    Peers,
+    /// The times of the last repairs.
+    Repairs,
+    /// How far the scrub is.
+    Scrub,
+}
+
+/// The file names, in the order of [`Note`].
+pub(super) const NOTES: [&str; 5] = ["origin", "forgot", "peers", "repairs", "scrub"];
+
+/// The notes of one member. All calls block.
+#[derive(Debug, Clone)]
+pub(crate) struct Notes {
+    dir: PathBuf,
+}
+
+impl DataDir {
+    pub(crate) fn notes(&self) -> Notes {
+        Notes {
+            dir: self.snap_dir(),
+        }
+    }
+}
+
+impl Notes {
+    pub(crate) fn path(&self, note: Note) -> PathBuf {
+        self.dir.join(NOTES[note as usize])
+    }
+
+    pub(crate) fn read(&self, note: Note) -> Option<String> {
+        let content = fs::read_to_string(self.path(note)).ok()?;
+        let (text, _) = content.strip_suffix('\n')?.rsplit_once('\n')?;
+        (content == with_checksum(text)).then(|| text.to_owned())
+    }
+
+    pub(crate) fn write(&self, note: Note, text: &str) -> io::Result<()> {
+        write_durably(&self.path(note), &with_checksum(text))
+    }
+
+    pub(crate) fn remove(&self, note: Note) -> Result<(), OpenError> {
+        remove_durably(&self.path(note))
+    }
+
+    /// Whether these are the very files on which [`Notes::set_original`] was called, and no copy.
+    /// [`Note::Origin`] names its own inode, which a move keeps and a copy does not.
+    pub(crate) fn is_original(&self) -> bool {
+        self.own_inode()
+            .is_ok_and(|inode| self.read(Note::Origin) == Some(inode))
+    }
+
+    pub(crate) fn set_original(&self) -> io::Result<()> {
+        if self.is_original() {
+            return Ok(());
+        }
+        let path = self.path(Note::Origin);
+        self.write(Note::Origin, "")?;
+        fs::write(&path, with_checksum(&self.own_inode()?))?;
+        fs::File::open(path)?.sync_all()
+    }
+
+    /// Inode numbers are reused, so this includes the time of birth where the file system has it.
+    fn own_inode(&self) -> io::Result<String> {
+        let file = fs::metadata(self.path(Note::Origin))?;
+        let born = file
+            .created()
+            .ok()
+            .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok(format!(
+            "{} {}",
+            file.ino(),
+            born.unwrap_or_default().as_nanos()
+        ))
+    }
+}
+
+fn with_checksum(text: &str) -> String {
+    format!("{text}\n{:08x}\n", crc32c::crc32c(text.as_bytes()))
+}

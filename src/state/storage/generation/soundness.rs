@@ -1,0 +1,294 @@
+//! Verifies the files of a state against their checksums.
+//!
+//! RocksDB computes a file's checksum while it writes the file, and keeps it in the manifest. So the
+//! check is end to end, also after a transfer. Files of earlier releases have checksums only for
+//! their blocks and values, which RocksDB can verify only for the whole state at once.
+
+use std::ffi::CStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use rocksdb::AsRawPtr as _;
+use rustix::fs::OFlags;
+
+use super::Generation;
+use crate::state::storage::copies::manifest::{self, Listing, StateFile};
+use crate::state::storage::{Bounds, Column, Engine, StorageError};
+
+/// The size of one read. A sync of the log waits for at most this much.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Direct reads need a buffer that is aligned to the disk's blocks.
+const ALIGNMENT: usize = 4096;
+
+/// RocksDB may be writing the manifest, so a finding counts only if it repeats this often.
+const LOOKS: u32 = 3;
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Engine {
+    /// What was found to be wrong with the current state.
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.present().damage.get()
+    }
+
+    /// Asks for [`Engine::verify`]: a copy of the state was damaged, perhaps only on its way.
+    pub(crate) fn suspect(&self) {
+        self.is_suspected.store(true, Relaxed);
+    }
+
+    pub(crate) fn take_suspicion(&self) -> bool {
+        self.is_suspected.swap(false, Relaxed)
+    }
+
+    /// Verifies the whole state, and sets or clears [`Engine::damage`].
+    pub(crate) fn verify(&self) -> Result<(), StorageError> {
+        let generation = self.generation();
+        for file in self.files()? {
+            self.verify_file(&file)?;
+        }
+        self.verify_old_files()?;
+        generation.damage.clear()
+    }
+
+    /// Verifies the files that describe the state, and returns those that have a checksum. This and
+    /// the following calls set [`Engine::damage`].
+    pub(crate) fn files(&self) -> Result<Vec<StateFile>, StorageError> {
+        let generation = self.generation();
+        let listed = self.dirs.lock().verify();
+        let mut files = listed
+            .and_then(|()| generation.live_files())
+            .map_err(|error| generation.damage.note(error))?;
+        files.retain(|file| file.checksum.is_some());
+        Ok(files)
+    }
+
+    /// Verifies a file on the disk itself, unless the state no longer has it. Returns the bytes read.
+    pub(crate) fn verify_file(&self, file: &StateFile) -> Result<u64, StorageError> {
+        let generation = self.generation();
+        match verify_file(generation.db.path(), file, open_direct) {
+            Err(error) if self.files()?.contains(file) => Err(generation.damage.note(error)),
+            verified => Ok(verified.unwrap_or(0)),
+        }
+    }
+
+    /// Verifies the files that [`Engine::files`] leaves out.
+    pub(crate) fn verify_old_files(&self) -> Result<(), StorageError> {
+        let generation = self.generation();
+        let verified = generation
+            .live_files()
+            .and_then(|files| generation.verify_old(&files));
+        verified.map_err(|error| generation.damage.note(error))
+    }
+
+    /// Verifies a state that is opened read-only.
+    pub(crate) fn verify_unchanging(&self) -> Result<(), StorageError> {
+        let generation = self.generation();
+        let dir = generation.db.path();
+        let files = read_manifest(dir)?.files;
+        for file in files.iter().filter(|file| file.checksum.is_some()) {
+            verify_file(dir, file, |path| File::open(path))?;
+        }
+        generation.verify_old(&files)
+    }
+}
+
+impl Generation {
+    /// The files in the manifest of an open state. Fails unless a start would find that state.
+    fn live_files(&self) -> Result<Vec<StateFile>, StorageError> {
+        let look = || {
+            let tables = self.db.live_files()?;
+            let number = |name: &str| {
+                name.trim_matches(|it: char| !it.is_ascii_digit())
+                    .parse()
+                    .ok()
+            };
+            let newest = tables.iter().filter_map(|table| number(&table.name)).max();
+            let listing = read_manifest(self.db.path())?;
+            match listing.is_whole && newest <= Some(listing.last_number) {
+                true => Ok(listing.files),
+                false => Err(StorageError::damaged(
+                    self.db.path(),
+                    "the MANIFEST has a bad record, or is truncated",
+                )),
+            }
+        };
+        (1..LOOKS).fold(look(), |found, _| {
+            found.or_else(|_| {
+                std::thread::sleep(LOOK_INTERVAL);
+                look()
+            })
+        })
+    }
+
+    /// Verifies all tables if one has no checksum, and likewise all blob files.
+    fn verify_old(&self, files: &[StateFile]) -> Result<(), StorageError> {
+        let has_old = |kind| {
+            files
+                .iter()
+                .any(|file| file.checksum.is_none() && file.name.ends_with(kind))
+        };
+        if has_old(".sst") {
+            self.verify_tables()?;
+        }
+        if has_old(".blob") {
+            // Format 1 kept its large values in `Current`.
+            for column in [Column::Values, Column::Current]
+                .into_iter()
+                .filter(|it| self.has_column(*it))
+            {
+                let mut rows = self.rows(column, Bounds::default().bulk());
+                rows.seek(&[]);
+                while rows.row()?.is_some() {
+                    rows.step();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    #[allow(unsafe_code, reason = "the crate `rocksdb` lacks this function")]
+    fn verify_tables(&self) -> Result<(), StorageError> {
+        let mut error = std::ptr::null_mut();
+        // SAFETY: `self.db` is open during the call. RocksDB leaves `error` null, or sets it to a
+        // C string that the caller must free.
+        unsafe {
+            librocksdb_sys::rocksdb_verify_checksum(self.db.as_raw_ptr(), &raw mut error);
+            if error.is_null() {
+                return Ok(());
+            }
+            let text = CStr::from_ptr(error).to_string_lossy().into_owned();
+            librocksdb_sys::rocksdb_free(error.cast());
+            Err(StorageError::Engine(text))
+        }
+    }
+}
+
+fn read_manifest(dir: &Path) -> Result<Listing, StorageError> {
+    let read = |path: &Path| fs::read(path).map_err(|error| StorageError::files(path, &error));
+    let current = dir.join("CURRENT");
+    let text = String::from_utf8_lossy(&read(&current)?).into_owned();
+    let name = text
+        .strip_suffix('\n')
+        .filter(|name| name.bytes().all(|it| it.is_ascii_graphic()));
+    let path = dir.join(name.ok_or_else(|| StorageError::damaged(&current, "names no MANIFEST"))?);
+    let unknown = || StorageError::files(&path, &io::Error::other("has an unknown field"));
+    manifest::list(&read(&path)?).ok_or_else(unknown)
+}
+
+/// Bypasses the page cache where the file system allows it: the cache could hide damage, and would
+/// lose what clients need. Nothing is written, but closing a file that was opened only for reading
+/// would look like another program's copy to `node::live_copy`.
+fn open_direct(path: &Path) -> io::Result<File> {
+    let flags = OFlags::DIRECT.bits().cast_signed();
+    File::options()
+        .read(true)
+        .write(true)
+        .custom_flags(flags)
+        .open(path)
+}
+
+fn verify_file(
+    dir: &Path,
+    file: &StateFile,
+    open: fn(&Path) -> io::Result<File>,
+) -> Result<u64, StorageError> {
+    let path = dir.join(&file.name);
+    let failed = |error| StorageError::files(&path, &error);
+    let (checksum, bytes) = match open(&path).and_then(checksum_of).map_err(failed) {
+        Err(error) if !error.is_damage() => {
+            File::open(&path).and_then(checksum_of).map_err(failed)?
+        }
+        read => read?,
+    };
+    match Some(checksum) == file.checksum {
+        true => Ok(bytes),
+        false => Err(StorageError::damaged(&path, "file checksum mismatch")),
+    }
+}
+
+/// The file's checksum and size.
+fn checksum_of(file: File) -> io::Result<(u32, u64)> {
+    let mut buffer = vec![0; CHUNK_BYTES + ALIGNMENT];
+    let start = buffer.as_ptr().align_offset(ALIGNMENT);
+    let buffer = &mut buffer[start..][..CHUNK_BYTES];
+    let (mut checksum, mut offset, size) = (0, 0, file.metadata()?.len());
+    while offset < size
+        && let read @ 1.. = file.read_at(buffer, offset)?
+    {
+        checksum = crc32c::crc32c_append(checksum, &buffer[..read]);
+        offset += read as u64;
+    }
+    Ok((checksum, offset))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::storage::tests::{open_with_fixed_files, put};
+
+    fn filled(dir: &Path) -> std::sync::Arc<Engine> {
+        let engine = open_with_fixed_files(dir);
+        put(&engine, Column::Current, b"key", b"value");
+        put(&engine, Column::Values, b"key", &Vec::from_iter(0..=255));
+        engine.flush().unwrap();
+        engine
+    }
+
+    fn flip(path: &Path, offset: usize) {
+        let mut bytes = fs::read(path).unwrap();
+        bytes[offset] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+
+    #[test]
+    fn damage_to_any_file_marks_the_state_until_it_is_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = filled(dir.path());
+        let state = engine.files_dir();
+        let manifest = fs::read_to_string(state.join("CURRENT")).unwrap();
+        let mut names = Vec::from_iter(engine.files().unwrap().into_iter().map(|file| file.name));
+        assert_eq!(names.len(), 3, "two tables and a blob file have checksums");
+        names.extend([manifest.trim_end(), "CURRENT"].map(str::to_owned));
+        let damages: [fn(&Path); 3] = [
+            |path| flip(path, 10),
+            |path| fs::write(path, "").unwrap(),
+            |path| fs::remove_file(path).unwrap(),
+        ];
+        for path in names.iter().map(|name| state.join(name)) {
+            let sound = fs::read(&path).unwrap();
+            for damage in damages {
+                damage(&path);
+                assert!(
+                    engine.verify().is_err() && engine.damage().is_some(),
+                    "{path:?}"
+                );
+                fs::write(&path, &sound).unwrap();
+                assert_eq!((engine.verify(), engine.damage()), (Ok(()), None));
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_without_a_checksum_is_verified_by_its_parts() {
+        for (kind, offset) in [(".sst", 5), (".blob", 200)] {
+            let dir = tempfile::tempdir().unwrap();
+            let engine = filled(dir.path());
+            let mut files = engine.files().unwrap();
+            files.retain(|file| file.name.ends_with(kind));
+            files[0].checksum = None;
+            assert_eq!(engine.generation().verify_old(&files), Ok(()));
+            flip(&engine.files_dir().join(&files[0].name), offset);
+            assert!(
+                engine
+                    .generation()
+                    .verify_old(&files)
+                    .unwrap_err()
+                    .is_damage()
+            );
+        }
+    }
+}
