@@ -9,10 +9,13 @@
 //!                                                                   ├─> export: whole data
 //!  state <─── snapshot ──> etcd's rows <─ bolt ─> the database file ┘   directories
 //! ```
+//!
+//! `salvage` makes a snapshot file of what is sound in a damaged data directory.
 
 pub mod bolt;
 pub mod entries;
 pub(crate) mod export;
 pub mod import;
+pub(crate) mod salvage;
 pub mod snapshot;
 pub mod wal;

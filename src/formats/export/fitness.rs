@@ -33,6 +33,8 @@ pub(crate) enum Unfit {
          it from the cluster, delete its data and add etcd as a new member"
     )]
     Diverged,
+    #[error("its raft log has lost writes; remove this member, and add etcd in its place")]
+    Forgot,
     #[error(
         "etcd cannot enforce quotas on prefixes, and there is one on {0:?}; start stele, remove \
          all of them (`stele quota list`, `stele quota remove`), stop it, and convert again"

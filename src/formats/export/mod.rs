@@ -26,15 +26,15 @@ use thiserror::Error;
 use crate::formats::snapshot::{
     self, PeerSnapshot, PeerSnapshotError, SaveError, SnapshotFile, snap_file,
 };
-use crate::formats::wal::{self, Entry, HardState, Wal, WalError, WalSettings};
+use crate::formats::wal::{self, Entry, HardState, Losses, Wal, WalError, WalSettings};
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::proto::peer::{RaftConfState, RaftSnapshot, RaftSnapshotMetadata};
 use crate::state::log_id::LogId;
-use crate::state::machine::Contents;
 use crate::state::machine::members::Identity;
 use crate::state::machine::version::Version;
+use crate::state::machine::{Contents, is_just_installed};
 use crate::state::mvcc::{ReadError, Store};
-use crate::state::storage::data_dir::{Conversion, DirContent};
+use crate::state::storage::data_dir::{Conversion, DirContent, Note};
 use crate::state::storage::{Engine, IncompleteState, OpenError, Settings, StorageError};
 use fitness::Unfit;
 
@@ -121,6 +121,9 @@ fn build(
     if dir.diverged_file().exists() {
         return Err(Unfit::Diverged.into());
     }
+    if dir.notes().path(Note::Forgot).exists() {
+        return Err(Unfit::Forgot.into());
+    }
     if let Some(state) = IncompleteState::find(&dir.state_dir())? {
         return Err(state.refusal("start the server on it first").into());
     }
@@ -129,11 +132,17 @@ fn build(
         &Settings::default(),
     )?);
     let identity = Identity::load(&engine)?.ok_or(Unfit::Joining)?;
+    let is_installed = is_just_installed(&engine)?;
     let store = Store::open_read_only(engine)?;
     let contents = Contents::read(&store.changes()?)?;
     fitness::check_state(identity.member_id, &contents, release)?;
     let applied = contents.last_applied();
-    let (hard_state, entries) = read_log(files.old_wal_dir(), identity, applied)?;
+    let losses = Losses::of(
+        dir.notes().is_original(),
+        contents.conf.voters == [identity.member_id],
+    );
+    let (hard_state, entries) =
+        read_log(files.old_wal_dir(), identity, applied, losses, is_installed)?;
     fitness::check_entries(&contents, &entries)?;
 
     files.prepare()?;
@@ -179,14 +188,25 @@ fn read_log(
     dir: &Path,
     identity: Identity,
     applied: LogId,
+    losses: Losses,
+    is_installed: bool,
 ) -> Result<(HardState, Vec<Entry>), ExportError> {
     let index = applied.index;
-    let log = Wal::open(&WalSettings::on_disk(dir), identity.member_id, index, 0)?;
+    let log = Wal::open_checked(
+        &WalSettings::on_disk(dir),
+        identity.member_id,
+        index,
+        0,
+        losses,
+    )?;
     let log = log.ok_or_else(|| ExportError::NoLog(dir.to_owned()))?;
     let hard_state = log.hard_state_after(applied);
     let hard_state = hard_state.ok_or(ExportError::OtherHistory(index))?;
     let entries = match log.contains(applied) {
         true => log.read(index + 1, log.last_index() + 1, u64::MAX)?,
+        false if losses == Losses::Refused && !is_installed => {
+            return Err(log.behind_the_store().into());
+        }
         false => Vec::new(),
     };
     Ok((hard_state, entries))

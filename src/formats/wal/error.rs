@@ -3,12 +3,15 @@
 use std::io;
 use std::path::PathBuf;
 
+use rustix::io::Errno;
 use thiserror::Error;
+
+use crate::pinned::with_real_paths;
 
 const WAY_OUT: &str =
     "remove this member and add it again with empty directories, or restore a snapshot";
 
-/// An error of the raft log. Every one of them is fatal for the member.
+/// An error of the raft log.
 #[derive(Debug, Error)]
 pub enum WalError {
     #[error("cannot {action} the raft log at {path}: {source}")]
@@ -44,6 +47,30 @@ pub enum WalError {
 }
 
 impl WalError {
+    /// Whether a file has lost its content, as opposed to being out of reach.
+    pub(crate) fn is_damage(&self) -> bool {
+        use io::ErrorKind::{NotFound, UnexpectedEof};
+        match self {
+            WalError::Damaged { .. } | WalError::NoLog(_) => true,
+            WalError::Io {
+                action: "open" | "read",
+                source,
+                ..
+            } => {
+                matches!(source.kind(), NotFound | UnexpectedEof)
+                    || Errno::from_io_error(source) == Some(Errno::IO)
+            }
+            _ => false,
+        }
+    }
+
+    /// The message without its advice, for a caller that has its own.
+    pub(crate) fn finding(&self) -> String {
+        let text = self.to_string();
+        let finding = text.trim_end_matches(WAY_OUT).trim_end_matches(", or ");
+        with_real_paths(finding.trim_end_matches("; ")).into_owned()
+    }
+
     /// Returns a closure for `map_err` that adds the action and the path to an I/O error.
     pub(crate) fn io(
         action: &'static str,

@@ -14,8 +14,8 @@ use super::disk::Directory;
 use super::error::WalError;
 use super::index::{Index, Location};
 use super::record::{Envelope, Metadata, Record};
-use super::recovery::recover;
-use super::scan::CRC_MISMATCH;
+use super::recovery::{Losses, recover};
+use super::scan::{self, CRC_MISMATCH, Loss};
 use super::segment::{self, Segment, SegmentId};
 use super::spares::{self, Spares};
 use super::writer::{SegmentWriter, WalSettings};
@@ -92,6 +92,10 @@ struct Durable {
     /// The last segment. Readers share the writer's file descriptor, because closing a second
     /// descriptor would release the file lock.
     last: Arc<Segment>,
+    /// Where the last write ends in `last`.
+    end: u64,
+    /// What is wrong, and the sequence number of the last segment that may be affected.
+    damage: Option<(String, u64)>,
     /// The highest index that was passed to [`Wal::trim`].
     trimmable: u64,
     /// See [`Wal::keep_segments`].
@@ -133,12 +137,30 @@ impl Wal {
         applied: u64,
         history_entries: u64,
     ) -> Result<Option<Wal>, WalError> {
+        Wal::open_checked(
+            settings,
+            member_id,
+            applied,
+            history_entries,
+            Losses::Accepted,
+        )
+    }
+
+    /// Like [`Wal::open`], but may refuse a log that has lost writes.
+    pub(crate) fn open_checked(
+        settings: &WalSettings,
+        member_id: u64,
+        applied: u64,
+        history_entries: u64,
+        losses: Losses,
+    ) -> Result<Option<Wal>, WalError> {
         let ids = segment::list(&*settings.dir)?;
         if ids.is_empty() {
             return Ok(None);
         }
         let oldest = applied.saturating_sub(history_entries);
-        let (writer, index, hard_state) = recover(settings, &ids, member_id, applied, oldest)?;
+        let (writer, index, hard_state) =
+            recover(settings, &ids, member_id, applied, oldest, losses)?;
         spares::remove_stale(&*settings.dir)?;
         Ok(Some(Wal::new(settings, ids, writer, index, hard_state)))
     }
@@ -155,6 +177,8 @@ impl Wal {
             hard_state,
             ids,
             last: writer.segment.clone(),
+            end: writer.offset,
+            damage: None,
             trimmable: 0,
             kept_segments: 0,
         };
@@ -221,10 +245,12 @@ impl Wal {
         let mut slot = self.writer.lock();
         let mut writer = slot.take().ok_or(WalError::FailedBefore)?;
         let hard_state = hard_state.unwrap_or_else(|| self.hard_state());
-        self.durable
-            .lock()
-            .check_write(snapshot, entries, &hard_state);
-        if snapshot.is_some() || writer.is_full() {
+        let is_damaged = {
+            let durable = self.durable.lock();
+            durable.check_write(snapshot, entries, &hard_state);
+            durable.damage_of(durable.last.id).is_some()
+        };
+        if snapshot.is_some() || writer.is_full() || is_damaged {
             let first_index = snapshot.map_or_else(|| self.last_index() + 1, |id| id.index);
             let mut next = writer.begin_next(first_index, self.spares.take())?;
             match snapshot {
@@ -247,7 +273,7 @@ impl Wal {
             durable.index = Index::after(snapshot);
         }
         index_written(&mut durable.index, entries, &writer);
-        durable.hard_state = hard_state;
+        (durable.hard_state, durable.end) = (hard_state, writer.offset);
         *slot = Some(writer);
         Ok(())
     }
@@ -257,6 +283,11 @@ impl Wal {
     /// other entries.
     pub fn read(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError> {
         let locations = self.locate(low, high, max_bytes)?;
+        let entries = self.read_at(&locations, low);
+        entries.inspect_err(|error| self.note_damage(locations[0].sequence, error))
+    }
+
+    fn read_at(&self, locations: &[Location], low: u64) -> Result<Vec<Entry>, WalError> {
         let mut entries = Vec::with_capacity(locations.len());
         for run in locations.chunk_by(|a, b| a.sequence == b.sequence) {
             let segment = self.segment(run[0].sequence, low)?;
@@ -273,6 +304,63 @@ impl Wal {
             }
         }
         Ok(entries)
+    }
+
+    /// What a read or [`Wal::verify`] has found. The next write then starts a new segment, and the
+    /// log is sound again once all earlier ones are purged.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let durable = self.durable.lock();
+        durable.damage_of(durable.ids[0]).cloned()
+    }
+
+    /// Reads all segments, and notes any [damage](Wal::damage). Returns only other errors.
+    pub(crate) fn verify(&self) -> Result<(), WalError> {
+        let durable = self.durable.lock();
+        let ids = durable.ids[segment::after_last_gap(&durable.ids)..].to_vec();
+        let (last, end) = (durable.last.clone(), durable.end);
+        drop(durable);
+        let verify_last = |crc| {
+            // Once the next segment has its name, this one is cut to its records.
+            let is_cut = last.size()? <= end;
+            let listed = segment::list(&*self.dir)?;
+            if !listed.contains(&last.id) || is_cut && listed.last() == Some(&last.id) {
+                return Err(last.damaged(end, Loss::End.problem()));
+            }
+            scan::verify(&last, crc, Some(end))
+        };
+        let mut crc = None;
+        for id in ids {
+            let verified = match id == last.id {
+                true => verify_last(crc),
+                false => Segment::open(&*self.dir, id).and_then(|it| scan::verify(&it, crc, None)),
+            };
+            crc = match verified {
+                // A segment that is purged meanwhile may end in zeros too early.
+                Ok(crc) => crc.filter(|_| self.durable.lock().ids[0] <= id),
+                Err(error) if error.is_damage() => {
+                    self.note_damage(id.sequence, &error);
+                    None
+                }
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(())
+    }
+
+    /// Notes the error of a read from a segment, unless that was purged meanwhile.
+    fn note_damage(&self, sequence: u64, error: &WalError) {
+        let mut durable = self.durable.lock();
+        let first = durable.ids[0];
+        if error.is_damage() && first.sequence <= sequence && durable.damage_of(first).is_none() {
+            durable.damage = Some((error.finding(), durable.last.id.sequence));
+        }
+    }
+
+    /// The error for a log that ends before its store does.
+    pub(crate) fn behind_the_store(&self) -> WalError {
+        let problem = "the raft log lacks entries that the store has applied";
+        let durable = self.durable.lock();
+        durable.last.damaged(durable.end, problem)
     }
 
     /// Makes entry `index` the base, if the log contains it. The store must be durable up
@@ -303,6 +391,9 @@ impl Wal {
     /// the others for new segments, as long as the disk has room for them.
     pub(crate) fn recycle_all_but(&self, kept: usize) -> Result<(), WalError> {
         self.spares.remove_unless_reusable(&*self.dir)?;
+        if self.damage().is_some() {
+            return self.purge();
+        }
         self.purge_with(kept, |id| self.spares.add(&*self.dir, id))
     }
 
@@ -322,7 +413,10 @@ impl Wal {
         let purged: Vec<_> = durable.ids.drain(..unneeded.saturating_sub(kept)).collect();
         drop(durable);
         for id in purged {
-            purge(id).map_err(WalError::io("purge", id.path(&*self.dir)))?;
+            match purge(id) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                purged => purged.map_err(WalError::io("purge", id.path(&*self.dir)))?,
+            }
         }
         Ok(())
     }
@@ -390,8 +484,13 @@ impl Wal {
 }
 
 impl Durable {
+    fn damage_of(&self, id: SegmentId) -> Option<&String> {
+        let (finding, last) = self.damage.as_ref()?;
+        (id.sequence <= *last).then_some(finding)
+    }
+
     fn trim(&mut self, mut index: u64) {
-        if self.kept_segments > 0 {
+        if self.kept_segments > 0 && self.damage_of(self.ids[0]).is_none() {
             let oldest = self.ids[self.ids.len().saturating_sub(self.kept_segments)];
             let by_count = self.index.last_index().saturating_sub(MAX_KEPT_ENTRIES);
             index = index.min(by_count.max(oldest.first_index.saturating_sub(1)));

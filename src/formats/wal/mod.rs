@@ -30,6 +30,7 @@
 //! | `recovery` | opening an existing log |
 //! | `index` | where each entry is |
 //! | `reader` | reading a log that etcd wrote |
+//! | `remains` | reading what is left of a damaged log |
 //! | `disk` | the file operations, which a simulation replaces |
 
 mod disk;
@@ -40,6 +41,7 @@ pub(crate) mod raft_engine;
 mod reader;
 mod record;
 mod recovery;
+mod remains;
 mod scan;
 mod segment;
 mod spares;
@@ -54,6 +56,8 @@ pub use log::{Wal, create, create_on_disk};
 pub use raft::eraftpb::{Entry, EntryType, HardState};
 pub use reader::{LogContents, WalReader, first_index, metadata};
 pub use record::Metadata;
+pub(crate) use recovery::Losses;
+pub(crate) use remains::LogRemains;
 pub(crate) use writer::SEGMENT_BYTES;
 pub use writer::WalSettings;
 

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use crc32c::crc32c_append;
 use prost::Message;
-use prost::encoding::{self, WireType, encode_key, encode_varint, uint64};
+use prost::encoding::{self, WireType, decode_varint, encode_key, encode_varint, uint64};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use crate::proto::peer::RaftConfState;
@@ -20,6 +20,8 @@ use crate::state::log_id::LogId;
 
 pub(super) const LENGTH_BYTES: usize = 8;
 const MAX_CRC_BYTES: usize = 5;
+/// No frame of a state is larger, and no frame of an entry adds more to its data and context.
+pub(super) const MAX_FRAMING_BYTES: usize = 72;
 
 const METADATA: u64 = 1;
 const ENTRY: u64 = 2;
@@ -123,6 +125,15 @@ impl Envelope {
         let start = offset + LENGTH_BYTES;
         let envelope = Envelope::decode(bytes.slice(start..start + record)).ok()?;
         Some((envelope, frame))
+    }
+
+    /// Parses the record at the start of `bytes` without its length field, and returns its size.
+    pub(super) fn parse_unframed(bytes: &Bytes) -> Option<(Envelope, usize)> {
+        let mut rest = &bytes[..];
+        // Each of the three fields is a key and a number. The last number is the data's length.
+        let data_bytes = (0..6).try_fold(0, |_, _| decode_varint(&mut rest).ok())?;
+        let size = bytes.len() - rest.get(usize::try_from(data_bytes).ok()?..)?.len();
+        Some((Envelope::decode(bytes.slice(..size)).ok()?, size))
     }
 
     pub(super) fn is_state(&self) -> bool {

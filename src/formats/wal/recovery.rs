@@ -3,6 +3,7 @@
 //! If the log fails validation, its files are left unchanged.
 
 use std::io;
+use std::ops::Range;
 
 use raft::eraftpb::HardState;
 
@@ -10,7 +11,7 @@ use super::disk::Directory;
 use super::error::WalError;
 use super::index::{Index, Location};
 use super::record::{LENGTH_BYTES, Record};
-use super::scan::{self, ENTRY_GAP, MALFORMED, Remainder};
+use super::scan::{self, ENTRY_GAP, Loss, MALFORMED, Remainder};
 use super::segment::{self, Segment, SegmentId};
 use super::writer::{SegmentWriter, WalSettings};
 use crate::state::log_id::LogId;
@@ -18,6 +19,28 @@ use crate::state::log_id::LogId;
 /// Startup reads up to this many segments (32 MB in all) that the member itself does not need, so
 /// that it can send their entries to lagging peers.
 const MAX_HISTORY_SEGMENTS: usize = 4;
+
+/// Which signs of lost writes a log may have, and still be opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Losses {
+    /// None, because other voters rely on what this member has acknowledged.
+    Refused,
+    /// The end may be missing. A hole is refused, because the writes after it can still be saved.
+    AtTheEnd,
+    /// All that a copy of a running member can have.
+    Accepted,
+}
+
+impl Losses {
+    /// `is_original` tells that the log was synced in this very place.
+    pub(crate) fn of(is_original: bool, is_sole_voter: bool) -> Losses {
+        match (is_original, is_sole_voter) {
+            (false, _) => Losses::Accepted,
+            (true, true) => Losses::AtTheEnd,
+            (true, false) => Losses::Refused,
+        }
+    }
+}
 
 /// Recovers the log from the segments in `ids`, which must not be empty. The log must reach back to
 /// the index `applied`. If possible, earlier entries are indexed too, back to the index `oldest`.
@@ -27,6 +50,7 @@ pub(super) fn recover(
     member_id: u64,
     applied: u64,
     oldest: u64,
+    losses: Losses,
 ) -> Result<(SegmentWriter, Index, HardState), WalError> {
     let dir = &*settings.dir;
     let last = Segment::lock(dir, ids[ids.len() - 1])?;
@@ -51,6 +75,11 @@ pub(super) fn recover(
     let scanned = scan::scan(dir, earlier, &last, metadata, |record, location, crc| {
         replay.add(record, location, crc)
     })?;
+    if let (Some(loss), Losses::Refused) | (Some(loss @ Loss::Hole), Losses::AtTheEnd) =
+        (scanned.loss, losses)
+    {
+        return Err(last.damaged(scanned.end, loss.problem()));
+    }
     let last_state = replay
         .last_state
         .filter(|(state, _)| state.sequence == last.id.sequence);
@@ -70,27 +99,31 @@ pub(super) fn recover(
         true => Remainder::TornWrite,
         false => scanned.remainder,
     };
-    repair(dir, &last, end, remainder).map_err(WalError::io("repair", &last.path))?;
+    if scanned.loss.is_some() {
+        tracing::warn!(
+            file = %last.path.display(),
+            offset = end,
+            "the raft log ends abruptly; if this file was truncated or a later segment was \
+             deleted, writes are lost"
+        );
+    }
+    let last_write = replay.last_write_offset..end;
+    repair(dir, &last, last_write, remainder).map_err(WalError::io("repair", &last.path))?;
     let writer = SegmentWriter::resume(settings.clone(), metadata, last, end, crc)?;
     Ok((writer, index, replay.hard_state))
 }
 
-/// Makes the segment durable, with nothing but zeros after `offset`.
+/// Makes the segment durable, with nothing but zeros after its last complete write.
 fn repair(
     dir: &dyn Directory,
     last: &Segment,
-    offset: u64,
+    last_write: Range<u64>,
     remainder: Remainder,
 ) -> io::Result<()> {
-    let file = last.path.display();
+    let (file, offset) = (last.path.display(), last_write.end);
+    let mut zeros = LENGTH_BYTES;
     match remainder {
-        Remainder::Zeros => {}
-        Remainder::Nothing => tracing::warn!(
-            %file,
-            offset,
-            "the raft log ends abruptly; if this file was truncated or a later segment was \
-             deleted, writes are lost"
-        ),
+        Remainder::Zeros | Remainder::Nothing => {}
         Remainder::TornWrite => {
             let copy = format!("{}.broken", last.id.name());
             let content = last.file.read(0, last.file.size()? as usize)?;
@@ -98,14 +131,20 @@ fn repair(
             saved.write(0, &content)?;
             saved.sync()?;
             dir.sync()?;
+            let torn = &content[offset as usize..];
+            zeros +=
+                torn.iter().rposition(|byte| *byte != 0).unwrap_or(0) / LENGTH_BYTES * LENGTH_BYTES;
             tracing::warn!(%file, offset, copy, "cut an incomplete write off the end of the raft log");
         }
     }
-    if remainder != Remainder::Zeros {
-        last.file.truncate(offset)?;
-        last.file.write(offset, &[0; LENGTH_BYTES])?;
-    }
-    // The previous process may have been killed before it synced what we have just read.
+    // The previous process may not have synced its last write. If its sync has failed, Linux takes
+    // the cached pages for clean, so they must be written again. The zeros replace a torn write:
+    // after a crash, a truncation would look like a loss.
+    let mut tail = last
+        .file
+        .read(last_write.start, (offset - last_write.start) as usize)?;
+    tail.resize(tail.len() + zeros, 0);
+    last.file.write(last_write.start, &tail)?;
     last.file.sync()?;
     dir.sync()
 }
@@ -121,6 +160,8 @@ struct Replay {
     /// The location and checksum of the last state record. `None` if that record is part of a
     /// segment's header, because such a record does not mark the end of a write.
     last_state: Option<(Location, u32)>,
+    /// Where the write begins that ends with `last_state`.
+    last_write_offset: u64,
     /// The id and location of each entry after the last state record.
     pending: Vec<(LogId, Location)>,
 }
@@ -138,6 +179,8 @@ impl Replay {
                 if state.term < self.hard_state.term {
                     return Err(MALFORMED);
                 }
+                let first = self.pending.first().map_or(location, |(_, first)| *first);
+                self.last_write_offset = first.offset.min(location.offset);
                 self.index_pending()?;
                 self.hard_state = state;
                 self.last_state = (!is_header).then_some((location, crc));

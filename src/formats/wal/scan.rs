@@ -7,10 +7,10 @@
 //! That rule would mistake a zeroed page or a wrong length in the middle of a segment for a torn
 //! write. For stele's own logs we are stricter, because each write is synced before the next one
 //! begins. If a later write follows the unreadable record, that record must have been written
-//! completely and damaged afterwards.
+//! completely and damaged afterwards. And a file grows durably before it is written, so a power loss
+//! never leaves it too short.
 
 use bytes::{Buf as _, Bytes};
-use prost::Message as _;
 
 use super::disk::Directory;
 use super::error::WalError;
@@ -24,9 +24,6 @@ const SECTOR_BYTES: u64 = 512;
 /// The number of bytes read at a time. A chunk of this size fits in the CPU cache.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The maximum size of a state record, when its three varints take ten bytes each.
-const MAX_STATE_BYTES: usize = 43;
-
 pub(super) const CRC_MISMATCH: &str = "crc mismatch";
 pub(super) const MALFORMED: &str = "malformed record";
 pub(super) const ENTRY_GAP: &str = "entries are missing before this record";
@@ -39,11 +36,30 @@ pub(super) enum Remainder {
     TornWrite,
 }
 
+/// A sign that complete writes are gone. A copy of a log that was being written can have both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loss {
+    /// The file does not end in zeros: it was truncated, or a later segment was deleted.
+    End,
+    /// Later writes follow some zeros.
+    Hole,
+}
+
+impl Loss {
+    pub(super) fn problem(self) -> &'static str {
+        match self {
+            Loss::End => "the raft log is truncated, or a later segment is missing",
+            Loss::Hole => "incomplete record before later writes",
+        }
+    }
+}
+
 /// The result of a scan.
 pub(super) struct Scanned {
     /// Where the last readable record of the last segment ends.
     pub(super) end: u64,
     pub(super) remainder: Remainder,
+    pub(super) loss: Option<Loss>,
 }
 
 /// Passes the entries, states and snapshots of consecutive segments to `visit`, each with its
@@ -70,9 +86,11 @@ pub(super) fn scan(
             visited.map_err(|problem| segment.damaged(location.offset, problem))?;
         }
         crc = cursor.crc;
+        let (remainder, loss) = cursor.remainder(metadata.is_stele)?;
         Ok(Scanned {
             end: cursor.offset,
-            remainder: cursor.remainder(metadata.is_stele)?,
+            remainder,
+            loss,
         })
     };
     for id in earlier {
@@ -83,6 +101,23 @@ pub(super) fn scan(
         }
     }
     scan_one(last)
+}
+
+/// Verifies a segment of an open log, and returns its last checksum. `crc` is that of the previous
+/// segment. For the segment that is being written, `end` is where its last complete write ends.
+pub(super) fn verify(
+    segment: &Segment,
+    crc: Option<u32>,
+    end: Option<u64>,
+) -> Result<Option<u32>, WalError> {
+    let mut cursor = Cursor::new(segment, crc)?;
+    cursor.size = end.unwrap_or(cursor.size);
+    cursor.header()?;
+    while cursor.next()?.is_some() {}
+    match cursor.offset == cursor.size || end.is_none() && cursor.is_rest_zero()? {
+        true => Ok(cursor.crc),
+        false => Err(segment.damaged(cursor.offset, CRC_MISMATCH)),
+    }
 }
 
 /// Reads the metadata from a segment's header, without scanning the rest.
@@ -161,12 +196,15 @@ impl<'a> Cursor<'a> {
     }
 
     /// Classifies the rest of the file, after `next` has returned `None`.
-    fn remainder(&self, is_strict: bool) -> Result<Remainder, WalError> {
-        if self.offset == self.size {
-            return Ok(Remainder::Nothing);
+    fn remainder(&self, is_strict: bool) -> Result<(Remainder, Option<Loss>), WalError> {
+        let rest_bytes = self.size - self.offset;
+        let fits = frame_sizes(&self.buffer).is_some_and(|(_, frame)| frame as u64 <= rest_bytes);
+        let loss = (!fits).then_some(Loss::End);
+        if rest_bytes == 0 {
+            return Ok((Remainder::Nothing, loss));
         }
         if self.is_rest_zero()? {
-            return Ok(Remainder::Zeros);
+            return Ok((Remainder::Zeros, loss));
         }
         let rest = self.segment.read(self.offset, self.size)?;
         if !looks_torn(&rest, self.offset) {
@@ -176,30 +214,25 @@ impl<'a> Cursor<'a> {
         if is_strict && self.has_wrong_length(&rest) {
             return Err(self.segment.damaged(self.offset, "wrong record length"));
         }
-        if is_strict && has_later_write(&rest) && !is_overtaken_copy(&rest, self.offset) {
-            return Err(self
-                .segment
-                .damaged(self.offset, "incomplete record before later writes"));
+        if is_strict && has_later_write(&rest) {
+            return match may_be_overtaken_copy(&rest, self.offset) {
+                true => Ok((Remainder::TornWrite, Some(Loss::Hole))),
+                false => Err(self.segment.damaged(self.offset, Loss::Hole.problem())),
+            };
         }
-        Ok(Remainder::TornWrite)
+        Ok((Remainder::TornWrite, loss))
     }
 
-    /// Whether `rest` begins with an intact state record whose length field is wrong. Treating the
-    /// record as torn would discard a write that was complete.
-    fn has_wrong_length(&self, rest: &[u8]) -> bool {
-        let is_intact = |length: &usize| {
-            let record = rest.get(LENGTH_BYTES..LENGTH_BYTES + length);
-            let envelope = record.and_then(|record| Envelope::decode(record).ok());
-            envelope
-                .zip(self.crc)
-                .is_some_and(|(envelope, crc)| envelope.is_state() && envelope.follows(crc))
-        };
+    /// Whether `rest` begins with an intact record whose length field is wrong. Treating the record
+    /// as torn would discard a write that was complete.
+    fn has_wrong_length(&self, rest: &Bytes) -> bool {
+        let record = Envelope::parse_unframed(&rest.slice(LENGTH_BYTES.min(rest.len())..));
         // A zeroed length field at the end of a sector is not damage: a torn write can lose that
         // sector and keep the record in the next one.
         !is_zero(split_at_sector(rest, self.offset).0)
-            && (1..=MAX_STATE_BYTES).find(is_intact).is_some_and(|length| {
-                frame_sizes(rest)
-                    != Some((length, LENGTH_BYTES + length.next_multiple_of(LENGTH_BYTES)))
+            && record.zip(self.crc).is_some_and(|((record, size), crc)| {
+                let frame = LENGTH_BYTES + size.next_multiple_of(LENGTH_BYTES);
+                record.follows(crc) && frame_sizes(rest) != Some((size, frame))
             })
     }
 
@@ -235,11 +268,10 @@ fn has_later_write(rest: &Bytes) -> bool {
     })
 }
 
-/// Whether the zeros at `offset` result from copying a log that was being written. The copier may
-/// read preallocated zeros just before the writer fills them, and then read newer records further
-/// on. Such zeros can be told from damage because they begin in the middle of a sector, at a frame
-/// boundary. A failing disk loses whole sectors.
-fn is_overtaken_copy(rest: &[u8], offset: u64) -> bool {
+/// Whether the zeros at `offset` may result from copying a log that was being written. The copier
+/// may read preallocated zeros just before the writer fills them, and then read newer records
+/// further on. Such zeros begin at a frame boundary, but so do those of a write that the disk lost.
+fn may_be_overtaken_copy(rest: &[u8], offset: u64) -> bool {
     let (sector, _) = split_at_sector(rest, offset);
     // The zeros must extend past the length field, because one flipped bit could zero that field.
     !offset.is_multiple_of(SECTOR_BYTES) && sector.len() > LENGTH_BYTES && is_zero(sector)

@@ -393,3 +393,59 @@ fn a_write_that_would_damage_the_log_is_not_made() {
         assert_eq!(wal.hard_state(), state(2, 1, 5), "{case}");
     }
 }
+
+#[test]
+fn a_member_with_peers_refuses_every_truncation_and_every_hole() {
+    let (fixture, wal) = Fixture::with_entries(70);
+    drop(wal);
+    let last = fixture.segments().pop().unwrap();
+    let content = fs::read(&last).unwrap();
+    let offsets = frame_offsets(&content);
+    let opens = |losses| Wal::open_checked(&fixture.settings, 1, 0, 0, losses).is_ok();
+    assert!(opens(Losses::Refused));
+    for length in 0..=offsets[offsets.len() - 1] {
+        fs::write(&last, &content[..length]).unwrap();
+        assert!(!opens(Losses::Refused), "cut at {length}");
+    }
+    for &offset in offsets.iter().take_while(|offset| **offset < 1024) {
+        let mut holed = content.clone();
+        holed[offset..(offset + 1).next_multiple_of(512)].fill(0);
+        fs::write(&last, holed).unwrap();
+        assert!(
+            !opens(Losses::Refused) && !opens(Losses::AtTheEnd),
+            "hole at {offset}"
+        );
+    }
+    fs::remove_file(last).unwrap();
+    assert!(!opens(Losses::Refused) && opens(Losses::AtTheEnd));
+}
+
+#[test]
+fn an_open_log_finds_damage_and_leaves_it_behind() {
+    let damages: [fn(&Path) -> std::io::Result<()>; 3] = [
+        |path| fs::remove_file(path),
+        |path| fs::write(path, &fs::read(path)?[..256]),
+        |path| fs::write(path, [&[1; 8], &fs::read(path)?[8..]].concat()),
+    ];
+    for (damage, position) in damages.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
+        let (fixture, wal) = Fixture::with_entries(70);
+        wal.keep_segments(9);
+        wal.verify().unwrap();
+        assert_eq!((wal.damage(), fixture.segments().len()), (None, 2));
+        damage(&fixture.segments()[position]).unwrap();
+        wal.verify().unwrap();
+        wal.persist(None, &entries(71..73, 2), None).unwrap();
+        assert!(wal.damage().is_some());
+        wal.trim(71);
+        wal.recycle_all_but(9).unwrap();
+        assert_eq!(wal.damage(), None);
+        drop(wal);
+        let wal = Wal::open_checked(&fixture.settings, 1, 71, 99, Losses::Refused)
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            (wal.hard_state(), read_all(&wal)),
+            (state(2, 1, 0), entries(72..73, 2))
+        );
+    }
+}

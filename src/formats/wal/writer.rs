@@ -4,8 +4,9 @@
 //! file or used a block for the first time, the file system must sync its metadata too. So space is
 //! preallocated. While writes are small, that space is also filled with zeros in advance.
 //!
-//! The last segment always ends in zeros, and the others are truncated to their records. If the log
-//! does not end in zeros at startup, its last segment may have been cut short or deleted.
+//! The last segment always ends in zeros, and the others are truncated to their records. That holds
+//! after a power loss too, because a file's new size is durable before a write needs it. So a log
+//! that does not end in zeros was cut short, or has lost its last segment.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +19,7 @@ use raft::eraftpb::{Entry, HardState};
 use super::disk::{Directory, DiskDirectory};
 use super::error::WalError;
 use super::index::Location;
-use super::record::{Encoder, Metadata};
+use super::record::{Encoder, LENGTH_BYTES, MAX_FRAMING_BYTES, Metadata};
 use super::segment::{Segment, SegmentId};
 use crate::metrics;
 
@@ -76,7 +77,7 @@ pub(super) struct SegmentWriter {
     metadata: Metadata,
     pub(super) segment: Arc<Segment>,
     /// The file offset at which the encoder's buffer will be written.
-    offset: u64,
+    pub(super) offset: u64,
     file_size: u64,
     /// The file offset up to which zeros have been written in advance.
     zeroed: u64,
@@ -190,6 +191,9 @@ impl SegmentWriter {
 
     fn write_records(&mut self, entries: &[Entry], state: &HardState) -> io::Result<()> {
         let start = self.offset;
+        let framed = |entry: &Entry| entry.data.len() + entry.context.len() + MAX_FRAMING_BYTES;
+        let bytes = self.encoder.buffer.len() + entries.iter().map(framed).sum::<usize>();
+        self.reserve((bytes + MAX_FRAMING_BYTES + LENGTH_BYTES) as u64)?;
         self.locations.clear();
         for entry in entries {
             if self.encoder.buffer.len() >= BUFFER_BYTES {
@@ -215,17 +219,33 @@ impl SegmentWriter {
         Ok(())
     }
 
+    /// Makes room for a write. The file usually grows one write ahead, which needs no extra sync.
+    fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+        let full = self.settings.segment_bytes;
+        let (step, end) = (full / ALLOCATIONS_PER_SEGMENT, self.offset + bytes);
+        let margin = (step / 16).max(1).next_multiple_of(LENGTH_BYTES as u64);
+        let wanted = end
+            + if end < full {
+                (2 * bytes).clamp(margin, step.max(margin))
+            } else {
+                0
+            };
+        if wanted <= self.file_size {
+            return Ok(());
+        }
+        let is_needed_now = end > self.file_size;
+        // A full segment takes no further write, so more space would only be freed again.
+        self.file_size = wanted.next_multiple_of(if wanted < full { step } else { margin });
+        self.segment.file.allocate(self.file_size)?;
+        if is_needed_now && self.temporary.is_none() && !self.settings.unsafe_no_fsync {
+            self.segment.file.sync()?;
+        }
+        Ok(())
+    }
+
     fn write_buffer(&mut self) -> io::Result<()> {
         fail_point!("wal_write", |_| Err(io::ErrorKind::StorageFull.into()));
         let end = self.offset + self.encoder.buffer.len() as u64;
-        if end >= self.file_size {
-            let step = self.settings.segment_bytes / ALLOCATIONS_PER_SEGMENT;
-            // A full segment takes no further write, so more space would only be freed again.
-            let is_last = end >= self.settings.segment_bytes;
-            let step = if is_last { step.min(PAGE_BYTES) } else { step };
-            self.file_size = (end + 1).next_multiple_of(step);
-            self.segment.file.allocate(self.file_size)?;
-        }
         self.segment.file.write(self.offset, &self.encoder.buffer)?;
         self.encoder.buffer.clear();
         self.offset = end;
