@@ -64,5 +64,5 @@ pub use snapshot::{SnapshotInstaller, SnapshotSource};
 #[cfg(test)]
 pub(crate) use tests::fixture::NoSnapshots;
 pub use threads::assembly::Links;
-pub(crate) use threads::start_keeping;
 pub use threads::{Threads, start};
+pub(crate) use threads::{assembly::open_log_checked, start_on};

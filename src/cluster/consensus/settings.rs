@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::MAX_WAITING_BYTES;
 use crate::formats::entries::EntryDecoder;
+use crate::formats::wal::WalSettings;
 
 /// The default number of entries between two flushes of the store. After a crash, up to this many
 /// entries are applied again, at about 10 us each.
@@ -68,6 +69,13 @@ impl ConsensusSettings {
     /// How long a request may take: 5 s plus two election timeouts (GEN-12).
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout
+    }
+
+    pub(crate) fn wal(&self) -> WalSettings {
+        WalSettings {
+            unsafe_no_fsync: self.unsafe_no_fsync,
+            ..WalSettings::on_disk(&self.raft_dir)
+        }
     }
 
     pub(super) fn tick(&self) -> Duration {

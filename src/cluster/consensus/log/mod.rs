@@ -4,6 +4,7 @@
 //! that the store lacks are applied again. The store can be ahead after a crash during a snapshot
 //! install, or in a copy of a live directory. In that case the log is emptied, and continues from
 //! the store's applied index. This is safe because the store contains only committed entries.
+//! Without such a cause, a store that is ahead shows that the log has lost writes.
 
 #[cfg(test)]
 mod tests;
@@ -14,23 +15,32 @@ use super::error::ConsensusStartError;
 use super::replica::{Recovered, StoredLog};
 use crate::formats::entries::adding_founder;
 use crate::formats::wal::raft_engine::OldFiles;
-use crate::formats::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
+use crate::formats::wal::{Entry, HardState, Losses, Metadata, Wal, WalError, WalSettings};
 use crate::proto::etcdserverpb::Member;
 use crate::state::log_id::LogId;
 use crate::state::machine::members::FIRST_ENTRY;
 
 /// Opens, converts or creates a member's log. `applied` is the last entry that the store has
 /// applied, and `members` is the store's member list, sorted by id. See [`Wal::open`] for
-/// `history_entries`.
+/// `history_entries`. `is_installed` tells that a peer has sent the store as it is.
 pub(super) fn open(
     settings: &WalSettings,
     owner: Metadata,
     applied: LogId,
     members: &[Member],
     history_entries: u64,
+    losses: Losses,
+    is_installed: bool,
 ) -> Result<Wal, ConsensusStartError> {
     let old_files = OldFiles::find(&*settings.dir)?;
-    let log = match Wal::open(settings, owner.member_id, applied.index, history_entries)? {
+    let found = Wal::open_checked(
+        settings,
+        owner.member_id,
+        applied.index,
+        history_entries,
+        losses,
+    )?;
+    let log = match found {
         Some(log) => log,
         None => match old_files.convert(settings, owner, applied.index)? {
             Some(log) => log,
@@ -38,7 +48,7 @@ pub(super) fn open(
         },
     };
     if !log.contains(applied) {
-        restart_after(&log, applied)?;
+        restart_after(&log, applied, losses, is_installed)?;
     }
     old_files.remove()?;
     // A member that joins later needs a snapshot, because the cluster's initial state may contain
@@ -78,16 +88,25 @@ fn create(
 }
 
 /// Empties a log that lacks the last applied entry.
-fn restart_after(log: &Wal, applied: LogId) -> Result<(), ConsensusStartError> {
+fn restart_after(
+    log: &Wal,
+    applied: LogId,
+    losses: Losses,
+    is_installed: bool,
+) -> Result<(), ConsensusStartError> {
     let index = applied.index;
     let hard_state = log.hard_state_after(applied);
     let hard_state = hard_state.ok_or(ConsensusStartError::OtherHistory { index })?;
-    tracing::warn!(
-        applied = index,
-        "last-index" = log.last_index(),
-        "the store is ahead of the raft log, so the log restarts at the applied index; possible \
-         causes: a crash during a snapshot install, a copy of a running member, a truncated log"
-    );
+    match losses {
+        _ if is_installed => {}
+        Losses::Refused => return Err(log.behind_the_store().into()),
+        Losses::AtTheEnd | Losses::Accepted => tracing::warn!(
+            applied = index,
+            "last-index" = log.last_index(),
+            "the store is ahead of the raft log, so the log restarts at the applied index; \
+             possible causes: a copy of a running member, a truncated log"
+        ),
+    }
     Ok(log.persist(Some(applied), &[], Some(hard_state))?)
 }
 

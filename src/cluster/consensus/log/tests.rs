@@ -27,7 +27,15 @@ fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {
 
 fn open_at(dir: &TempDir, applied: impl Into<LogId>) -> Result<Wal, ConsensusStartError> {
     let settings = WalSettings::on_disk(dir.path());
-    open(&settings, OWNER, applied.into(), &[Member::default()], 0)
+    open(
+        &settings,
+        OWNER,
+        applied.into(),
+        &[Member::default()],
+        0,
+        Losses::Accepted,
+        false,
+    )
 }
 
 /// A log with the entries 2 to 10 of term 2, committed up to 4, and a vote in term 3.
@@ -185,7 +193,16 @@ fn a_new_log_begins_with_etcds_entry_for_each_founder() {
         founder(0xbf19_ae44_19db_00dc, "TestMixed-test-2", 20013),
     ];
     let settings = WalSettings::on_disk(dir.path());
-    let log = open(&settings, OWNER, FIRST_ENTRY, &founders, 0).unwrap();
+    let log = open(
+        &settings,
+        OWNER,
+        FIRST_ENTRY,
+        &founders,
+        0,
+        Losses::Refused,
+        false,
+    )
+    .unwrap();
     assert_eq!((log.last_index(), log.term(2)), (2, Some(1)));
     assert_eq!(log.hard_state().commit, 1);
     let expected = b"\x10\x00\x18\xdc\x81\xec\xce\xc1\xc8\xeb\x8c\xbf\x01\x22\x5c\

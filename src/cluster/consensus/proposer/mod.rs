@@ -10,6 +10,7 @@
 //! and the total size of the proposals in flight.
 
 mod batch;
+mod damage;
 mod permits;
 
 use std::collections::BTreeSet;

@@ -50,7 +50,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             return;
         }
         self.node.raft.leader_id = 0;
-        if self.node.raft.promotable() && self.may_campaign() && !self.may_hold_conf_change() {
+        if self.node.raft.promotable() && self.may_campaign() && !self.must_apply_first() {
             // A request waits for the running sync and for the one after it.
             let sync_ticks = self
                 .backlog
@@ -93,7 +93,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(super) fn tick_raft(&mut self) {
         if self.is_leader() {
             self.node.tick();
-        } else if self.may_hold_conf_change() {
+        } else if self.must_apply_first() {
             // Count the tick, so that this member votes for another when the leader falls silent.
             let raft = &mut self.node.raft;
             raft.election_elapsed = raft.election_timeout().min(raft.election_elapsed + 1);
@@ -112,9 +112,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         !self.writes.is_installing() && (is_log_durable || !self.is_sole_voter())
     }
 
-    /// If so, an election would read all held entries into memory.
-    fn may_hold_conf_change(&self) -> bool {
+    /// If so, an election would read all held entries into memory, or overlook a wiped member.
+    fn must_apply_first(&self) -> bool {
         self.applying.is_held() && self.applying.may_have_unsent_conf()
+            || self
+                .recollection
+                .is_incomplete(self.node.store().applied_index())
     }
 
     fn campaign(&mut self) {

@@ -162,7 +162,7 @@ impl<L: StoredLog> Storage for LogView<L> {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         if low <= self.truncated.index {
             return Err(raft::StorageError::Compacted.into());
@@ -176,7 +176,14 @@ impl<L: StoredLog> Storage for LogView<L> {
         let mut entries = Vec::new();
         if low < recent_start {
             let stored_high = high.min(recent_start);
-            entries = self.log.entries(low, stored_high, max_bytes)?;
+            entries = match self.log.entries(low, stored_high, max_bytes) {
+                // Only a peer needs these entries, and a snapshot serves it as well.
+                Err(error) if context.can_async() && low <= self.applied_index => {
+                    tracing::warn!(%error, "cannot read entries for a peer, which gets a snapshot instead");
+                    return Err(raft::StorageError::Compacted.into());
+                }
+                entries => entries?,
+            };
             if (entries.len() as u64) < stored_high - low {
                 return Ok(entries);
             }

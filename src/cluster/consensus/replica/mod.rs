@@ -47,11 +47,13 @@
 //! | `writes` | which log writes are durable; the term and the vote |
 //! | `backlog` | the size and the age of the unfinished writes |
 //! | `elections` | what has happened since the leader was lost |
+//! | `amnesia` | whether this member has forgotten what its peers remember |
 //! | `fitness` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
 //! | `log_view` | the log as raft sees it |
 //! | `trimming`, `transfers` | which applied entries the peers still need |
 
+mod amnesia;
 mod applying;
 mod backlog;
 mod elections;
@@ -79,6 +81,8 @@ use super::ticket::Ticket;
 use crate::state::log_id::LogId;
 use crate::state::machine::Conf;
 use crate::state::machine::members::FIRST_ENTRY;
+pub(super) use amnesia::Amnesia;
+use amnesia::Recollection;
 use applying::Applying;
 use backlog::Backlog;
 pub(super) use backlog::MAX_WRITES;
@@ -139,6 +143,7 @@ pub struct Replica<L: StoredLog, W, R> {
     election: Election,
     contact: Contact,
     standstill: Standstill,
+    recollection: Recollection,
 
     // Input that waits for raft.
     proposals: Proposals<W>,
@@ -169,6 +174,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let ReplicaStart { config, conf, .. } = start;
         let id = config.id;
         let writes = Writes::new(&start.recovered.hard_state);
+        let recollection = Recollection::new(start.recovered.hard_state.commit);
         let applying = Applying::new(config.applied, start.recovered.last_index);
         let view = LogView::new(
             start.log,
@@ -197,6 +203,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             election: Election::default(),
             contact: Contact::default(),
             standstill: Standstill::default(),
+            recollection,
             proposals: Proposals::new(),
             reads: ReadRounds::new(id, start.run, start.read_retry_ticks),
             forwarded_reads: ForwardedReads::default(),

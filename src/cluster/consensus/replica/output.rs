@@ -84,8 +84,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             .write
             .iter_mut()
             .flat_map(|write| &mut write.messages);
-        let messages = output.messages.iter_mut().chain(after_write);
-        messages.for_each(ForwardedReads::restore_context);
+        for message in output.messages.iter_mut().chain(after_write) {
+            ForwardedReads::restore_context(message);
+            self.recollection.remind(message);
+        }
         Some(output)
     }
 

@@ -15,7 +15,7 @@ const MAX_FORWARD_BYTES: usize = 1 << 20;
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Handles a message from a peer.
     pub fn step(&mut self, message: Message) {
-        if message.to != self.id {
+        if message.to != self.id || self.has_forgotten(&message) {
             return;
         }
         self.heard.insert(message.from, self.tick);

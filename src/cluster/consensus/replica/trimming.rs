@@ -76,8 +76,20 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             peers: (!self.is_alone()).then(|| self.needed_by_peers()),
             receivers: self.needed_by_receivers(),
         };
+        let index = self
+            .trimming
+            .decide(self.node.store().truncated_index(), &limits)?;
+        self.trim_to(index)
+    }
+
+    /// Like [`Replica::trim_log`], but keeps nothing for the peers.
+    pub(in crate::cluster::consensus) fn trim_fully(&mut self, applied: u64) -> Option<LogId> {
+        self.applied(applied);
+        self.trim_to(applied.min(self.node.raft.raft_log.applied))
+    }
+
+    fn trim_to(&mut self, index: u64) -> Option<LogId> {
         let view = self.node.mut_store();
-        let index = self.trimming.decide(view.truncated_index(), &limits)?;
         let term = raft::Storage::term(view, index).ok()?;
         view.truncate(LogId { index, term });
         self.check_indexes();

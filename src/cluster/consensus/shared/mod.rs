@@ -6,10 +6,12 @@
 //! | `membership` | whether this member is alone, a learner, or removed |
 //! | `lifecycle` | whether it has caught up, is stopping, or has failed |
 //! | `fitness` | whether it can serve its clients |
+//! | `damage` | what is wrong with its files |
 //! | `lease_entries` | the grants and revocations that are not applied yet |
 //!
 //! This file has the checks that need state from more than one of those files.
 
+mod damage;
 mod fitness;
 mod lease_entries;
 mod lifecycle;
@@ -20,6 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::queues::callers::CallerQueues;
 use crate::state::machine::Conf;
+use damage::SharedDamage;
 use fitness::SharedFitness;
 use lease_entries::LeaseEntries;
 use lifecycle::Lifecycle;
@@ -32,6 +35,7 @@ pub(super) struct SharedState {
     pub(super) membership: Membership,
     pub(super) lifecycle: Lifecycle,
     pub(super) fitness: SharedFitness,
+    pub(super) damage: SharedDamage,
     pub(super) waiting: CallerQueues,
     pub(super) lease_entries: LeaseEntries,
     /// The latest term whose first entry is applied.
@@ -54,6 +58,7 @@ impl SharedState {
             lifecycle: Lifecycle::new(membership.is_alone()),
             membership,
             fitness: SharedFitness::default(),
+            damage: SharedDamage::default(),
             waiting,
             lease_entries: LeaseEntries::default(),
             opened_term: AtomicU64::new(0),

@@ -18,9 +18,9 @@ use crate::cluster::consensus::replica::{LogWrite, MAX_WRITES, Replica, ReplicaS
 use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
-use crate::formats::wal::{Metadata, Wal, WalError, WalSettings};
+use crate::formats::wal::{Losses, MAX_KEPT_ENTRIES, Metadata, Wal, WalError, WalSettings};
 use crate::state::machine::members::Identity;
-use crate::state::machine::{Conf, Effects, Machine};
+use crate::state::machine::{Conf, Effects, Machine, is_just_installed};
 use crate::state::storage::Engine;
 
 /// How consensus reaches the other members.
@@ -62,16 +62,18 @@ pub fn open_log(
     machine: &Machine,
     engine: &Engine,
 ) -> Result<Arc<Wal>, ConsensusStartError> {
-    open_log_keeping(settings, wal, machine, engine, 0)
+    open_log_checked(settings, wal, machine, engine, 0, Losses::Accepted)
 }
 
-/// Like [`open_log`], but the log keeps at least `kept_entries` applied entries that are on disk.
-pub(super) fn open_log_keeping(
+/// Like [`open_log`], but may refuse a log that has lost writes. The log [keeps](Wal::keep_segments)
+/// `kept_segments` from the beginning.
+pub(crate) fn open_log_checked(
     settings: &ConsensusSettings,
     wal: &WalSettings,
     machine: &Machine,
     engine: &Engine,
-    kept_entries: u64,
+    kept_segments: usize,
+    losses: Losses,
 ) -> Result<Arc<Wal>, ConsensusStartError> {
     let owner = Metadata {
         member_id: settings.member_id,
@@ -85,14 +87,22 @@ pub(super) fn open_log_keeping(
             .catch_up_entries
             .unwrap_or(settings.entries_per_flush),
     };
-    log::open(
+    let kept_entries = if kept_segments > 0 {
+        MAX_KEPT_ENTRIES
+    } else {
+        0
+    };
+    let log = log::open(
         wal,
         owner,
         machine.last_applied(),
         &members,
         history_entries.max(kept_entries),
-    )
-    .map(Arc::new)
+        losses,
+        is_just_installed(engine)?,
+    )?;
+    log.keep_segments(kept_segments);
+    Ok(Arc::new(log))
 }
 
 /// Connects the parts of a member. Nothing runs yet.

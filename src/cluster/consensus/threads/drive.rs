@@ -196,8 +196,13 @@ impl Drive {
                 self.queue_write(write.expect("each snapshot comes with a write"));
             }
             DriveEvent::Flushed { applied, pending } => {
-                if let Some(trimmed) = replica.trim_log(applied) {
-                    self.parts.log_writer.log.trim(trimmed.index);
+                let log = &self.parts.log_writer.log;
+                let trimmed = match log.damage() {
+                    None => replica.trim_log(applied),
+                    Some(_) => replica.trim_fully(applied),
+                };
+                if let Some(trimmed) = trimmed {
+                    log.trim(trimmed.index);
                 }
                 drop(pending);
             }
@@ -215,7 +220,13 @@ impl Drive {
                 let _ = reply.send(replica.successors());
             }
             DriveEvent::Gone(id) => replica.peer_gone(id),
-            DriveEvent::Received(received) => replica.step(received.take()),
+            DriveEvent::Received(received) => {
+                replica.step(received.take());
+                if let Some(amnesia) = replica.amnesia() {
+                    self.parts.shared.damage.amnesia.get_or_init(|| amnesia);
+                    self.parts.shared.lifecycle.fail(amnesia);
+                }
+            }
             DriveEvent::Unreachable(id) => replica.unreachable(id),
             DriveEvent::SnapshotSent { id, ok } => replica.snapshot_sent(id, ok),
             DriveEvent::Removed => self.parts.shared.membership.set_removed(),
@@ -225,6 +236,9 @@ impl Drive {
 
     fn update_peers(&mut self) {
         let member_id = self.parts.shared.membership.member_id();
+        self.parts
+            .replica
+            .note_members(&self.parts.published.members());
         let peers = peers_of(&self.parts.published, member_id);
         self.parts
             .transport

@@ -32,10 +32,10 @@ use super::queues::inbox::{DriveEvent, Events};
 use super::settings::ConsensusSettings;
 use super::shared::SharedState;
 use crate::formats::entries::ENTRY_STACK_BYTES;
-use crate::formats::wal::{MAX_KEPT_ENTRIES, Wal, WalSettings};
+use crate::formats::wal::Wal;
 use crate::state::machine::{Effects, Machine};
 use crate::state::storage::Engine;
-use assembly::{Assembled, Links, MemberParts, assemble, open_log_keeping};
+use assembly::{Assembled, Links, MemberParts, assemble, open_log};
 use trim::Trimmer;
 
 /// The threads behind [`Consensus`]. Dropping this value stops them.
@@ -66,30 +66,20 @@ pub fn start(
     links: Links,
     on_effects: Box<dyn FnMut(&Effects) + Send>,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
-    start_keeping(settings, machine, engine, events, links, on_effects, 0)
+    let log = open_log(&settings, &settings.wal(), &machine, &engine)?;
+    start_on(log, settings, machine, engine, events, links, on_effects)
 }
 
-/// Like [`start`], but the log [keeps](Wal::keep_segments) this many segments from the beginning.
-pub(crate) fn start_keeping(
+/// Like [`start`], with a log that is open already.
+pub(crate) fn start_on(
+    log: Arc<Wal>,
     settings: ConsensusSettings,
     machine: Machine,
     engine: Arc<Engine>,
     events: Events,
     links: Links,
     on_effects: Box<dyn FnMut(&Effects) + Send>,
-    kept_segments: usize,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
-    let wal = WalSettings {
-        unsafe_no_fsync: settings.unsafe_no_fsync,
-        ..WalSettings::on_disk(&settings.raft_dir)
-    };
-    let kept_entries = if kept_segments > 0 {
-        MAX_KEPT_ENTRIES
-    } else {
-        0
-    };
-    let log = open_log_keeping(&settings, &wal, &machine, &engine, kept_entries)?;
-    log.keep_segments(kept_segments);
     let config = settings.raft_config(machine.last_applied().index);
     let parts = MemberParts {
         machine,
@@ -184,7 +174,10 @@ impl Threads {
         if self.shared.membership.is_alone() {
             self.log.trim(applied);
         }
-        Ok(self.log.purge()?)
+        if !self.engine.is_log_held() {
+            self.log.purge()?;
+        }
+        Ok(())
     }
 }
 

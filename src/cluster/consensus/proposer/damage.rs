@@ -1,0 +1,53 @@
+//! The calls of [`Consensus`] about damaged files. The node finds and repairs the damage, and the
+//! services report it.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use tokio::sync::oneshot;
+
+use super::Consensus;
+use crate::cluster::consensus::error::ProposeError;
+use crate::cluster::consensus::queues::inbox::DriveEvent;
+use crate::cluster::consensus::replica::Amnesia;
+
+impl Consensus {
+    /// What is wrong with this member's store or log.
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.inner.shared.damage.finding.lock().clone()
+    }
+
+    pub(crate) fn set_damage(&self, finding: Option<String>) {
+        *self.inner.shared.damage.finding.lock() = finding;
+    }
+
+    /// Whether this member can serve, but clients that know another member should use that.
+    pub(crate) fn prefers_others(&self) -> bool {
+        self.inner.shared.damage.prefers_others.load(Relaxed)
+    }
+
+    pub(crate) fn prefer_others(&self, is_preferred: bool) {
+        self.inner
+            .shared
+            .damage
+            .prefers_others
+            .store(is_preferred, Relaxed);
+    }
+
+    /// A peer's proof that this member has lost its log or a part of it. The next peer may not know.
+    ///
+    /// There is none for a member that `has_keys` from a restore and has not run yet. It has only
+    /// met the cluster that it replaces, which has the same ids.
+    pub(crate) fn proof_of_loss(&self, has_keys: bool) -> Option<String> {
+        match self.inner.shared.damage.amnesia.get()? {
+            Amnesia::Wiped(_) if has_keys => None,
+            Amnesia::Wiped(id) => Some(format!("member {id:x} has already been bootstrapped")),
+            shortened @ Amnesia::Shortened { .. } => Some(shortened.to_string()),
+        }
+    }
+
+    /// Lets the log be trimmed. The store must be durable up to the index `applied`.
+    pub(crate) fn flushed(&self, applied: u64) -> Result<(), ProposeError> {
+        let (pending, _) = oneshot::channel();
+        self.send(DriveEvent::Flushed { applied, pending })
+    }
+}

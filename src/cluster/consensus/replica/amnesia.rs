@@ -1,0 +1,100 @@
+//! Keeps a member from taking part if its peers remember more of it than it does.
+//!
+//! A member with a wiped directory computes its old id again, and cannot tell that from a first
+//! start. But its peers can: it has published its client URLs, which needs an entry of a leader. So
+//! each request to such a member says so, in a field that raft and etcd ignore in requests. The
+//! evidence then arrives together with the first chance to do harm.
+
+use raft::eraftpb::{Message, MessageType};
+use thiserror::Error;
+
+use super::{Cancellable, Replica, StoredLog};
+use crate::proto::etcdserverpb::Member;
+use crate::state::machine::members::FIRST_ENTRY;
+
+/// The `reject_hint` of a request to a member that has started before.
+const HAS_STARTED: u64 = 1;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub(in crate::cluster::consensus) enum Amnesia {
+    #[error(
+        "member {0:x} has already been bootstrapped, but its data is not here; empty the data \
+         directory and any --wal-dir, and then start with --initial-cluster-state auto, or run \
+         `etcdctl member remove {0:x}` and add the member again; if no quorum is left, start the \
+         member with the newest data with --force-new-cluster, which accepts the loss"
+    )]
+    Wiped(u64),
+    #[error("this member has acknowledged entry {acknowledged}, but its raft log ends at {last}")]
+    Shortened { acknowledged: u64, last: u64 },
+}
+
+/// What the members know of each other's past.
+#[derive(Default)]
+pub(super) struct Recollection {
+    /// The members that have published their client URLs.
+    started: Vec<u64>,
+    has_unstarted_peer: bool,
+    /// The commit index at this member's start. Until it is applied, `started` may be incomplete.
+    replay_end: u64,
+    amnesia: Option<Amnesia>,
+}
+
+impl Recollection {
+    pub(super) fn new(replay_end: u64) -> Recollection {
+        Recollection {
+            replay_end,
+            ..Recollection::default()
+        }
+    }
+
+    pub(super) fn remind(&self, message: &mut Message) {
+        if is_request(message) && self.started.contains(&message.to) {
+            message.reject_hint = HAS_STARTED;
+        }
+    }
+
+    /// Whether an election now might ask a wiped member for its vote without reminding it.
+    pub(super) fn is_incomplete(&self, applied: u64) -> bool {
+        self.has_unstarted_peer && applied < self.replay_end
+    }
+}
+
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
+    /// Call this whenever the member list changes.
+    pub(in crate::cluster::consensus) fn note_members(&mut self, members: &[Member]) {
+        let peers = members.iter().filter(|member| member.id != self.id);
+        let started = peers.clone().filter(|peer| !peer.client_ur_ls.is_empty());
+        self.recollection.started = started.map(|peer| peer.id).collect();
+        self.recollection.has_unstarted_peer = self.recollection.started.len() < peers.count();
+    }
+
+    /// If set, this member takes no more messages, and must stop.
+    pub(in crate::cluster::consensus) fn amnesia(&self) -> Option<Amnesia> {
+        self.recollection.amnesia
+    }
+
+    /// Whether this message or an earlier one shows that this member has lost part of its log.
+    pub(super) fn has_forgotten(&mut self, message: &Message) -> bool {
+        let raft = &self.node.raft;
+        let (acknowledged, last) = (message.commit, raft.raft_log.last_index());
+        // A heartbeat commits only what its receiver has acknowledged.
+        let is_short = message.msg_type == MessageType::MsgHeartbeat
+            && message.term >= raft.term
+            && acknowledged > last;
+        let has_started = is_request(message) && message.reject_hint == HAS_STARTED;
+        if (is_short || has_started) && raft.raft_log.last_term() <= FIRST_ENTRY.term {
+            self.recollection.amnesia = Some(Amnesia::Wiped(self.id));
+        } else if is_short {
+            self.recollection.amnesia = Some(Amnesia::Shortened { acknowledged, last });
+        }
+        self.recollection.amnesia.is_some()
+    }
+}
+
+fn is_request(message: &Message) -> bool {
+    use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
+    matches!(
+        message.msg_type,
+        MsgRequestPreVote | MsgRequestVote | MsgHeartbeat | MsgAppend | MsgSnapshot
+    )
+}
