@@ -34,8 +34,8 @@ const PRIVATE: &str = "stele/command.proto";
 /// The protocol between members. It reuses etcd's message types from `server/`.
 const PEER: &str = "stele/peer.proto";
 
-/// The private service of the web console.
-const CONSOLE: &str = "stele/console.proto";
+/// The private services of the web console.
+const CONSOLE: [&str; 2] = ["stele/console.proto", "stele/damage.proto"];
 
 /// The service for faults, which reflection shows only if the server has it.
 const FAULTS: &str = "stele/faults.proto";
@@ -59,14 +59,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let public = compile(&PUBLIC)?;
     fs::write(out_dir.join("descriptors.bin"), public.encode_to_vec())?;
 
-    let mut server = compile(&[PUBLIC.as_slice(), &[PRIVATE, CONSOLE, FAULTS]].concat())?;
+    let mut server = compile(&[PUBLIC.as_slice(), &CONSOLE, &[PRIVATE, FAULTS]].concat())?;
     splice(&mut server)?;
     generate(server, &out_dir.join("server"), Side::Server)?;
     let client = compile(&[PUBLIC.as_slice(), &[FAULTS]].concat())?;
     generate(client, &out_dir.join("client"), Side::Client)?;
     generate(compile(&[PEER])?, &out_dir.join("peer"), Side::Both)?;
-    let mut console = compile(&[CONSOLE])?;
-    console.file.retain(|file| file.name() == CONSOLE);
+    let mut console = compile(&CONSOLE)?;
+    console.file.retain(|file| CONSOLE.contains(&file.name()));
     fs::write(out_dir.join("console.bin"), console.encode_to_vec())?;
     fs::write(
         out_dir.join("faults.bin"),

@@ -86,6 +86,13 @@ pub mod command {
 }
 pub use command::{console, contention, faults, space};
 
+/// The console's call for damaged members. Only its messages are used.
+#[allow(unused, unreachable_pub, unused_qualifications)]
+#[allow(clippy::all, clippy::pedantic)]
+pub(crate) mod damage {
+    package!("server", "stele.damage");
+}
+
 /// The service between members: messages, client and server trait.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
 pub mod peer {

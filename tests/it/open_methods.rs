@@ -26,6 +26,7 @@ const OPEN_TO_ANYBODY: &[&str] = &[
 /// user may read. `Fields` decodes a value that the caller sends.
 const OPEN_TO_USERS: &[&str] = &[
     "Cluster.MemberList",
+    "Console.Damage",
     "Console.Fields",
     "Console.Health",
     "Console.Locks",

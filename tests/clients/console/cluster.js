@@ -26,6 +26,22 @@ scenario("a member that runs etcd is marked", { size: 3, hasEtcd: true }, async 
   await tab.sees(/stele-3.*reachableunknownetcd/, "tr");
 });
 
+const withoutRepairs = ["--stele-scrub-period=1s", "--stele-max-repairs=0"];
+scenario("a damaged member is marked", { size: 3, flags: withoutRepairs }, async ({ tab, page, members }) => {
+  const value = randomBytes(600);
+  await members[2].put("key", value);
+  await tab.open("cluster");
+  await tab.sees("Healthy");
+  await members[2].damage(value);
+  await tab.sees(/^Damaged$/, "dd");
+  await tab.sees("stele-3followerdamaged", "tr");
+  await tab.sees(/stele-2(leader|follower)reachable/, "tr");
+  await page.goto(`${members[2].url}/console/#cluster`);
+  await tab.sees("stele-3 (this member)followerdamaged", "tr");
+  await tab.sees(/this member is damaged: .*\.sst/, "[role=alert]");
+  await tab.checkAccessibility();
+});
+
 scenario("the charts follow the load", {}, async ({ tab, page, server }) => {
   await page.goto(server.url);
   await tab.use("Cluster", "link");

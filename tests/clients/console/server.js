@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { gunzipSync } from "node:zlib";
@@ -74,9 +74,23 @@ class Server {
     });
   }
 
-  async kill() {
-    this.process.kill("SIGKILL");
+  async kill(signal = "SIGKILL") {
+    this.process.kill(signal);
     await this.exit;
+  }
+
+  /** Flips a bit in a stored value, which must be incompressible. The restart writes it to a table. */
+  async damage(value) {
+    await this.kill("SIGTERM");
+    await this.start();
+    const tables = readdirSync(this.directory, { recursive: true }).filter((name) => name.endsWith(".sst"));
+    for (const name of tables) {
+      const bytes = readFileSync(join(this.directory, name));
+      const offset = bytes.indexOf(value.subarray(100, 116));
+      if (offset < 0) continue;
+      bytes[offset] ^= 1;
+      writeFileSync(join(this.directory, name), bytes, { flag: "r+" });
+    }
   }
 
   async remove() {

@@ -273,9 +273,9 @@ mod tests {
         reads.sort();
         assert_eq!(
             reads.join(" "),
-            "Capacity Changes Children Conflicts Differences Fields Hash HashKV Health HotKeys \
-             Leader LeaseLeases LeaseTimeToLive Leases Locks MemberList Observe QuotaList Range \
-             RangeStream Search Session SlowCalls Status Usage Versions Watch WriteRateList"
+            "Capacity Changes Children Conflicts Damage Differences Fields Hash HashKV Health \
+             HotKeys Leader LeaseLeases LeaseTimeToLive Leases Locks MemberList Observe QuotaList \
+             Range RangeStream Search Session SlowCalls Status Usage Versions Watch WriteRateList"
         );
         unaudited.retain(|name| !name.starts_with("grpc.health."));
         assert_eq!(unaudited, [""; 0]);

@@ -15,7 +15,7 @@ use tonic::{Code, Response, Status};
 use tower::util::BoxCloneSyncService;
 use tower::{ServiceExt as _, service_fn};
 
-use super::etcd::{self, EtcdLink};
+use super::etcd::{self, EtcdLink, PeerInquiry};
 use super::remote::OwnLink;
 use super::service::{PeerCalls, PeerService, SnapshotReceiver};
 use super::{PeerGroup, PeerLink};
@@ -129,6 +129,12 @@ impl Peers {
             ));
         };
         Ok(answered(client(link).progress(ProgressRequest {}).await)?.applied_index)
+    }
+
+    /// For questions that need no connection to the peer.
+    pub(crate) fn inquiry(&self) -> PeerInquiry {
+        let settings = &self.group.local.settings;
+        PeerInquiry::new(settings.tls.as_ref(), settings.local_address)
     }
 
     /// The connection to a peer, if the peer is connected and runs etcd. A peer that runs stele has

@@ -1,5 +1,5 @@
-//! Reports the members and their applied indexes to the web console. A browser may not be able to
-//! reach the other members, so this member asks them over the peer connections.
+//! Reports the members, their applied indexes and their damage to the web console. A browser may
+//! not be able to reach the other members, so this member asks them on their peer ports.
 
 use std::time::Duration;
 
@@ -10,8 +10,10 @@ use tonic::{Code, Result};
 use super::ConsoleService;
 use crate::api::rpc::access::{Call, Right};
 use crate::api::rpc::timing::request_totals;
+use crate::cluster::peers::questions::PeerStanding;
 use crate::metrics;
 use crate::proto::console::{HealthRequest, HealthResponse, MemberHealth};
+use crate::proto::damage::{DamageRequest, DamageResponse};
 use crate::proto::etcdserverpb::Member;
 
 /// A peer that takes longer than this counts as unreachable. Equals the default election timeout.
@@ -32,6 +34,28 @@ impl ConsoleService {
             has_archive: metrics::STELE_ARCHIVE_ENABLED.get() == 1,
             archive_age_seconds: metrics::STELE_ARCHIVE_AGE_SECONDS.get() as i64,
         })
+    }
+
+    pub(crate) async fn damage(&self, call: Call<DamageRequest>) -> Result<DamageResponse> {
+        self.require(Right::User, &call.caller).await?;
+        let all = self.cluster.published.members().to_vec();
+        let asking = all
+            .into_iter()
+            .map(|member| async move { self.is_damaged(&member).await.then_some(member.id) });
+        let members = join_all(asking).await.into_iter().flatten().collect();
+        Ok(DamageResponse { members })
+    }
+
+    /// False for a peer that does not answer, which [`Self::health`] reports as unreachable.
+    async fn is_damaged(&self, member: &Member) -> bool {
+        if member.id == self.cluster.header.member_id {
+            return self.cluster.consensus.damage().is_some();
+        }
+        let inquiry = self.cluster.peers.inquiry();
+        match timeout(PEER_TIMEOUT, inquiry.standing(&member.peer_ur_ls)).await {
+            Ok(Ok((_, PeerStanding::Member(report)))) => report.is_damaged,
+            heard => matches!(heard, Ok(Ok((_, PeerStanding::Lost)))),
+        }
     }
 
     async fn probe(&self, member: Member) -> MemberHealth {

@@ -17,15 +17,16 @@ export async function clusterView({ signal, ...visit }) {
   const [overview, members, slowCalls] = [el("div", "large"), el("tbody"), el("tbody")];
   const charts = new Charts();
   async function refresh() {
-    const [health, status, capacity, slow] = await Promise.all([
+    const [health, { members: damaged = [] }, status, capacity, slow] = await Promise.all([
       call("Console.Health", {}, signal),
+      call("Console.Damage", {}, signal),
       call("Maintenance.Status", {}, signal),
       call("Space.Capacity", {}, signal),
       session.is_unrestricted && call("Console.SlowCalls", {}, signal),
     ]);
-    fill(overview, overviewOf(health, status, capacity));
+    fill(overview, overviewOf(health, status, capacity, damaged));
     charts.add(health, capacity);
-    fill(members, ...memberRows(health, status));
+    fill(members, ...memberRows(health, status, damaged));
     fill(slowCalls, ...slowCallRows(slow ?? {}));
   }
   await refresh();
@@ -48,8 +49,11 @@ export async function clusterView({ signal, ...visit }) {
   ];
 }
 
-/** @param {Health} health @param {Status} status @param {Responses["Space.Capacity"]} capacity */
-function overviewOf(health, status, capacity) {
+/**
+ * @param {Health} health @param {Status} status @param {Responses["Space.Capacity"]} capacity
+ * @param {Int64[]} damaged
+ */
+function overviewOf(health, status, capacity, damaged) {
   const { members, alarms = [] } = health;
   const nameOf = (/** @type {Int64} */ id = "0") =>
     members.find(({ member }) => member.ID === id)?.member.name ?? hexId(id);
@@ -58,6 +62,7 @@ function overviewOf(health, status, capacity) {
     (2 * voters.filter((voter) => voter.is_reachable).length <= voters.length && badge("No quorum", "bad")) ||
     (!status.leader && badge("No leader", "bad")) ||
     (alarms.length > 0 && badge("Alarm", "bad")) ||
+    (damaged.length > 0 && badge("Damaged", "bad")) ||
     (members.some((member) => !member.is_reachable) && badge("Degraded", "warn"));
   return facts({
     Health: trouble || badge("Healthy", "good"),
@@ -81,15 +86,16 @@ function archiveState({ has_archive, archive_age_seconds = "0" }, status) {
   return Number(archive_age_seconds) < 60 ? text : badge(text, "bad");
 }
 
-/** @param {Health} health @param {Status} status */
-function memberRows({ members }, { leader, header }) {
+/** @param {Health} health @param {Status} status @param {Int64[]} damaged */
+function memberRows({ members }, { leader, header }, damaged) {
   const newest = Math.max(...members.map(({ applied_index = 0 }) => Number(applied_index)));
   const byName = members.toSorted((a, b) => (a.member.name ?? "").localeCompare(b.member.name ?? ""));
   return byName.map(({ member, is_reachable, applied_index, runs_etcd }) =>
     row([
       `${member.name ?? "not started"}${member.ID === header.member_id ? " (this member)" : ""}`,
       member.ID === leader ? el("strong", {}, "leader") : (member.isLearner && "learner") || "follower",
-      is_reachable ? badge("reachable", "good") : badge("unreachable", "bad"),
+      (damaged.includes(member.ID) && badge("damaged", "bad")) ||
+        (is_reachable ? badge("reachable", "good") : badge("unreachable", "bad")),
       applied_index ? count(newest - Number(applied_index)) : "unknown",
       (runs_etcd && "etcd") || (is_reachable ? "stele" : "unknown"),
       el("span", "mono", hexId(member.ID)),

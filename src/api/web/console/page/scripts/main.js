@@ -26,6 +26,7 @@ const NO_LEADER = "No quorum: this member knows no leader, so reads and writes w
 const links = VIEWS.map(({ title }) => el("a", {}, title));
 const [account, failure, heading] = [el("div", "bar"), el("div", "toast"), el("h1", "unseen")];
 const [storeLine, quorumLine, alarmLine, faultsLine] = [el("p", "store"), problem(""), problem(""), problem("")];
+const damageLine = problem("");
 const content = new Slot(new AbortController().signal);
 
 function showView() {
@@ -59,6 +60,7 @@ async function watchCapacity(signal) {
       call("Maintenance.Status", {}, signal),
     ]);
     setText(quorumLine, status.leader ? "" : NO_LEADER);
+    setText(damageLine, status.errors?.find((line) => line.startsWith("stele: this member is damaged")) ?? "");
     const { disk_free_bytes, alarms = [] } = capacity;
     const disk = disk_free_bytes ? `; disk: ${size(disk_free_bytes)} free` : "";
     setText(storeLine, `Store: ${fullness(capacity)}${disk}`);
@@ -113,6 +115,6 @@ addEventListener("hashchange", showView);
 
 document.body.append(
   el("header", {}, el("span", "brand", "stele"), el("nav", {}, ...links), el("div", "bar", account, theme)),
-  el("main", {}, heading, faultsLine, quorumLine, alarmLine, storeLine, content.element, failure),
+  el("main", {}, heading, faultsLine, quorumLine, damageLine, alarmLine, storeLine, content.element, failure),
 );
 showView();

@@ -49,6 +49,7 @@ type Responses = {
   "Console.Changes": { revisions?: RevisionChanges[]; next?: Int64 };
   "Console.Differences": { differences?: Difference[]; next?: Base64 };
   "Console.Fields": { tree?: string };
+  "Console.Damage": { members?: Int64[] };
   "Console.Health": {
     members: { member: Member; is_reachable?: true; applied_index?: Int64; runs_etcd?: true }[];
     stele_version: string;
@@ -82,6 +83,7 @@ type Responses = {
     leader?: Int64;
     raftTerm?: Int64;
     dbSize?: Int64;
+    errors?: string[];
   };
   "Space.Capacity": {
     used_bytes?: Int64;
