@@ -4,6 +4,7 @@
 //! snapshots. Both implement traits of [`consensus`](crate::cluster::consensus), so raft's module
 //! knows no protocol.
 
+pub(crate) mod questions;
 pub mod transfer;
 pub mod transport;
 

@@ -62,6 +62,17 @@ impl Attempts {
         });
     }
 
+    /// Runs a transfer that the member `to` has asked for. Raft does not know of it.
+    pub(super) fn start_unreported(
+        self: &Arc<Self>,
+        to: u64,
+        sending: impl Future<Output = Result<Sent, SendError>> + Send + 'static,
+    ) {
+        let attempts = self.clone();
+        self.runtime
+            .spawn(async move { recorded(to, attempts.supervise(sending)).await });
+    }
+
     /// Whether raft waits for no outcome.
     pub(super) fn is_idle(&self) -> bool {
         self.numbers.lock().by_receiver.is_empty()

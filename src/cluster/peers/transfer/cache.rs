@@ -122,6 +122,31 @@ impl CheckpointCache {
         }
     }
 
+    /// Makes sure that the cached checkpoint is not offered again, and delays the next one.
+    pub(super) fn discard(&self) {
+        let mut state = self.state.lock();
+        if matches!(state.latest, Latest::Ready(_)) {
+            let old = std::mem::replace(&mut state.latest, Latest::Failed { at: Instant::now() });
+            self.runtime.spawn_blocking(move || drop(old));
+        }
+    }
+
+    /// Makes a checkpoint of the present state, which is not cached.
+    pub(super) async fn make_uncached(&self) -> Result<StateCheckpoint, String> {
+        let permit = self.room.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| "other snapshots are being sent")?;
+        let number = {
+            let mut state = self.state.lock();
+            state.last_number += 1;
+            state.last_number
+        };
+        let (engine, dir) = (self.engine.clone(), self.dir.clone());
+        let make = move || StateCheckpoint::make(&engine, &dir, number, permit);
+        let made = self.runtime.spawn_blocking(make).await;
+        made.map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())
+    }
+
     async fn make(self: Arc<Self>, number: u64, permit: OwnedSemaphorePermit) {
         let (engine, dir) = (self.engine.clone(), self.dir.clone());
         let make = move || StateCheckpoint::make(&engine, &dir, number, permit);

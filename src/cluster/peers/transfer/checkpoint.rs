@@ -66,8 +66,10 @@ impl StateCheckpoint {
             dir: dir.clone(),
             _permit: permit,
         };
-        engine.checkpoint(&dir)?;
-        made.description = machine::describe(engine, &dir)?;
+        let described = engine
+            .checkpoint(&dir)
+            .and_then(|()| machine::describe(engine, &dir));
+        made.description = described.inspect_err(|_| engine.suspect())?;
         made.files = list(&dir).map_err(io_error(&dir))?;
         metrics::DEBUGGING_SNAP_SAVE_TOTAL_DURATION_SECONDS.observe(began.elapsed().as_secs_f64());
         Ok(made)

@@ -9,6 +9,7 @@ use tonic::Status;
 
 use super::STALL_LIMIT;
 use crate::formats::snapshot::{PeerSnapshotError, SaveError};
+use crate::state::storage::OpenError;
 use crate::state::storage::data_dir::FORMAT_VERSION;
 
 /// Why a snapshot was not delivered.
@@ -64,12 +65,16 @@ pub(super) enum ReceiveError {
     },
     #[error("the sender ended the call before the snapshot was complete")]
     Short,
-    #[error("no space left on the receiver's disk for the snapshot")]
+    #[error(
+        "no space left on the receiver's disk for the snapshot; make room, and delete any folder member/snap/set-aside"
+    )]
     NoSpace,
     #[error("cannot write the snapshot: {0}")]
     Write(io::Error),
     #[error(transparent)]
     Database(#[from] PeerSnapshotError),
+    #[error("the received snapshot cannot be used: {0}")]
+    Unsound(OpenError),
     #[error("the receiver's queue of raft messages is full")]
     InboxFull,
     #[error("{0}")]
@@ -95,7 +100,7 @@ impl ReceiveError {
             ReceiveError::TakenOver | ReceiveError::Short | ReceiveError::Stalled => {
                 Status::aborted(text)
             }
-            ReceiveError::Chunk { .. } => Status::data_loss(text),
+            ReceiveError::Chunk { .. } | ReceiveError::Unsound(_) => Status::data_loss(text),
             ReceiveError::Write(_) | ReceiveError::Format(_) | ReceiveError::Database(_) => {
                 Status::failed_precondition(text)
             }

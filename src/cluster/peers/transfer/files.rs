@@ -22,6 +22,9 @@ use crate::proto::peer::{
 use crate::state::storage::Engine;
 use crate::state::storage::data_dir::FORMAT_VERSION;
 
+/// The receiver reads all files once more before it answers.
+const SLOW_READ_BYTES_PER_SECOND: u64 = 20 << 20;
+
 /// Sends raft's `message` and the `checkpoint` that it describes. Returns when the receiver has
 /// made the files durable. The transfer slows down while `engine` is being written to.
 pub(super) async fn send(
@@ -47,7 +50,8 @@ pub(super) async fn send(
         reply = replies.next() => unpack(reply)?,
         sent = send_chunks(&checkpoint, engine, sender) => {
             sent?;
-            next(&mut replies, calls.done_limit(to)).await?
+            let verifying = Duration::from_secs(checkpoint.bytes() / SLOW_READ_BYTES_PER_SECOND);
+            next(&mut replies, calls.done_limit(to) + verifying).await?
         }
     };
     match last {
@@ -72,7 +76,7 @@ fn header(mut message: Message, key: TransferKey, checkpoint: &StateCheckpoint) 
     }
 }
 
-async fn send_chunks(
+pub(super) async fn send_chunks(
     checkpoint: &Arc<StateCheckpoint>,
     engine: &Engine,
     sender: mpsc::Sender<SnapshotPart>,
@@ -82,7 +86,8 @@ async fn send_chunks(
         for offset in (0..*bytes).step_by(CHUNK_BYTES) {
             let len = (bytes - offset).min(CHUNK_BYTES as u64) as usize;
             let began = Instant::now();
-            let part = read(checkpoint.clone(), file, offset, len).await?;
+            let part = read(checkpoint.clone(), file, offset, len).await;
+            let part = part.inspect_err(|_| engine.suspect())?;
             let sent = timeout(STALL_LIMIT, sender.send(part)).await;
             if sent.map_err(|_| SendError::Stalled)?.is_err() {
                 // The call has ended. Wait for `send` to get the reason and drop this future.

@@ -1,7 +1,8 @@
 //! Receives a snapshot from another member and installs it in the state machine.
 //!
 //! One snapshot is received at a time. Each chunk is verified before it is written, and each file
-//! is synced when it is complete. Only then does raft get the `MsgSnapshot`.
+//! is synced when it is complete. Raft gets the `MsgSnapshot` only after the files have passed their
+//! own checksums too.
 //!
 //! The sender's call owns the snapshot's directory until the transfer is complete. Then the `data`
 //! field of raft's message owns it. So the files are removed both when the call fails and when raft
@@ -131,7 +132,7 @@ impl IncomingSnapshots {
             };
             state = blocking(move || state.store(&chunk).map(|()| state)).await?;
         }
-        let dir = blocking(move || Ok(state.finish()?)).await?;
+        let dir = blocking(move || state.finish()).await?;
         message.mut_snapshot().data = Bytes::from_owner(dir);
         self.tell_raft(message).await
     }
@@ -257,10 +258,6 @@ async fn recorded(
 
 /// Validates the header and returns its `MsgSnapshot`.
 fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveError> {
-    if header.data_format > FORMAT_VERSION {
-        return Err(ReceiveError::Format(header.data_format));
-    }
-    let require = |holds: bool, problem| holds.then_some(()).ok_or(ReceiveError::Header(problem));
     let message = header.message.clone();
     let message = message.ok_or(ReceiveError::Header("the header has no raft message"))?;
     let message =
@@ -269,6 +266,18 @@ fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveEr
     require(is_snapshot(&message), NO_SNAPSHOT)?;
     let has_key = message.from == key.from && TransferKey::from_bytes(&snapshot.data) == Some(key);
     require(has_key, "the raft message belongs to another transfer")?;
+    check_files(header)?;
+    Ok(message)
+}
+
+fn require(holds: bool, problem: &'static str) -> Result<(), ReceiveError> {
+    holds.then_some(()).ok_or(ReceiveError::Header(problem))
+}
+
+pub(super) fn check_files(header: &SnapshotHeader) -> Result<(), ReceiveError> {
+    if header.data_format > FORMAT_VERSION {
+        return Err(ReceiveError::Format(header.data_format));
+    }
     let has_valid_count = (1..=MAX_FILES).contains(&header.files.len());
     require(has_valid_count, "the snapshot has no files, or too many")?;
     let mut names: Vec<&str> = header.files.iter().map(|file| &*file.name).collect();
@@ -280,8 +289,7 @@ fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveEr
     require(are_unique, "the snapshot has a duplicate file name")?;
     let mut bytes = header.files.iter().map(|file| file.bytes);
     let total = bytes.try_fold(0_u64, u64::checked_add);
-    require(total.is_some(), "the snapshot's total size overflows")?;
-    Ok(message)
+    require(total.is_some(), "the snapshot's total size overflows")
 }
 
 fn is_snapshot(message: &Message) -> bool {

@@ -10,7 +10,7 @@
 //!  raft emits MsgSnapshot   -- header -->     create incoming/<random>/
 //!                           <-- accepted --
 //!                           -- chunks -->     check CRC32C, write, sync
-//!  tell raft the outcome    <-- done --       give MsgSnapshot to raft
+//!  tell raft the outcome    <-- done --       verify, give MsgSnapshot to raft
 //!                                             apply thread: Machine::install
 //! ```
 //!
@@ -37,6 +37,7 @@ mod database;
 mod error;
 mod files;
 mod incoming;
+pub(crate) mod lending;
 mod outgoing;
 mod receiving;
 #[cfg(test)]

@@ -11,11 +11,13 @@ use std::sync::{Arc, OnceLock};
 
 use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
 use tokio::runtime::Handle;
+use tonic::Code;
+use tonic::body::Body;
 
 use super::attempts::Attempts;
 use super::cache::CheckpointCache;
 use super::error::SendError;
-use super::{Sent, SnapshotCalls, TransferKey, TransferSettings, database, files};
+use super::{Sent, SnapshotCalls, TransferKey, TransferSettings, database, files, lending};
 use crate::cluster::consensus::{PeerInbox, SnapshotSource};
 use crate::cluster::peers::transport::{Peers, SnapshotOutbox};
 use crate::state::mvcc::Store;
@@ -74,12 +76,28 @@ impl OutgoingSnapshots {
         }
         let checkpoint = self.checkpoints.find(message.get_snapshot());
         let checkpoint = checkpoint.ok_or(SendError::Gone)?;
-        files::send(&**calls, message, key, checkpoint, &self.engine).await
+        let sent = files::send(&**calls, message, key, checkpoint, &self.engine).await;
+        if matches!(&sent, Err(SendError::Call(status)) if status.code() == Code::DataLoss) {
+            self.checkpoints.discard();
+            self.engine.suspect();
+        }
+        sent
+    }
+
+    /// The present state, for the member `to` whose own is damaged.
+    pub(crate) async fn lend(&self, to: u64) -> Result<Body, String> {
+        let checkpoint = self.checkpoints.make_uncached().await?;
+        let (body, sending) = lending::send(Arc::new(checkpoint), self.engine.clone());
+        self.attempts.start_unreported(to, sending);
+        Ok(body)
     }
 }
 
 impl SnapshotSource for OutgoingSnapshots {
     fn offer(&self, to: u64, current: &SnapshotMetadata, truncated: u64) -> Option<Snapshot> {
+        if self.engine.damage().is_some() {
+            return None;
+        }
         let etcd_link = self.calls.get().and_then(|calls| calls.etcd_link(to));
         if etcd_link.is_none() {
             return self.checkpoints.offer(to, truncated);

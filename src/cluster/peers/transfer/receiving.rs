@@ -15,6 +15,7 @@ use super::{CHUNK_BYTES, remove_dir};
 use crate::metrics;
 use crate::proto::peer::{SnapshotChunk, SnapshotFile};
 use crate::state::storage::data_dir::sync_dir;
+use crate::state::storage::{Engine, Settings};
 
 /// An incomplete snapshot. The next chunk belongs at `offset` in `files[file]`. Everything before
 /// that position has been written, and all files except the open one are synced.
@@ -28,8 +29,8 @@ pub(super) struct PartialSnapshot {
 
 /// The directory of one transfer. It is removed on drop, unless an install has moved it. `as_ref`
 /// returns the bytes of its path.
-pub(super) struct ReceivedDir {
-    pub(super) path: PathBuf,
+pub(crate) struct ReceivedDir {
+    pub(crate) path: PathBuf,
     runtime: Handle,
 }
 
@@ -84,9 +85,10 @@ impl PartialSnapshot {
         Ok(self.close_complete()?)
     }
 
-    /// Makes a complete snapshot durable.
-    pub(super) fn finish(self) -> io::Result<ReceivedDir> {
+    /// Makes a complete snapshot durable, and verifies it.
+    pub(super) fn finish(self) -> Result<ReceivedDir, ReceiveError> {
         self.dir.sync()?;
+        self.dir.verify()?;
         Ok(self.dir)
     }
 
@@ -118,6 +120,13 @@ impl ReceivedDir {
         };
         fs::create_dir_all(&dir.path)?;
         Ok(dir)
+    }
+
+    /// Verifies all files against the checksums that they got when they were first written.
+    pub(super) fn verify(&self) -> Result<(), ReceiveError> {
+        let state = Engine::open_read_only(&self.path, &Settings::default());
+        let verified = state.and_then(|state| Ok(state.verify_unchanging()?));
+        verified.map_err(ReceiveError::Unsound)
     }
 
     /// Syncs the directory, then its parent.

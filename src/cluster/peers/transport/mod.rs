@@ -59,6 +59,7 @@ use crate::net::dial::{self, Dialer};
 use crate::net::tls::ClientTls;
 use crate::net::{Url, listener};
 pub use calls::Peers;
+pub(super) use etcd::caller_urls;
 pub use etcd::{BodyReader, EtcdLink, PeerInquiry, members_of};
 pub use remote::PeerLink;
 use remote::Remote;

@@ -27,7 +27,10 @@ impl BodyReader {
     }
 
     /// The rest of the body. Fails if it is longer than `limit_bytes`.
-    pub(super) async fn until_end(mut self, limit_bytes: usize) -> Result<Bytes, Status> {
+    pub(in crate::cluster::peers) async fn until_end(
+        mut self,
+        limit_bytes: usize,
+    ) -> Result<Bytes, Status> {
         let mut all = BytesMut::new();
         while let Some(chunk) = self.chunk().await? {
             if all.len() + chunk.len() > limit_bytes {
@@ -42,7 +45,7 @@ impl BodyReader {
 
     /// The next `len` bytes. Memory is not reserved in advance, because the length comes from the
     /// sender.
-    pub(super) async fn exactly(&mut self, len: usize) -> Result<Bytes, Status> {
+    pub(in crate::cluster::peers) async fn exactly(&mut self, len: usize) -> Result<Bytes, Status> {
         let mut start = BytesMut::new();
         while start.len() + self.rest.len() < len {
             start.extend_from_slice(&std::mem::take(&mut self.rest));
@@ -59,7 +62,7 @@ impl BodyReader {
     }
 
     /// A big-endian number of 8 bytes.
-    pub(super) async fn number(&mut self) -> Result<u64, Status> {
+    pub(in crate::cluster::peers) async fn number(&mut self) -> Result<u64, Status> {
         Ok(self.exactly(8).await?.get_u64())
     }
 

@@ -10,7 +10,8 @@ use tonic::body::Body;
 
 use super::call_encoding::members_from_json;
 use super::calls::accepted;
-use super::{EtcdLink, header};
+use super::link::{full, refusal_text};
+use super::{BodyReader, EtcdLink, header};
 use crate::cluster::peers::transport::handshake;
 use crate::net::dial::{self, Dialer};
 use crate::net::tls::ClientTls;
@@ -124,12 +125,38 @@ impl PeerInquiry {
         Ok(response.status() == StatusCode::GONE)
     }
 
+    /// Posts JSON, and returns the body of a successful response.
+    pub(in crate::cluster::peers) async fn post(
+        &self,
+        url: &str,
+        path: &str,
+        json: Vec<u8>,
+    ) -> Result<BodyReader, String> {
+        let headers = handshake::header_map([("content-type", "application/json".to_owned())]);
+        let link = self.connect(url, headers).await?;
+        let request = link.request(Method::POST, path, full(json));
+        let response = link.open(request).await.map_err(failed(url))?;
+        match response.status() {
+            StatusCode::OK => Ok(response.into_body()),
+            StatusCode::NOT_FOUND => Err(format!("{url} runs etcd or an earlier release of stele")),
+            _ => Err(format!("{url}: {}", refusal_text(response).await)),
+        }
+    }
+
     async fn connect(&self, url: &str, headers: HeaderMap) -> Result<EtcdLink, String> {
         let url: Url = url.parse().map_err(|error: UrlError| error.to_string())?;
         let link = EtcdLink::with_headers(self.dialer.clone(), url, headers);
         link.connect().await.map_err(|error| error.to_string())?;
         Ok(link)
     }
+}
+
+/// The URLs of the member that has sent a request, in either protocol.
+pub(in crate::cluster::peers) fn caller_urls(headers: &HeaderMap) -> Option<Vec<String>> {
+    let names = [handshake::PEER_URLS, header::PEER_URLS];
+    let urls = names.iter().find_map(|name| header::text(headers, name))?;
+    let checked = |url: &str| Some(url.parse::<Url>().ok()?.to_string());
+    urls.split(',').map(checked).collect()
 }
 
 fn failed(url: &str) -> impl Fn(tonic::Status) -> String {

@@ -49,6 +49,7 @@ use std::time::Duration;
 
 pub use body_reader::BodyReader;
 pub(super) use endpoint::service;
+pub(in crate::cluster::peers) use joining::caller_urls;
 pub use joining::{PeerInquiry, members_of};
 pub use link::EtcdLink;
 pub(super) use releases::PeerReleases;
