@@ -1,17 +1,22 @@
-//! `snapshot restore`: creates the data directory for a member of a new cluster.
+//! `snapshot restore`: creates the data directory for a member of a new cluster. The source is a
+//! snapshot file, or a data directory that may be damaged.
 //!
 //! Bitnami's variables can also make a server restore at startup ([`before_first_start`]).
 
 use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::thread;
 
 use clap::Args;
 use tracing::info;
 
-use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure};
+use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, check_exists};
 use super::is_called_etcdutl;
 use super::progress::ProgressBar;
 use super::snapshot_path::SnapshotPath;
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
+use crate::formats::entries::ENTRY_STACK_BYTES;
+use crate::formats::salvage;
 use crate::formats::snapshot::{self, Founding, SnapshotFile};
 use crate::state::storage::data_dir::{DirContent, NewDataDir};
 
@@ -45,9 +50,13 @@ pub(super) struct RestoreOptions {
     #[arg(long, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
     /// Accept a file without a checksum, such as etcd's member/snap/db. After a crash of
-    /// etcd that file lacks the last acknowledged writes
+    /// etcd that file lacks the last acknowledged writes. For a data directory, accept the listed
+    /// losses
     #[arg(long)]
     skip_hash_check: bool,
+    /// The --wal-dir of the member whose data directory is restored, if it had one
+    #[arg(long, value_name = "DIR")]
+    source_wal_dir: Option<PathBuf>,
     /// Raise the revision by this much, so that clients never see it decrease
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
@@ -99,7 +108,15 @@ impl RestoreOptions {
             let text = format!("data-dir {dir:?} not empty or could not be read");
             return Err(Failure::new(EXIT_ERROR, text));
         }
-        let file = SnapshotFile::open(path, !self.skip_hash_check)?;
+        let file = match path.is_dir() {
+            true => self.salvage(path, dir)?,
+            false if self.source_wal_dir.is_some() => {
+                let text =
+                    format!("--source-wal-dir needs a data directory, but {path:?} is a file");
+                return Err(Failure::new(EXIT_BAD_ARGS, text));
+            }
+            false => SnapshotFile::open(path, !self.skip_hash_check)?,
+        };
         if self.bump_revision > MAX_BUMPED_REVISION.saturating_sub(file.revision()).max(0) {
             let text = format!(
                 "--bump-revision {} would raise the revision above {MAX_BUMPED_REVISION}",
@@ -122,6 +139,47 @@ impl RestoreOptions {
             founding.identity.cluster_id,
         );
         Ok(String::new())
+    }
+
+    /// Makes a snapshot of the data directory `source`, and prints what it lacks.
+    fn salvage(&self, source: &Path, target: &Path) -> Result<SnapshotFile, Failure> {
+        let (wal_dir, absolute) = (self.source_wal_dir.as_deref(), std::path::absolute(target)?);
+        let existing = absolute.ancestors().find_map(|it| it.canonicalize().ok());
+        for dir in wal_dir.into_iter().chain([source]) {
+            check_exists(dir)?;
+            if existing
+                .as_ref()
+                .unwrap_or(&absolute)
+                .starts_with(dir.canonicalize()?)
+            {
+                let text = format!(
+                    "data-dir {target:?} is inside {dir:?}, which must stay unchanged; pass \
+                     another --data-dir"
+                );
+                return Err(Failure::new(EXIT_BAD_ARGS, text));
+            }
+        }
+        let outcome = thread::scope(|scope| {
+            let thread = thread::Builder::new().stack_size(ENTRY_STACK_BYTES);
+            let work = thread.spawn_scoped(scope, || salvage::run(source, wal_dir, target));
+            work.map(thread::ScopedJoinHandle::join)
+        })?;
+        let salvaged = outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        let (source, revision) = (source.display(), salvaged.file.revision());
+        if salvaged.losses.is_empty() {
+            eprintln!("read {source} up to revision {revision}: nothing is lost");
+            return Ok(salvaged.file);
+        }
+        eprintln!("{}", salvaged.losses.join("\n"));
+        if !self.skip_hash_check {
+            let text = format!(
+                "{source} can be restored at revision {revision}, but only with the losses above; \
+                 pass --skip-hash-check to accept them, or restore a snapshot or the directory of \
+                 another member"
+            );
+            return Err(Failure::new(EXIT_ERROR, text));
+        }
+        Ok(salvaged.file)
     }
 }
 

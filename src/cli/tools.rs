@@ -129,7 +129,8 @@ enum SnapshotTool {
     /// Prints the hash, revision, key count and size of a snapshot file
     #[command(override_usage = "stele snapshot status [OPTIONS] <FILE>")]
     Status(SnapshotPath),
-    /// Creates a data directory from a snapshot file, for a member of a new cluster
+    /// Creates a data directory for a member of a new cluster. FILE is a snapshot file, or a
+    /// stopped member's data directory, which may be damaged
     #[command(override_usage = "stele snapshot restore [OPTIONS] <FILE>")]
     Restore(RestoreOptions),
 }

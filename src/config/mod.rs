@@ -207,6 +207,13 @@ pub fn read(
     let mut config = Config::check(values, notices)?;
     config.auth.root_password = bitnami.root_password;
     config.initial_snapshot = bitnami.initial_snapshot;
+    let has_service = matches!(config.initial.discovery, Some(Discovery::Service(_)));
+    if config.private().is_auto && (has_service || config.initial_snapshot.is_some()) {
+        return invalid(
+            "--initial-cluster-state auto works neither with --discovery-endpoints nor with \
+             ETCD_START_FROM_SNAPSHOT, which give an empty member its old id; use one or the other",
+        );
+    }
     Ok(Action::Serve(Box::new(config)))
 }
 

@@ -183,7 +183,7 @@ fn malformed_command_lines_show_the_usage() {
         ),
         (
             "--initial-cluster-state=old",
-            r#"invalid value "old" for flag -initial-cluster-state: invalid value "old", must be one of: new, existing"#,
+            r#"invalid value "old" for flag -initial-cluster-state: invalid value "old", must be one of: new, existing, auto"#,
         ),
     ] {
         assert_eq!(parse(args), Err(ConfigError::Usage(text.to_owned())));

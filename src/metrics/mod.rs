@@ -527,6 +527,22 @@ metrics! {
         "stele_certificate_expiry_timestamp_seconds",
         "When the certificate in this option's file expires, in Unix time.",
     ).by(&["option"]);
+    STELE_MEMBER_DAMAGED: IntGauge = metric(
+        "stele_member_damaged",
+        "1 while this member's store or raft log is known to be damaged.",
+    );
+    STELE_REPAIRS_TOTAL: IntCounterVec = metric(
+        "stele_repairs_total",
+        "Repairs by this process: of its store, its log, or the whole member under a new id.",
+    ).by(&["kind"]);
+    STELE_SCRUB_PASSES_TOTAL: IntCounter = metric(
+        "stele_scrub_passes_total",
+        "Completed passes of the scrub over all files.",
+    );
+    STELE_SCRUB_BYTES_TOTAL: IntCounter = metric(
+        "stele_scrub_bytes_total",
+        "Bytes of the store that the scrub has verified file by file.",
+    );
 }
 
 /// The names of all metrics except `process_*`.

@@ -8,6 +8,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::participant::Participant;
+use super::repair::running::{Fetched, Repairer};
+use super::repair::{containing, records, scrub};
 use super::{divergence, live_copy, settings};
 use crate::api::rpc::LocalPeerCalls;
 use crate::cluster::chores::{
@@ -33,6 +35,7 @@ impl Chores {
         peer_service: Arc<LocalPeerCalls>,
         unfit: CancellationToken,
         is_ready: &value::Receiver<bool>,
+        fetched: Option<Fetched>,
     ) -> Chores {
         let mut running = JoinSet::new();
         let consensus = || member.consensus.clone();
@@ -85,6 +88,13 @@ impl Chores {
         for file in settings::certificate_files(config) {
             running.spawn(file.watch_expiry());
         }
+        let (data, scrub_period) = (member.data(config), config.private().scrub_period);
+        if !scrub_period.is_zero() {
+            running.spawn(scrub::run(data.clone(), scrub_period));
+        }
+        running.spawn(records::record_peers(data.clone()));
+        running.spawn(containing::run(data.clone()));
+        running.spawn(Repairer::new(config, &member.data_dir, data, fetched).run());
         Chores::supervise(running)
     }
 

@@ -14,17 +14,18 @@
 
 mod admission;
 mod archiving;
+mod auto;
 mod chores;
 mod clients;
-mod directory;
 mod discovery;
 mod divergence;
-mod founding;
 mod listeners;
 mod live_copy;
+mod opening;
 mod participant;
 pub(crate) mod priority;
 mod probe;
+mod repair;
 mod root_user;
 mod settings;
 mod side_runtime;
@@ -56,8 +57,10 @@ use crate::logging::AuditLog;
 use crate::net::listener::{BindError, PortServices};
 use crate::net::tls::{SelfMadeError, TlsError};
 use crate::state::auth::JwtError;
+use crate::state::machine::Published;
+use crate::state::mvcc::Store;
 use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
-use crate::state::storage::{Engine, OpenError, StorageError};
+use crate::state::storage::{Engine, Hold, OpenError, StorageError};
 use crate::state::watch::Hub;
 pub use admission::{AdmissionError, comparable_hash};
 use archiving::Archiving;
@@ -66,6 +69,7 @@ use clients::Clients;
 pub use discovery::DiscoveryError;
 use listeners::{Listeners, Ports, bind};
 use participant::Participant;
+pub(crate) use repair::restart::Occasion;
 use side_runtime::SideRuntime;
 
 /// Why a node did not start.
@@ -138,8 +142,10 @@ pub struct Node {
     threads: consensus::Threads,
     peers: Peers,
     outgoing: OutgoingSnapshots,
-    #[cfg(test)]
-    published: Arc<crate::state::machine::Published>,
+    published: Arc<Published>,
+    store: Store,
+    /// See [`repair::running::Fetched`].
+    fetched: value::Receiver<Option<Hold>>,
     hub: Arc<Hub>,
     client_addrs: Vec<SocketAddr>,
     /// Becomes true once clients are served.
@@ -156,7 +162,7 @@ pub struct Node {
     peer_runtime: SideRuntime,
     long_reads: SideRuntime,
     /// Holds the lock on the directory; released last.
-    data_dir: DataDir,
+    data_dir: Arc<DataDir>,
 }
 
 impl Node {
@@ -178,16 +184,16 @@ impl Node {
     /// When a port, a certificate or the data directory cannot be used, or
     /// when the options do not fit the data or the cluster.
     pub async fn open(config: Config) -> Result<Node, StartError> {
-        Node::open_with(config, false).await
+        Node::open_for(config, Occasion::Embedded, CancellationToken::new()).await
     }
 
-    /// Like [`Node::open`], for a process that exits when its node stops. Such a node can keep its
-    /// folders open for good, so it follows them if they are moved ([`crate::pinned`]).
-    pub(crate) async fn open_as_process(config: Config) -> Result<Node, StartError> {
-        Node::open_with(config, true).await
-    }
-
-    async fn open_with(config: Config, owns_process: bool) -> Result<Node, StartError> {
+    /// Cancels `waiting` when the start begins to depend on other members.
+    pub(crate) async fn open_for(
+        config: Config,
+        occasion: Occasion,
+        waiting: CancellationToken,
+    ) -> Result<Node, StartError> {
+        repair::records::show_counters();
         // Detect bad certificates, bad keys and busy ports before any data is converted. Lock the
         // directory before binding, because Unix sockets may be in it.
         let data_dir = lock_directory(&config).await?;
@@ -199,11 +205,12 @@ impl Node {
         }
         let client_addrs = ports.client_addrs();
         let (mut listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
-        let probes = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
+        let mut probes = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
+        probes.waiting = waiting.clone();
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
-        let opened = founding::open(&config, data_dir, owns_process).await?;
-        // Bind the peer port only after `founding::open`, in which the members of a new cluster
+        let opened = opening::open(&config, data_dir, &occasion, &waiting).await?;
+        // Bind the peer port only after `opening::open`, in which the members of a new cluster
         // query each other. If our port were bound but not served yet, their queries would hang
         // instead of failing.
         let peer_runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
@@ -212,6 +219,8 @@ impl Node {
             bind(&config, &config.listen.peer)?
         };
         let member = Participant::start(&config, opened, peer_runtime.handle()).await?;
+        let data = member.data(&config);
+        probes.report_damage(Box::new(move || data.damage()));
         probes.serve(Arc::new(member.probe()));
 
         let long_reads =
@@ -229,13 +238,22 @@ impl Node {
             .routes(peer_service.clone(), member.incoming.clone());
         let for_peers = PortServices::new(
             routes.into_axum_router(),
-            web::peer_router(probes.clone(), for_etcd),
+            web::peer_router(probes.clone(), member.answerer(&config).before(for_etcd)),
         );
         peer_listeners.serve_peers(peer_ports, for_peers, &config, peer_runtime.handle());
 
         let unfit = CancellationToken::new();
         let (ready, is_ready) = value::channel(false);
-        let chores = Chores::start(&config, &member, peer_service, unfit.clone(), &is_ready);
+        let (on_fetched, fetched) = value::channel(None);
+        let on_fetched = (occasion != Occasion::Embedded).then_some(on_fetched);
+        let chores = Chores::start(
+            &config,
+            &member,
+            peer_service,
+            unfit.clone(),
+            &is_ready,
+            on_fetched,
+        );
         let archiving = Archiving::start(&config, bucket, &member).map_err(StartError::Threads)?;
         let clients = Clients {
             check_first: config
@@ -251,15 +269,18 @@ impl Node {
         };
         let (consensus, published) = (member.consensus.clone(), member.published.clone());
         let member_id = member.identity.member_id;
-        let serving = clients.serve(config, consensus, published, member_id, ready);
+        let (peers, store) = (member.peers.clone(), member.store.clone());
+        let settling = auto::settling::settle(config.clone(), member.data(&config), peers, store);
+        let serving = clients.serve(config, consensus, published, member_id, settling, ready);
         listeners.serving.spawn(serving);
         Ok(Node {
             consensus: member.consensus,
             threads: member.threads,
             peers: member.peers,
             outgoing: member.outgoing,
-            #[cfg(test)]
             published: member.published,
+            store: member.store,
+            fetched,
             hub: member.hub,
             client_addrs,
             is_ready,
@@ -330,6 +351,8 @@ impl Node {
             peer_runtime,
             long_reads,
             data_dir,
+            fetched,
+            store,
             ..
         } = self;
         listeners.shutdown.cancel();
@@ -345,7 +368,7 @@ impl Node {
         peers.close();
         peer_listeners.shutdown.cancel();
         peer_listeners.drain().await;
-        drop((peer_runtime, long_reads));
+        drop((peer_runtime, long_reads, store));
         let closing = move || {
             threads.stop();
             // Stopping the threads has flushed the state, so the engine can close.
@@ -354,7 +377,7 @@ impl Node {
         if let Err(error) = tokio::task::spawn_blocking(closing).await {
             error!(%error, "the raft log and the store did not close cleanly");
         }
-        drop(data_dir);
+        drop((fetched, data_dir));
     }
 
     /// Transfers leadership, so that the peers need not wait for an election timeout. The new

@@ -11,11 +11,13 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::founding::Opened;
+use super::auto::admitting::Admitter;
+use super::opening::loading::Opened;
 use super::probe::Probe;
+use super::repair::MemberData;
+use super::repair::answering::Answerer;
 use super::{StartError, settings};
 use crate::api::rpc;
-use crate::archive::kept_log_segments;
 use crate::cluster::chores::check_hash;
 use crate::cluster::consensus::{self, Consensus, Links};
 use crate::cluster::peers::transfer::{self, IncomingSnapshots, OutgoingSnapshots};
@@ -35,7 +37,7 @@ use crate::state::watch::Hub;
 /// A member that runs raft but does not serve requests yet.
 pub(super) struct Participant {
     pub(super) identity: Identity,
-    pub(super) data_dir: DataDir,
+    pub(super) data_dir: Arc<DataDir>,
     pub(super) engine: Arc<Engine>,
     pub(super) store: Store,
     pub(super) limit: Arc<StoreLimit>,
@@ -54,7 +56,7 @@ impl Participant {
     /// Starts consensus on the opened state and begins to dial the peers on `peer_runtime`.
     ///
     /// # Errors
-    /// Fails if the log does not match the state, or the transfer directories cannot be prepared.
+    /// Fails if raft cannot start, or the transfer directories cannot be prepared.
     pub(super) async fn start(
         config: &Config,
         opened: Opened,
@@ -66,6 +68,7 @@ impl Participant {
             identity,
             machine,
             store,
+            log,
         } = opened;
         let published = machine.published();
         let hub = Hub::new(store.clone(), settings::watch(config));
@@ -107,18 +110,14 @@ impl Participant {
             installer: Box::new(incoming.clone()),
         };
         let raft = settings::consensus(config, &data_dir, identity);
-        let kept_segments = config
-            .archive
-            .as_ref()
-            .map_or(0, |_| kept_log_segments(&raft.raft_dir));
-        let (consensus, threads) = consensus::start_keeping(
+        let (consensus, threads) = consensus::start_on(
+            log,
             raft,
             machine,
             engine.clone(),
             events,
             links,
             Box::new(move |effects| listeners.notify(effects)),
-            kept_segments,
         )?;
         let limit = StoreLimit::new(
             config.quota_bytes,
@@ -182,6 +181,27 @@ impl Participant {
             published: self.published.clone(),
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
+        }
+    }
+
+    /// The handles for finding and repairing damage.
+    pub(super) fn data(&self, config: &Config) -> MemberData {
+        MemberData {
+            identity: self.identity,
+            consensus: self.consensus.clone(),
+            published: self.published.clone(),
+            engine: self.engine.clone(),
+            log: self.threads.log(),
+            notes: self.data_dir.notes(),
+            inquiry: settings::inquiry(config),
+        }
+    }
+
+    pub(super) fn answerer(&self, config: &Config) -> Answerer {
+        Answerer {
+            member: self.data(config),
+            outgoing: self.outgoing.clone(),
+            admitter: Admitter::new(config, self.peers.clone()),
         }
     }
 

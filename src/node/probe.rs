@@ -11,7 +11,7 @@ use crate::cluster::consensus::{Consensus, Fitness, ProposeError};
 use crate::metrics;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member, RangeRequest};
 use crate::state::machine::Published;
-use crate::state::mvcc::Store;
+use crate::state::mvcc::{ReadError, Store};
 
 pub(super) struct Probe {
     pub(super) consensus: Consensus,
@@ -102,6 +102,9 @@ fn read_any_key(store: &Store) -> Result<(), String> {
         keys_only: true,
         ..RangeRequest::default()
     };
-    let outcome = store.range(&any_key);
-    outcome.map(drop).map_err(|error| error.to_string())
+    match store.range(&any_key) {
+        // The check `data_corruption` reports this. A restart by the liveness probe would not help.
+        Err(ReadError::Storage(error)) if error.is_damage() => Ok(()),
+        outcome => outcome.map(drop).map_err(|error| error.to_string()),
+    }
 }

@@ -3,7 +3,7 @@
 use crate::api::rpc;
 use crate::cluster::chores::auto_compact;
 use crate::cluster::consensus::{self};
-use crate::cluster::peers::{transfer, transport};
+use crate::cluster::peers::{PeerInquiry, transfer, transport};
 use crate::config::{AuthToken, AutoCompaction, Config};
 use crate::formats::entries::EntryDecoder;
 use crate::formats::import;
@@ -96,6 +96,10 @@ pub(super) fn transport(config: &Config, identity: Identity) -> transport::Trans
         tls: config.peer_tls.dial.clone(),
         local_address: config.peer_local_address,
     }
+}
+
+pub(super) fn inquiry(config: &Config) -> PeerInquiry {
+    PeerInquiry::new(config.peer_tls.dial.as_ref(), config.peer_local_address)
 }
 
 pub(super) fn transfer(data_dir: &DataDir, identity: Identity) -> transfer::TransferSettings {

@@ -92,8 +92,9 @@ async fn a_damaged_file_is_named_with_its_real_path_and_a_remedy() {
             |line: &str| line.contains(&expected) && line.contains("restore a snapshot");
         assert!(log.lines().any(is_helpful), "{log}");
     };
-    fs::remove_dir_all(member.join("wal")).unwrap();
+    fs::rename(member.join("wal"), member.join("away")).unwrap();
     assert_refused("wal contains no raft log").await;
+    fs::rename(member.join("away"), member.join("wal")).unwrap();
     for content in [&b"\0\xff"[..], b""] {
         fs::write(member.join("snap/state/CURRENT"), content).unwrap();
         let shown = if content.is_empty() { r#"\"\""# } else { "" };
@@ -134,4 +135,18 @@ async fn the_end_of_a_certificate_is_in_the_log_and_in_the_metrics() {
     let series =
         r#"stele_certificate_expiry_timestamp_seconds{option="peer-cert-file"} 1577836800"#;
     assert!(page.contains(series), "{page}");
+}
+
+#[tokio::test]
+async fn a_restored_store_is_refused_beside_the_log_from_before() {
+    let (mut server, stele) = saved().await;
+    server.stop().await;
+    let old = server.data_dir().with_file_name("old");
+    fs::rename(server.data_dir(), &old).unwrap();
+    stele(&["snapshot", "restore", "saved", "--data-dir", "data"]);
+    let option = format!("--wal-dir={}/member/wal", old.display());
+    server.settings_mut().arguments.push(option);
+    server.spawn();
+    assert!(!server.wait_for_exit().await.unwrap().success());
+    assert!(server.log_tail().contains("empty --wal-dir"));
 }

@@ -10,6 +10,7 @@ mod inspect;
 mod kills;
 mod no_hard_links;
 mod restore_range;
+mod salvage;
 #[path = "../support/mod.rs"]
 mod support;
 mod tools;

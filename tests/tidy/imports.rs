@@ -90,6 +90,18 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "entries", "log_id", "machine", "mvcc", "snapshot", "storage", "wal",
         ],
     ),
+    (
+        "salvage",
+        &[
+            "auth::table",
+            "entries",
+            "machine",
+            "mvcc",
+            "snapshot",
+            "storage",
+            "wal",
+        ],
+    ),
     ("watch", &["mvcc"]),
     (
         "consensus",
@@ -240,6 +252,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::version",
             "mvcc",
             "node",
+            "salvage",
             "snapshot",
             "storage",
             "undo",

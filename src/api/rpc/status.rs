@@ -208,6 +208,10 @@ impl StoreFailure {
     fn into_status(self) -> Status {
         match self {
             StoreFailure::Refused(status) => status,
+            // This code makes clients repeat a read on another member.
+            StoreFailure::Storage(error) if error.is_damage() => {
+                Status::unavailable(error.to_string())
+            }
             StoreFailure::Storage(error) => Status::unknown(error.to_string()),
         }
     }

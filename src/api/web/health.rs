@@ -2,7 +2,8 @@
 //!
 //! `/health` is etcd's older probe and returns JSON. `/livez` and `/readyz` run named checks, each
 //! of which also has its own path. Metrics ports open before the store does, and every check fails
-//! until the member has started. Paths, texts and status codes follow etcd's `etcdhttp/health.go`.
+//! until the member has started, except `/livez` while it waits for its peers.
+//! Paths, texts and status codes follow etcd's `etcdhttp/health.go`.
 
 use std::sync::Arc;
 
@@ -40,8 +41,8 @@ static CHECKS: [(&str, HealthCheck); 4] = [
 ];
 
 impl HealthCheck {
-    async fn run(self, member: Option<&Arc<dyn MemberProbe>>) -> Result<(), String> {
-        let member = member.ok_or(STARTING)?;
+    async fn run(self, state: &RouteState) -> Result<(), String> {
+        let member = state.member().ok_or(STARTING)?;
         match self {
             HealthCheck::DataCorruption if member.alarms().contains(&AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
@@ -49,7 +50,11 @@ impl HealthCheck {
             HealthCheck::NonLearner if member.status().is_learner => {
                 Err("not supported for learner".to_owned())
             }
-            HealthCheck::DataCorruption | HealthCheck::NonLearner => Ok(()),
+            HealthCheck::DataCorruption => match state.damage() {
+                Some(finding) => Err(format!("this member is damaged: {finding}")),
+                None => Ok(()),
+            },
+            HealthCheck::NonLearner => Ok(()),
             HealthCheck::SerializableRead => read_local(member).await,
             HealthCheck::LinearizableRead => member.read_linearizable().await,
         }
@@ -86,7 +91,11 @@ async fn run_checks(
 ) -> Response {
     let (mut lines, mut is_good) = (String::new(), true);
     for (name, check) in checks {
-        let result = check.run(state.member()).await;
+        let is_waiting = state.member().is_none() && state.waiting.is_cancelled();
+        let result = match path {
+            "livez" if is_waiting => Ok(()),
+            _ => check.run(&state).await,
+        };
         count(path, name, result.is_ok());
         is_good &= result.is_ok();
         lines += &match result {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 pub use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
 
 use crate::proto::etcdserverpb::{AlarmType, Member};
 
@@ -56,7 +57,13 @@ pub struct RouteState {
     /// etcd's storage version, such as `3.7.0`.
     pub(super) storage_version: &'static str,
     member: Arc<OnceLock<Arc<dyn MemberProbe>>>,
+    damage: Arc<OnceLock<DamageProbe>>,
+    /// Cancelled once the start waits for other members. A restart would not help it then.
+    pub(crate) waiting: CancellationToken,
 }
+
+/// Tells what is wrong with the member's files.
+type DamageProbe = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 impl RouteState {
     pub fn new(server_version: &'static str, storage_version: &'static str) -> RouteState {
@@ -64,12 +71,23 @@ impl RouteState {
             server_version,
             storage_version,
             member: Arc::default(),
+            damage: Arc::default(),
+            waiting: CancellationToken::new(),
         }
     }
 
     /// Connects the routes to `member`. Later calls are ignored.
     pub fn serve(&self, member: Arc<dyn MemberProbe>) {
         let _ = self.member.set(member);
+    }
+
+    /// Later calls are ignored.
+    pub(crate) fn report_damage(&self, probe: DamageProbe) {
+        let _ = self.damage.set(probe);
+    }
+
+    pub(super) fn damage(&self) -> Option<String> {
+        self.damage.get()?()
     }
 
     pub(super) fn member(&self) -> Option<&Arc<dyn MemberProbe>> {

@@ -5,12 +5,15 @@ mod diagnosis;
 mod greeting;
 mod systemd;
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io::Write as _;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use self::diagnosis::diagnose;
@@ -20,7 +23,7 @@ use super::parent::Parent;
 use super::signals::{Signals, Stop};
 use super::{print, restore, tools};
 use crate::config::{self, Action, Config, ConfigError};
-use crate::node::{Ending, Node, SERVER_VERSION, StartError, priority};
+use crate::node::{Ending, Node, Occasion, SERVER_VERSION, StartError, priority};
 use crate::state::storage::OpenError;
 use crate::{logging, metrics};
 
@@ -143,7 +146,7 @@ fn serve(config: Config, parent: Option<Parent>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(run_node(config, parent));
+    let code = runtime.block_on(run_member(config, parent));
     runtime.shutdown_timeout(RUNTIME_LIMIT);
     code
 }
@@ -172,8 +175,8 @@ fn measure_options(config: &Config) {
     }
 }
 
-/// Runs a node until a signal, until `parent` exits, or until the node fails.
-async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
+/// Runs the member until a signal, until `parent` exits, or until it fails for good.
+async fn run_member(mut config: Config, parent: Option<Parent>) -> ExitCode {
     // Install the signal handlers before the node starts, so that no signal is missed.
     let mut signals = match listen(parent) {
         Ok(signals) => signals,
@@ -182,14 +185,33 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let mut occasion = Occasion::Process;
+    loop {
+        occasion = match run_node(&config, occasion, &mut signals).await {
+            Break(code) => return code,
+            Continue(occasion) => occasion,
+        };
+        // Members may have been added since this option took effect.
+        config.cluster.is_forced_new = false;
+    }
+}
+
+/// Runs one node. Continues if a repair needs another.
+async fn run_node(
+    config: &Config,
+    occasion: Occasion,
+    signals: &mut Signals,
+) -> ControlFlow<ExitCode, Occasion> {
     let dirs = [Some(config.data_dir.clone()), config.wal_dir.clone()];
     let find_cause = || dirs.iter().flatten().find_map(|dir| diagnose(dir));
-    let greeting = greeting(&config);
+    let greeting = greeting(config);
+    let waiting = CancellationToken::new();
     let opened = tokio::select! {
-        opened = Node::open_as_process(config) => opened,
+        opened = Node::open_for(config.clone(), occasion, waiting.clone()) => opened,
+        never = report_waiting(waiting) => match never {},
         stop = signals.next() => {
             info!(signal = name(stop), "stopped while starting");
-            return ExitCode::SUCCESS;
+            return Break(ExitCode::SUCCESS);
         }
     };
     let node = match opened {
@@ -197,7 +219,7 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
         Err(error) => {
             let cause = is_about_files(&error).then(find_cause).flatten();
             error!(target: logging::FATAL, cause, %error, "cannot start");
-            return ExitCode::FAILURE;
+            return Break(ExitCode::FAILURE);
         }
     };
     let serving = async {
@@ -217,7 +239,7 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
         }
         ending = node.wait() => match ending {
             Ending::Failed => {
-                error!(cause = find_cause(), "stopping after a fatal error");
+                error!(cause = find_cause().or_else(|| node.last_resort()), "stopping after a fatal error");
                 ExitCode::FAILURE
             }
             Ending::Removed => {
@@ -225,8 +247,20 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
                 ExitCode::SUCCESS
             }
         },
+        () = node.repaired() => ExitCode::FAILURE,
         never = serving => never,
     };
+    if code == ExitCode::FAILURE
+        && let Some(occasion) = node.next_occasion(config)
+    {
+        info!("restarting within this process");
+        // A signal waits meanwhile, and then stops the next start.
+        return if node.close().await {
+            Continue(occasion)
+        } else {
+            Break(code)
+        };
+    }
     systemd::notify("STOPPING=1");
     let mut stopping = std::pin::pin!(node.stop());
     loop {
@@ -238,7 +272,7 @@ async fn run_node(config: Config, parent: Option<Parent>) -> ExitCode {
             }
         }
     }
-    code
+    Break(code)
 }
 
 fn is_about_files(error: &StartError) -> bool {
@@ -251,6 +285,14 @@ fn is_about_files(error: &StartError) -> bool {
             | StartError::SelfMade(_)
             | StartError::Transfer(_)
     )
+}
+
+/// Lets systemd go on while the start waits for members that it may have yet to start.
+async fn report_waiting(waiting: CancellationToken) -> Infallible {
+    waiting.cancelled().await;
+    tokio::time::sleep(READY_LIMIT).await;
+    systemd::notify("READY=1");
+    std::future::pending().await
 }
 
 /// Notifies systemd once clients are served, or after [`READY_LIMIT`] at the latest.

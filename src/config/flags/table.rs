@@ -88,9 +88,10 @@ flags! {
         /// All members of the cluster at this member's first start, as name=peer-url,... (default:
         /// ${name}=${initial-advertise-peer-urls}).
         INITIAL_CLUSTER: String = flag("initial-cluster", "");
-        /// Whether the first start bootstraps a cluster (new) or joins one (existing).
+        /// Whether the first start bootstraps a cluster (new) or joins one (existing). With
+        /// auto, a member without usable data asks the others, and replaces its former self.
         INITIAL_CLUSTER_STATE: String = flag("initial-cluster-state", "new")
-            .one_of(&["new", "existing"]);
+            .one_of(&["new", "existing", "auto"]);
         /// Token from which a new cluster derives its cluster ID and member IDs. Give each cluster
         /// its own.
         INITIAL_CLUSTER_TOKEN: String = flag("initial-cluster-token", "etcd-cluster");
@@ -383,6 +384,10 @@ flags! {
         /// Allow peers that run etcd 3.5 before 3.5.33, 3.6 before 3.6.14, or 3.7.0. Such a peer
         /// applies some writes differently, so acknowledged writes can get lost.
         STELE_ALLOW_OLD_ETCD: bool = flag("stele-allow-old-etcd", "false");
+        /// Time in which the member reads all its files once, to find damage (0: never).
+        STELE_SCRUB_PERIOD: Duration = flag("stele-scrub-period", "24h");
+        /// How often within 24 hours the member may replace damaged data by a peer's (0: never).
+        STELE_MAX_REPAIRS: u64 = flag("stele-max-repairs", "3");
         /// Comma-separated common names (CN). A client certificate must have one of them. etcd has
         /// this option only in its configuration file.
         STELE_CLIENT_CERT_ALLOWED_CN: Vec<String> = flag("stele-client-cert-allowed-cn", "")

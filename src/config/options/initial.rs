@@ -27,7 +27,7 @@ pub struct Initial {
     pub discovery: Option<Discovery>,
     /// The URLs that this member advertises to its peers, sorted.
     pub peer_urls: Vec<Url>,
-    cluster_token: String,
+    pub(crate) cluster_token: String,
     joins_existing: bool,
     /// Unlike the other fields, these also matter after the first start.
     pub(in crate::config) private: PrivateOptions,

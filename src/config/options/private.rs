@@ -3,6 +3,8 @@
 //! Programs may build a `Config` with a struct literal, so it cannot get another field. These
 //! options are therefore stored in `Initial`, which has no literal, and read with `Config::private`.
 
+use std::time::Duration;
+
 use crate::config::flags;
 use crate::config::sources::precedence::FlagValues;
 
@@ -10,12 +12,20 @@ use crate::config::sources::precedence::FlagValues;
 pub(crate) struct PrivateOptions {
     /// Whether peers may run a release of etcd that applies entries differently.
     pub(crate) allows_old_etcd: bool,
+    /// `--initial-cluster-state auto`.
+    pub(crate) is_auto: bool,
+    /// Zero turns the scrub off.
+    pub(crate) scrub_period: Duration,
+    pub(crate) max_repairs: u64,
 }
 
 impl PrivateOptions {
     pub(super) fn from_values(values: &FlagValues) -> PrivateOptions {
         PrivateOptions {
             allows_old_etcd: values.get(flags::STELE_ALLOW_OLD_ETCD),
+            is_auto: values.get(flags::INITIAL_CLUSTER_STATE) == "auto",
+            scrub_period: values.get(flags::STELE_SCRUB_PERIOD),
+            max_repairs: values.get(flags::STELE_MAX_REPAIRS),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Starts serving the client ports. The member first publishes its name and URLs, which needs a
 //! quorum, and optionally compares its data with the other members.
 
-mod publish;
+pub(super) mod publish;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,19 +79,25 @@ impl GrpcServer for rpc::GrpcServices {
 }
 
 impl Clients {
-    /// Publishes this member's name and URLs to the cluster, then serves clients until shutdown.
+    /// Publishes this member's name and URLs to the cluster, waits for `settling`, and then serves
+    /// clients until shutdown.
     pub(super) async fn serve(
         self,
         config: Config,
         consensus: Consensus,
         published: Arc<Published>,
         member_id: u64,
+        settling: impl Future<Output = ()>,
         ready: value::Sender<bool>,
     ) {
         let member = publish::own_member(&config, member_id);
         let preparing = async {
             let outcome = publish::at_start(&consensus, &member, &published).await;
-            outcome.is_ok() && self.prepare(&config, &consensus, &published).await
+            if outcome.is_err() {
+                return false;
+            }
+            settling.await;
+            self.prepare(&config, &consensus, &published).await
         };
         if self.shutdown.run_until_cancelled(preparing).await != Some(true) {
             return;

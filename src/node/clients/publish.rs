@@ -24,7 +24,7 @@ const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds this member's entry for the member list from its options.
-pub(super) fn own_member(config: &Config, id: u64) -> Member {
+pub(in crate::node) fn own_member(config: &Config, id: u64) -> Member {
     let client_urls = config.advertise_client_urls.iter();
     Member {
         id,
@@ -108,7 +108,10 @@ pub(super) async fn after_upgrades(
     }
 }
 
-async fn propose(consensus: &Consensus, member: &Member) -> Result<(), ProposeError> {
+pub(in crate::node) async fn propose(
+    consensus: &Consensus,
+    member: &Member,
+) -> Result<(), ProposeError> {
     let request = command::Publish {
         member: Some(member.clone()),
         version: Some(Version::OWN),

@@ -10,7 +10,8 @@ use thiserror::Error;
 use tokio::net::lookup_host;
 use tracing::info;
 
-use crate::config::{Config, Discovery, DnsDiscovery};
+use super::StartError;
+use crate::config::{Config, Discovery, DnsDiscovery, FirstStart};
 use crate::net::Url;
 use crate::net::dns::{DnsError, Resolver};
 pub(super) use service::ServiceError;
@@ -30,8 +31,17 @@ pub enum DiscoveryError {
     Service(#[from] ServiceError),
 }
 
+/// The members that the options list, or that discovery finds.
+pub(super) async fn first_start(config: &Config) -> Result<FirstStart, StartError> {
+    let (mut initial, name) = (config.initial.clone(), config.name.clone());
+    if let Some(members) = discover(config).await? {
+        initial.set_discovered(members);
+    }
+    Ok(tokio::task::spawn_blocking(move || initial.start(&name)).await??)
+}
+
 /// Returns the members as `name=url,...`, or `None` if discovery is not configured.
-pub(super) async fn discover(config: &Config) -> Result<Option<String>, DiscoveryError> {
+async fn discover(config: &Config) -> Result<Option<String>, DiscoveryError> {
     let members = match &config.initial.discovery {
         None => return Ok(None),
         Some(Discovery::Dns(dns)) => {

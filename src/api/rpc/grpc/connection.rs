@@ -104,10 +104,12 @@ impl Service for GrpcConnection {
         // Only a call that waits for consensus has a timeout.
         if timeout.is_some() && call.detour.is_some() {
             timeout = timeout.min(Some(now + CHECK_PERIOD));
-            if !api.consensus.sends_away() {
+            let cannot_serve = api.consensus.sends_away();
+            if !cannot_serve && !api.consensus.prefers_others() {
                 self.detours = None;
             } else if let detours = self.detours.get_or_insert_with(|| Detours::new(now))
                 && !detours.is_paused(now)
+                && (cannot_serve || !detours.has_failed)
                 && let Some(request) = call.detour.take()
                 && detours.grant(&request, call.deadline(), now)
             {

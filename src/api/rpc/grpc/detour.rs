@@ -42,6 +42,8 @@ pub(super) struct Detours {
     calls: HashMap<u64, Detour>,
     pause_ends: Instant,
     has_reset_watch: bool,
+    /// Whether some call has found no other member.
+    pub(super) has_failed: bool,
 }
 
 enum Detour {
@@ -57,6 +59,7 @@ impl Detours {
             calls: HashMap::new(),
             pause_ends: now,
             has_reset_watch: false,
+            has_failed: false,
         }
     }
 
@@ -99,6 +102,7 @@ impl Detours {
         let is_searching = matches!(detour, Detour::Since(first) if now < *first + SEARCH_TIME);
         if !is_searching {
             *detour = Detour::Failed;
+            self.has_failed = true;
         }
         is_searching
     }

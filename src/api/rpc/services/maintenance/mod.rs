@@ -60,6 +60,9 @@ impl MaintenanceService {
 
     pub(crate) async fn status(&self, _: Call<StatusRequest>) -> Result<StatusResponse> {
         let consensus = self.consensus.status();
+        let mut errors = errors(consensus.leader, &self.published.alarms());
+        let damage = self.consensus.damage();
+        errors.extend(damage.map(|finding| format!("stele: this member is damaged: {finding}")));
         Ok(StatusResponse {
             header: self.header.current(),
             version: SERVER_VERSION.to_owned(),
@@ -68,7 +71,7 @@ impl MaintenanceService {
             raft_index: consensus.committed_index,
             raft_term: consensus.term,
             raft_applied_index: consensus.applied_index,
-            errors: errors(consensus.leader, &self.published.alarms()),
+            errors,
             db_size_in_use: saturating(self.store.live_bytes()),
             is_learner: consensus.is_learner,
             storage_version: STORAGE_VERSION.to_owned(),

@@ -1,68 +1,75 @@
-//! Opens the member's state. If it is empty, the member founds a cluster or joins one.
+//! Gets a member its data: it opens what is there, has it repaired, or founds or joins a cluster.
+
+mod directory;
+pub(super) mod loading;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::admission::Admission;
-use super::discovery::discover;
-use super::{StartError, directory};
+use super::discovery::first_start;
+use super::repair::at_start;
+use super::{Occasion, StartError, auto};
 use crate::api::rpc::SERVER_VERSION;
+use crate::cluster::consensus::ConsensusStartError;
 use crate::cluster::peers;
 use crate::config::{Bootstrap, Config, FirstStart, Joining};
+use crate::formats::wal;
 use crate::metrics;
 use crate::proto::etcdserverpb::Member;
-use crate::state::machine::Machine;
 use crate::state::machine::members::{Identity, Start};
-use crate::state::mvcc::Store;
-use crate::state::storage::Engine;
-use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
+use crate::state::storage::data_dir::{DirContent, LockedDir};
+use loading::{FirstState, Opened, Unusable, load};
 
 /// How long to wait for the other initial members to answer. A running member answers at once. But
 /// a proxy in front of a member that has not started may accept the connection and never respond.
 const FOUNDERS_LIMIT: Duration = Duration::from_secs(1);
 
-/// A member's open data.
-pub(super) struct Opened {
-    pub(super) data_dir: DataDir,
-    pub(super) engine: Arc<Engine>,
-    pub(super) identity: Identity,
-    pub(super) machine: Machine,
-    pub(super) store: Store,
-}
-
 pub(super) async fn open(
     config: &Config,
     dir: LockedDir,
-    owns_process: bool,
+    occasion: &Occasion,
+    waiting: &CancellationToken,
 ) -> Result<Opened, StartError> {
+    let first_index = config.wal_dir.as_deref().map_or(Ok(None), wal::first_index);
     // Ask the peers before anything is written, so that etcd can use the directory after a refusal.
-    let planned = match dir.content() {
-        DirContent::Empty => Some(plan(config).await?),
-        DirContent::Etcd | DirContent::Stele => None,
+    let mut first = match (
+        dir.content(),
+        first_index.map_err(ConsensusStartError::from)?,
+    ) {
+        (DirContent::Empty, None) => Some(plan(config, waiting).await?),
+        _ => None,
     };
-    let opening = config.clone();
-    let (data_dir, engine) =
-        spawn_blocking(move || directory::open(&opening, dir, owns_process)).await??;
-    let identity = match (Identity::load(&engine)?, planned) {
-        (Some(identity), _) => identity,
-        (None, Some(planned)) => planned.write(engine.clone()).await?,
-        (None, None) => plan(config).await?.write(engine.clone()).await?,
+    let (opening, repairs) = (config.clone(), *occasion != Occasion::Embedded);
+    let dir = Arc::new(spawn_blocking(move || directory::open(&opening, dir, repairs)).await??);
+    if let Occasion::AfterDamage(finding) = occasion {
+        waiting.cancel();
+        at_start::fetch_store(config, &dir, finding).await?;
+    }
+    let opened = loop {
+        // The task shares `dir`, so the lock is held even if this future is dropped.
+        let (opening, shared, planned) = (config.clone(), dir.clone(), first.take());
+        match spawn_blocking(move || load(&opening, shared, planned)).await? {
+            Ok(opened) => break opened,
+            Err(Unusable::Empty) => first = Some(plan(config, waiting).await?),
+            Err(Unusable::Store(error)) if repairs => {
+                waiting.cancel();
+                at_start::fetch_store(config, &dir, &at_start::finding(&error)).await?;
+            }
+            Err(Unusable::Log(error)) if repairs => {
+                waiting.cancel();
+                first = Some(at_start::replace(config, &dir, &at_start::finding(&error)).await?);
+            }
+            Err(Unusable::Store(error) | Unusable::Log(error) | Unusable::Other(error)) => {
+                return Err(error);
+            }
+        }
     };
-    // The task owns `data_dir`, so the lock is held even if this future is dropped.
-    let opening = move || {
-        let (machine, store) = Machine::open(engine.clone())?;
-        Ok::<_, StartError>(Opened {
-            data_dir,
-            engine,
-            identity,
-            machine,
-            store,
-        })
-    };
-    let opened = spawn_blocking(opening).await??;
+    let identity = opened.identity;
     metrics::set_identity(SERVER_VERSION, identity.member_id);
     info!(
         data_dir = %config.data_dir.display(),
@@ -74,28 +81,13 @@ pub(super) async fn open(
     Ok(opened)
 }
 
-/// How a member without data begins.
-struct FirstState {
-    start: Start,
-    identity: Identity,
-    members: Vec<Member>,
-}
-
-impl FirstState {
-    async fn write(self, engine: Arc<Engine>) -> Result<Identity, StartError> {
-        let identity = self.identity;
-        spawn_blocking(move || identity.bootstrap(&engine, &self.members, self.start)).await??;
-        Ok(identity)
-    }
-}
-
 /// Determines this member's ids and its peers.
-async fn plan(config: &Config) -> Result<FirstState, StartError> {
-    let (mut initial, name) = (config.initial.clone(), config.name.clone());
-    if let Some(members) = discover(config).await? {
-        initial.set_discovered(members);
+async fn plan(config: &Config, waiting: &CancellationToken) -> Result<FirstState, StartError> {
+    if config.private().is_auto {
+        waiting.cancel();
+        return auto::enter(config, None).await;
     }
-    let (start, (identity, members)) = match spawn_blocking(move || initial.start(&name)).await?? {
+    let (start, (identity, members)) = match first_start(config).await? {
         FirstStart::New(new) => {
             check_founders(config, &new).await?;
             (Start::NewCluster, (new.identity, new.members))
@@ -113,7 +105,7 @@ async fn plan(config: &Config) -> Result<FirstState, StartError> {
 /// started before.
 async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartError> {
     let admission = Admission::new(config);
-    // A founder that does not answer has not started yet.
+    // A founder that does not answer now tells raft later; see `replica::amnesia`.
     let (mut peers, _) = admission.ask(new.other_urls(), FOUNDERS_LIMIT).await;
     let own = new.identity.cluster_id;
     // Another cluster runs at the peers' URLs. This is not an error, because the operator may be

@@ -1,25 +1,19 @@
-//! Opens the store in a locked data directory. If necessary, it first imports etcd's data, upgrades
-//! an earlier format, or repairs a directory that was copied while its member was running.
+//! Opens a locked data directory. If necessary, it first imports etcd's data, or upgrades an earlier
+//! format.
 
-use std::sync::Arc;
-
-use super::admission::Admission;
-use super::side_runtime::SideRuntime;
-use super::{StartError, divergence, settings};
-use crate::cluster::consensus;
 use crate::config::Config;
 use crate::formats::import::Import;
-use crate::formats::wal;
-use crate::state::machine::members::Identity;
+use crate::node::admission::Admission;
+use crate::node::side_runtime::SideRuntime;
+use crate::node::{StartError, divergence, settings};
 use crate::state::mvcc;
 use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
-use crate::state::storage::{Engine, IncompleteState};
 
 pub(super) fn open(
     config: &Config,
     mut dir: LockedDir,
     owns_process: bool,
-) -> Result<(DataDir, Arc<Engine>), StartError> {
+) -> Result<DataDir, StartError> {
     if dir.content() == DirContent::Etcd {
         import_etcd(config, &mut dir)?;
     }
@@ -28,17 +22,7 @@ pub(super) fn open(
         dir.pin(config.wal_dir.as_deref())?;
     }
     divergence::check_none(dir.diverged_file())?;
-    if let Some(state) = IncompleteState::find(&dir.state_dir())? {
-        let wal_dir = dir.wal_dir(config.wal_dir.as_deref());
-        let first = wal::first_index(&wal_dir).map_err(consensus::ConsensusStartError::from)?;
-        state.roll_back(|earlier| {
-            let applied = mvcc::applied_in(earlier)?.index;
-            let is_in_log = first.is_some_and(|first| first <= applied);
-            Ok(is_in_log && Identity::load(earlier)?.is_some())
-        })?;
-    }
-    let engine = Engine::open(&dir.state_dir(), &settings::storage(config))?;
-    Ok((dir, Arc::new(engine)))
+    Ok(dir)
 }
 
 /// Imports etcd's data, unless the peers show that this member must not take its place.

@@ -1,0 +1,138 @@
+//! Adds an applicant as a learner, in place of the member that has its URL.
+//!
+//! That member is removed only if its own URL answers with the applicant's new id. So it is gone
+//! for certain, and neither a twin nor a delayed request can remove a live member. Removing a
+//! member that is gone never costs the quorum.
+
+use tokio::sync::Mutex;
+use tracing::{info, warn};
+
+use crate::cluster::peers::Peers;
+use crate::cluster::peers::questions::{Applicant, PeerStanding, Seat};
+use crate::config::Config;
+use crate::net::Url;
+use crate::node::repair::MemberData;
+use crate::proto::etcdserverpb::Member;
+use crate::state::machine::command::{MemberChange, MemberChangeKind as Change, Origin};
+use crate::state::storage::data_dir::FORMAT_VERSION;
+
+pub(in crate::node) struct Admitter {
+    /// `None` unless this member runs with `auto`.
+    token: Option<String>,
+    peers: Peers,
+    one_at_a_time: Mutex<()>,
+}
+
+impl Admitter {
+    pub(in crate::node) fn new(config: &Config, peers: Peers) -> Admitter {
+        let token = config
+            .private()
+            .is_auto
+            .then(|| config.initial.cluster_token.clone());
+        Admitter {
+            token,
+            peers,
+            one_at_a_time: Mutex::new(()),
+        }
+    }
+
+    pub(in crate::node) async fn admit(
+        &self,
+        member: &MemberData,
+        applicant: Applicant,
+    ) -> Result<(), String> {
+        let _turn = self
+            .one_at_a_time
+            .try_lock()
+            .or(Err("it is admitting another member"))?;
+        self.check(member, &applicant)?;
+        member
+            .consensus
+            .read_barrier()
+            .await
+            .map_err(|error| error.to_string())?;
+        let new = applicant.seat;
+        let former = self.former_self(member, &new)?;
+        let urls = &former.as_ref().unwrap_or(&new).urls;
+        match member.inquiry.standing(urls).await {
+            Ok((_, PeerStanding::Joining { id })) if id == new.id => {}
+            Ok((url, _)) => return Err(format!("another server answers at {url}")),
+            Err(error) => return Err(format!("it cannot call back: {error}")),
+        }
+        let new_id = format!("{:x}", new.id);
+        if let Some(Seat { id, .. }) = former {
+            change(
+                member,
+                Change::Remove,
+                Member {
+                    id,
+                    ..Member::default()
+                },
+            )
+            .await?;
+            warn!(
+                removed = format!("{id:x}"),
+                new_id, "removed a member that has lost its data"
+            );
+        }
+        // As after `member add`, the name appears when the member has started.
+        let learner = Seat {
+            name: String::new(),
+            is_learner: true,
+            ..new
+        };
+        change(member, Change::AddLearner, learner.into()).await?;
+        info!(new_id, "added a learner that has asked to join");
+        Ok(())
+    }
+
+    fn check(&self, member: &MemberData, applicant: &Applicant) -> Result<(), &'static str> {
+        let Seat { id, urls, .. } = &applicant.seat;
+        match &self.token {
+            None => Err("it does not run with --initial-cluster-state auto"),
+            Some(token) if *token != applicant.token => {
+                Err("it has another --initial-cluster-token")
+            }
+            _ if applicant.cluster_id != member.identity.cluster_id => {
+                Err("it belongs to another cluster")
+            }
+            _ if applicant.data_format < FORMAT_VERSION => {
+                Err("it runs a later release; upgrade this member")
+            }
+            _ if member.published.has_etcd() => {
+                Err("some member runs etcd; use `etcdctl member add`")
+            }
+            _ if *id == 0 || urls.iter().any(|url| url.parse::<Url>().is_err()) => {
+                Err("invalid id or peer URL")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn former_self(&self, member: &MemberData, new: &Seat) -> Result<Option<Seat>, String> {
+        let seats = member.seats();
+        let former = seats.iter().find(|seat| seat.shares_url(&new.urls));
+        match (former, seats.iter().find(|seat| seat.name == new.name)) {
+            (Some(Seat { id, .. }), _) if self.peers.connected_for(*id).is_some() => Err(format!(
+                "member {id:x} has the same URL, and is still connected"
+            )),
+            (None, Some(Seat { id, urls, .. })) => Err(format!(
+                "member {id:x} has the same name, at {}; run `etcdctl member remove {id:x}` if it \
+                 is gone, or choose another --name",
+                urls.join(",")
+            )),
+            _ => Ok(former.cloned()),
+        }
+    }
+}
+
+async fn change(member: &MemberData, kind: Change, changed: Member) -> Result<(), String> {
+    let change = MemberChange {
+        kind: kind as i32,
+        member: Some(changed),
+        // A standby must not keep a voter from being replaced.
+        max_learners: u32::MAX,
+    };
+    let members = member.consensus.propose(Origin::Member, change).await;
+    members.map(drop).map_err(|error| error.to_string())
+}

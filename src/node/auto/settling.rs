@@ -1,0 +1,86 @@
+//! The last steps before a member with `auto` serves clients.
+//!
+//! A learner that has joined by itself asks for its own promotion, while a standby that an operator
+//! has added stays a learner. The id tells them apart, because it outlasts every disk: its lower
+//! half is the checksum of its upper half.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::listed;
+use crate::cluster::peers::Peers;
+use crate::config::Config;
+use crate::node::repair::{MemberData, ROUND, Reminder};
+use crate::state::machine::members::FIRST_ENTRY;
+use crate::state::mvcc::Store;
+
+/// Longer than the leader's own timeout with default options.
+const PROMOTION_LIMIT: Duration = Duration::from_secs(10);
+
+/// A new id for a member that is meant to vote.
+pub(super) fn voter_id() -> u64 {
+    with_checksum(rand::random_range(1..=u32::MAX))
+}
+
+pub(super) fn is_voter_id(id: u64) -> bool {
+    id == with_checksum((id >> 32) as u32)
+}
+
+fn with_checksum(upper: u32) -> u64 {
+    u64::from(upper) << 32 | u64::from(crc32c::crc32c(&upper.to_be_bytes()))
+}
+
+/// Run this once the member has caught up. It does nothing for a member that `auto` has not made.
+pub(in crate::node) async fn settle(
+    config: Config,
+    member: MemberData,
+    peers: Peers,
+    store: Store,
+) {
+    let (id, mut reminder) = (member.identity.member_id, Reminder::default());
+    if !config.private().is_auto || !is_voter_id(id) {
+        return;
+    }
+    while member.consensus.status().is_learner {
+        let promoting = peers.member_promote(member.consensus.status().leader, id, None);
+        let reason = match timeout(PROMOTION_LIMIT, promoting).await {
+            Ok(Ok(_)) => None,
+            Ok(Err(status)) => Some(status.message().to_owned()),
+            Err(_) => Some("the leader does not answer".to_owned()),
+        };
+        if let Some(reason) = reason.filter(|reason| reminder.is_due(reason)) {
+            warn!(reason, "waiting to become a voter");
+        }
+        sleep(ROUND).await;
+    }
+    // A cluster that is being founded must not acknowledge writes that only one disk has. One that
+    // was written to, or that an operator has shrunk, waits for nobody.
+    let is_first_term = || member.consensus.status().term <= FIRST_ENTRY.term + 1;
+    let is_new =
+        || store.revision() <= 1 && (is_first_term() || member.published.removed().is_empty());
+    if !is_new() || config.cluster.is_forced_new {
+        return;
+    }
+    let majority = match listed(&config).await {
+        Ok((_, others)) => others.len().div_ceil(2) + 1,
+        Err(error) => return warn!(%error, "not waiting for the other initial members"),
+    };
+    while is_new()
+        && member
+            .seats()
+            .iter()
+            .filter(|seat| !seat.is_learner)
+            .count()
+            < majority
+    {
+        if reminder.is_due("") {
+            info!(
+                majority,
+                "waiting until a majority of --initial-cluster has joined"
+            );
+        }
+        sleep(ROUND).await;
+    }
+}

@@ -1,0 +1,83 @@
+//! A running member's answers to a peer that is damaged or empty.
+
+use std::sync::Arc;
+
+use super::MemberData;
+use crate::cluster::peers::questions::{
+    self, MemberReport, PeerAnswer, PeerStanding, Question, json,
+};
+use crate::cluster::peers::transfer::OutgoingSnapshots;
+use crate::net::GrpcChannel;
+use crate::node::auto::admitting::Admitter;
+use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
+
+pub(in crate::node) struct Answerer {
+    pub(in crate::node) member: MemberData,
+    pub(in crate::node) outgoing: OutgoingSnapshots,
+    pub(in crate::node) admitter: Admitter,
+}
+
+impl Answerer {
+    /// Serves the questions, and passes other requests to `others`.
+    pub(in crate::node) fn before(self, others: GrpcChannel) -> GrpcChannel {
+        let answerer = Arc::new(self);
+        questions::service(move |question| answerer.clone().answer(question), others)
+    }
+
+    async fn answer(self: Arc<Self>, question: Question) -> PeerAnswer {
+        let member = &self.member;
+        match question {
+            Question::Standing => Ok(json(&PeerStanding::Member(member.blocking(report).await))),
+            Question::State {
+                cluster_id,
+                member_id,
+            } => {
+                let is_peer = member.peers().iter().any(|seat| seat.id == member_id);
+                if cluster_id != member.identity.cluster_id || !is_peer {
+                    return Err(format!("member {member_id:x} is not a peer of this member"));
+                }
+                if is_unsound(member) {
+                    return Err("this member is damaged too".to_owned());
+                }
+                if !member.blocking(|it| it.engine.has_room_to_flush()).await {
+                    return Err("the disk of this member is full".to_owned());
+                }
+                self.outgoing.lend(member_id).await
+            }
+            Question::Verify => {
+                member.engine.suspect();
+                Ok(json(&()))
+            }
+            Question::Join(applicant) => {
+                self.admitter.admit(member, applicant).await?;
+                Ok(json(&member.seats()))
+            }
+        }
+    }
+}
+
+/// A store whose keys differ from the majority's has valid checksums, but must not spread either.
+fn is_unsound(member: &MemberData) -> bool {
+    let own = AlarmMember {
+        member_id: member.identity.member_id,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    member.engine.damage().is_some() || member.published.alarms().contains(&own)
+}
+
+fn report(member: &MemberData) -> MemberReport {
+    let status = member.consensus.status();
+    MemberReport {
+        cluster_id: member.identity.cluster_id,
+        member_id: member.identity.member_id,
+        leader: if member.consensus.sends_away() {
+            0
+        } else {
+            status.leader
+        },
+        seats: member.seats(),
+        is_damaged: is_unsound(member),
+        applied_index: status.applied_index,
+        state_bytes: member.engine.total_bytes(),
+    }
+}

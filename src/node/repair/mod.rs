@@ -1,0 +1,111 @@
+//! Finds damage, keeps it on this member, and repairs it.
+//!
+//! A store holds only committed entries, so any peer's store can take its place. That needs neither
+//! raft nor a leader. The log holds this member's promises, which no peer can give back.
+//!
+//! | damaged | while the member runs | at a start |
+//! |---|---|---|
+//! | store | fetch a peer's, then restart on it | fetch a peer's |
+//! | log | start a new segment, flush the store, drop the others | refuse; with `auto`, get a new id |
+//!
+//! | file | job |
+//! |---|---|
+//! | `scrub` | reads all files, slowly |
+//! | `containing` | reports damage, and moves the leadership and the clients away |
+//! | `running`, `at_start` | the two columns above |
+//! | `fetching` | gets a verified store from a peer |
+//! | `answering` | the peer's side, also of `auto` |
+//! | `restart` | closes the node, so that its process can open another |
+//! | `records` | the known peers, and the count of repairs |
+
+pub(super) mod answering;
+pub(super) mod at_start;
+pub(super) mod containing;
+mod fetching;
+pub(super) mod records;
+pub(super) mod restart;
+pub(super) mod running;
+pub(super) mod scrub;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::cluster::consensus::Consensus;
+use crate::cluster::peers::PeerInquiry;
+use crate::cluster::peers::questions::Seat;
+use crate::formats::wal::Wal;
+use crate::state::machine::Published;
+use crate::state::machine::members::Identity;
+use crate::state::storage::Engine;
+use crate::state::storage::data_dir::Notes;
+
+/// How often a member looks for a change. Asking the peers this often costs them little.
+pub(super) const ROUND: Duration = Duration::from_millis(250);
+
+const REPLACE_BY_HAND: &str = "remove this member and add it again with empty directories";
+
+/// The parts of a running member that the tasks of this module use.
+#[derive(Clone)]
+pub(super) struct MemberData {
+    pub(super) identity: Identity,
+    pub(super) consensus: Consensus,
+    pub(super) published: Arc<Published>,
+    pub(super) engine: Arc<Engine>,
+    pub(super) log: Arc<Wal>,
+    pub(super) notes: Notes,
+    pub(super) inquiry: PeerInquiry,
+}
+
+impl MemberData {
+    pub(super) fn damage(&self) -> Option<String> {
+        self.engine.damage().or_else(|| self.log.damage())
+    }
+
+    pub(super) fn seats(&self) -> Vec<Seat> {
+        self.published.members().iter().map(Seat::from).collect()
+    }
+
+    fn peers(&self) -> Vec<Seat> {
+        let mut seats = self.seats();
+        seats.retain(|seat| seat.id != self.identity.member_id);
+        seats
+    }
+
+    /// Runs `work` on a thread that may block.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&MemberData) -> T + Send + 'static,
+    ) -> T {
+        let member = self.clone();
+        blocking(move || work(&member)).await
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work)
+        .await
+        .map_err(tokio::task::JoinError::try_into_panic)
+    {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and will drop the caller.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+/// Limits the log lines of a member that waits.
+#[derive(Default)]
+pub(super) struct Reminder(Option<(String, Instant)>);
+
+impl Reminder {
+    /// True for a new reason after a second, and for the same reason after half a minute.
+    pub(super) fn is_due(&mut self, reason: &str) -> bool {
+        let is_due = self.0.as_ref().is_none_or(|(last, at)| {
+            at.elapsed() >= Duration::from_secs(if last == reason { 30 } else { 1 })
+        });
+        if is_due {
+            self.0 = Some((reason.to_owned(), Instant::now()));
+        }
+        is_due
+    }
+}

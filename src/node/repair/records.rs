@@ -1,0 +1,130 @@
+//! What a member records for its repairs: who its peers are, and when it has repaired itself.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::{MemberData, ROUND, Reminder};
+use crate::cluster::peers::questions::Seat;
+use crate::metrics;
+use crate::state::storage::data_dir::{Note, Notes};
+
+/// The period for which `--stele-max-repairs` counts.
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+
+/// The member list, for a start at which the store does not open.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(in crate::node) struct KnownPeers {
+    pub(in crate::node) cluster_id: u64,
+    pub(in crate::node) member_id: u64,
+    pub(in crate::node) peers: Vec<Seat>,
+}
+
+impl KnownPeers {
+    pub(in crate::node) fn read(notes: &Notes) -> Option<KnownPeers> {
+        serde_json::from_str(&notes.read(Note::Peers)?).ok()
+    }
+}
+
+/// Keeps [`KnownPeers`] up to date.
+pub(in crate::node) async fn record_peers(member: MemberData) {
+    let mut recorded = member.blocking(|it| KnownPeers::read(&it.notes)).await;
+    let mut reminder = Reminder::default();
+    loop {
+        let known = KnownPeers {
+            cluster_id: member.identity.cluster_id,
+            member_id: member.identity.member_id,
+            peers: member.peers(),
+        };
+        if recorded.as_ref() != Some(&known) {
+            let text = serde_json::to_string(&known).expect("members are plain data");
+            match member
+                .blocking(move |it| it.notes.write(Note::Peers, &text))
+                .await
+            {
+                Ok(()) => recorded = Some(known),
+                Err(error) if reminder.is_due("") => {
+                    warn!(%error, "cannot write member/snap/peers");
+                }
+                Err(_) => {}
+            }
+        }
+        tokio::time::sleep(ROUND).await;
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::node) enum Repaired {
+    Store,
+    Log,
+    Member,
+}
+
+/// The labels of the metric and the log lines, in the order of [`Repaired`].
+const KINDS: [(&str, &str); 3] = [
+    ("store", "repaired the store"),
+    ("log", "repaired the raft log"),
+    (
+        "member",
+        "replaced this member; its old files are in the folders set-aside",
+    ),
+];
+
+/// Makes the counters visible, so that monitoring sees their first increase.
+pub(in crate::node) fn show_counters() {
+    for (kind, _) in KINDS {
+        metrics::STELE_REPAIRS_TOTAL.with_label_values(&[kind]);
+    }
+}
+
+pub(in crate::node) fn measure(repaired: Repaired) {
+    let (kind, _) = KINDS[repaired as usize];
+    metrics::STELE_REPAIRS_TOTAL
+        .with_label_values(&[kind])
+        .inc();
+}
+
+/// Logs and counts a repair.
+pub(in crate::node) fn count(notes: &Notes, repaired: Repaired) {
+    let (_, text) = KINDS[repaired as usize];
+    let mut times = recent(notes);
+    times.push(unix_time().as_secs());
+    warn!(
+        repairs_in_24_hours = times.len(),
+        "{text}; check this member's disk"
+    );
+    measure(repaired);
+    let times = Vec::from_iter(times.iter().map(u64::to_string));
+    if let Err(error) = notes.write(Note::Repairs, &times.join(" ")) {
+        warn!(%error, "cannot record the repair, so it does not count towards --stele-max-repairs");
+    }
+}
+
+/// Fails if the member has used up its repairs.
+pub(super) fn check_limit(notes: &Notes, max_repairs: u64) -> Result<(), String> {
+    match recent(notes).len() as u64 {
+        count if count < max_repairs => Ok(()),
+        count => Err(format!(
+            "--stele-max-repairs is {max_repairs}, and this member has had {count} in 24 hours; \
+             replace its disk, or raise the option"
+        )),
+    }
+}
+
+fn recent(notes: &Notes) -> Vec<u64> {
+    let (text, now) = (
+        notes.read(Note::Repairs).unwrap_or_default(),
+        unix_time().as_secs(),
+    );
+    let times = text.split(' ').filter_map(|time| time.parse().ok());
+    times
+        .filter(|time| now.abs_diff(*time) < DAY_SECONDS)
+        .collect()
+}
+
+pub(super) fn unix_time() -> Duration {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+}
