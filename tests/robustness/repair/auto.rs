@@ -1,0 +1,105 @@
+//! With `--initial-cluster-state auto`, a member without a usable log replaces its former self.
+
+use std::fs;
+
+use stele::proto::client::etcdserverpb::{
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+};
+use tokio::time::sleep;
+use tonic::Code;
+
+use super::files::{self, BLOB, SEGMENT};
+use super::keys::IN_TABLES;
+use super::member::{
+    AUTO, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_metric, wait_for_voters,
+};
+use crate::support::client::{PASSWORD, ROOT};
+use crate::support::cluster::Cluster;
+use crate::support::process::{Program, Server};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make repair` runs it"]
+async fn a_wiped_member_returns_with_auth_and_peer_tls() {
+    let settings = defaults().tls().argument(AUTO).argument("--bcrypt-cost=4");
+    let mut cluster = start_filled(3, settings).await;
+    let client = cluster.servers[0].client();
+    let root = AuthUserAddRequest {
+        name: ROOT.into(),
+        password: PASSWORD.into(),
+        ..AuthUserAddRequest::default()
+    };
+    client.call(root).await.unwrap();
+    let (user, role) = (ROOT.into(), ROOT.into());
+    client.must(AuthUserGrantRoleRequest { user, role }).await;
+    client.call(AuthEnableRequest {}).await.unwrap();
+
+    replace_first(&mut cluster, files::empty).await;
+    let anonymous = client.insist(IN_TABLES.list_request()).await;
+    assert_eq!(anonymous.unwrap_err().code(), Code::InvalidArgument);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make repair` runs it"]
+async fn a_member_with_an_unusable_log_keeps_its_old_files() {
+    let mut cluster = start_filled(3, defaults().argument(AUTO)).await;
+    let mut old = Vec::new();
+    let truncate = |server: &Server| {
+        let segment = &files::of_kind(server, SEGMENT).pop().unwrap();
+        files::truncate(segment, 10_000).unwrap();
+        old.push(("wal", fs::read(segment).unwrap()));
+        old.push(("snap", fs::read(&files::of_kind(server, BLOB)[0]).unwrap()));
+    };
+    replace_first(&mut cluster, truncate).await;
+    let server = &cluster.servers[0];
+    wait_for_metric(server, r#"stele_repairs_total{kind="member"}"#, 1).await;
+    for (folder, content) in old {
+        let kept = files::below(&server.data_dir().join(format!("member/{folder}/set-aside")));
+        assert!(
+            kept.iter().any(|path| fs::read(path).unwrap() == content),
+            "{folder}: {kept:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make repair` runs it"]
+async fn a_deliberate_learner_is_not_promoted() {
+    let mut cluster = start_filled(3, defaults().argument(AUTO)).await;
+    let learner = cluster.reserve();
+    cluster.join(learner, Program::Stele, 1).await;
+    cluster.servers[learner].kill();
+    cluster.servers[learner].spawn();
+    cluster.wait_until_serving(learner).await;
+    sleep(OPPORTUNITY).await;
+    // The learner must not block the replacement of a voter, or be promoted along with it.
+    replace_first(&mut cluster, files::empty).await;
+    let listed = cluster.listed(learner, &cluster.root(1).await).await;
+    assert!(listed.unwrap().is_learner);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make repair` runs it"]
+async fn a_wiped_member_whose_list_is_outdated_joins_the_peers_that_call_it() {
+    let mut cluster = start_filled(3, defaults().argument(AUTO)).await;
+    let own = cluster.servers[0]
+        .settings_mut()
+        .membership
+        .as_mut()
+        .unwrap();
+    own.initial_cluster = format!("{}={}", own.name, own.advertised_peer_url);
+    replace_first(&mut cluster, files::empty).await;
+}
+
+/// Stops, damages and starts member 0. It must return with a new id.
+async fn replace_first(cluster: &mut Cluster, damage: impl FnOnce(&Server)) {
+    let before = wait_for_voters(cluster).await;
+    let server = &mut cluster.servers[0];
+    server.stop().await;
+    damage(server);
+    server.spawn();
+    let after = wait_for_voters(cluster).await;
+    assert_ne!(after[0], before[0]);
+    assert_eq!(after[1..], before[1..]);
+    check_keys(cluster).await;
+    cluster.assert_agreement().await;
+}
