@@ -144,6 +144,14 @@ impl RestoreOptions {
     /// Makes a snapshot of the data directory `source`, and prints what it lacks.
     fn salvage(&self, source: &Path, target: &Path) -> Result<SnapshotFile, Failure> {
         let (wal_dir, absolute) = (self.source_wal_dir.as_deref(), std::path::absolute(target)?);
+        if absolute
+            .ancestors()
+            .any(|it| it.ends_with("..") && !it.exists())
+        {
+            let text =
+                format!("data-dir {target:?} leads through a missing folder; leave out `..`");
+            return Err(Failure::new(EXIT_BAD_ARGS, text));
+        }
         let existing = absolute.ancestors().find_map(|it| it.canonicalize().ok());
         for dir in wal_dir.into_iter().chain([source]) {
             check_exists(dir)?;

@@ -35,6 +35,8 @@ pub(crate) enum Unfit {
     Diverged,
     #[error("its raft log has lost writes; remove this member, and add etcd in its place")]
     Forgot,
+    #[error("it was restored and has no raft log of its own yet; start the server on it first")]
+    JustRestored,
     #[error(
         "etcd cannot enforce quotas on prefixes, and there is one on {0:?}; start stele, remove \
          all of them (`stele quota list`, `stele quota remove`), stop it, and convert again"

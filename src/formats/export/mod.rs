@@ -30,7 +30,7 @@ use crate::formats::wal::{self, Entry, HardState, Losses, Wal, WalError, WalSett
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::proto::peer::{RaftConfState, RaftSnapshot, RaftSnapshotMetadata};
 use crate::state::log_id::LogId;
-use crate::state::machine::members::Identity;
+use crate::state::machine::members::{FIRST_ENTRY, Identity};
 use crate::state::machine::version::Version;
 use crate::state::machine::{Contents, is_just_installed};
 use crate::state::mvcc::{ReadError, Store};
@@ -137,10 +137,11 @@ fn build(
     let contents = Contents::read(&store.changes()?)?;
     fitness::check_state(identity.member_id, &contents, release)?;
     let applied = contents.last_applied();
-    let losses = Losses::of(
-        dir.notes().is_original(),
-        contents.conf.voters == [identity.member_id],
-    );
+    if applied == FIRST_ENTRY && store.revision() > 1 && !dir.notes().path(Note::Origin).exists() {
+        return Err(Unfit::JustRestored.into());
+    }
+    // A sole member accepts a truncated log only at a start, which warns of it.
+    let losses = Losses::of(dir.notes().is_original(), false);
     let (hard_state, entries) =
         read_log(files.old_wal_dir(), identity, applied, losses, is_installed)?;
     fitness::check_entries(&contents, &entries)?;

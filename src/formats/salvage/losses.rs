@@ -47,6 +47,10 @@ impl LossReport {
         losses
     }
 
+    pub(super) fn add_doubt(&mut self, text: &str) {
+        self.general.push(format!("doubtful: {text}"));
+    }
+
     pub(super) fn add_whole_store(&mut self, reason: &str) {
         self.general.push(format!(
             "lost: the store ({reason}). The raft log was replayed from its first entry. If the \
@@ -58,7 +62,9 @@ impl LossReport {
         let (next, last) = (applied + 1, log.last_index);
         if next <= last {
             let reason = match self.store.is_applied_unknown {
-                true => ", unless the store had them; its applied index is unreadable".to_owned(),
+                true => ", unless the store had them; its applied index is unreadable, so a copy \
+                         without member/snap/state* may give more"
+                    .to_owned(),
                 false => {
                     format!("; entry {next} is damaged or missing, and may have changed any key")
                 }

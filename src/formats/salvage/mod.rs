@@ -24,6 +24,7 @@ use crate::formats::snapshot::{
     self, ClusterRows, FileError, RestoreError, SaveError, SnapshotFile,
 };
 use crate::formats::wal::{LogRemains, WalError};
+use crate::proto::etcdserverpb::AlarmType;
 use crate::state::auth::table::AuthTable;
 use crate::state::machine::members::Identity;
 use crate::state::machine::{ApplyFault, Machine};
@@ -118,6 +119,9 @@ fn attempt(
         losses.add_whole_store(&reason);
     }
     let base = save(&Store::open(copy)?.0, scratch)?;
+    if applied.index == 1 && base.revision() > 1 && !source.has_run && !log.entries.is_empty() {
+        losses.add_doubt("the store was restored, and the raft log may be from before that");
+    }
     copy_dir.close()?;
 
     let (dir, engine) = empty_engine(scratch)?;
@@ -175,6 +179,14 @@ fn replay(
         }
     }
     machine.commit()?;
+    if machine
+        .published()
+        .alarms()
+        .iter()
+        .any(|it| it.alarm() == AlarmType::Corrupt)
+    {
+        losses.add_doubt("the cluster has a CORRUPT alarm, so any key may be wrong; the result refuses writes until `etcdctl alarm disarm`");
+    }
     losses.add_entries(machine.last_applied().index, log);
     Ok(())
 }

@@ -11,7 +11,7 @@ use raft::eraftpb::{Entry, HardState};
 use super::disk::DiskDirectory;
 use super::error::WalError;
 use super::record::{Envelope, LENGTH_BYTES, Record};
-use super::scan::{self, Loss};
+use super::scan::{self, Remainder};
 use super::segment::{self, Segment};
 use crate::state::log_id::LogId;
 
@@ -56,10 +56,10 @@ impl LogRemains {
                 if let Some(member_id) = member_id.filter(|id| *id != owner) {
                     return Err(WalError::OtherMember { owner, member_id });
                 }
-                // A torn write was never acknowledged, so it is no damage.
+                // What looks like a torn write counts as damage, because it may be a damaged one.
                 if ids.last() == Some(id)
                     && let Ok(scanned) = scan::scan(&dir, &[], &segment, metadata, |_, _, _| Ok(()))
-                    && scanned.loss != Some(Loss::Hole)
+                    && scanned.remainder != Remainder::TornWrite
                 {
                     bytes.truncate(scanned.end as usize);
                     is_end_sound = scanned.loss.is_none();
@@ -181,10 +181,12 @@ mod tests {
         };
         let log = Wal::create_after(&settings, OWNER, base, &state(2, 0, 0), &[]).unwrap();
         for (index, term) in [(1, 2), (2, 2), (3, 2), (2, 3), (3, 3), (4, 3)] {
+            // With a sector of zeros, the damaged last write looks like a torn one.
+            let zeros = vec![0; if index == 4 { 1024 } else { 0 }];
             let entry = Entry {
                 index,
                 term,
-                data: "data".into(),
+                data: [b"data", &zeros[..]].concat().into(),
                 ..Entry::default()
             };
             log.persist(None, &[entry], Some(state(term, 0, 1)))

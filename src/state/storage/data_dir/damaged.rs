@@ -17,6 +17,8 @@ pub(crate) struct DamagedDir {
     pub(crate) wal: PathBuf,
     /// A file by which the member has recorded that its data may differ from its cluster's.
     pub(crate) mark: Option<PathBuf>,
+    /// Whether a server is known to have started on it.
+    pub(crate) has_run: bool,
     _locks: (Option<File>, File),
 }
 
@@ -47,6 +49,7 @@ impl DamagedDir {
             store,
             wal: member.join(WAL),
             mark: marks.into_iter().find(|mark| mark.exists()),
+            has_run: snap.join(NOTES[Note::Origin as usize]).exists(),
             _locks: locks,
         })
     }
