@@ -118,7 +118,7 @@ impl World {
             (Err(ConsensusStartError::Log(WalError::MissingEntry { .. })), false)
                 if self.hosts[at].is_adopting =>
             {
-                self.replace_store(at)
+                self.replace_store(at);
             }
             (Err(error), false) => self.fail(format!("member {} does not start: {error}", at + 1)),
             (Err(error), true) => {
@@ -169,12 +169,12 @@ impl World {
         let (old, new) = (self.hosts[loss.host].id, loss.successor);
         match published.members().iter().find(|member| member.id == new) {
             None if published.is_removed(old) => {
-                self.propose_change(at, MemberChangeKind::AddLearner, new)
+                self.propose_change(at, MemberChangeKind::AddLearner, new);
             }
             None => self.propose_change(at, MemberChangeKind::Remove, old),
             Some(member) if !member.is_learner => self.troubles.loss = None,
             Some(_) if leader.may_promote(new) => {
-                self.propose_change(at, MemberChangeKind::Promote, new)
+                self.propose_change(at, MemberChangeKind::Promote, new);
             }
             Some(_) => {}
         }

@@ -105,6 +105,10 @@ fn examine(config: &Config, dir: &DataDir) -> Result<(), Unusable> {
         return Err(Unusable::Log(refused(&forgot, problem).into()));
     }
     let owner = wal::metadata(&wal_dir)?;
+    if owner.is_some() {
+        // The log of a running member must not make this one fetch a store under its id.
+        wal::WalReader::open(&wal_dir)?;
+    }
     match owner {
         None if notes.path(Note::Origin).exists() => Err(WalError::NoLog(wal_dir).into()),
         None if !dir.has_tables()? => Ok(()),

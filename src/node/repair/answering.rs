@@ -48,6 +48,9 @@ impl Answerer {
                 member.engine.suspect();
                 Ok(json(&()))
             }
+            Question::Join(_) if is_corrupt(member, member.consensus.status().leader) => {
+                Err("the leader has a CORRUPT alarm; run `etcdctl move-leader`".to_owned())
+            }
             Question::Join(applicant) => {
                 self.admitter.admit(member, applicant).await?;
                 Ok(json(&member.seats()))
@@ -58,11 +61,15 @@ impl Answerer {
 
 /// A store whose keys differ from the majority's has valid checksums, but must not spread either.
 fn is_unsound(member: &MemberData) -> bool {
-    let own = AlarmMember {
-        member_id: member.identity.member_id,
-        alarm: AlarmType::Corrupt.into(),
-    };
-    member.engine.damage().is_some() || member.published.alarms().contains(&own)
+    member.engine.damage().is_some() || is_corrupt(member, member.identity.member_id)
+}
+
+fn is_corrupt(member: &MemberData, member_id: u64) -> bool {
+    let alarm = AlarmType::Corrupt.into();
+    member
+        .published
+        .alarms()
+        .contains(&AlarmMember { member_id, alarm })
 }
 
 fn report(member: &MemberData) -> MemberReport {

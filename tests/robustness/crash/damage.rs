@@ -45,7 +45,6 @@ enum Outcome {
 const CASES: [(Damage, Outcome, Outcome); 13] = [
     (Damage::FlipInValue(MIDDLE), Refuses, Refuses),
     (Damage::FlipInValue(LAST), Refuses, Refuses),
-    (Damage::FlipInLength(LAST), Starts, Starts),
     (Damage::FlipInHeader, Refuses, Refuses),
     (Damage::FlipInUnusedSpace, Starts, Starts),
     (Damage::ZeroPage(LAST), Starts, Starts),
@@ -55,6 +54,7 @@ const CASES: [(Damage, Outcome, Outcome); 13] = [
     (Damage::RemoveLastSegment, Starts, Starts),
     // etcd treats this damage as a torn write, and drops the intact records after it.
     (Damage::FlipInLength(MIDDLE), Refuses, Starts),
+    (Damage::FlipInLength(LAST), Refuses, Starts),
     (Damage::ZeroPage(MIDDLE), Refuses, Starts),
     // etcd starts as a new member.
     (Damage::RemoveOnlySegment, Refuses, Starts),

@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -87,13 +87,18 @@ fn wait_for_lock(data_dir: &Path, path: &Path, file: File) -> Result<File, OpenE
 
 /// Replaces the content of a file atomically.
 pub(super) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
+    rename_durably(&write_beside(path, text)?, path)
+}
+
+/// Writes and syncs the file that is to replace `path`, and returns its path.
+pub(super) fn write_beside(path: &Path, text: &str) -> io::Result<PathBuf> {
     let new = path.with_extension("new");
     let mut options = File::options();
     options.create(true).truncate(true).write(true).mode(0o600);
     let mut file = options.open(&new)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    rename_durably(&new, path)
+    Ok(new)
 }
 
 /// Every step of a restore, an import, an upgrade or a conversion for etcd ends with a rename or a

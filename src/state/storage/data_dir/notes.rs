@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
 use super::DataDir;
-use super::files::{remove_durably, write_durably};
+use super::files::{remove_durably, sync_dir, write_beside};
 use crate::state::storage::OpenError;
 
 #[derive(Debug, Clone, Copy)]
@@ -55,7 +55,9 @@ impl Notes {
     }
 
     pub(crate) fn write(&self, note: Note, text: &str) -> io::Result<()> {
-        write_durably(&self.path(note), &with_checksum(text))
+        let path = self.path(note);
+        fs::rename(write_beside(&path, &with_checksum(text))?, path)?;
+        sync_dir(&self.dir)
     }
 
     pub(crate) fn remove(&self, note: Note) -> Result<(), OpenError> {
