@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"syscall"
 	"time"
@@ -82,7 +81,7 @@ func (a *afterwards) join(ctx context.Context, c *cluster, client *clientv3.Clie
 	var added *clientv3.MemberAddResponse
 	// A cluster refuses new members until its own have been connected for five seconds.
 	err := retry(ctx, callTimeout, func(ctx context.Context) (err error) {
-		added, err = client.MemberAddAsLearner(ctx, []string{"http://" + c.peerAddress(joiner)})
+		added, err = client.MemberAddAsLearner(ctx, []string{c.url(c.peerAddress(joiner))})
 		return err
 	})
 	// The learner may ask any member for the list, so each must have applied the change.
@@ -136,7 +135,7 @@ func (a *afterwards) compact(ctx context.Context, c *cluster) error {
 			return err
 		}
 		// stele responds at once, and works in the background.
-		err := retry(ctx, startPatience, func(ctx context.Context) error { return checkDefragmented(ctx, c.clientAddress(member)) })
+		err := retry(ctx, startPatience, func(ctx context.Context) error { return c.checkDefragmented(ctx, member) })
 		if err != nil {
 			return err
 		}
@@ -152,21 +151,8 @@ func (a *afterwards) compact(ctx context.Context, c *cluster) error {
 	})
 }
 
-func checkDefragmented(ctx context.Context, address string) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/metrics", nil)
-	if err != nil {
-		return err
-	}
-	response, err := http.DefaultClient.Do(request)
-	if err != nil {
-		return err
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	if err != nil {
-		return err
-	}
-	count, err := numberAfter(string(text), "\netcd_disk_backend_defrag_duration_seconds_count ", 0)
+func (c *cluster) checkDefragmented(ctx context.Context, member int) error {
+	count, err := c.metric(ctx, member, "etcd_disk_backend_defrag_duration_seconds_count")
 	if err == nil && count == 0 {
 		return errors.New("the defragmentation has not finished")
 	}

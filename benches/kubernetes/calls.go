@@ -36,6 +36,11 @@ func (m *mix) activities(p profile) []activity {
 	inTurn := func(r *resource) func(call) error {
 		return func(c call) error { return m.update(c, r, c.turn%len(r.objects), false) }
 	}
+	list := m.streamPods
+	// The server that stores nothing would buffer a whole stream.
+	if p.isPaged || !m.stores {
+		list = m.listPods
+	}
 	return []activity{
 		every(p.interval(leaseWriteRate), inTurn(m.leases)),
 		every(p.interval(nodeWriteRate), inTurn(m.nodes)),
@@ -44,7 +49,7 @@ func (m *mix) activities(p profile) []activity {
 		every(p.interval(getRate), m.getPod),
 		every(p.interval(progressRate), func(c call) error { return m.watchers[c.turn%len(m.watchers)].requestProgress(c) }),
 		every(countInterval, m.countPods),
-		{p.list / 2, p.list, m.listPods},
+		{p.list / 2, p.list, list},
 		{p.compaction, p.compaction, m.compact},
 	}
 }
@@ -170,6 +175,33 @@ func (m *mix) checkCount(count int64) error {
 		return fmt.Errorf("the server counts %d pods of %d", count, all)
 	}
 	return nil
+}
+
+// streamPods reads all pods with RangeStream, as kube-apiserver 1.37 does to fill its cache.
+func (m *mix) streamPods(c call) error {
+	defer m.recorder.finish("list", c.planned)
+	client := m.pods.client(c.turn)
+	ctx, cancel := context.WithCancel(client.Ctx())
+	defer cancel()
+	// The timeout applies to each chunk.
+	timeout := time.AfterFunc(callTimeout, cancel)
+	defer timeout.Stop()
+	chunks, err := client.GetStream(ctx, m.pods.prefix, clientv3.WithPrefix())
+	if err != nil {
+		return fmt.Errorf("streaming pods: %w", err)
+	}
+	var count, listed int64
+	for chunk := range chunks {
+		if err := chunk.Err(); err != nil {
+			return fmt.Errorf("RangeStream ended after %d pods (etcd before 3.7 needs --paged): %w", listed, err)
+		}
+		timeout.Reset(callTimeout)
+		count, listed = chunk.Count, listed+int64(len(chunk.Kvs))
+	}
+	if listed != count {
+		return fmt.Errorf("a stream has %d pods, but its count is %d", listed, count)
+	}
+	return m.checkCount(count)
 }
 
 // listPods reads all pages at the revision of the first.

@@ -132,7 +132,7 @@ func (s *series) points(m measure) []point {
 func stroke(s *series, all []*series) string {
 	dashes := "none"
 	if s.profile != all[0].profile {
-		dashes = map[string]string{"1500": "1 4", "5000": "3 4", "million": "8 4"}[s.profile]
+		dashes = map[string]string{"500": "6 4 1 4", "1500": "1 4", "5000": "3 4", "million": "8 4"}[s.profile]
 	}
 	return fmt.Sprintf(`fill="none" stroke="%s" stroke-width="2" stroke-linecap="round" stroke-linejoin="round" stroke-dasharray="%s"`,
 		colours[s.target], dashes)

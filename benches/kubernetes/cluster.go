@@ -4,9 +4,12 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -28,6 +31,9 @@ type cluster struct {
 	size   int
 	port   int
 	flags  []string
+	// For this program's clients and for stele's commands. Both are nil without TLS.
+	tls         *tls.Config
+	clientFlags []string
 	// Has one data directory for each member.
 	dir string
 	// A member's log file is this path with the member's name added.
@@ -66,8 +72,16 @@ func environment() []string {
 func memberName(member int) string { return fmt.Sprint("member-", member) }
 
 func (c *cluster) clientAddress(member int) string { return fmt.Sprint("127.0.0.1:", c.port+2*member) }
-func (c *cluster) peerAddress(member int) string   { return fmt.Sprint("127.0.0.1:", c.port+2*member+1) }
+func (c *cluster) peerAddress(member int) string   { return fmt.Sprint("127.0.0.1:", c.peerPort(member)) }
+func (c *cluster) peerPort(member int) int         { return c.port + 2*member + 1 }
 func (c *cluster) dataDir(member int) string       { return filepath.Join(c.dir, memberName(member)) }
+
+func (c *cluster) url(address string) string {
+	if c.tls != nil {
+		return "https://" + address
+	}
+	return "http://" + address
+}
 
 // start returns when every member has answered a linearizable get.
 func (c *cluster) start(ctx context.Context) error {
@@ -95,7 +109,7 @@ func (c *cluster) spawn(member, size int, state string) error {
 	}
 	var everyone []string
 	for other := range size {
-		everyone = append(everyone, memberName(other)+"=http://"+c.peerAddress(other))
+		everyone = append(everyone, memberName(other)+"="+c.url(c.peerAddress(other)))
 	}
 	log, err := os.OpenFile(c.logStem+"-"+memberName(member)+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
@@ -105,10 +119,10 @@ func (c *cluster) spawn(member, size int, state string) error {
 	command := exec.Command(c.target.binary, append([]string{
 		"--name=" + memberName(member),
 		"--data-dir=" + c.dataDir(member),
-		"--listen-client-urls=http://" + c.clientAddress(member),
-		"--advertise-client-urls=http://" + c.clientAddress(member),
-		"--listen-peer-urls=http://" + c.peerAddress(member),
-		"--initial-advertise-peer-urls=http://" + c.peerAddress(member),
+		"--listen-client-urls=" + c.url(c.clientAddress(member)),
+		"--advertise-client-urls=" + c.url(c.clientAddress(member)),
+		"--listen-peer-urls=" + c.url(c.peerAddress(member)),
+		"--initial-advertise-peer-urls=" + c.url(c.peerAddress(member)),
 		"--initial-cluster=" + strings.Join(everyone, ","),
 		"--initial-cluster-state=" + state,
 	}, c.flags...)...)
@@ -151,7 +165,7 @@ func (c *cluster) stop(first int, signal syscall.Signal) error {
 
 // connect opens a connection to one member. Its calls end with the context.
 func (c *cluster) connect(ctx context.Context, member int) (*clientv3.Client, error) {
-	return clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{c.clientAddress(member)}, Logger: zap.NewNop()})
+	return clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{c.url(c.clientAddress(member))}, TLS: c.tls, Logger: zap.NewNop()})
 }
 
 // awaitGet waits until the member answers a get with at least this revision, and returns the revision.
@@ -182,4 +196,56 @@ func (c *cluster) awaitGet(ctx context.Context, member int, atLeast int64, optio
 		return 0, fmt.Errorf("%s does not serve: %w", memberName(member), err)
 	}
 	return revision, nil
+}
+
+// leadFromFirst makes the first member the leader, and returns its term. A call costs more through
+// a follower, so runs with different leaders would not be comparable.
+func (c *cluster) leadFromFirst(ctx context.Context) (term uint64, err error) {
+	err = retry(ctx, callTimeout, func(ctx context.Context) error {
+		var first uint64
+		for member := range c.size {
+			client, err := c.connect(ctx, member)
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			status, err := client.Status(ctx, c.clientAddress(member))
+			if err != nil {
+				return err
+			}
+			if member == 0 {
+				first, term = status.Header.MemberId, status.RaftTerm
+			}
+			if status.Leader != status.Header.MemberId {
+				continue
+			}
+			if member == 0 {
+				return nil
+			}
+			if _, err := client.MoveLeader(ctx, first); err != nil {
+				return fmt.Errorf("moving the leader: %w", err)
+			}
+		}
+		return fmt.Errorf("%s has not become the leader", memberName(0))
+	})
+	return term, err
+}
+
+// metric reads a metric without labels.
+func (c *cluster) metric(ctx context.Context, member int, name string) (float64, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url(c.clientAddress(member))+"/metrics", nil)
+	if err != nil {
+		return 0, err
+	}
+	transport := &http.Transport{TLSClientConfig: c.tls, DisableKeepAlives: true, DisableCompression: true}
+	response, err := (&http.Client{Transport: transport, Timeout: callTimeout}).Do(request)
+	if err != nil {
+		return 0, err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		return 0, err
+	}
+	return numberAfter(string(text), "\n"+name+" ", 0)
 }

@@ -30,6 +30,7 @@ type shape map[protowire.Number]shape
 var (
 	recordShape = shape{5: nil}
 	rangeShape  = shape{2: recordShape}
+	streamShape = shape{1: rangeShape}
 	watchShape  = shape{11: {2: recordShape, 3: recordShape}}
 )
 
@@ -40,6 +41,8 @@ func (c abridgingCodec) Unmarshal(data mem.BufferSlice, message any) error {
 	switch message.(type) {
 	case *pb.RangeResponse:
 		s = rangeShape
+	case *pb.RangeStreamResponse:
+		s = streamShape
 	case *pb.WatchResponse:
 		s = watchShape
 	default:

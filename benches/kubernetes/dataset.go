@@ -19,8 +19,9 @@ type resource struct {
 	name   string
 	prefix string
 	// Pods and events have namespaces in their keys.
-	hasNamespaces bool
-	samples       []*sample
+	hasNamespaces    bool
+	isIncompressible bool
+	samples          []*sample
 	// Empty for events, which are written once.
 	objects []object
 	// One connection for each API server.
@@ -52,7 +53,8 @@ func newDataset(p profile) (*dataset, error) {
 		return nil, err
 	}
 	create := func(name, folder string, count int) *resource {
-		return &resource{name: name, prefix: "/registry/" + folder + "/", samples: samples[name], objects: make([]object, count)}
+		return &resource{name: name, prefix: "/registry/" + folder + "/", samples: samples[name], objects: make([]object, count),
+			isIncompressible: p.isIncompressible}
 	}
 	d := &dataset{
 		leases: create("lease", "leases/kube-node-lease", p.nodes),
@@ -80,6 +82,9 @@ func (r *resource) sample(number int) *sample { return r.samples[number%len(r.sa
 
 // value differs in its names for each generation of an object.
 func (r *resource) value(buffer []byte, number int, generation int64, stamp time.Duration) []byte {
+	if r.isIncompressible {
+		return r.sample(number).fillRandom(buffer, stamp)
+	}
 	return r.sample(number).fill(buffer, uint64(generation)<<32^uint64(number), stamp)
 }
 

@@ -74,7 +74,19 @@ func filesMB(w window) float64        { return (w.StoreBytes + w.LogBytes) / meg
 func storeMB(w window) float64        { return w.StoreBytes / megabyte }
 func writtenPerByte(w window) float64 { return ratio(w.DiskBytes, w.ValueBytes) }
 
+func sequentialFigures(r *result) (all []figure) {
+	for _, kind := range sequentialKinds {
+		windows := r.windowsOf(kind)
+		all = append(all, costs(windows, kind)...)
+		all = append(all, figure{"p50 of " + kind + ", ms", mean(windows, p50(kind))}, figure{"p99 of " + kind + ", ms", mean(windows, p99(kind))})
+	}
+	return all
+}
+
 func figuresOf(r *result) []figure {
+	if r.Sequential != nil {
+		return sequentialFigures(r)
+	}
 	var quiet, noisy []window
 	failures := 0
 	for _, w := range r.Windows {
@@ -100,6 +112,7 @@ func figuresOf(r *result) []figure {
 		{"bytes dirtied per byte, by the server", ratio(mean(quiet, func(w window) float64 { return w.DirtiedBytes }), values)},
 		{"read from disk, MB/s", mean(quiet, func(w window) float64 { return w.ReadRate / megabyte })},
 	}
+	all = append(all, costs(quiet, "call")...)
 	add := func(name string, value float64) { all = append(all, figure{name, value}) }
 	for _, kind := range allKinds {
 		add("p50 of "+kind+", ms", median(each(quiet, p50(kind))))

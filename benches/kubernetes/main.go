@@ -2,11 +2,13 @@
 //
 //	options ── run ─┬─ cluster, dataset     start the servers and load them
 //	                ├─ schedule, calls      the mix, with watchers and neighbour
+//	                ├─ sequential           or one client that waits for each response
 //	                ├─ windows, usage       what happened in each window
+//	                ├─ counts               system calls, peer traffic and syncs
 //	                └─ afterwards           restart, snapshot, join, compacted size
-//	           figures, tables, chart       the report
+//	    figures, costs, tables, chart       the report
 //
-// The loop is open: calls start on a schedule, and latency counts from the planned start. A server
+// In the mix, calls start on a schedule, and latency counts from the planned start. A server
 // that pauses therefore cannot hide the pause by slowing the client down.
 package main
 
@@ -63,8 +65,8 @@ func runAll(ctx context.Context, o options) error {
 				if ctx.Err() != nil {
 					break
 				}
-				r := &result{Target: t.name, Profile: p.name, Members: o.members, Run: number}
-				fmt.Printf("\n== %s, %s, run %d of %d\n", t.name, p.title(), number, o.runs)
+				r := &result{Target: t.name, Profile: p.name, Members: o.members, HasTLS: o.hasTLS, Run: number}
+				fmt.Printf("\n== %s, %s, %s, run %d of %d\n", t.name, o.title(p), o.setup(), number, o.runs)
 				if err := run(ctx, o, p, t, r); err != nil {
 					r.Failure = err.Error()
 					fmt.Printf("FAILED: %v\n", err)
@@ -90,11 +92,11 @@ func save(o options, results []*result) error {
 	write := func(name, text string) error {
 		return os.WriteFile(filepath.Join(o.out, name), []byte(text), 0o644)
 	}
-	return errors.Join(
-		write("kubernetes.json", string(text)),
-		write("kubernetes.txt", summary(results)),
-		write("kubernetes.svg", chart(results, o.caption())),
-	)
+	// A sequential run has no course over time to draw.
+	if !o.isSequential {
+		err = write("kubernetes.svg", chart(results, o.caption()))
+	}
+	return errors.Join(err, write("kubernetes.json", string(text)), write("kubernetes.txt", summary(results)))
 }
 
 // sleep returns false if the context ends first.

@@ -30,7 +30,8 @@ func (c *cluster) limitNeighbour(ctx context.Context, rate string) error {
 	// The server refuses the command until it knows that all members support it.
 	return retry(ctx, 15*time.Second, func(context.Context) error {
 		command := exec.CommandContext(ctx, c.target.binary, "quota", "set", neighbourPrefix,
-			"--write-rate", rate, "--endpoints", c.clientAddress(0))
+			"--write-rate", rate, "--endpoints", c.url(c.clientAddress(0)))
+		command.Args = append(command.Args, c.clientFlags...)
 		command.Env = environment()
 		if output, err := command.CombinedOutput(); err != nil {
 			return fmt.Errorf("%v: %w: %s", command, err, output)

@@ -15,21 +15,29 @@ import (
 	"time"
 )
 
-const usage = `Puts the load of a Kubernetes cluster on etcd and on stele. Without options: 1,500 nodes, five minutes.
+const usage = `Puts the load of a Kubernetes cluster on etcd and on stele.
+Without options: 1,500 nodes, on three members with client and peer TLS.
 
-  --target LIST          etcd, former, stele, nothing (default: etcd,stele at 1500, else stele)
+  --target LIST          etcd, former, stele, nothing (default: etcd,stele up to 1500, else stele)
                          Their binaries: STELE_REFERENCE_ETCD, STELE_FORMER_BINARY, STELE_BINARY,
                          STELE_NOTHING_BINARY. etcd and stele are also looked for in PATH.
-  --profile LIST         1500, 5000, million (default 1500)
-  --members 1|3          the size of the cluster (default 1)
+                         With nothing, all targets have one member and no TLS.
+  --profile LIST         500, 1500, 5000, million (default 1500)
+  --members 1|3          the size of the cluster (default 3)
+  --no-tls               clients and peers connect without TLS
+  --incompressible       values are random bytes, as with encryption in the API server
+  --sequential           instead of the mix, one client of a follower makes linearizable gets, and
+                         then puts of 256 bytes, each for --duration (default 5s)
   --runs N               the targets take turns N times, and the summary has medians (default 1)
   --duration TIME        of one run, without loading (default 2m)
   --window TIME          (default 30s)
-  --compaction TIME      between compactions, 0 for none (default 30s at 1500, else 1m)
-  --list TIME            between paged lists of all pods, 0 for none (default 150s at 5000, else 0)
+  --compaction TIME      between compactions, 0 for none (default 30s up to 1500, else 1m)
+  --list TIME            between lists of all pods, 0 for none (default 150s at 5000, else 0)
+  --paged                lists use pages of 500 pods instead of RangeStream
   --event-ttl TIME       events expire after this time (default 5m)
   --cold                 evict the servers' files from the page cache every 3 s
-  --threads              report CPU time by thread name
+  --threads              also report the threads' CPU time in per cent of a core
+  --no-tracepoints       do not count system calls, because counting costs some CPU time
   --neighbour            a runaway client overwrites its own keys in the second half of each run
   --neighbour-rate RATE  the same, and stele limits it to RATE, such as 5MB
   --afterwards           then time a restart after kill -9, a snapshot and a join, and compact fully
@@ -46,6 +54,8 @@ type options struct {
 	profiles                       []profile
 	members, runs, port            int
 	duration, window, eventTTL     time.Duration
+	hasTLS, hasTracepoints         bool
+	isSequential                   bool
 	isCold, hasThreads             bool
 	hasNeighbour, hasAfterwards    bool
 	neighbourRate, keep, data, out string
@@ -72,7 +82,10 @@ func readOptions(arguments []string) (options, error) {
 	targets, names := set.String("target", "", ""), set.String("profile", "1500", "")
 	compaction, list := set.Duration("compaction", 0, ""), set.Duration("list", 0, "")
 	scale := set.Float64("scale", 1, "")
-	set.IntVar(&o.members, "members", 1, "")
+	noTLS, noTracepoints := set.Bool("no-tls", false, ""), set.Bool("no-tracepoints", false, "")
+	isPaged, isIncompressible := set.Bool("paged", false, ""), set.Bool("incompressible", false, "")
+	set.BoolVar(&o.isSequential, "sequential", false, "")
+	set.IntVar(&o.members, "members", 3, "")
 	set.IntVar(&o.runs, "runs", 1, "")
 	set.IntVar(&o.port, "port", 12700, "")
 	set.DurationVar(&o.duration, "duration", 2*time.Minute, "")
@@ -100,6 +113,10 @@ func readOptions(arguments []string) (options, error) {
 	set.Visit(func(f *flag.Flag) { given[f.Name] = true })
 	o.hasNeighbour = o.hasNeighbour || o.neighbourRate != ""
 	o.window = min(o.window, o.duration)
+	o.hasTLS, o.hasTracepoints = !*noTLS, !*noTracepoints
+	if err := o.adapt(given, slices.Contains(strings.Split(*targets, ","), "nothing")); err != nil {
+		return o, err
+	}
 	switch {
 	case set.NArg() > 0:
 		return o, fmt.Errorf("%q is not an option; options begin with --", set.Arg(0))
@@ -111,7 +128,7 @@ func readOptions(arguments []string) (options, error) {
 	for name := range strings.SplitSeq(*names, ",") {
 		at := slices.IndexFunc(profiles, func(p profile) bool { return p.name == name })
 		if at < 0 {
-			return o, fmt.Errorf("--profile %q: choose from 1500, 5000 and million", name)
+			return o, fmt.Errorf("--profile %q: choose from 500, 1500, 5000 and million", name)
 		}
 		p := profiles[at]
 		p.nodes, p.pods = int(float64(p.nodes)**scale), int(float64(p.pods)**scale)
@@ -121,6 +138,10 @@ func readOptions(arguments []string) (options, error) {
 		if given["list"] {
 			p.list = *list
 		}
+		p.isPaged, p.isIncompressible = *isPaged, *isIncompressible
+		if o.isSequential {
+			p.name = "sequential"
+		}
 		p.targets = cmp.Or(*targets, p.targets)
 		o.profiles = append(o.profiles, p)
 	}
@@ -128,6 +149,32 @@ func readOptions(arguments []string) (options, error) {
 		return o, err
 	}
 	return o, o.findTargets()
+}
+
+// adapt sets the defaults that depend on the target nothing and on --sequential.
+func (o *options) adapt(given map[string]bool, hasNothing bool) error {
+	if hasNothing {
+		if o.isSequential {
+			return errors.New("--sequential checks stored values: leave out the target nothing")
+		}
+		if o.hasTLS = false; !given["members"] {
+			o.members = 1
+		}
+	}
+	if !o.isSequential {
+		return nil
+	}
+	const ofTheMix = "profile scale window compaction list paged incompressible event-ttl cold threads neighbour neighbour-rate afterwards keep"
+	for name := range strings.FieldsSeq(ofTheMix) {
+		if given[name] {
+			return fmt.Errorf("--%s has no effect with --sequential: leave out one of them", name)
+		}
+	}
+	if !given["duration"] {
+		o.duration = 5 * time.Second
+	}
+	o.window = o.duration
+	return nil
 }
 
 func (o options) check() error {
@@ -174,13 +221,31 @@ func (o options) targetsOf(p profile) []target { return o.targets[p.name] }
 
 func (o options) windows() int { return int(o.duration / o.window) }
 
+func (o options) title(p profile) string {
+	switch {
+	case o.isSequential:
+		return "one sequential client"
+	case p.isIncompressible:
+		return p.title() + ", incompressible"
+	}
+	return p.title()
+}
+
+func (o options) setup() string {
+	members := map[int]string{1: "one member", 3: "three members"}[o.members]
+	if o.hasTLS {
+		return members + " with TLS"
+	}
+	return members + " without TLS"
+}
+
 // caption describes the conditions, for the chart.
 func (o options) caption() string {
 	var parts []string
 	for _, p := range o.profiles {
-		parts = append(parts, p.title())
+		parts = append(parts, o.title(p))
 	}
-	parts = append(parts, map[int]string{1: "one member", 3: "three members"}[o.members])
+	parts = append(parts, o.setup())
 	if o.isCold {
 		parts = append(parts, "cold page cache")
 	}

@@ -28,6 +28,12 @@ func prepare(ctx context.Context, o options, p profile, c *cluster, d *dataset) 
 	// The name has all that the data depends on, except for the server's build and flags.
 	kept := filepath.Join(o.keep, fmt.Sprintf("%s-%s-%dpods-%dmembers-port%d-%08x",
 		c.target.name, p.name, p.pods, c.size, c.port, crc32.ChecksumIEEE(samplesFile)))
+	if o.hasTLS {
+		kept += "-tls"
+	}
+	if p.isIncompressible {
+		kept += "-incompressible"
+	}
 	if _, err := os.Stat(kept); err == nil {
 		fmt.Printf("copying %s\n", kept)
 		return copyFolder(ctx, kept, c.dir)

@@ -38,9 +38,13 @@ type profile struct {
 	compaction, list time.Duration
 	targets          string
 	steleFlags       []string
+	// Set by options.
+	isPaged, isIncompressible bool
 }
 
 var profiles = []profile{
+	{name: "500", nodes: 500, pods: 15_000, podBytes: 12_000, compaction: 30 * time.Second,
+		targets: "etcd,stele"},
 	{name: "1500", nodes: 1500, pods: 45_000, podBytes: 12_000, compaction: 30 * time.Second,
 		targets: "etcd,stele"},
 	{name: "5000", nodes: 5000, pods: 150_000, podBytes: 12_000, compaction: time.Minute,

@@ -17,10 +17,15 @@ type result struct {
 	Target     string      `json:"target"`
 	Profile    string      `json:"profile"`
 	Members    int         `json:"members"`
+	HasTLS     bool        `json:"tls"`
 	Run        int         `json:"run"`
 	Failure    string      `json:"failure,omitempty"`
 	Windows    []window    `json:"windows"`
 	Afterwards *afterwards `json:"afterwards,omitempty"`
+	// By the kind of call. Such a run has no other windows.
+	Sequential map[string]window `json:"sequential,omitempty"`
+	// The reason for each count that is missing.
+	NotCounted map[string]string `json:"not_counted,omitempty"`
 }
 
 func (r *result) name() string { return fmt.Sprintf("%s-%s-run%d", r.Target, r.Profile, r.Run) }
@@ -30,7 +35,8 @@ func run(ctx context.Context, o options, p profile, t target, out *result) (err 
 	ctx, abort := context.WithCancelCause(ctx)
 	c := &cluster{target: t, size: o.members, port: o.port, flags: serverFlags(o, p, t), abort: abort}
 	c.logStem = filepath.Join(o.out, out.name())
-	if c.dir, err = os.MkdirTemp(o.data, "kubeload-"); err != nil {
+	dir, err := os.MkdirTemp(o.data, "kubeload-")
+	if err != nil {
 		abort(nil)
 		return err
 	}
@@ -40,8 +46,21 @@ func run(ctx context.Context, o options, p profile, t target, out *result) (err 
 			err = context.Cause(ctx)
 		}
 		abort(nil)
-		err = errors.Join(err, m.recorder.err(), c.stop(0, syscall.SIGKILL), os.RemoveAll(c.dir))
+		err = errors.Join(err, m.recorder.err(), c.stop(0, syscall.SIGKILL), os.RemoveAll(dir))
 	}()
+	// --keep copies this folder, so the certificates are outside of it.
+	c.dir = filepath.Join(dir, "members")
+	if err := os.Mkdir(c.dir, 0o700); err != nil {
+		return err
+	}
+	if o.hasTLS {
+		if err := c.useTLS(dir); err != nil {
+			return err
+		}
+	}
+	if o.isSequential {
+		return runSequential(ctx, o, c, out)
+	}
 	if m.dataset, err = newDataset(p); err != nil {
 		return err
 	}
@@ -52,6 +71,11 @@ func run(ctx context.Context, o options, p profile, t target, out *result) (err 
 	}
 	if err := c.start(ctx); err != nil {
 		return err
+	}
+	if c.size > 1 {
+		if _, err := c.leadFromFirst(ctx); err != nil {
+			return err
+		}
 	}
 	if o.neighbourRate != "" && t.name == "stele" {
 		if err := c.limitNeighbour(ctx, o.neighbourRate); err != nil {
@@ -89,7 +113,9 @@ func applyLoad(ctx context.Context, o options, p profile, c *cluster, m *mix, ou
 		}
 		background.Go(func() { c.keepCold(ctx) })
 	}
-	meter := &meter{recorder: m.recorder, cluster: c, hasThreads: o.hasThreads}
+	meter := &meter{recorder: m.recorder, cluster: c, counts: startCounts(ctx, c, o.hasTracepoints), hasThreads: o.hasThreads}
+	defer meter.counts.close()
+	out.NotCounted = meter.counts.missing
 	if err := meter.begin(); err != nil {
 		return err
 	}

@@ -77,7 +77,30 @@ func summary(results []*result) string {
 		}
 		rows = append(rows, row)
 	}
-	return "Medians of the runs. A run's latency is that of its median window.\n\n" + align(rows)
+	return "Medians of the runs. A run's latency is that of its median window.\n\n" + align(rows) + missingCounts(results) + threadTables(all)
+}
+
+func missingCounts(results []*result) string {
+	var lines []string
+	for _, r := range results {
+		for name, reason := range r.NotCounted {
+			lines = append(lines, "\n", fmt.Sprintf("%s: %s were not counted: %s\n", r.Target, name, reason))
+		}
+	}
+	slices.Sort(lines)
+	return strings.Join(slices.Compact(lines), "")
+}
+
+func threadTables(all []*series) (text string) {
+	for _, noun := range append([]string{"call"}, sequentialKinds...) {
+		for _, s := range all {
+			if rows := s.threadCosts(noun); rows != nil {
+				heading := []string{"threads of " + s.label(all), "CPU per " + noun + ", us", "sleeps per " + noun}
+				text += "\n" + align(slices.Insert(rows, 0, heading))
+			}
+		}
+	}
+	return text
 }
 
 // align puts the first column on the left, and the others on the right.

@@ -106,17 +106,12 @@ func TestTheReportHasMediansAndRatios(t *testing.T) {
 		return r
 	}
 	results := []*result{run("etcd", 20, 40, 400, 80), run("stele", 1, 2, 3, 4), run("stele", 4, 4, 8, 12), run("stele", 9, 9, 90, 90), {Target: "stele", Profile: "1500", Failure: "no start"}}
-	text := strings.Join(strings.Fields(summary(results)), " ")
-	for _, row := range []string{
+	expectRows(t, results,
 		"failed runs 0 of 1 1 of 4",
 		"p99 of get, ms 40.0 4.00 0.10",
 		"p99 of get, worst window / median 10.0 2.00",
 		"p99 of get, beside the neighbour / before 2.00 3.00",
-	} {
-		if !strings.Contains(text, row) {
-			t.Errorf("no %q in %s", row, text)
-		}
-	}
+	)
 	svg := chart(results, "<caption>")
 	if err := xml.Unmarshal([]byte(svg), new(struct{})); err != nil || strings.Contains(svg, "NaN") {
 		t.Errorf("%v in %s", err, svg)
@@ -125,14 +120,16 @@ func TestTheReportHasMediansAndRatios(t *testing.T) {
 
 func TestBadOptionsAreNamed(t *testing.T) {
 	for arguments, part := range map[string]string{
-		"--profile 7":                  `--profile "7"`,
-		"--members 2":                  "--members 2",
-		"--duration 45s":               "multiple of --window",
-		"--duration 0s":                "at least 1s",
-		"--duration 20s --neighbour":   "two windows",
-		"--target other":               `--target "other"`,
-		"--target nothing --members 3": "single server",
-		"stele":                        "not an option",
+		"--profile 7":                   `--profile "7"`,
+		"--members 2":                   "--members 2",
+		"--duration 45s":                "multiple of --window",
+		"--duration 0s":                 "at least 1s",
+		"--duration 20s --neighbour":    "two windows",
+		"--target other":                `--target "other"`,
+		"--target nothing --members 3":  "single server",
+		"--sequential --cold":           "--cold has no effect",
+		"--sequential --target nothing": "leave out the target",
+		"stele":                         "not an option",
 	} {
 		if _, err := readOptions(strings.Fields(arguments)); err == nil || !strings.Contains(err.Error(), part) {
 			t.Errorf("%s: %v", arguments, err)

@@ -25,12 +25,18 @@ type counters struct {
 	// becomes dirty, so it is too high for a log. But other programs do not affect it.
 	dirtiedBytes float64
 	readBytes    float64
-	threads      map[string]thread
+	threads      map[int]thread
 }
 
 type thread struct {
-	name    string
-	seconds float64
+	name string
+	threadUse
+}
+
+type threadUse struct {
+	Seconds float64 `json:"cpu_seconds"`
+	// Voluntary context switches.
+	Sleeps float64 `json:"sleeps"`
 }
 
 // procReader keeps its first error, so that a missing number never passes as zero.
@@ -65,9 +71,9 @@ func (r *procReader) cpuSeconds(pid int) float64 {
 	return (r.number(path, ")", 11) + r.number(path, ")", 12)) / 100
 }
 
-func (c *cluster) readCounters(hasThreads bool) (counters, error) {
+func (c *cluster) readCounters() (counters, error) {
 	var r procReader
-	now := counters{at: time.Now(), threads: map[string]thread{}}
+	now := counters{at: time.Now(), threads: map[int]thread{}}
 	now.clientSeconds = r.cpuSeconds(os.Getpid())
 	now.diskBytes = r.number("/proc/vmstat", "\npgpgout ", 0) * 1024
 	for _, p := range c.running {
@@ -75,35 +81,57 @@ func (c *cluster) readCounters(hasThreads bool) (counters, error) {
 		now.serverSeconds += r.cpuSeconds(p.Pid)
 		now.dirtiedBytes += r.number(io, "\nwrite_bytes:", 0)
 		now.readBytes += r.number(io, "\nread_bytes:", 0)
-		if hasThreads {
-			r.err = cmp.Or(r.err, readThreads(p.Pid, now.threads))
-		}
+		r.err = cmp.Or(r.err, readThreads(p.Pid, now.threads))
 	}
 	return now, r.err
 }
 
-// readThreads skips threads that exit meanwhile. Numbers at the end of a name are dropped.
-func readThreads(pid int, byID map[string]thread) error {
-	tasks, err := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+func threadIDs(pids ...int) ([]int, error) {
+	var ids []int
+	for _, pid := range pids {
+		tasks, err := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+		if err != nil {
+			return nil, err
+		}
+		for _, task := range tasks {
+			id, err := strconv.Atoi(task.Name())
+			if err != nil {
+				return nil, err
+			}
+			ids = append(ids, id)
+		}
+	}
+	return ids, nil
+}
+
+// readThreads skips threads that exit meanwhile.
+func readThreads(pid int, byID map[int]thread) error {
+	ids, err := threadIDs(pid)
 	if err != nil {
 		return err
 	}
-	for _, task := range tasks {
-		folder := fmt.Sprintf("/proc/%d/task/%s/", pid, task.Name())
-		name, err := os.ReadFile(folder + "comm")
-		text, timesErr := os.ReadFile(folder + "schedstat")
+	for _, id := range ids {
+		folder := fmt.Sprintf("/proc/%d/task/%d/", pid, id)
+		status, err := os.ReadFile(folder + "status")
+		times, timesErr := os.ReadFile(folder + "schedstat")
 		if err = cmp.Or(err, timesErr); errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH) {
 			continue
 		} else if err != nil {
 			return err
 		}
-		nanoseconds, err := numberAfter("times "+string(text), "times", 0)
-		if err != nil {
-			return err
+		if byID[id], err = parseThread(string(status), string(times)); err != nil {
+			return fmt.Errorf("%s: %w", folder, err)
 		}
-		byID[task.Name()] = thread{strings.TrimRight(string(name), "\n-0123456789"), nanoseconds / 1e9}
 	}
 	return nil
+}
+
+// parseThread drops a number at the end of the name.
+func parseThread(status, schedstat string) (thread, error) {
+	name, _, _ := strings.Cut(strings.TrimPrefix(status, "Name:\t"), "\n")
+	sleeps, err := numberAfter(status, "\nvoluntary_ctxt_switches:", 0)
+	nanoseconds, timesErr := numberAfter("times "+schedstat, "times", 0)
+	return thread{strings.TrimRight(name, "-0123456789"), threadUse{nanoseconds / 1e9, sleeps}}, cmp.Or(err, timesErr)
 }
 
 // takePeakMemory returns the highest resident memory since the last call.
@@ -120,9 +148,9 @@ func (c *cluster) takePeakMemory() (float64, error) {
 // awaitIdle waits for a second in which each member uses less than a tenth of a core.
 func (c *cluster) awaitIdle(ctx context.Context) error {
 	return retry(ctx, startPatience, func(ctx context.Context) error {
-		before, err := c.readCounters(false)
+		before, err := c.readCounters()
 		sleep(ctx, time.Second)
-		after, laterErr := c.readCounters(false)
+		after, laterErr := c.readCounters()
 		if after.serverSeconds-before.serverSeconds > 0.1*float64(c.size) {
 			err = cmp.Or(err, errors.New("the servers are still busy without a load"))
 		}

@@ -118,6 +118,15 @@ func (s *sample) fill(buffer []byte, identity uint64, stamp time.Duration) []byt
 	return binary.LittleEndian.AppendUint64(value, uint64(stamp))
 }
 
+// fillRandom makes a value that looks encrypted: it shares nothing with the object's other versions.
+func (s *sample) fillRandom(buffer []byte, stamp time.Duration) []byte {
+	value := slices.Grow(buffer[:0], s.size())
+	for len(value) < len(s.Value) {
+		value = binary.LittleEndian.AppendUint64(value, rand.Uint64())
+	}
+	return binary.LittleEndian.AppendUint64(value[:len(s.Value)], uint64(stamp))
+}
+
 // withMean repeats samples so that the list's mean size is close to the wanted one.
 func withMean(samples []*sample, meanBytes int) []*sample {
 	// A prime, so that every fifth pod has the same mix of sizes as all pods.

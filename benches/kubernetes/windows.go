@@ -28,12 +28,16 @@ const maxShownFailures = 5
 
 type window struct {
 	EndSeconds float64            `json:"end_seconds"`
+	Seconds    float64            `json:"seconds"`
 	Latencies  map[string]latency `json:"latencies"`
 	Failures   int                `json:"failures"`
 	// CPU time is in per cent of one core.
 	ServerCPU float64            `json:"server_cpu"`
 	ClientCPU float64            `json:"client_cpu"`
 	ThreadCPU map[string]float64 `json:"thread_cpu,omitempty"`
+	// By name. A thread is missing in the window in which it exits.
+	Threads map[string]threadUse `json:"threads"`
+	Counts  map[string]float64   `json:"counts"`
 	// The peak within the window.
 	MemoryBytes float64 `json:"memory_bytes"`
 	StoreBytes  float64 `json:"store_bytes"`
@@ -118,16 +122,18 @@ func (r *recorder) err() error {
 type meter struct {
 	recorder   *recorder
 	cluster    *cluster
+	counts     *counts
 	hasThreads bool
 	last       counters
 }
 
 func (m *meter) begin() error {
 	_, memoryErr := m.cluster.takePeakMemory()
+	_, countsErr := m.counts.take()
 	var err error
-	m.last, err = m.cluster.readCounters(m.hasThreads)
+	m.last, err = m.cluster.readCounters()
 	m.recorder.begin()
-	return cmp.Or(memoryErr, err)
+	return cmp.Or(memoryErr, countsErr, err)
 }
 
 func (m *meter) closeWindow() (window, error) {
@@ -138,12 +144,18 @@ func (m *meter) closeWindow() (window, error) {
 	w.Failures, r.failures, r.times = r.failures, 0, map[string][]time.Duration{}
 	r.mutex.Unlock()
 
-	now, err := c.readCounters(m.hasThreads)
+	now, err := c.readCounters()
 	seconds, neighbourBytes := now.at.Sub(m.last.at).Seconds(), r.neighbourBytes.Swap(0)
 	w.ServerCPU = 100 * (now.serverSeconds - m.last.serverSeconds) / seconds
 	w.ClientCPU = 100 * (now.clientSeconds - m.last.clientSeconds) / seconds
+	w.Seconds, w.Threads = seconds, map[string]threadUse{}
 	for id, t := range now.threads {
-		w.ThreadCPU[t.name] += 100 * (t.seconds - m.last.threads[id].seconds) / seconds
+		sum, before := w.Threads[t.name], m.last.threads[id]
+		sum.Seconds += t.Seconds - before.Seconds
+		sum.Sleeps += t.Sleeps - before.Sleeps
+		if w.Threads[t.name] = sum; m.hasThreads {
+			w.ThreadCPU[t.name] = 100 * sum.Seconds / seconds
+		}
 	}
 	w.ValueBytes = float64((r.valueBytes.Swap(0) + neighbourBytes) * int64(c.size))
 	w.DiskBytes, w.DirtiedBytes = now.diskBytes-m.last.diskBytes, now.dirtiedBytes-m.last.dirtiedBytes
@@ -151,12 +163,13 @@ func (m *meter) closeWindow() (window, error) {
 	w.NeighbourRate, w.NeighbourRefusals = float64(neighbourBytes)/seconds, r.neighbourRefusals.Swap(0)
 	m.last = now
 
-	var memoryErr, storeErr, logErr error
+	var countsErr, memoryErr, storeErr, logErr error
+	w.Counts, countsErr = m.counts.take()
 	w.MemoryBytes, memoryErr = c.takePeakMemory()
 	w.StoreBytes, storeErr = c.usedBytes(storeFolder)
 	w.LogBytes, logErr = c.usedBytes(logFolder)
 	for kind, each := range times {
 		w.Latencies[kind] = latencyOf(each)
 	}
-	return w, errors.Join(err, memoryErr, storeErr, logErr)
+	return w, errors.Join(err, countsErr, memoryErr, storeErr, logErr)
 }
