@@ -24,6 +24,9 @@ pub fn strip(message: &mut Message) {
     if !matches!(message.msg_type, MsgAppend | MsgHeartbeat) {
         message.commit = 0;
     }
+    if message.msg_type == MessageType::MsgReadIndex {
+        message.log_term = 0;
+    }
     strip_reminder(message);
 }
 

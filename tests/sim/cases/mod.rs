@@ -3,6 +3,7 @@
 //! The seed still decides which member leads, and how long each message and sync takes.
 
 mod leases;
+mod shortcuts;
 mod wipes;
 
 use std::pin::Pin;

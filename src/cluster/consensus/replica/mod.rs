@@ -28,6 +28,7 @@
 //! - Elections start earlier when the leader's process is gone, and later on slow disks.
 //! - A leader hands over when the other members write faster by an election timeout.
 //! - Messages that promise nothing do not wait for the disk.
+//! - Some messages that tell nothing new are left out (`shortcuts`).
 //! - A removed leader repeats its commit index for an election timeout.
 //! - Committed entries can be held back while the machine is busy. Heartbeats, votes and appends
 //!   go on meanwhile.
@@ -65,6 +66,7 @@ mod output;
 mod proposals;
 pub(super) mod raft_logger;
 mod reads;
+mod shortcuts;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -287,7 +289,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let context = self.reads.retry(self.tick, R::has_given_up);
         let is_read_slow = self.reads.is_stalled() || context.is_some();
         if let Some(context) = context {
-            self.node.read_index(context);
+            self.request_read_index(context);
         }
         self.backlog.tick(self.node.raft.raft_log.committed);
         self.note_standstill(1);

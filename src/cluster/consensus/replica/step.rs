@@ -39,6 +39,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             MessageType::MsgAppendResponse if message.reject => self.step_rejection(message),
             // The leader sends the entries again after a heartbeat.
             MessageType::MsgAppend if self.backlog.is_full() => {}
+            MessageType::MsgAppend if message.entries.is_empty() => self.step_empty_append(message),
             MessageType::MsgRequestPreVote => self.step_pre_vote(message),
             MessageType::MsgRequestVoteResponse if message.reject => {
                 self.step_refused_vote(message);
@@ -129,9 +130,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.held.hold(arrival);
             return;
         }
-        let mut message = arrival.message;
+        let message = arrival.message;
         if self.is_leader() && message.msg_type == MessageType::MsgReadIndex {
-            self.forwarded_reads.make_unique(&mut message);
+            return self.step_read_request(message);
         }
         match self.is_leader() && has_conf_change(&message) {
             true => self.append_conf_change(message.entries.into_vec()),
@@ -273,7 +274,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         let (leader, term) = (raft.leader_id, raft.term);
         let context = self.reads.begin(leader, term, self.tick);
-        self.node.read_index(context);
+        self.request_read_index(context);
     }
 }
 

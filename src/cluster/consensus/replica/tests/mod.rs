@@ -4,6 +4,7 @@
 mod elections;
 mod fitness;
 mod lost_commands;
+mod shortcuts;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -79,6 +80,8 @@ struct Group {
     cut: Vec<u64>,
     /// Messages of this type are lost.
     lost: Option<raft::eraftpb::MessageType>,
+    /// The number of messages that have arrived.
+    delivered: usize,
 }
 
 const ELECTION_TICKS: usize = 10;
@@ -401,6 +404,7 @@ impl Group {
             if message.get_msg_type() == MsgSnapshot {
                 self.snapshots.push(message);
             } else if !is_lost && to as usize <= self.members.len() {
+                self.delivered += 1;
                 self.at(to).replica.step(message);
             }
             self.collect();
