@@ -48,7 +48,7 @@ use tracing::{error, info, warn};
 pub use crate::api::rpc::SERVER_VERSION;
 use crate::api::rpc::{self, STORAGE_VERSION};
 use crate::api::web;
-use crate::cluster::consensus::{self, Consensus, ProposeError};
+use crate::cluster::consensus::{self, Consensus, DriveRuntime, ProposeError};
 use crate::cluster::peers::Peers;
 use crate::cluster::peers::transfer::OutgoingSnapshots;
 use crate::config::{AutoTls, Config, ConfigError};
@@ -159,7 +159,6 @@ pub struct Node {
     listeners: Listeners,
     peer_listeners: Listeners,
     engine: Arc<Engine>,
-    peer_runtime: SideRuntime,
     long_reads: SideRuntime,
     /// Holds the lock on the directory; released last.
     data_dir: Arc<DataDir>,
@@ -213,12 +212,13 @@ impl Node {
         // Bind the peer port only after `opening::open`, in which the members of a new cluster
         // query each other. If our port were bound but not served yet, their queries would hang
         // instead of failing.
-        let peer_runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
+        let drive_runtime = DriveRuntime::new().map_err(StartError::Threads)?;
+        let peer_runtime = drive_runtime.handle().clone();
         let peer_ports = {
-            let _there = peer_runtime.handle().enter();
+            let _there = peer_runtime.enter();
             bind(&config, &config.listen.peer)?
         };
-        let member = Participant::start(&config, opened, peer_runtime.handle()).await?;
+        let member = Participant::start(&config, opened, drive_runtime).await?;
         let data = member.data(&config);
         probes.report_damage(Box::new(move || data.damage()));
         probes.serve(Arc::new(member.probe()));
@@ -240,7 +240,7 @@ impl Node {
             routes.into_axum_router(),
             web::peer_router(probes.clone(), member.answerer(&config).before(for_etcd)),
         );
-        peer_listeners.serve_peers(peer_ports, for_peers, &config, peer_runtime.handle());
+        peer_listeners.serve_peers(peer_ports, for_peers, &config, &peer_runtime);
 
         let unfit = CancellationToken::new();
         let (ready, is_ready) = value::channel(false);
@@ -290,7 +290,6 @@ impl Node {
             listeners,
             peer_listeners,
             engine: member.engine,
-            peer_runtime,
             long_reads,
             data_dir: member.data_dir,
         })
@@ -348,7 +347,6 @@ impl Node {
             listeners,
             peer_listeners,
             engine,
-            peer_runtime,
             long_reads,
             data_dir,
             fetched,
@@ -368,7 +366,7 @@ impl Node {
         peers.close();
         peer_listeners.shutdown.cancel();
         peer_listeners.drain().await;
-        drop((peer_runtime, long_reads, store));
+        drop((long_reads, store));
         let closing = move || {
             threads.stop();
             // Stopping the threads has flushed the state, so the engine can close.

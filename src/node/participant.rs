@@ -19,7 +19,7 @@ use super::repair::answering::Answerer;
 use super::{StartError, settings};
 use crate::api::rpc;
 use crate::cluster::chores::check_hash;
-use crate::cluster::consensus::{self, Consensus, Links};
+use crate::cluster::consensus::{self, Consensus, DriveRuntime, Links};
 use crate::cluster::peers::transfer::{self, IncomingSnapshots, OutgoingSnapshots};
 use crate::cluster::peers::{PeerTransport, Peers};
 use crate::cluster::space::StoreLimit;
@@ -53,14 +53,14 @@ pub(super) struct Participant {
 }
 
 impl Participant {
-    /// Starts consensus on the opened state and begins to dial the peers on `peer_runtime`.
+    /// Starts consensus on the opened state and begins to dial the peers. Both run on `runtime`.
     ///
     /// # Errors
     /// Fails if raft cannot start, or the transfer directories cannot be prepared.
     pub(super) async fn start(
         config: &Config,
         opened: Opened,
-        peer_runtime: &Handle,
+        runtime: DriveRuntime,
     ) -> Result<Participant, StartError> {
         let Opened {
             data_dir,
@@ -97,7 +97,7 @@ impl Participant {
             settings::transport(config, identity),
             inbox,
             Box::new(outgoing.clone()),
-            peer_runtime.clone(),
+            runtime.handle().clone(),
         );
         let peers = transport.peers();
         if !config.private().allows_old_etcd {
@@ -111,6 +111,7 @@ impl Participant {
         };
         let raft = settings::consensus(config, &data_dir, identity);
         let (consensus, threads) = consensus::start_on(
+            runtime,
             log,
             raft,
             machine,

@@ -14,12 +14,8 @@ const USUAL_PRIORITY: &str = "cannot lower the thread priority of long range req
 pub(super) struct SideRuntime(Option<Runtime>);
 
 impl SideRuntime {
-    /// The runtime for connections between members.
-    ///
-    /// Client reads can block their threads on the disk. If heartbeats waited behind them,
-    /// followers would start an election. Nothing on this runtime may wait for the disk.
+    /// For questions to the peers before consensus starts.
     pub(super) fn for_peers() -> io::Result<SideRuntime> {
-        // One thread is enough, because it only forwards messages.
         SideRuntime::of_one_thread("stele-peers")
     }
 

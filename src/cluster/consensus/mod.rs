@@ -65,4 +65,4 @@ pub use snapshot::{SnapshotInstaller, SnapshotSource};
 pub(crate) use tests::fixture::NoSnapshots;
 pub use threads::assembly::Links;
 pub use threads::{Threads, start};
-pub(crate) use threads::{assembly::open_log_checked, start_on};
+pub(crate) use threads::{assembly::open_log_checked, runtime::DriveRuntime, start_on};

@@ -1,4 +1,4 @@
-//! A bounded channel with many senders and one receiver.
+//! A bounded channel with many senders and one receiver, which is a thread or a task.
 //!
 //! The receiver sleeps as soon as the queue is empty. A single client's put wakes several threads
 //! in turn, and each thread then waits a few hundred microseconds for its next item.
@@ -6,9 +6,10 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub(in crate::cluster::consensus) fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     assert!(capacity > 0);
@@ -17,6 +18,7 @@ pub(in crate::cluster::consensus) fn bounded<T>(capacity: usize) -> (Sender<T>, 
             items: VecDeque::new(),
             senders: 1,
             has_receiver: true,
+            task: None,
         }),
         capacity,
         has_items: Condvar::new(),
@@ -37,6 +39,21 @@ struct ChannelState<T> {
     items: VecDeque<T>,
     senders: usize,
     has_receiver: bool,
+    /// Set while a task waits for an item.
+    task: Option<Waker>,
+}
+
+impl<T> Queue<T> {
+    /// Adds an item, and wakes the receiver outside the lock.
+    fn push(&self, mut state: MutexGuard<'_, ChannelState<T>>, item: T) {
+        state.items.push_back(item);
+        let task = state.task.take();
+        drop(state);
+        match task {
+            Some(task) => task.wake(),
+            None => _ = self.has_items.notify_one(),
+        }
+    }
 }
 
 /// The other end of the channel has been dropped.
@@ -75,36 +92,30 @@ impl<T> Sender<T> {
         if !state.has_receiver {
             return Err(Disconnected);
         }
-        state.items.push_back(item);
-        drop(state);
-        queue.has_items.notify_one();
+        queue.push(state, item);
         Ok(())
     }
 
     /// Adds an item even to a full queue. The caller bounds the number of such items.
     pub(in crate::cluster::consensus) fn force_send(&self, item: T) -> Result<(), Disconnected> {
-        let mut state = self.0.state.lock();
+        let state = self.0.state.lock();
         if !state.has_receiver {
             return Err(Disconnected);
         }
-        state.items.push_back(item);
-        drop(state);
-        self.0.has_items.notify_one();
+        self.0.push(state, item);
         Ok(())
     }
 
     pub(in crate::cluster::consensus) fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
         let queue = &*self.0;
-        let mut state = queue.state.lock();
+        let state = queue.state.lock();
         if !state.has_receiver {
             return Err(TrySendError::Disconnected(item));
         }
         if state.items.len() >= queue.capacity {
             return Err(TrySendError::Full(item));
         }
-        state.items.push_back(item);
-        drop(state);
-        queue.has_items.notify_one();
+        queue.push(state, item);
         Ok(())
     }
 
@@ -140,6 +151,16 @@ pub(in crate::cluster::consensus) struct Receiver<T>(Arc<Queue<T>>);
 impl<T> Receiver<T> {
     pub(in crate::cluster::consensus) fn is_empty(&self) -> bool {
         self.0.state.lock().items.is_empty()
+    }
+
+    /// Ready once the queue has an item. A receiver uses either this or the blocking methods.
+    pub(in crate::cluster::consensus) fn poll_filled(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.0.state.lock();
+        if !state.items.is_empty() {
+            return Poll::Ready(());
+        }
+        state.task = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     /// Waits for the next item.

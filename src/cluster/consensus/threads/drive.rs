@@ -1,4 +1,4 @@
-//! The thread that drives raft.
+//! The loop that drives raft. It shares its thread with the peers' connections (`runtime`).
 //!
 //! It feeds the [`Replica`] with proposals, messages and ticks, and passes the output to
 //! the transport, the log writer and the apply thread:
@@ -21,6 +21,8 @@
 //! While the log's queue is full, the replica takes no more entries. In both cases proposals
 //! accumulate up to the limit on commands in flight (`proposer::permits`).
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
@@ -30,7 +32,7 @@ use super::apply_queue::ApplyQueue;
 use super::log_writer::LogWriter;
 use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::outbox::{Transport, peers_of};
-use crate::cluster::consensus::queues::channel::{Receiver, RecvTimeoutError, Sender};
+use crate::cluster::consensus::queues::channel::{Receiver, Sender};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Persisted};
 use crate::cluster::consensus::queues::readers::WaitingReaders;
 use crate::cluster::consensus::queues::waiter::{Milestone, Reader, Waiter};
@@ -118,20 +120,28 @@ impl Drive {
     }
 
     /// Runs until it is stopped or another thread has failed.
-    pub(super) fn run(mut self) {
+    pub(super) async fn run(mut self) {
         self.may_block = true;
         self.begin();
+        let mut timer = pin!(tokio::time::sleep_until(self.next_tick.into()));
         while !self.parts.shared.lifecycle.has_failed() && !self.is_drained() {
             let has_room = self.advance();
-            if !self.take_waiting() {
+            if self.take_waiting() || self.has_events() {
+                // Let the connections send this round's messages.
+                tokio::task::yield_now().await;
+            } else {
                 let deadline = match has_room {
                     true => self.next_tick,
                     false => Instant::now() + FULL_QUEUE_RETRY,
                 };
-                match self.parts.inbox.events.recv_until(deadline) {
-                    Ok(event) => self.handle(event),
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => return,
+                if timer.deadline().into_std() != deadline {
+                    timer.as_mut().reset(deadline.into());
+                }
+                let events = &self.parts.inbox.events;
+                tokio::select! {
+                    biased;
+                    () = poll_fn(|cx| events.poll_filled(cx)) => {}
+                    () = &mut timer => {}
                 }
             }
             self.handle_queued();

@@ -2,7 +2,7 @@
 //!
 //! | thread | file | job |
 //! |---|---|---|
-//! | `stele-drive` | `drive` | runs raft and its clock; on a single member, also writes the log |
+//! | `stele-drive` | `drive`, `runtime` | runs raft and the peers' connections; on a single member, also writes the log |
 //! | `stele-log` | `log_writer` | persists all queued entries with one sync |
 //! | `stele-apply` | `apply_queue`, `apply` | applies all committed entries with one write |
 //! | `stele-trim` | `trim` | flushes the store, and deletes old segments of the log |
@@ -19,6 +19,7 @@ pub(super) mod assembly;
 mod drive;
 mod log_writer;
 mod prefetch;
+pub(super) mod runtime;
 mod trim;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -36,6 +37,7 @@ use crate::formats::wal::Wal;
 use crate::state::machine::{Effects, Machine};
 use crate::state::storage::Engine;
 use assembly::{Assembled, Links, MemberParts, assemble, open_log};
+use runtime::DriveRuntime;
 use trim::Trimmer;
 
 /// The threads behind [`Consensus`]. Dropping this value stops them.
@@ -67,11 +69,15 @@ pub fn start(
     on_effects: Box<dyn FnMut(&Effects) + Send>,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
     let log = open_log(&settings, &settings.wal(), &machine, &engine)?;
-    start_on(log, settings, machine, engine, events, links, on_effects)
+    let runtime = DriveRuntime::new()?;
+    start_on(
+        runtime, log, settings, machine, engine, events, links, on_effects,
+    )
 }
 
-/// Like [`start`], with a log that is open already.
+/// Like [`start`], with a log that is open already, and a runtime that the transport uses too.
 pub(crate) fn start_on(
+    runtime: DriveRuntime,
     log: Arc<Wal>,
     settings: ConsensusSettings,
     machine: Machine,
@@ -104,13 +110,17 @@ pub(crate) fn start_on(
         log,
         shared: assembled.shared.clone(),
     };
-    Ok((consensus, threads.spawn(assembled)?))
+    Ok((consensus, threads.spawn(assembled, runtime)?))
 }
 
 impl Threads {
     /// Starts the threads. If one cannot start, its ends of the queues are dropped, so the threads
     /// that are already running can exit when `self` is dropped.
-    fn spawn(mut self, assembled: Assembled) -> Result<Threads, ConsensusStartError> {
+    fn spawn(
+        mut self,
+        assembled: Assembled,
+        runtime: DriveRuntime,
+    ) -> Result<Threads, ConsensusStartError> {
         let Assembled {
             drive,
             apply_loop,
@@ -130,11 +140,11 @@ impl Threads {
         let state = shared.clone();
         let trim = move || trimmer.run(&state);
         let write_log = move || log_writer.run(&writes, &drive_inbox);
-        let runtime = tokio::runtime::Handle::try_current().ok();
-        self.apply = Some(spawn("stele-apply", &shared, || apply_loop.run(runtime))?);
+        let callers = tokio::runtime::Handle::try_current().ok();
+        self.apply = Some(spawn("stele-apply", &shared, || apply_loop.run(callers))?);
         self.trim = Some(spawn("stele-trim", &shared, trim)?);
         self.log_writer = Some(spawn("stele-log", &shared, write_log)?);
-        self.drive = Some(spawn("stele-drive", &shared, || drive.run())?);
+        self.drive = Some(spawn("stele-drive", &shared, || runtime.run(drive.run()))?);
         Ok(self)
     }
 

@@ -5,14 +5,18 @@
 //! lane keeps its order, so `MsgTimeoutNow` uses the bulk lane to arrive after the appends that the
 //! transferee needs. A full lane drops new messages and tells the sender; raft tolerates the loss.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use futures_util::{Stream, StreamExt as _, stream};
+use parking_lot::Mutex;
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use thiserror::Error;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use super::wire::to_wire;
@@ -106,7 +110,11 @@ impl LaneReceiver {
     /// Waits for messages and takes about one frame's worth. Only the last message can be larger
     /// than a frame. Returns `None` once the lane is closed. Cancel safe.
     pub(super) async fn next_messages(&mut self) -> Option<Vec<RaftMessage>> {
-        let mut next = Some(self.messages.recv().await?);
+        poll_fn(|cx| self.poll_messages(cx)).await
+    }
+
+    fn poll_messages(&mut self, cx: &mut Context<'_>) -> Poll<Option<Vec<RaftMessage>>> {
+        let mut next = ready!(self.messages.poll_recv(cx));
         let (mut messages, mut bytes) = (Vec::new(), 0);
         while let Some(message) = next {
             let weight = weight(&message);
@@ -118,20 +126,27 @@ impl LaneReceiver {
             }
             next = self.messages.try_recv().ok();
         }
-        Some(messages)
+        Poll::Ready((!messages.is_empty()).then_some(messages))
     }
 
-    /// Waits for messages and packs them into one frame. If a message is too large, it is split
-    /// into further frames that follow the first. Returns `None` once the lane is closed.
+    /// Like [`LaneReceiver::next_messages`], but returns frames.
     pub(super) async fn next(&mut self) -> Option<Vec<RaftFrame>> {
-        let mut messages = self.next_messages().await?;
-        let large = messages.pop_if(|last| last.encoded_len() > WHOLE_BYTES);
-        let mut frames = vec![RaftFrame {
-            messages,
-            ..RaftFrame::default()
-        }];
-        frames.extend(large.iter().flat_map(pieces));
-        Some(frames)
+        self.next_messages().await.map(into_frames)
+    }
+
+    /// Lets another task read the lane's frames. The stream ends when the loan is dropped.
+    pub(super) fn lend(&mut self) -> (LaneLoan<'_>, impl Stream<Item = RaftFrame> + use<>) {
+        let (_, closed) = lane();
+        let lent = Arc::new(Mutex::new(std::mem::replace(self, closed)));
+        let (end, ended) = oneshot::channel();
+        let loan = LaneLoan {
+            owner: self,
+            lent: lent.clone(),
+            _end: end,
+        };
+        let messages = stream::poll_fn(move |cx| lent.lock().poll_messages(cx));
+        let frames = messages.flat_map(|messages| stream::iter(into_frames(messages)));
+        (loan, frames.take_until(ended))
     }
 
     /// Drops all queued messages.
@@ -140,6 +155,30 @@ impl LaneReceiver {
             self.bytes.fetch_sub(weight(&message), Ordering::Relaxed);
         }
     }
+}
+
+/// Takes a lane back when it is dropped, even if a stalled connection no longer polls the stream.
+pub(super) struct LaneLoan<'a> {
+    owner: &'a mut LaneReceiver,
+    lent: Arc<Mutex<LaneReceiver>>,
+    _end: oneshot::Sender<()>,
+}
+
+impl Drop for LaneLoan<'_> {
+    fn drop(&mut self) {
+        std::mem::swap(self.owner, &mut self.lent.lock());
+    }
+}
+
+/// Packs messages into one frame. If the last one is too large, it is split into further frames.
+fn into_frames(mut messages: Vec<RaftMessage>) -> Vec<RaftFrame> {
+    let large = messages.pop_if(|last| last.encoded_len() > WHOLE_BYTES);
+    let mut frames = vec![RaftFrame {
+        messages,
+        ..RaftFrame::default()
+    }];
+    frames.extend(large.iter().flat_map(pieces));
+    frames
 }
 
 fn pieces(message: &RaftMessage) -> Vec<RaftFrame> {

@@ -14,9 +14,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use futures_util::StreamExt as _;
 use prost::Message as _;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::delivery::take_all;
@@ -25,7 +24,6 @@ use super::lane::{LaneKind, LaneReceiver, MAX_FRAME_BYTES, lane};
 use super::remote::{OwnLink, PeerLink, Remote};
 use super::{PeerGroup, handshake};
 use crate::net::Url;
-use crate::proto::peer::RaftFrame;
 use crate::proto::peer::peer_client::PeerClient;
 
 /// Starts the task, which runs until the peer is closed. The task holds only a weak reference to
@@ -123,33 +121,15 @@ async fn send_lane(
     group: &Weak<PeerGroup>,
     remote: &Remote,
 ) -> Status {
-    // Buffer one frame while another is being sent.
-    let (frames, stream) = mpsc::channel::<RaftFrame>(1);
-    let feed = async {
-        while let Some(next) = queue.next().await {
-            for frame in next {
-                let bytes = frame.encoded_len() as u64;
-                if frames.send(frame).await.is_err() {
-                    // The call has ended. Wait here, so that the call's own error is returned.
-                    return std::future::pending().await;
-                }
-                remote.metrics.sent_bytes.inc_by(bytes);
-            }
-        }
-        Status::cancelled("this member has stopped sending to the peer")
-    };
-    let call = async {
-        let client = PeerClient::new(link.clone());
-        let mut client = client.max_decoding_message_size(MAX_FRAME_BYTES);
-        let mut request = Request::new(ReceiverStream::new(stream));
-        handshake::set_lane(request.metadata_mut(), kind);
-        match client.raft(request).await {
-            Ok(answers) => take_all(group, remote.id, answers.into_inner()).await,
-            Err(status) => status,
-        }
-    };
-    tokio::select! {
-        status = call => status,
-        status = feed => status,
+    // The request's body reads the lane itself, so a message does not wake this task.
+    let (_loan, frames) = queue.lend();
+    let sent_bytes = remote.metrics.sent_bytes.clone();
+    let frames = frames.inspect(move |frame| sent_bytes.inc_by(frame.encoded_len() as u64));
+    let mut request = Request::new(frames);
+    handshake::set_lane(request.metadata_mut(), kind);
+    let mut client = PeerClient::new(link.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
+    match client.raft(request).await {
+        Ok(answers) => take_all(group, remote.id, answers.into_inner()).await,
+        Err(status) => status,
     }
 }

@@ -169,13 +169,8 @@ impl PeerService {
     /// Delivers raft's messages until the call ends or fails.
     async fn receive(&self, from: u64, mut frames: Streaming<RaftFrame>) -> Status {
         let mut delivery = Delivery::new(&self.group, from);
-        let closing = &self.group.local.closing;
         loop {
-            let frame = tokio::select! {
-                frame = frames.message() => frame,
-                () = closing.cancelled() => return Status::unavailable("the member is stopping"),
-            };
-            let taken = match frame {
+            let taken = match frames.message().await {
                 Ok(None) => return Status::cancelled("the caller closed the stream"),
                 // The caller may have been removed since the handshake.
                 Ok(Some(frame)) => self
@@ -212,7 +207,10 @@ impl Peer for PeerService {
         }
         let service = self.clone();
         tokio::spawn(async move {
-            let status = service.receive(from, request.into_inner()).await;
+            let receiving = service.receive(from, request.into_inner());
+            let closing = &service.group.local.closing;
+            let status = closing.run_until_cancelled(receiving).await;
+            let status = status.unwrap_or_else(|| Status::unavailable("the member is stopping"));
             // Sending fails only if the caller has disconnected.
             let _ = answers.send(Err(status)).await;
         });
