@@ -31,6 +31,26 @@ async fn a_member_refuses_writes_until_there_is_room_again() {
     assert!(server.log_tail().contains("no more room on its disk"));
 }
 
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_pause_of_merges_and_its_end_are_logged() {
+    let volume = Volume::new(100);
+    let settings = Settings::new(Program::Stele).log_level("info");
+    let server = Server::start(settings.argument(&volume.flag())).await;
+    let logged = async |text: &str| {
+        let log = || std::fs::read_to_string(server.log_path()).unwrap();
+        let wait = Wait::until("the line is logged");
+        while !log().contains(text) {
+            wait.again(text).await;
+        }
+    };
+    server.client().write(0, LARGE).await.unwrap();
+    volume.fill(0);
+    logged("paused RocksDB's compactions").await;
+    volume.make_room();
+    logged("resumed RocksDB's compactions").await;
+}
+
 /// The test turns off stele's disk reserve, so no alarm is raised and a write fails on the full
 /// disk. This simulates another program that fills the disk before the alarm can stop writes.
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tokio::task::{JoinSet, spawn_blocking};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::cleanup;
 use super::disk::{DiskReserve, DiskSpace, Disks};
@@ -31,6 +31,7 @@ pub struct SpaceKeeper {
     room_bytes: u64,
     has_warned: bool,
     has_stepped_aside: bool,
+    are_merges_paused: bool,
     forecast: Forecast,
     /// Last logged error; repeats are not logged.
     last_error: String,
@@ -59,6 +60,7 @@ impl SpaceKeeper {
             room_bytes: 0,
             has_warned: false,
             has_stepped_aside: false,
+            are_merges_paused: false,
             forecast: Forecast::default(),
             last_error: String::new(),
             discarding: JoinSet::new(),
@@ -110,6 +112,7 @@ impl SpaceKeeper {
         let fit = move || (store.engine().fit_merges(), store.engine().spare_bytes());
         let (fitted, spare_bytes) = spawn_blocking(fit).await.expect("measuring does not panic");
         self.logged(fitted);
+        self.log_paused_merges(disk.free_bytes);
         let spare_bytes = self.logged(spare_bytes).unwrap_or(u64::MAX);
         limit.free_bytes.store(spare_bytes, Relaxed);
         // A disk that was full needs more room, so that the answer does not flap. A rewrite may
@@ -145,6 +148,21 @@ impl SpaceKeeper {
             unreclaimed_bytes: (reclaimed < compacted && is_removed).then_some(change),
             has_discarded: reclaimed < self.discarded_revision,
             ..self.last
+        }
+    }
+
+    fn log_paused_merges(&mut self, free_bytes: u64) {
+        let columns = self.limit.store.engine().generation().paused_columns();
+        let are_paused = !columns.is_empty();
+        match (replace(&mut self.are_merges_paused, are_paused), are_paused) {
+            (false, true) => info!(
+                ?columns,
+                free_bytes,
+                advice = "reads may be slower; make room on the disk, or delete keys and compact",
+                "paused RocksDB's compactions, because they could fill the disk"
+            ),
+            (true, false) => info!(free_bytes, "resumed RocksDB's compactions"),
+            _ => {}
         }
     }
 

@@ -123,6 +123,17 @@ impl Batch {
         operations.any(|it| it.column == Column::Values && matches!(it.kind, Delete | DeleteRange))
     }
 
+    /// The keys that the batch puts into `column`.
+    pub(super) fn put_keys(&self, column: Column) -> impl Iterator<Item = &[u8]> {
+        use OperationKind::{Put, PutShared};
+        let mut rest = self.buffer.as_slice();
+        self.operations.iter().filter_map(move |it| {
+            let key = &rest[..it.key_len];
+            rest = &rest[it.key_len + it.value_len..];
+            (it.column == column && matches!(it.kind, Put | PutShared)).then_some(key)
+        })
+    }
+
     fn push(&mut self, column: Column, kind: OperationKind, key: &[u8], parts: &[&[u8]]) {
         self.buffer.extend_from_slice(key);
         let value_start = self.buffer.len();

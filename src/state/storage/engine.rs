@@ -19,7 +19,7 @@ use super::options::Memory;
 use super::rewrite::{Rewrite, RewriteError, RewriteScope};
 use super::sizes::{EngineStats, Sizes};
 use super::state_dirs::{self, StateDirs};
-use super::{Batch, OpenError, Settings, StorageError};
+use super::{Batch, Column, OpenError, Settings, StorageError};
 
 /// The state of a member. Any thread may read it, and the apply thread writes it.
 ///
@@ -137,9 +137,13 @@ impl Engine {
     ) -> Result<(), StorageError> {
         self.check_not_failed()?;
         let rows = batch.to_rocksdb(|column| generation.handle(column));
+        let write = || {
+            let outcome = generation.db.write_opt(rows, &self.write_options);
+            (outcome, generation.db.latest_sequence_number())
+        };
         generation
-            .db
-            .write_opt(rows, &self.write_options)
+            .gaps
+            .while_putting(batch.put_keys(Column::Current), write)
             .map_err(|error| self.fail(error.into()))
     }
 
@@ -338,14 +342,36 @@ impl Engine {
         outcome
     }
 
-    /// Merges the files of the `Current` column to speed up lists. Does so only if a list has read
-    /// the column since the last call, and the merge is cheap. Runs on the caller's thread, for up
-    /// to a second.
+    /// Flushes and merges the `Current` column to speed up lists, if lists have read it and the work
+    /// is within its budget. Runs on the caller's thread, for up to a second, or a few seconds on
+    /// a tight disk.
     pub fn merge_if_listed(&self) -> Result<(), StorageError> {
-        match self.compacting.try_lock() {
-            Some(is_closed) if !*is_closed => Ok(self.generation().merge_if_listed(free_bytes)?),
-            _ => Ok(()),
+        let Some(_compacting) = self.compacting.try_lock().filter(|is_closed| !**is_closed) else {
+            return Ok(());
+        };
+        let generation = self.generation();
+        let paused = generation.paused_columns();
+        if paused.is_empty() {
+            if generation.is_flush_due_for_lists(self.unflushed_bytes()) && self.has_room_to_flush()
+            {
+                self.flush()?;
+            }
+            return Ok(generation.merge_if_listed(free_bytes)?);
         }
+        let rewrite = Rewrite {
+            generation: &generation,
+            scope: RewriteScope::Garbage,
+            current_bytes: u64::MAX,
+            free_bytes: &|| self.spare_bytes(),
+        };
+        if generation.is_listed.swap(false, Ordering::Relaxed)
+            && let Err(error) = paused
+                .iter()
+                .try_for_each(|it| rewrite.crowded_level_0(*it))
+        {
+            tracing::warn!(%error, "cannot merge the store's newest files, so lists may be slower");
+        }
+        Ok(())
     }
 
     /// Cancels all of RocksDB's compactions and waits for them, so that the process can

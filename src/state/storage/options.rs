@@ -10,9 +10,11 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Column;
 
-/// The columns whose new rows sort after all existing rows. Their files reach the last level
-/// without being rewritten.
-pub(super) const APPENDED: [Column; 2] = [Column::Log, Column::Values];
+/// The columns with most of the bytes. Their files often reach the last level without a rewrite.
+pub(super) const LARGE: [Column; 3] = [Column::Log, Column::Values, Column::Current];
+
+/// The size of the level into which the flushed files of `Current` and `Deleted` are merged.
+pub(super) const FIRST_LEVEL_BYTES: u64 = 16 << 20;
 
 /// The engine's resources. The engine uses `block_cache_bytes` of memory, another 50% of that for
 /// the key cache, 40% for large values, and some tens of MB for table readers and compactions.
@@ -160,17 +162,10 @@ pub(super) fn limit_open_files(options: &mut Options, files: u64) {
 
 /// Options of one column.
 pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb::Error> {
-    // Overwritten rows stay in the memtable, and can make a list of frequently changed keys twenty
-    // times slower. The options below flush the memtable when an iterator skips 256 such rows in
-    // one step, or four per step on average. The `rocksdb` crate has no setters for these options.
     let mut options = Options::default();
     if memory.settings.is_stepped {
         options.set_disable_auto_compactions(true);
         options.set_arena_block_size(32 << 10);
-    } else {
-        options = options.get_options_from_string(
-            "memtable_op_scan_flush_trigger=256;memtable_avg_op_scan_flush_trigger=4",
-        )?;
     }
     options.set_write_buffer_size(memory.settings.memtable_limit_bytes());
     // A second flush can begin before the first is done. With RocksDB's default of two
@@ -187,17 +182,21 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // fit in a cache shard, and would be read again for every key.
             table.set_partition_filters(true);
             table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-            keep_upper_levels_small(&mut options, 16 << 20);
+            keep_upper_levels_small(&mut options, FIRST_LEVEL_BYTES);
             // Level 0 is not compressed, because it is rewritten within seconds.
             options.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
             // A put of a new key looks it up in `Current` and `Deleted`, and finds nothing. A Bloom
             // filter lets such look-ups skip the memtable.
             options.set_memtable_prefix_bloom_ratio(0.02);
             options.set_memtable_whole_key_filtering(true);
-            // Compact files with many tombstones, or every list would have to step over them. Such
-            // a compaction rewrites the whole column, so the threshold is well above the thousand
-            // keys that expire with one of Kubernetes' leases. Stepping over 8,192 takes about 1 ms.
-            options.add_compact_on_deletion_collector_factory(16_384, 8192, 0.5);
+            // Compact files with many tombstones. In `Deleted`, every read steps over them, which
+            // takes about 1 ms for 8,192. In `Current` only the first read does, and the compaction
+            // rewrites tens of MB of other keys, so it waits for more.
+            let (tombstones, share) = match column {
+                Column::Deleted => (8 << 10, 0.5),
+                _ => (64 << 10, 0.0),
+            };
+            options.add_compact_on_deletion_collector_factory(2 * tombstones, tombstones, share);
         }
         Column::Log => {
             // The log is mostly read in order, so it has large blocks and no filter. With
@@ -217,7 +216,7 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             keep_upper_levels_small(&mut options, 8 << 20);
         }
     }
-    if APPENDED.contains(&column) {
+    if LARGE.contains(&column) {
         let (name, value) = rewrites_after_reads(false);
         options = options.get_options_from_string(format!("{name}={value}"))?;
     }
@@ -233,7 +232,7 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
 
 /// Returns the option that turns RocksDB's rewrites after reads on or off. By default, when a read
 /// ends, RocksDB rewrites the last level's files to drop the rows that only that read could see. It
-/// does so even for files without such rows, so each file of an [`APPENDED`] column would be
+/// does so even for files without such rows, so each file of a [`LARGE`] column would be
 /// written twice.
 pub(super) fn rewrites_after_reads(is_on: bool) -> (&'static str, &'static str) {
     let delay_seconds = if is_on { "0" } else { "4294967295" };

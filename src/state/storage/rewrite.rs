@@ -11,7 +11,7 @@ use std::io;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 use thiserror::Error;
 
-use super::disk::{SPARE_BYTES, working_room};
+use super::disk::{MIN_FREE_BYTES, SPARE_BYTES, working_room};
 use super::{Column, Generation, StorageError, keys};
 
 /// A slice normally takes this fraction of the room, which leaves the rest to concurrent writes.
@@ -19,6 +19,12 @@ const SLICES_PER_ROOM: u64 = 4;
 
 /// More than a tombstone usually takes in a file, where keys share their prefixes.
 const TOMBSTONE_BYTES: u64 = 64;
+
+/// Twice the number of files on level 0 at which RocksDB merges them by itself.
+const CROWDED_FILES: usize = 8;
+
+/// The raft log is not trimmed during [`Rewrite::crowded_level_0`]. This takes a few seconds.
+const MAX_CROWDED_BYTES: u64 = 256 << 20;
 
 /// The columns that free the most space for the least work come first.
 const ORDER: [Column; 5] = [
@@ -100,6 +106,25 @@ impl Rewrite<'_> {
             }
         }
         outcome
+    }
+
+    /// Merges the files on level 0 of a paused column if there are many, because a list must read
+    /// them all. Nobody asked for this merge, so it is left out if the disk would come near to full.
+    pub(super) fn crowded_level_0(&self, column: Column) -> Result<(), RewriteError> {
+        let tables = self.list(column)?;
+        let new = tables.iter().filter(|table| table.level == 0);
+        let mut firsts: Vec<_> = new.map(|table| &table.first[..]).collect();
+        if firsts.len() < CROWDED_FILES {
+            return Ok(());
+        }
+        // A narrow range that touches all of these files drags the fewest others along.
+        firsts.sort_unstable();
+        let (from, to) = (firsts[0], firsts[firsts.len() - 1]);
+        let room_bytes = (self.free_bytes)()?.saturating_sub(MIN_FREE_BYTES / 2 * 3);
+        if output_bytes(&tables, from, to, u64::MAX) > room_bytes.min(MAX_CROWDED_BYTES) {
+            return Ok(());
+        }
+        self.compact(column, Some((from, to)))
     }
 
     fn tables(&self, column: Column) -> Result<(), RewriteError> {

@@ -101,8 +101,20 @@ impl Generation {
     /// rows on disk.
     pub(crate) fn earlier_readers(self: Arc<Self>) -> impl Fn() -> bool {
         let latest = self.db.latest_sequence_number();
-        // 0 means that there is no snapshot.
-        move || (1..latest).contains(&self.property(Column::Current, OLDEST_SNAPSHOT))
+        move || (1..latest).contains(&self.oldest_snapshot())
+    }
+
+    /// The sequence number of the oldest snapshot, or 0 if there is none.
+    pub(super) fn oldest_snapshot(&self) -> u64 {
+        self.property(Column::Current, OLDEST_SNAPSHOT)
+    }
+
+    /// The number of rows in a column's active memtable, and how many of them are tombstones.
+    pub(super) fn memtable_rows(&self, column: Column) -> (u64, u64) {
+        (
+            self.property(column, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE),
+            self.property(column, properties::NUM_DELETES_ACTIVE_MEM_TABLE),
+        )
     }
 
     fn memtable_bytes(&self) -> u64 {

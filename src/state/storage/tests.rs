@@ -439,7 +439,7 @@ fn the_current_keys_are_merged_once_they_are_listed_and_partly_new() {
         files_of(&engine, Column::Current).len()
     };
     assert_eq!(files_after(100_000, true), 1);
-    assert_eq!(files_after(100_000, false), 2);
+    assert_eq!(files_after(100, true), 2);
     assert_eq!(files_after(100_000, true), 1);
     assert_eq!(files_after(10_000, true), 2);
 

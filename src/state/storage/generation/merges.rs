@@ -2,7 +2,8 @@
 //!
 //! They are called *merges* here, to tell them from compactions of the history. RocksDB starts a
 //! merge without a look at the disk. While a column's merges are paused, its files pile up on level
-//! 0 and reads get slower, but writes never stall. A rewrite still frees its garbage.
+//! 0, but writes never stall. Lists get those files merged whenever that one merge fits, and a
+//! rewrite still frees the column's garbage.
 
 use super::Generation;
 use crate::state::storage::Column;
@@ -31,6 +32,10 @@ pub(super) struct Merges {
 }
 
 impl Generation {
+    pub(crate) fn paused_columns(&self) -> Vec<Column> {
+        self.merges.lock().paused.clone()
+    }
+
     /// Lets a column merge only if the disk has room for twice its largest possible merge. Returns
     /// how much the running merges may still write.
     pub(in crate::state::storage) fn fit_merges(
@@ -103,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_of_one_expired_lease_do_not_start_a_merge() {
+    fn only_very_many_deletions_start_a_merge() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
         let generation = engine.generation();
         generation.fit_merges(AMPLE_BYTES).unwrap();
         let files_after_deleting = |deleted: u32| {
             let mut batch = Batch::new();
-            for key in 0..30_000_u32 {
+            for key in 0..80_000_u32 {
                 match key < deleted {
                     true => batch.delete(Column::Current, &key.to_be_bytes()),
                     false => batch.put(Column::Current, &key.to_be_bytes(), b""),
@@ -121,7 +126,7 @@ mod tests {
             merged_files(&generation)
         };
         assert_eq!(files_after_deleting(0), 1);
-        assert_eq!(files_after_deleting(1000), 2);
-        assert_eq!(files_after_deleting(10_000), 1);
+        assert_eq!(files_after_deleting(50_000), 2);
+        assert_eq!(files_after_deleting(70_000), 1);
     }
 }

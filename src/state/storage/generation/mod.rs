@@ -6,6 +6,7 @@
 
 pub(super) mod blob_files;
 pub(super) mod damage;
+pub(super) mod gaps;
 mod merges;
 mod soundness;
 mod trash;
@@ -14,6 +15,7 @@ use super::disk::{SPARE_BYTES, free_bytes};
 use super::options::{self, Memory};
 use super::{Column, StorageError};
 use damage::DamageMark;
+use gaps::Gaps;
 use merges::{AMPLE_BYTES, Merges, PAUSABLE};
 use parking_lot::Mutex;
 use rocksdb::{
@@ -22,13 +24,14 @@ use rocksdb::{
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use trash::Trash;
 
 pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) trash: Trash,
     pub(super) damage: DamageMark,
+    pub(super) gaps: Gaps,
     droppable: Mutex<Droppable>,
     last_dead_log_key: LastDeadKey,
     merges: Mutex<Merges>,
@@ -36,6 +39,8 @@ pub(crate) struct Generation {
     rewrites_after_reads: AtomicBool,
     /// Whether a reader has iterated over `Current` since [`Generation::merge_if_listed`] last ran.
     pub(super) is_listed: AtomicBool,
+    /// The rows of `Current` that iterators have passed since the last [`Generation::flush`].
+    pub(super) listed_rows: AtomicU64,
 }
 
 /// No reader needs the rows of `Log` up to this key, and a crash cannot change that. A compaction
@@ -45,6 +50,12 @@ type LastDeadKey = Arc<Mutex<Option<Vec<u8>>>>;
 /// [`Generation::merge_if_listed`] does nothing if `Current` is larger than this. Merging this many
 /// bytes takes about a second.
 const MAX_MERGED_BYTES: usize = 64 << 20;
+
+/// A flush costs about as much per row as listing this many rows.
+const LISTED_PER_FLUSHED_ROW: u64 = 16;
+
+/// Each flush makes a file per column, so lists never start a smaller one.
+const MIN_FLUSH_BYTES: u64 = 256 << 10;
 
 /// Pending file removals; see [`Generation::drop_log_after_flush`].
 #[derive(Default)]
@@ -122,11 +133,13 @@ impl Generation {
             db,
             trash,
             damage: DamageMark::default(),
+            gaps: Gaps::default(),
             droppable: Mutex::default(),
             last_dead_log_key,
             merges: Mutex::default(),
             rewrites_after_reads: AtomicBool::new(false),
             is_listed: AtomicBool::new(false),
+            listed_rows: AtomicU64::new(0),
         }
     }
 
@@ -148,6 +161,7 @@ impl Generation {
         // The key stays until its files are dropped, so that a concurrent flush does not return
         // before that. A rewrite relies on this.
         let droppable = self.droppable.lock().last_key.clone();
+        self.listed_rows.store(0, Ordering::Relaxed);
         let handles = Column::ALL.map(|column| self.handle(column));
         self.db
             .flush_cfs_opt(&handles.each_ref(), &FlushOptions::default())?;
@@ -195,6 +209,23 @@ impl Generation {
         }
     }
 
+    /// Whether lists have earned a flush. Overwritten rows stay in the memtable, and can make a list
+    /// of frequently changed keys twenty times slower. The flush leads to a merge, so it waits until
+    /// clients have written about as many bytes as that merge will.
+    pub(super) fn is_flush_due_for_lists(&self, unflushed_bytes: u64) -> bool {
+        let (rows, tombstones) = self.memtable_rows(Column::Current);
+        let table_bytes = self.table_bytes(Column::Current);
+        // Many tombstones are merged down to the last level. Otherwise four flushes share one merge
+        // into the first level.
+        let merged_bytes = match tombstones > rows / 8 {
+            true => table_bytes,
+            false => table_bytes.min(options::FIRST_LEVEL_BYTES) / 4,
+        };
+        let listed_rows = self.listed_rows.load(Ordering::Relaxed);
+        (1..=listed_rows / LISTED_PER_FLUSHED_ROW).contains(&rows)
+            && unflushed_bytes >= merged_bytes.max(MIN_FLUSH_BYTES)
+    }
+
     /// Merges the files of `Current` if a list (a range read) has read the column since the last
     /// call, and at least a quarter of the column's bytes are on level 0. This speeds up lists,
     /// which must read every file on level 0. RocksDB by itself merges those files only once there
@@ -220,7 +251,9 @@ impl Generation {
         let bytes: usize = files.iter().map(|file| file.size).sum();
         let new_files = files.iter().filter(|file| file.level == 0);
         let new_bytes: usize = new_files.map(|file| file.size).sum();
-        if files.len() > 1 && bytes <= MAX_MERGED_BYTES.min(4 * new_bytes) {
+        // Lists gain nothing if one file has nearly all rows already.
+        let is_spread = files.iter().all(|file| file.size < bytes - bytes / 16);
+        if files.len() > 1 && is_spread && bytes <= MAX_MERGED_BYTES.min(4 * new_bytes) {
             let (handle, unbounded) = (self.handle(Column::Current), None::<&[u8]>);
             self.db.compact_range_cf(handle, unbounded, unbounded);
         }
@@ -233,7 +266,7 @@ impl Generation {
         }
         let option = options::rewrites_after_reads(is_on);
         let set = |column| self.db.set_options_cf(self.handle(column), &[option]);
-        options::APPENDED.into_iter().try_for_each(set)
+        options::LARGE.into_iter().try_for_each(set)
     }
 
     pub(super) fn set_blob_gc_age_cutoff(&self, part: f64) -> Result<(), rocksdb::Error> {

@@ -188,6 +188,7 @@ impl<'e> Bulk<'e> {
             let (db, paths) = (&generation.db, self.columns[column as usize].tables.clone());
             if !paths.is_empty() {
                 db.ingest_external_file_cf_opts(generation.handle(column), &moving, paths)?;
+                generation.gaps.forget(db.latest_sequence_number());
             }
         }
         if !can_move {

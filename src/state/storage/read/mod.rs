@@ -2,17 +2,22 @@
 //! RocksDB instance; installing a raft snapshot opens a new one.
 
 mod parallel;
+mod rows;
 mod sleep;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions, ReadTier};
+use rocksdb::{DBPinnableSlice, ReadOptions};
 
 use self::parallel::read_in_parts;
+pub(crate) use self::rows::Rows;
+use self::rows::read_options;
 pub(crate) use self::sleep::with_time_asleep;
-use super::cached::{is_cache_only, read_error};
+use super::cached::is_cache_only;
 use super::engine::Engine;
 use super::generation::{Generation, LogPin};
 use super::{Column, Sorter, StorageError, keys};
@@ -53,40 +58,6 @@ impl Bounds {
         Bounds {
             is_bulk: true,
             ..self
-        }
-    }
-}
-
-/// Key and value.
-pub(crate) type Row<'a> = (&'a [u8], &'a [u8]);
-
-/// An iterator over one column. It does not see writes made after its creation.
-pub(crate) struct Rows<'a> {
-    iterator: DBRawIterator<'a>,
-    generation: &'a Generation,
-}
-
-impl Rows<'_> {
-    /// Moves to the first row whose key is `>= key`.
-    pub(crate) fn seek(&mut self, key: &[u8]) {
-        self.iterator.seek(key);
-    }
-
-    /// Moves to the next row. Must not be called past the end.
-    pub(crate) fn step(&mut self) {
-        self.iterator.next();
-    }
-
-    /// The row the iterator is at; `None` past the end. The bytes stay valid
-    /// until it moves.
-    pub(crate) fn row(&self) -> Result<Option<Row<'_>>, StorageError> {
-        match self.iterator.item() {
-            None => self
-                .iterator
-                .status()
-                .map(|()| None)
-                .map_err(|error| self.generation.read_error(error)),
-            row => Ok(row),
         }
     }
 }
@@ -199,7 +170,14 @@ impl<'a> Columns<'a> {
     }
 
     pub(crate) fn rows(self, column: Column, bounds: Bounds) -> Rows<'a> {
-        let (db, handle) = (&self.generation.db, self.generation.handle(column));
+        if self.snapshot.is_some() && column == Column::Current {
+            self.generation.is_listed.store(true, Ordering::Relaxed);
+        }
+        // Bulk scans are rare, and those that look for damage must read every block.
+        if column == Column::Current && !bounds.is_bulk && !self.is_bulk {
+            let snapshot = self.snapshot.map(|it| &it.snapshot);
+            return Rows::jumping(self.generation, snapshot, bounds.end);
+        }
         let mut options = self.options();
         if let Some(end) = bounds.end {
             options.set_iterate_upper_bound(end);
@@ -208,24 +186,12 @@ impl<'a> Columns<'a> {
             options.fill_cache(false);
             options.set_readahead_size(1 << 20);
         }
-        if self.snapshot.is_some() && column == Column::Current {
-            self.generation.is_listed.store(true, Ordering::Relaxed);
-        }
-        Rows {
-            iterator: db.raw_iterator_cf_opt(handle, options),
-            generation: self.generation,
-        }
+        Rows::walking(self.generation, column, options)
     }
 
     fn options(self) -> ReadOptions {
-        let mut options = ReadOptions::default();
-        if let Some(snapshot) = self.snapshot {
-            options.set_snapshot(&snapshot.snapshot);
-        }
+        let mut options = read_options(self.snapshot.map(|it| &it.snapshot));
         options.fill_cache(!self.is_bulk);
-        if is_cache_only() {
-            options.set_read_tier(ReadTier::BlockCache);
-        }
         options
     }
 }
@@ -273,10 +239,6 @@ impl Lookup for Engine {
 }
 
 impl Generation {
-    fn read_error(&self, error: rocksdb::Error) -> StorageError {
-        self.damage.note(read_error(error))
-    }
-
     pub(crate) fn snapshot(self: &Arc<Self>) -> Snapshot {
         Snapshot::new(self, None)
     }
