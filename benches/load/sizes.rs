@@ -24,6 +24,8 @@ pub struct Sizes {
     pub large_values: usize,
     /// The number of keys that one request deletes.
     pub deleted: usize,
+    /// The number of items that pass through the larger of two queues.
+    pub queue: usize,
     /// The number of clients in the overload scenario. Each of them lists the whole data set, which
     /// has `crowded_keys` keys.
     pub crowd: usize,
@@ -47,6 +49,7 @@ impl Sizes {
                 expiring: 50_000,
                 large_values: 2_000,
                 deleted: 200_000,
+                queue: 200_000,
                 crowd: 2_000,
                 crowded_keys: 250_000,
                 kills: 15,
@@ -63,6 +66,7 @@ impl Sizes {
                 expiring: 2_000,
                 large_values: 500,
                 deleted: 20_000,
+                queue: 20_000,
                 crowd: 200,
                 crowded_keys: 25_000,
                 kills: 5,

@@ -36,6 +36,8 @@ enum Judge {
     P99Of(Kind, f64),
     /// Maximum CPU time, relative to another target's.
     CpuOf(Kind, f64),
+    /// Maximum written bytes, relative to another target's.
+    WrittenOf(Kind, f64),
     /// The slowest put takes at most twice as long as etcd's or less than 100 ms, and the lease is
     /// kept.
     Fair,
@@ -89,6 +91,9 @@ const BUDGETS: &[Budget] = &[
     Budget { work: "slowest put beside a lease's keys", scenario: "slowest-put-beside-4-lease-keys/1", aim: "2 x etcd or 100 ms", judge: Judge::Fair },
     Budget { work: "slowest put beside old revisions", scenario: "slowest-put-beside-4-old-revisions/1", aim: "2 x etcd or 100 ms", judge: Judge::Fair },
     Budget { work: "get of the first of 1M versions", scenario: "get-first-of-1M-versions/1", aim: "at most 5 ms", judge: Judge::Median(5e3) },
+    Budget { work: "queue of 20k items, bytes written", scenario: "queue-of-20k-beside-40k/1", aim: "at most 2 x etcd", judge: Judge::WrittenOf(Kind::Etcd, 2.0) },
+    Budget { work: "queue of 200k items, bytes written", scenario: "queue-of-200k-beside-400k/1", aim: "at most 2 x etcd", judge: Judge::WrittenOf(Kind::Etcd, 2.0) },
+    Budget { work: "queue of 200k items, CPU", scenario: "queue-of-200k-beside-400k/1", aim: "as of 20k (1.25 x)", judge: Judge::CpuOfScenario("queue-of-20k-beside-40k/1", 1.25) },
     Budget { work: "HashKV of 2M keys", scenario: "hashkv-of-2M-compacted", aim: "2.2 x that of 1M", judge: Judge::MedianOfScenario("hashkv-of-1M-compacted", 2.2) },
     Budget { work: "HashKV of 2M keys, CPU", scenario: "hashkv-of-2M-compacted", aim: "not above etcd's", judge: Judge::CpuOf(Kind::Etcd, 1.0) },
     Budget { work: "snapshot of 2M keys", scenario: "snapshot-of-2M-compacted", aim: "2.2 x that of 1M", judge: Judge::MedianOfScenario("snapshot-of-1M-compacted", 2.2) },
@@ -110,6 +115,7 @@ pub fn verdicts(rows: &[Row]) -> Vec<Verdict> {
             }
             Judge::P99Of(other, at_most) => share(p99, sample, row.of(other)?, at_most),
             Judge::CpuOf(other, at_most) => share(cpu, sample, row.of(other)?, at_most),
+            Judge::WrittenOf(other, at_most) => share(written, sample, row.of(other)?, at_most),
             Judge::P99OfScenario(other, at_most) => share(p99, sample, stele(other)?.1, at_most),
             Judge::CpuOfScenario(other, at_most) => share(cpu, sample, stele(other)?.1, at_most),
             Judge::MedianOfScenario(other, at_most) => {
@@ -169,6 +175,10 @@ fn share(
 
 fn p99(sample: &Sample) -> f64 {
     sample.p99_us as f64
+}
+
+fn written(sample: &Sample) -> f64 {
+    sample.write_bytes_per_operation
 }
 
 fn cpu(sample: &Sample) -> f64 {

@@ -72,6 +72,21 @@ pub fn old_revisions(sizes: Sizes) -> Suite {
     }
 }
 
+/// Passes `items` through a queue, beside twice as many keys that never change.
+pub fn queue(items: usize) -> Suite {
+    let keys = 2 * items;
+    let name = format!("queue-of-{}-beside-{}/1", short(items), short(keys));
+    Suite {
+        name: "a queue",
+        members: 1,
+        keys,
+        steps: vec![
+            load(format!("load-for-queue-{}", short(keys)), 1),
+            scenario(name, Work::Queue { items }, 1).once(),
+        ],
+    }
+}
+
 pub fn scans(keys: usize) -> Suite {
     let scan = |name: &str, scan| {
         let name = format!("{name}-of-{}-compacted", short(keys));

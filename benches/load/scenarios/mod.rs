@@ -29,6 +29,7 @@ use crate::workloads::large_calls::{self, LargeCall};
 use crate::workloads::leases::{self, LeaseWork};
 use crate::workloads::lists::{self, List};
 use crate::workloads::points::{self, Point, VALUE_BYTES};
+use crate::workloads::queue;
 use crate::workloads::rejoin;
 use crate::workloads::restarts::{self, Stop};
 use crate::workloads::saving;
@@ -93,6 +94,9 @@ pub enum Work {
         versions: usize,
     },
     Deletion(Deletion),
+    Queue {
+        items: usize,
+    },
     Lease(LeaseWork),
     FirstVersion {
         versions: usize,
@@ -140,6 +144,8 @@ pub fn suites(options: &Options) -> Vec<Vec<Suite>> {
             vec![costs::large_calls(sizes)],
             vec![costs::floods(sizes)],
             vec![costs::old_revisions(sizes)],
+            vec![costs::queue(sizes.queue / 10)],
+            vec![costs::queue(sizes.queue)],
             vec![costs::scans(sizes.large), costs::scans(2 * sizes.large)],
         ],
         Mode::Scale => vec![vec![ranges::scale(sizes)]],
@@ -231,6 +237,7 @@ impl Scenario {
                 compaction::run(target, versions, clients, timing).await
             }
             Work::Deletion(deletion) => deletion::run(target, deletion).await,
+            Work::Queue { items } => queue::run(target, items).await,
             Work::Lease(work) => leases::run(target, work, clients, timing).await,
             Work::FirstVersion { versions } => history::get_first_version(target, versions).await,
             Work::Scan(scan) => history::scan_after_compaction(target, scan).await,

@@ -14,6 +14,7 @@ pub mod large_calls;
 pub mod leases;
 pub mod lists;
 pub mod points;
+pub mod queue;
 pub mod rejoin;
 pub mod restarts;
 pub mod saving;
