@@ -13,9 +13,6 @@ use super::Column;
 /// The columns with most of the bytes. Their files often reach the last level without a rewrite.
 pub(super) const LARGE: [Column; 3] = [Column::Log, Column::Values, Column::Current];
 
-/// The size of the level into which the flushed files of `Current` and `Deleted` are merged.
-pub(super) const FIRST_LEVEL_BYTES: u64 = 16 << 20;
-
 /// The engine's resources. The engine uses `block_cache_bytes` of memory, another 50% of that for
 /// the key cache, 40% for large values, and some tens of MB for table readers and compactions.
 #[derive(Clone, Debug)]
@@ -182,7 +179,7 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // fit in a cache shard, and would be read again for every key.
             table.set_partition_filters(true);
             table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-            keep_upper_levels_small(&mut options, FIRST_LEVEL_BYTES);
+            keep_upper_levels_small(&mut options, 16 << 20);
             // Level 0 is not compressed, because it is rewritten within seconds.
             options.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
             // A put of a new key looks it up in `Current` and `Deleted`, and finds nothing. A Bloom

@@ -210,16 +210,14 @@ impl Generation {
     }
 
     /// Whether lists have earned a flush. Overwritten rows stay in the memtable, and can make a list
-    /// of frequently changed keys twenty times slower. The flush leads to a merge, so it waits until
-    /// clients have written about as many bytes as that merge will.
+    /// of frequently changed keys twenty times slower.
     pub(super) fn is_flush_due_for_lists(&self, unflushed_bytes: u64) -> bool {
         let (rows, tombstones) = self.memtable_rows(Column::Current);
-        let table_bytes = self.table_bytes(Column::Current);
-        // Many tombstones are merged down to the last level. Otherwise four flushes share one merge
-        // into the first level.
+        // Tombstones are merged down to the last level, so clients must first write as much as that
+        // can cost. Overwrites leave small files, which RocksDB merges with each other.
         let merged_bytes = match tombstones > rows / 8 {
-            true => table_bytes,
-            false => table_bytes.min(options::FIRST_LEVEL_BYTES) / 4,
+            true => self.table_bytes(Column::Current),
+            false => 0,
         };
         let listed_rows = self.listed_rows.load(Ordering::Relaxed);
         (1..=listed_rows / LISTED_PER_FLUSHED_ROW).contains(&rows)
