@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use raft::eraftpb::Message;
 use thiserror::Error;
@@ -73,6 +74,7 @@ pub(in crate::cluster) enum DriveEvent {
 /// A log write is durable, and so are all earlier ones.
 pub(in crate::cluster) struct Persisted {
     pub(in crate::cluster::consensus) number: u64,
+    pub(in crate::cluster::consensus) took: Duration,
     /// The messages that could not be sent until the write was durable.
     pub(in crate::cluster::consensus) messages: Vec<Message>,
 }

@@ -50,6 +50,10 @@ const EVENTS_PER_ROUND: usize = 8192;
 /// apply thread, so that the next sync need not wait for them.
 const INLINE_APPLY_BYTES: usize = 32 << 10;
 
+/// After a longer sync, a single member leaves the next one to the log writer's thread. Otherwise
+/// the peer port would wait for the disk, and a joining member's questions could time out.
+const MAX_INLINE_SYNC: Duration = Duration::from_millis(20);
+
 /// With at most this many processors, the clients' calls keep all processors busy during a sync.
 /// Applying on another thread then adds 10% to the CPU time of a put, and does not raise
 /// throughput.
@@ -100,6 +104,7 @@ pub(in crate::cluster::consensus) struct Drive {
     has_few_processors: bool,
     /// The write that waits for [`DriveEvent::SnapshotInstalled`].
     snapshot_write: Option<LogWrite>,
+    last_sync: Duration,
     last_tick: Instant,
     next_tick: Instant,
     stop_deadline: Option<Instant>,
@@ -109,6 +114,7 @@ impl Drive {
     pub(super) fn new(parts: DriveParts) -> Drive {
         let now = Instant::now();
         Drive {
+            last_sync: Duration::ZERO,
             last_tick: now,
             next_tick: now + parts.tick_interval,
             parts,
@@ -332,7 +338,7 @@ impl Drive {
                 self.snapshot_write = Some(write);
                 self.apply(output.apply, false);
             }
-            Some(write) if is_inline => {
+            Some(write) if is_inline && self.last_sync <= MAX_INLINE_SYNC => {
                 // Hand over the entries first, so that the apply thread works during the sync.
                 self.apply(output.apply, false);
                 self.parts.shared.waiting.proposals.mute();
@@ -354,6 +360,7 @@ impl Drive {
     }
 
     fn persisted(&mut self, persisted: Persisted) {
+        self.last_sync = persisted.took;
         if !persisted.messages.is_empty() {
             self.parts.transport.send(persisted.messages);
         }

@@ -77,7 +77,11 @@ impl LogWriter {
             self.report_if_slow(began.elapsed());
         }
         fail_point!("raft_after_save", |_| std::process::abort());
-        Some(Persisted { number, messages })
+        Some(Persisted {
+            number,
+            took: began.elapsed(),
+            messages,
+        })
     }
 
     /// Reports a slow sync. In etcd, operators notice a slow disk through slow applies and late
