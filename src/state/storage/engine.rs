@@ -351,11 +351,13 @@ impl Engine {
         };
         let generation = self.generation();
         let paused = generation.paused_columns();
+        if !paused.contains(&Column::Current)
+            && generation.is_flush_due_for_lists()
+            && self.has_room_to_flush()
+        {
+            self.flush()?;
+        }
         if paused.is_empty() {
-            if generation.is_flush_due_for_lists(self.unflushed_bytes()) && self.has_room_to_flush()
-            {
-                self.flush()?;
-            }
             return Ok(generation.merge_if_listed(free_bytes)?);
         }
         let rewrite = Rewrite {

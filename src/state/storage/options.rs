@@ -186,14 +186,10 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // filter lets such look-ups skip the memtable.
             options.set_memtable_prefix_bloom_ratio(0.02);
             options.set_memtable_whole_key_filtering(true);
-            // Compact files with many tombstones. In `Deleted`, every read steps over them, which
-            // takes about 1 ms for 8,192. In `Current` only the first read does, and the compaction
-            // rewrites tens of MB of other keys, so it waits for more.
-            let (tombstones, share) = match column {
-                Column::Deleted => (8 << 10, 0.5),
-                _ => (64 << 10, 0.0),
-            };
-            options.add_compact_on_deletion_collector_factory(2 * tombstones, tombstones, share);
+            // Compact files with many tombstones, or every list would have to step over them. Such
+            // a compaction rewrites the whole column, so the threshold is well above the thousand
+            // keys that expire with one of Kubernetes' leases. Stepping over 8,192 takes about 1 ms.
+            options.add_compact_on_deletion_collector_factory(16_384, 8192, 0.5);
         }
         Column::Log => {
             // The log is mostly read in order, so it has large blocks and no filter. With

@@ -108,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn only_very_many_deletions_start_a_merge() {
+    fn the_keys_of_one_expired_lease_do_not_start_a_merge() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
         let generation = engine.generation();
         generation.fit_merges(AMPLE_BYTES).unwrap();
         let files_after_deleting = |deleted: u32| {
             let mut batch = Batch::new();
-            for key in 0..80_000_u32 {
+            for key in 0..30_000_u32 {
                 match key < deleted {
                     true => batch.delete(Column::Current, &key.to_be_bytes()),
                     false => batch.put(Column::Current, &key.to_be_bytes(), b""),
@@ -126,7 +126,7 @@ mod tests {
             merged_files(&generation)
         };
         assert_eq!(files_after_deleting(0), 1);
-        assert_eq!(files_after_deleting(50_000), 2);
-        assert_eq!(files_after_deleting(70_000), 1);
+        assert_eq!(files_after_deleting(1000), 2);
+        assert_eq!(files_after_deleting(10_000), 1);
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Generation {
     rewrites_after_reads: AtomicBool,
     /// Whether a reader has iterated over `Current` since [`Generation::merge_if_listed`] last ran.
     pub(super) is_listed: AtomicBool,
-    /// The rows of `Current` that iterators have passed since the last [`Generation::flush`].
+    /// The rows of `Current` that long lists have read since the last [`Generation::flush`].
     pub(super) listed_rows: AtomicU64,
 }
 
@@ -51,11 +51,12 @@ type LastDeadKey = Arc<Mutex<Option<Vec<u8>>>>;
 /// bytes takes about a second.
 const MAX_MERGED_BYTES: usize = 64 << 20;
 
-/// A flush costs about as much per row as listing this many rows.
-const LISTED_PER_FLUSHED_ROW: u64 = 16;
+/// Each flush makes a file per column, so lists never start a smaller one. Stepping over this many
+/// dead rows takes half a millisecond.
+const MIN_FLUSHED_ROWS: u64 = 4096;
 
-/// Each flush makes a file per column, so lists never start a smaller one.
-const MIN_FLUSH_BYTES: u64 = 256 << 10;
+/// Flushed tombstones are merged down to the last level, which rewrites many other keys.
+const MIN_FLUSHED_TOMBSTONES: u64 = 8192;
 
 /// Pending file removals; see [`Generation::drop_log_after_flush`].
 #[derive(Default)]
@@ -211,17 +212,10 @@ impl Generation {
 
     /// Whether lists have earned a flush. Overwritten rows stay in the memtable, and can make a list
     /// of frequently changed keys twenty times slower.
-    pub(super) fn is_flush_due_for_lists(&self, unflushed_bytes: u64) -> bool {
+    pub(super) fn is_flush_due_for_lists(&self) -> bool {
         let (rows, tombstones) = self.memtable_rows(Column::Current);
-        // Tombstones are merged down to the last level, so clients must first write as much as that
-        // can cost. Overwrites leave small files, which RocksDB merges with each other.
-        let merged_bytes = match tombstones > rows / 8 {
-            true => self.table_bytes(Column::Current),
-            false => 0,
-        };
-        let listed_rows = self.listed_rows.load(Ordering::Relaxed);
-        (1..=listed_rows / LISTED_PER_FLUSHED_ROW).contains(&rows)
-            && unflushed_bytes >= merged_bytes.max(MIN_FLUSH_BYTES)
+        (MIN_FLUSHED_ROWS..=self.listed_rows.load(Ordering::Relaxed)).contains(&rows)
+            && (tombstones <= rows / 8 || tombstones >= MIN_FLUSHED_TOMBSTONES)
     }
 
     /// Merges the files of `Current` if a list (a range read) has read the column since the last

@@ -20,6 +20,10 @@ const MAX_SKIPPED_ROWS: u64 = if cfg!(test) { 3 } else { 64 };
 /// long download would make every read follow an ever longer chain of gaps.
 const MAX_LAG_ROWS: u64 = 16 << 10;
 
+/// Only a list of this many rows counts towards a flush. A shorter one, as at the head of a queue,
+/// meets few dead rows outside of gaps.
+const LONG_LIST_ROWS: u64 = 200;
+
 /// Key and value.
 pub(crate) type Row<'a> = (&'a [u8], &'a [u8]);
 
@@ -143,7 +147,6 @@ impl<'a> Rows<'a> {
             && let Err(error) = self.iterator.status()
             && error.kind() == ErrorKind::Incomplete
         {
-            jumps.read_rows += MAX_SKIPPED_ROWS;
             self.landing = Some(jumps.jump(self.generation));
         }
     }
@@ -151,7 +154,9 @@ impl<'a> Rows<'a> {
 
 impl Drop for Rows<'_> {
     fn drop(&mut self) {
-        if let Some(jumps) = &self.jumps {
+        if let Some(jumps) = &self.jumps
+            && jumps.read_rows >= LONG_LIST_ROWS
+        {
             let listed_rows = &self.generation.listed_rows;
             listed_rows.fetch_add(jumps.read_rows, Ordering::Relaxed);
         }

@@ -105,16 +105,30 @@ fn a_queue_on_a_tight_disk_keeps_few_files() {
 fn lists_of_hot_keys_start_a_flush_only_after_enough_writes() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
-    let keys: Vec<_> = (0..100).map(item).collect();
+    let keys: Vec<_> = (0..300).map(item).collect();
     let files_after = |versions, lists| {
         (0..versions).for_each(|_| write(&engine, &keys, Some(&[7; 200])));
         (0..lists).for_each(|_| assert_eq!(items(&engine), keys));
         files_of(&engine, Column::Current).len()
     };
-    assert_eq!(files_after(10, 200), 0);
-    assert_eq!(files_after(10, 200), 1);
+    assert_eq!(files_after(10, 20), 0);
+    assert_eq!(files_after(10, 20), 1);
     files_after(20, 1);
     assert_ne!(engine.unflushed_bytes(), 0, "one list is not worth a flush");
+}
+
+#[test]
+fn long_lists_among_scattered_deletions_become_cheap_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let keys: Vec<_> = (0..15_000).map(item).collect();
+    write(&engine, &keys, Some(b""));
+    engine.compact_all();
+    let dead = keys.chunks(3).flat_map(|three| &three[1..]);
+    write(&engine, &Vec::from_iter(dead.cloned()), None);
+    let cost = || rows_touched(|| assert_eq!(items(&engine).len(), 5000));
+    let costs = [(); 4].map(|()| cost());
+    assert!(costs[3] < costs[0] / 2, "{costs:?}");
 }
 
 #[test]
