@@ -111,7 +111,7 @@ impl Participant {
         };
         let raft = settings::consensus(config, &data_dir, identity);
         let (consensus, threads) = consensus::start_on(
-            runtime,
+            Some(runtime),
             log,
             raft,
             machine,

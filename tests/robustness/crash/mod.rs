@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IteratorRandom;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::check::leases;
 use crate::plan::{Plan, first_seed};
@@ -26,6 +26,7 @@ use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
 use crate::support::settings::{random, setting};
 use crate::support::wait::Wait;
+use crate::support::web::fetch;
 use crate::trial::Trial;
 
 /// Number of crashes in one trial. Each trial has a new directory, which keeps the checks fast, and
@@ -104,6 +105,22 @@ async fn a_slow_disk_is_named_in_the_log() {
     server.stop().await;
     let log = server.log_tail();
     assert!(log.contains("slow fdatasync"), "{log}");
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
+async fn the_peer_port_of_a_sole_member_does_not_wait_for_a_slow_disk() {
+    let stall = "raft_before_save=1*sleep(50)->pause";
+    let mut server = Server::create(Settings::new(Program::Stele).variable("FAILPOINTS", stall));
+    server.spawn();
+    let (address, wait) = (server.peer_address(), Wait::until("the peer port answers"));
+    // The first answers may come before the disk stalls.
+    let mut answers = 0;
+    while answers < 20 {
+        let answer = timeout(Duration::from_secs(5), fetch(&address, "GET", "/version")).await;
+        answers += usize::from(matches!(answer, Ok(Ok((200, _)))));
+        wait.again(answer).await;
+    }
 }
 
 fn plan(seed: u64) -> Plan {

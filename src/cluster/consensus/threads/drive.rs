@@ -125,34 +125,58 @@ impl Drive {
         }
     }
 
-    /// Runs until it is stopped or another thread has failed.
+    /// Runs as a task, until it is stopped or another thread has failed.
     pub(super) async fn run(mut self) {
         self.may_block = true;
         self.begin();
         let mut timer = pin!(tokio::time::sleep_until(self.next_tick.into()));
-        while !self.parts.shared.lifecycle.has_failed() && !self.is_drained() {
-            let has_room = self.advance();
-            if self.take_waiting() || self.has_events() {
+        while self.is_running() {
+            let Some(deadline) = self.work() else {
                 // Let the connections send this round's messages.
                 tokio::task::yield_now().await;
-            } else {
-                let deadline = match has_room {
-                    true => self.next_tick,
-                    false => Instant::now() + FULL_QUEUE_RETRY,
-                };
-                if timer.deadline().into_std() != deadline {
-                    timer.as_mut().reset(deadline.into());
-                }
-                let events = &self.parts.inbox.events;
-                tokio::select! {
-                    biased;
-                    () = poll_fn(|cx| events.poll_filled(cx)) => {}
-                    () = &mut timer => {}
-                }
+                continue;
+            };
+            if timer.deadline().into_std() != deadline {
+                timer.as_mut().reset(deadline.into());
             }
-            self.handle_queued();
-            self.tick_if_due();
+            let events = &self.parts.inbox.events;
+            tokio::select! {
+                biased;
+                () = poll_fn(|cx| events.poll_filled(cx)) => {}
+                () = &mut timer => {}
+            }
         }
+    }
+
+    /// Like [`Drive::run`], for a transport and callbacks of another program. They may use calls
+    /// that Tokio forbids inside a runtime.
+    pub(super) fn run_without_runtime(mut self) {
+        self.may_block = true;
+        self.begin();
+        while self.is_running() {
+            if let Some(deadline) = self.work()
+                && let Ok(event) = self.parts.inbox.events.recv_until(deadline)
+            {
+                self.handle(event);
+            }
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        !self.parts.shared.lifecycle.has_failed() && !self.is_drained()
+    }
+
+    /// Does one round. Returns until when the loop may sleep, or `None` if it must go on at once.
+    fn work(&mut self) -> Option<Instant> {
+        self.handle_queued();
+        self.tick_if_due();
+        // After a failure, raft's output must not leave this member.
+        let has_room = self.is_running().then(|| self.advance())?;
+        let is_idle = !self.take_waiting() && !self.has_events();
+        is_idle.then(|| match has_room {
+            true => self.next_tick,
+            false => Instant::now() + FULL_QUEUE_RETRY,
+        })
     }
 
     pub(in crate::cluster::consensus) fn begin(&mut self) {

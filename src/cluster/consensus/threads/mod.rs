@@ -69,15 +69,14 @@ pub fn start(
     on_effects: Box<dyn FnMut(&Effects) + Send>,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
     let log = open_log(&settings, &settings.wal(), &machine, &engine)?;
-    let runtime = DriveRuntime::new()?;
     start_on(
-        runtime, log, settings, machine, engine, events, links, on_effects,
+        None, log, settings, machine, engine, events, links, on_effects,
     )
 }
 
 /// Like [`start`], with a log that is open already, and a runtime that the transport uses too.
 pub(crate) fn start_on(
-    runtime: DriveRuntime,
+    runtime: Option<DriveRuntime>,
     log: Arc<Wal>,
     settings: ConsensusSettings,
     machine: Machine,
@@ -119,7 +118,7 @@ impl Threads {
     fn spawn(
         mut self,
         assembled: Assembled,
-        runtime: DriveRuntime,
+        runtime: Option<DriveRuntime>,
     ) -> Result<Threads, ConsensusStartError> {
         let Assembled {
             drive,
@@ -140,11 +139,15 @@ impl Threads {
         let state = shared.clone();
         let trim = move || trimmer.run(&state);
         let write_log = move || log_writer.run(&writes, &drive_inbox);
+        let drive = || match runtime {
+            Some(runtime) => runtime.run(drive.run()),
+            None => drive.run_without_runtime(),
+        };
         let callers = tokio::runtime::Handle::try_current().ok();
         self.apply = Some(spawn("stele-apply", &shared, || apply_loop.run(callers))?);
         self.trim = Some(spawn("stele-trim", &shared, trim)?);
         self.log_writer = Some(spawn("stele-log", &shared, write_log)?);
-        self.drive = Some(spawn("stele-drive", &shared, || runtime.run(drive.run()))?);
+        self.drive = Some(spawn("stele-drive", &shared, drive)?);
         Ok(self)
     }
 

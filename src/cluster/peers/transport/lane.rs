@@ -245,3 +245,23 @@ impl Reassembler {
         Ok(messages)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn after_a_loan_its_stream_ends_and_the_owner_gets_the_queued_messages() {
+        let (sender, mut queue) = lane();
+        let (loan, frames) = queue.lend();
+        let mut frames = Box::pin(frames);
+        assert!(sender.push(Message::default()));
+        assert!(matches!(frames.next().now_or_never(), Some(Some(_))));
+        assert!(sender.push(Message::default()));
+        drop(loan);
+        assert_eq!(frames.next().now_or_never(), Some(None));
+        assert!(matches!(queue.next().now_or_never(), Some(Some(_))));
+    }
+}
