@@ -90,6 +90,17 @@ async fn an_operators_alarm_stays() {
 }
 
 #[tokio::test]
+async fn an_alarm_for_no_member_does_not_excuse_a_repeated_compaction() {
+    let (_server, client) = start("auto").await;
+    let revision = client.put_bystander().await.unwrap();
+    client.compact(revision).await;
+    client.alarm(Activate, 42).await;
+    assert_stays_refused(&client).await;
+    let refusal = client.try_compact(revision).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::OutOfRange);
+}
+
+#[tokio::test]
 async fn always_gives_up_old_history_and_keeps_recent_history() {
     let (_server, client) = start("always").await;
     for _ in 0..40 {

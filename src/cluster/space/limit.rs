@@ -180,11 +180,16 @@ impl StoreLimit {
     }
 
     pub(super) fn is_nospace(&self) -> bool {
-        self.has_alarm() || self.has_peer_alarm()
+        let is_nospace = |each: &AlarmMember| each.alarm == self.alarm.alarm;
+        self.published.alarms().iter().any(is_nospace)
     }
 
+    /// A client can raise an alarm for any id, but only a member compacts by itself.
     pub(super) fn has_peer_alarm(&self) -> bool {
-        let is_peers = |each: &AlarmMember| each.alarm == self.alarm.alarm && *each != self.alarm;
+        let is_member = |id| self.published.members().iter().any(|it| it.id == id);
+        let is_peers = |each: &AlarmMember| {
+            each.alarm == self.alarm.alarm && *each != self.alarm && is_member(each.member_id)
+        };
         self.published.alarms().iter().any(is_peers)
     }
 
