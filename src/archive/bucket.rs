@@ -1,14 +1,14 @@
 //! The place of an archive: a directory, or a prefix in S3, Google Cloud Storage or Azure.
 //!
-//! Objects are encrypted and decrypted here. A failed request is not repeated for long, because the
-//! writer has its own retries and a person at a terminal wants an answer.
+//! Objects are encrypted and decrypted here. A failed request is repeated only briefly, unless the
+//! bucket is [patient](Bucket::patient).
 
+use std::collections::HashMap;
 use std::error::Error;
-use std::fs::{DirBuilder, File};
-use std::io::Write as _;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
@@ -16,12 +16,12 @@ use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
 use prost::Message;
 
 use super::ArchiveError;
-use super::error::unless_bad_object;
-use super::format::{ArchiveKey, Opener, RunName, Sealer, is_sealed, pack, unpack};
+use super::directory::ArchiveDirectory;
+use super::format::{ArchiveKey, Opener, RunName, Sealer, pack, unpack};
 use super::store_url::connect;
 
 /// A base is downloaded in ranges of this size, so that no request runs into its timeout.
-const RANGE_BYTES: u64 = 8 << 20;
+const RANGE_BYTES: u64 = 6 << 20;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub(crate) struct Bucket {
     url: Arc<str>,
     store: Arc<dyn ObjectStore>,
     key: Option<Arc<ArchiveKey>>,
-    directory: Option<Arc<Path>>,
+    directory: Option<Arc<ArchiveDirectory>>,
 }
 
 impl Bucket {
@@ -44,7 +44,7 @@ impl Bucket {
         } else {
             format!("{url:?}")
         };
-        let (store, directory) = connect(url).map_err(|error| {
+        let (store, directory) = connect(url, None).map_err(|error| {
             ArchiveError::Settings(format!(
                 "{shown} is no usable archive: {}",
                 text_of(&*error)
@@ -54,7 +54,7 @@ impl Bucket {
             url: url.trim_end_matches('/').into(),
             store,
             key,
-            directory: directory.map(Arc::from),
+            directory: directory.map(|path| Arc::new(ArchiveDirectory::new(path))),
         })
     }
 
@@ -62,21 +62,47 @@ impl Bucket {
         &self.url
     }
 
-    /// Creates a missing directory, and tries a listing.
-    pub(super) async fn prepare(&self) -> Result<(), ArchiveError> {
-        self.create_folder("").await?;
-        self.runs().await.map(drop)
+    /// The same place, for work that is too long to begin again. A request that times out, or that
+    /// the server cannot serve now, is repeated until `limit`.
+    pub(super) fn patient(&self, limit: Duration) -> Result<Bucket, ArchiveError> {
+        let mut bucket = self.clone();
+        if self.directory.is_none() {
+            let connected = connect(&self.url, Some(limit));
+            (bucket.store, _) =
+                connected.map_err(|error| ArchiveError::Settings(text_of(&*error)))?;
+        }
+        Ok(bucket)
     }
 
-    /// In a directory, creates the folder of an object's run so that only its owner can read it.
-    async fn create_folder(&self, object: &str) -> Result<(), ArchiveError> {
-        let name = object.split('/').next().unwrap_or_default();
-        let Some(path) = self.directory.as_ref().map(|it| it.join(name)) else {
-            return Ok(());
+    pub(super) fn has_key(&self) -> bool {
+        self.key.is_some()
+    }
+
+    /// Call this before the first write.
+    pub(super) async fn prepare(&self, member_dirs: &[PathBuf]) -> Result<(), ArchiveError> {
+        let member_dirs = member_dirs.to_vec();
+        self.in_directory("use", "", move |it, _| it.prepare(&member_dirs))
+            .await
+    }
+
+    /// A listing takes a missing directory for an empty one.
+    pub(super) async fn check_present(&self) -> Result<(), ArchiveError> {
+        self.in_directory("read", "", |it, _| it.check_present())
+            .await
+    }
+
+    /// Does nothing in an object store. `work` gets `name`.
+    async fn in_directory<T: Default + Send + 'static>(
+        &self,
+        verb: &'static str,
+        name: &str,
+        work: impl FnOnce(&ArchiveDirectory, &str) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ArchiveError> {
+        let (Some(directory), object) = (self.directory.clone(), name.to_owned()) else {
+            return Ok(T::default());
         };
-        let create = move || DirBuilder::new().recursive(true).mode(0o700).create(path);
-        let created = tokio::task::spawn_blocking(create).await?;
-        created.map_err(|error| self.refused("create", name, error.to_string()))
+        let outcome = tokio::task::spawn_blocking(move || work(&directory, &object)).await?;
+        outcome.map_err(|error| self.refused(verb, name, error.to_string()))
     }
 
     /// The runs, oldest first. Other folders are ignored.
@@ -104,7 +130,25 @@ impl Bucket {
         named.map_err(self.failed("list", folder)).boxed()
     }
 
-    /// The stored bytes of a start or a segment.
+    /// The size of each object that exists. The names must be sorted, and in one folder.
+    pub(super) async fn sizes(&self, names: Vec<String>) -> Result<Vec<Option<u64>>, ArchiveError> {
+        let Some(first) = names.first().cloned() else {
+            return Ok(Vec::new());
+        };
+        let (folder, _) = first.rsplit_once('/').unwrap_or_default();
+        // The listing of a directory cannot begin in the middle.
+        if self.directory.is_some() {
+            let sizes = move |it: &ArchiveDirectory, _: &str| {
+                names.iter().map(|name| it.size_of(name)).collect()
+            };
+            return self.in_directory("list", folder, sizes).await;
+        }
+        let listing = self.list(folder, Some(&first[..first.len() - 1]));
+        let listed: HashMap<String, u64> = listing.try_collect().await?;
+        Ok(names.iter().map(|name| listed.get(name).copied()).collect())
+    }
+
+    /// The stored bytes of any object but a base.
     pub(super) fn encode(&self, name: &str, message: &impl Message) -> Bytes {
         let mut sealer = self.sealer(name);
         sealer.push(&pack(name, message));
@@ -116,13 +160,13 @@ impl Bucket {
     }
 
     pub(super) async fn put(&self, name: &str, stored: Bytes) -> Result<(), ArchiveError> {
-        self.create_folder(name).await?;
+        self.admit(name).await?;
         let outcome = self.store.put(&name.into(), stored.into()).await;
         outcome.map(drop).map_err(self.failed("write", name))
     }
 
     pub(super) async fn begin_upload(&self, name: String) -> Result<Upload<'_>, ArchiveError> {
-        self.create_folder(&name).await?;
+        self.admit(&name).await?;
         let parts = self.store.put_multipart(&name.as_str().into()).await;
         Ok(Upload {
             parts: Some(parts.map_err(self.failed("write", &name))?),
@@ -131,11 +175,23 @@ impl Bucket {
         })
     }
 
-    /// Reads a start or a segment.
+    async fn admit(&self, name: &str) -> Result<(), ArchiveError> {
+        self.in_directory("write", name, ArchiveDirectory::admit)
+            .await
+    }
+
+    /// Reads any object but a base.
     pub(super) async fn get<M: Message + Default>(&self, name: &str) -> Result<M, ArchiveError> {
-        let stored = self.get_stored(name).await?;
+        self.decode(name, &self.get_stored(name).await?)
+    }
+
+    pub(super) fn decode<M: Message + Default>(
+        &self,
+        name: &str,
+        stored: &[u8],
+    ) -> Result<M, ArchiveError> {
         let decode = || {
-            let (mut opener, rest) = Opener::new(self.key.as_deref(), name, &stored)?;
+            let (mut opener, rest) = Opener::new(self.key.as_deref(), name, stored)?;
             let mut content = opener.push(rest)?;
             content.extend(opener.finish()?);
             unpack(name, &content)
@@ -143,21 +199,9 @@ impl Bucket {
         decode().map_err(|problem: String| self.bad(name, problem))
     }
 
-    async fn get_stored(&self, name: &str) -> Result<Bytes, ArchiveError> {
+    pub(super) async fn get_stored(&self, name: &str) -> Result<Bytes, ArchiveError> {
         let stored = async { self.store.get(&name.into()).await?.bytes().await };
         stored.await.map_err(self.failed("read", name))
-    }
-
-    /// Fails if the object is encrypted and there is no key. One member that lacks the option must
-    /// not write its cluster's data in the clear.
-    pub(super) async fn check_plain(&self, name: &str) -> Result<(), ArchiveError> {
-        if self.key.is_none()
-            && unless_bad_object(self.get_stored(name).await)?.is_ok_and(|it| is_sealed(&it))
-        {
-            let way_out = "set --stele-archive-key-file, or use another prefix for a plain archive";
-            return Err(self.bad(name, format!("is encrypted; {way_out}")));
-        }
-        Ok(())
     }
 
     /// Writes the content of an object of `size` bytes to `file`. `report` gets the part done.
@@ -165,7 +209,7 @@ impl Bucket {
         &self,
         name: &str,
         size: u64,
-        file: &mut File,
+        file: &mut impl Write,
         mut report: impl FnMut(f64),
     ) -> Result<(), ArchiveError> {
         let bad = |problem| self.bad(name, problem);
@@ -197,6 +241,13 @@ impl Bucket {
             }
         }
         Ok(())
+    }
+
+    /// Deletes the rest of a run that has no bases and no segments any more.
+    pub(super) async fn delete_run(&self, run: &RunName) -> Result<(), ArchiveError> {
+        self.delete(vec![run.heartbeat(), run.start()]).await?;
+        self.in_directory("delete", &run.text, ArchiveDirectory::remove_run)
+            .await
     }
 
     pub(super) fn bad(&self, name: &str, problem: impl ToString) -> ArchiveError {
@@ -232,6 +283,11 @@ impl Bucket {
                 "401 Unauthorized",
             ]) {
                 "the credentials are wrong"
+            } else if has(&["RequestTimeTooSkewed", "Request date header too old"]) {
+                "the clock of this machine differs too much from the server's; correct it"
+            } else if verb == "read" && has(&["403 Forbidden", "BlobArchived"]) {
+                let causes = "it is in cold storage, or the credentials lack a permission";
+                return self.bad(name, format!("cannot be read: {causes} ({text})"));
             } else if has(&["403 Forbidden"]) {
                 "the credentials are wrong, or lack a permission"
             } else if has(&[
@@ -259,6 +315,7 @@ pub(super) struct Upload<'a> {
 
 impl Upload<'_> {
     pub(super) async fn put(&mut self, part: Vec<u8>) -> Result<(), ArchiveError> {
+        self.bucket.admit(&self.name).await?;
         let parts = self.parts.as_mut().expect("only the end takes them");
         let outcome = parts.put_part(part.into()).await;
         outcome.map_err(self.bucket.failed("write", &self.name))

@@ -43,6 +43,16 @@ pub(crate) enum ArchiveError {
     Task(#[from] tokio::task::JoinError),
 }
 
+impl ArchiveError {
+    /// Adds a way out to an error about a bad object.
+    pub(super) fn advising(mut self, advice: &str) -> ArchiveError {
+        if let ArchiveError::Object { problem, .. } = &mut self {
+            *problem += &format!("; {advice}");
+        }
+        self
+    }
+}
+
 /// Separates a bad object, which a retry cannot repair, from all other errors.
 pub(super) fn unless_bad_object<T>(
     outcome: Result<T, ArchiveError>,

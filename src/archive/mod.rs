@@ -16,15 +16,19 @@
 //! | `format/` | the names and bytes of the objects, and their encryption |
 //! | `bucket` | reads and writes objects in a directory or an object store |
 //! | `store_url` | makes that store from a URL |
+//! | `directory` | keeps a directory from filling the member's disk or hiding a missing volume |
+//! | `removal` | deletes a part of a run |
 //! | `reading/` | finds the lines, and replays one |
 //! | `writing/` | the tasks of a running member |
 //!
 //! No other part of a member waits for the archive. docs/internals/archive.md has the format.
 
 mod bucket;
+mod directory;
 mod error;
 mod format;
 mod reading;
+mod removal;
 mod store_url;
 #[cfg(test)]
 mod tests;
@@ -32,6 +36,9 @@ mod writing;
 
 pub(crate) use bucket::Bucket;
 pub(crate) use error::ArchiveError;
-pub(crate) use format::{Moment, Time};
-pub(crate) use reading::{Line, Stretch, Target, choose, read_lines, restore, verify};
+pub(crate) use format::{ClockStep, Moment, Time};
+pub(crate) use reading::{
+    Catalog, EndedLine, Line, Stretch, Target, check_whole, check_writer, choose, hash_at,
+    is_archive, prune, restore, verify, without,
+};
 pub(crate) use writing::{ArchiveSettings, Archiver, LocalHistory, kept_log_segments};

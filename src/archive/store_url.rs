@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::MicrosoftAzureBuilder;
+use object_store::azure::{AzureConfigKey, MicrosoftAzure, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
 
 const URL_FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or \
     file:///DIRECTORY; another S3 server goes into AWS_ENDPOINT_URL";
@@ -22,13 +22,17 @@ const URL_FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAI
 /// The store, and its directory if it is one.
 type Connection = (Arc<dyn ObjectStore>, Option<PathBuf>);
 
-pub(super) fn connect(url: &str) -> Result<Connection, Box<dyn Error>> {
+/// The store repeats a request that fails or times out for as long as `patience`, or else three times.
+pub(super) fn connect(url: &str, patience: Option<Duration>) -> Result<Connection, Box<dyn Error>> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let retry = RetryConfig {
-        max_retries: 3,
-        retry_timeout: Duration::from_secs(10),
-        ..RetryConfig::default()
+        max_retries: patience.map_or(3, |_| u32::MAX as usize),
+        retry_timeout: patience.unwrap_or(Duration::from_secs(10)),
+        backoff: BackoffConfig {
+            max_backoff: Duration::from_secs(3),
+            ..BackoffConfig::default()
+        },
     };
     let is_name = is_name(name) && !rest.contains('?');
     let store: Box<dyn ObjectStore> = match &*scheme.to_ascii_lowercase() {
@@ -40,10 +44,7 @@ pub(super) fn connect(url: &str) -> Result<Connection, Box<dyn Error>> {
             let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
             Box::new(builder.with_retry(retry).build()?)
         }
-        "az" if is_name => {
-            let builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
-            Box::new(builder.with_retry(retry).build()?)
-        }
+        "az" if is_name => Box::new(azure(name, retry)?),
         _ => return Err(URL_FORMS.into()),
     };
     Ok((
@@ -72,37 +73,114 @@ fn s3(bucket: &str, retry: RetryConfig) -> Result<AmazonS3, Box<dyn Error>> {
         Endpoint,
         S3Endpoint,
     ] {
-        let Some(value) = builder.get_config_value(&key) else {
-            continue;
+        let rule = match key {
+            Region | DefaultRegion => REGION,
+            Endpoint | S3Endpoint => ENDPOINT,
+            _ => SECRET,
         };
-        // A Kubernetes secret often ends with a newline.
-        let value = value.trim();
-        let (is_valid, rule) = match key {
-            Region | DefaultRegion => (
-                value.is_empty() || is_name(value),
-                "a region such as eu-west-1",
-            ),
-            Endpoint | S3Endpoint => (is_url(value), "a URL such as https://HOST:PORT"),
-            _ => (!value.contains(char::is_control), "one line of text"),
-        };
-        if !is_valid {
-            let name = key.as_ref().trim_start_matches("aws_").replace('_', " ");
-            let is_secret = matches!(key, AccessKeyId | SecretAccessKey | Token);
-            let shown = match is_secret || value.contains(['@', '?']) {
-                true => String::new(),
-                false => format!(", but is {value:?}"),
-            };
-            return Err(format!("the {name} in the AWS_ variables must be {rule}{shown}").into());
+        if let Some(value) = builder.get_config_value(&key) {
+            builder = builder.with_config(key, rule.check(key.as_ref(), &value)?);
         }
-        builder = builder.with_config(key, value);
     }
     let endpoint = builder.get_config_value(&S3Endpoint);
     let endpoint = endpoint.or_else(|| builder.get_config_value(&Endpoint));
     let is_plain = endpoint.is_some_and(|it| it.starts_with("http://"));
+    // Without a key, the credentials may still come over TLS.
+    if is_plain && builder.get_config_value(&AccessKeyId).is_some() {
+        builder = builder.with_config(AmazonS3ConfigKey::Client(WITHOUT_ROOTS), "true");
+    }
     Ok(builder
         .with_allow_http(is_plain)
         .with_retry(retry)
         .build()?)
+}
+
+fn azure(container: &str, retry: RetryConfig) -> Result<MicrosoftAzure, Box<dyn Error>> {
+    use AzureConfigKey::{
+        AccessKey, AccountName, AuthorityHost, AuthorityId, ClientId, ClientSecret, Endpoint,
+        SasKey, Token,
+    };
+    let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(container);
+    for key in [
+        AccessKey,
+        AccountName,
+        AuthorityHost,
+        AuthorityId,
+        ClientId,
+        ClientSecret,
+        Endpoint,
+        SasKey,
+        Token,
+    ] {
+        let rule = match key {
+            AccountName | AuthorityId => NAME,
+            AuthorityHost | Endpoint => ENDPOINT,
+            _ => SECRET,
+        };
+        if let Some(value) = builder.get_config_value(&key) {
+            builder = builder.with_config(key, rule.check(key.as_ref(), &value)?);
+        }
+    }
+    let has_key = [AccessKey, SasKey]
+        .iter()
+        .any(|key| builder.get_config_value(key).is_some());
+    if builder
+        .get_config_value(&Endpoint)
+        .is_some_and(|it| it.starts_with("http://"))
+    {
+        builder = builder.with_allow_http(true);
+        builder = builder.with_config(AzureConfigKey::Client(WITHOUT_ROOTS), has_key.to_string());
+    }
+    Ok(builder.with_retry(retry).build()?)
+}
+
+/// Lets the HTTP client start on a machine that has no root certificates.
+const WITHOUT_ROOTS: ClientConfigKey = ClientConfigKey::NoSystemCertificates;
+
+/// What the value of a cloud's variable must be.
+struct VariableRule {
+    text: &'static str,
+    holds: fn(&str) -> bool,
+    is_secret: bool,
+}
+
+const NAME: VariableRule = VariableRule {
+    text: "a name of letters and digits",
+    holds: |value| value.is_empty() || is_name(value),
+    is_secret: false,
+};
+const REGION: VariableRule = VariableRule {
+    text: "a region such as eu-west-1",
+    ..NAME
+};
+const ENDPOINT: VariableRule = VariableRule {
+    text: "a URL such as https://HOST:PORT",
+    holds: is_url,
+    is_secret: false,
+};
+const SECRET: VariableRule = VariableRule {
+    text: "one line of text",
+    holds: |value| !value.contains(char::is_control),
+    is_secret: true,
+};
+
+impl VariableRule {
+    /// Returns the trimmed value, because a Kubernetes secret often ends with a newline.
+    fn check<'a>(&self, key: &str, value: &'a str) -> Result<&'a str, String> {
+        let value = value.trim();
+        if (self.holds)(value) {
+            return Ok(value);
+        }
+        let (cloud, name) = key.split_once('_').unwrap_or_default();
+        let (cloud, name, rule) = (cloud.to_uppercase(), name.replace('_', " "), self.text);
+        let shown = match self.is_secret || value.contains(['@', '?']) {
+            true => String::new(),
+            false => format!(", but is {value:?}"),
+        };
+        Err(format!(
+            "the {name} in the {cloud}_ variables must be {rule}{shown}"
+        ))
+    }
 }
 
 fn is_url(endpoint: &str) -> bool {
@@ -113,9 +191,7 @@ fn is_url(endpoint: &str) -> bool {
 fn directory(path: &str) -> Result<Connection, Box<dyn Error>> {
     // Only a path that exists can have its `..` and its links resolved.
     let path = std::fs::canonicalize(path).or_else(|_| resolved(Path::new(path)))?;
-    let files = LocalFileSystem::new()
-        .with_fsync(true)
-        .with_automatic_cleanup(true);
+    let files = LocalFileSystem::new().with_fsync(true);
     let store = PrefixStore::new(files, ObjectPath::from_absolute_path(&path)?);
     Ok((Arc::new(store), Some(path)))
 }

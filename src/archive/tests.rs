@@ -4,9 +4,10 @@
 use tempfile::TempDir;
 
 use super::format::{
-    ArchiveSegment, ArchivedEntry, ParentRun, Rules, RunName, RunStart, SegmentName, pack, unpack,
+    ArchiveSegment, ArchivedEntry, KeptTime, ParentRun, RunName, RunStart, SegmentName, pack,
+    unpack,
 };
-use super::writing::{expired, last_segment};
+use super::writing::{expired, last_segment, oldest_retained};
 use super::*;
 use crate::formats::entries::{encode, in_first_format};
 use crate::formats::snapshot::{self, Piece};
@@ -52,6 +53,10 @@ fn put(history: u64, index: u64) -> ArchivedEntry {
     })
 }
 
+async fn read_lines(bucket: &Bucket) -> Result<Vec<Line>, ArchiveError> {
+    Ok(Catalog::read(bucket).await?.lines)
+}
+
 impl Sample {
     fn new() -> Sample {
         let dir = tempfile::tempdir().unwrap();
@@ -76,7 +81,7 @@ impl Sample {
         let start = RunStart {
             parent,
             first: ends[0] + 1,
-            rules: Rules::default(),
+            ..RunStart::default()
         };
         bucket
             .put(&name.start(), bucket.encode(&name.start(), &start))
@@ -123,12 +128,19 @@ impl Sample {
             .collect()
     }
 
-    /// Expires the line of a run, and checks after each group that the archive has as many lines.
-    async fn expire(&self, letter: char, oldest_ms: i64) {
+    async fn remove_line(&self, number: usize) {
+        let lines = read_lines(&self.bucket).await.unwrap();
+        for removal in without(&lines, &lines[number]).unwrap() {
+            removal.carry_out(&self.bucket).await.unwrap();
+        }
+    }
+
+    /// Expires the line of a run up to a base, and checks after each step that no line comes or goes.
+    async fn expire(&self, letter: char, base: u64) {
         let lines = read_lines(&self.bucket).await.unwrap();
         let own = lines.iter().find(|line| line.has(&run_name(letter).text));
-        for group in expired(&lines, own.unwrap(), Time(oldest_ms)) {
-            self.bucket.delete(group.collect()).await.unwrap();
+        for removal in expired(&lines, own.unwrap(), moment(base)) {
+            removal.carry_out(&self.bucket).await.unwrap();
             assert_eq!(self.lines().await.len(), lines.len());
         }
     }
@@ -157,27 +169,12 @@ async fn expiry_keeps_the_base_before_the_oldest_time_and_what_other_lines_use()
         .await;
     sample.run('d', Some('c'), 1, &[50, 60, 70], &[70]).await;
     sample.run('e', Some('c'), 2, &[50, 55], &[]).await;
-    sample.expire('d', 100).await;
-    assert_eq!(sample.lines().await, ["e 10-55", "d 10-50 70-70"]);
+    sample.expire('d', 50).await;
+    assert_eq!(sample.lines().await, ["e 10-55", "d 10-70"]);
 
-    let fork = run_name('e');
-    let segment = SegmentName {
-        first: 51,
-        end: moment(55),
-        bytes: 0,
-    };
-    sample
-        .bucket
-        .delete(vec![fork.segment(&segment), fork.start()])
-        .await
-        .unwrap();
-    for (oldest_ms, left) in [
-        (9, "d 10-50 70-70"),
-        (34, "d 10-50 70-70"),
-        (49, "d 35-50 70-70"),
-        (70, "d 70-70"),
-    ] {
-        sample.expire('d', oldest_ms).await;
+    sample.remove_line(0).await;
+    for (base, left) in [(10, "d 10-70"), (35, "d 35-70"), (70, "d 70-70")] {
+        sample.expire('d', base).await;
         assert_eq!(sample.lines().await, [left]);
     }
     assert_eq!(sample.bucket.runs().await.unwrap(), [run_name('d')]);
@@ -198,19 +195,60 @@ async fn a_time_between_two_lines_of_a_cluster_is_a_question() {
             .contains("between two lines")
     );
     assert_eq!(chosen(Some("aaaaaaaa"), 21).unwrap(), "aaaaaaaa");
+    assert_eq!(chosen(None, 60).unwrap(), "bbbbbbbb");
 }
 
 #[tokio::test]
-async fn a_base_with_a_time_far_in_the_past_expires_nothing() {
-    let sample = Sample::new();
-    sample.run('a', None, 1, &[0, 10, 20, 30], &[10]).await;
-    let name = run_name('a').base(Moment {
-        time_ms: 1,
-        ..moment(20)
-    });
-    sample.bucket.put(&name, "".into()).await.unwrap();
-    sample.expire('a', 5).await;
-    assert_eq!(sample.lines().await, ["a 10-30"]);
+async fn a_wrong_clock_expires_at_most_the_oldest_day() {
+    const DAY_MS: i64 = 24 * 60 * 60 * 1000;
+    let week = KeptTime::default().handed_on(std::time::Duration::from_millis(7 * DAY_MS as u64));
+    for (days, today, oldest_day) in [
+        (&[10, 11, 12, 13, 14, 15, 16, 17, 18][..], 18, Some(11)),
+        (&[10, 11, 12, 13, 14, 15, 16, 17, 18], 400, Some(12)),
+        (&[10, 11, 11, 11, 11, 11, 11, 11, 11], 400, None),
+        (&[10, 11, 12, 0, 13], 13, None),
+        (&[10, 400, 11, 12, 13, 14, 15, 16, 17, 18], 18, Some(11)),
+    ] {
+        let sample = Sample::new();
+        sample.run('a', None, 1, &[0, 20], &[]).await;
+        for (index, day) in (1..).zip(days) {
+            let base = Moment {
+                time_ms: day * DAY_MS,
+                ..moment(index)
+            };
+            sample
+                .bucket
+                .put(&run_name('a').base(base), "".into())
+                .await
+                .unwrap();
+        }
+        let lines = read_lines(&sample.bucket).await.unwrap();
+        let oldest = oldest_retained(&lines[0], week, Time(today * DAY_MS));
+        assert_eq!(
+            oldest.map(|it| it.time_ms / DAY_MS),
+            oldest_day,
+            "{days:?} {today}"
+        );
+    }
+}
+
+/// A survivor that lagged has continued from the middle of the last run.
+#[tokio::test]
+async fn neither_expiry_nor_pruning_leaves_a_hole_in_a_fork() {
+    for prunes in [false, true] {
+        let sample = Sample::new();
+        sample.run('a', None, 1, &[0, 10, 20, 30], &[10]).await;
+        sample
+            .run('b', Some('a'), 2, &[20, 40, 50, 60], &[50])
+            .await;
+        if prunes {
+            sample.remove_line(0).await;
+            assert_eq!(sample.lines().await, ["b 10-60"]);
+        } else {
+            sample.expire('b', 50).await;
+            assert_eq!(sample.lines().await, ["a 10-30", "b 50-60"]);
+        }
+    }
 }
 
 #[test]
@@ -289,6 +327,33 @@ async fn a_replay_that_differs_stops() {
     assert_eq!(restored(Target::Newest).await.unwrap(), moment(5));
     assert_eq!(restored(Target::Time(Time(4))).await.unwrap(), moment(1));
 
+    // The writer merges a segment after the restore has listed it.
+    sample.run('a', None, 1, &[1, 3], &[]).await;
+    let name_of = |last| {
+        name.segment(&SegmentName {
+            first: 2,
+            end: moment(last),
+            bytes: 0,
+        })
+    };
+    bucket.delete(vec![name_of(5)]).await.unwrap();
+    let (listed, file) = (
+        read_lines(bucket).await.unwrap(),
+        tempfile::tempfile().unwrap(),
+    );
+    sample.run('a', None, 1, &[0, 1, 5], &[]).await;
+    bucket.delete(vec![name_of(3)]).await.unwrap();
+    let outcome = restore(
+        bucket,
+        &listed[0],
+        Target::Newest,
+        &file,
+        dir.path(),
+        &mut |_, _| {},
+    )
+    .await;
+    assert_eq!(outcome.unwrap().revision, 3);
+
     // The cluster has refused one of these puts.
     let end = Moment {
         revision: 7,
@@ -333,7 +398,7 @@ async fn a_lost_folder_is_named() {
     let start = RunStart {
         parent: Some(parent.clone()),
         first: 20,
-        rules: Rules::default(),
+        ..RunStart::default()
     };
     let stored = bucket.encode(&name.start(), &start);
     bucket.put(&name.start(), stored).await.unwrap();

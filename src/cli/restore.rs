@@ -1,5 +1,5 @@
 //! `snapshot restore`: creates the data directory for a member of a new cluster. The source is a
-//! snapshot file, or a data directory that may be damaged.
+//! snapshot file, an archive, or a data directory that may be damaged.
 //!
 //! Bitnami's variables can also make a server restore at startup ([`before_first_start`]).
 
@@ -10,10 +10,12 @@ use std::thread;
 use clap::Args;
 use tracing::info;
 
+use super::archive::{ArchiveKeyOption, ArchiveMoment, on_replay_thread};
 use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, check_exists};
 use super::is_called_etcdutl;
 use super::progress::ProgressBar;
 use super::snapshot_path::SnapshotPath;
+use crate::archive::is_archive;
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::salvage;
@@ -63,6 +65,10 @@ pub(super) struct RestoreOptions {
     /// Mark all history as compacted, so that clients reload their caches (needs --bump-revision)
     #[arg(long)]
     mark_compacted: bool,
+    #[command(flatten, next_help_heading = "From an archive")]
+    moment: ArchiveMoment,
+    #[command(flatten)]
+    key: ArchiveKeyOption,
 }
 
 impl RestoreOptions {
@@ -71,7 +77,10 @@ impl RestoreOptions {
             let text = "--mark-compacted required if --revision-bump > 0";
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         }
-        let path = self.path.existing("snapshot restore")?;
+        let path = match &self.path.files[..] {
+            [url] if is_archive(url) => url,
+            _ => self.path.existing("snapshot restore")?,
+        };
         // Parse these as server options, so that the restore computes the same ids as a server.
         let mut args = vec![
             format!("--name={}", self.name),
@@ -108,15 +117,61 @@ impl RestoreOptions {
             let text = format!("data-dir {dir:?} not empty or could not be read");
             return Err(Failure::new(EXIT_ERROR, text));
         }
-        let file = match path.is_dir() {
-            true => self.salvage(path, dir)?,
-            false if self.source_wal_dir.is_some() => {
-                let text =
-                    format!("--source-wal-dir needs a data directory, but {path:?} is a file");
-                return Err(Failure::new(EXIT_BAD_ARGS, text));
-            }
-            false => SnapshotFile::open(path, !self.skip_hash_check)?,
+        let unfit = |options: &str, source: &str| {
+            Err(Failure::new(
+                EXIT_BAD_ARGS,
+                format!("{options}, but {source}"),
+            ))
         };
+        let wants_dir = "--source-wal-dir needs a data directory";
+        let file = match (is_archive(path), self.source_wal_dir.is_some()) {
+            (true, true) => return unfit(wants_dir, "the source is an archive"),
+            (true, false) => {
+                return on_replay_thread(async || self.replay(path, dir, bootstrap).await);
+            }
+            _ if self.moment.is_given() => {
+                return unfit(
+                    "--revision, --time and --line need an archive",
+                    &format!("{path:?} is none"),
+                );
+            }
+            _ if path.is_dir() => self.salvage(path, dir)?,
+            (_, true) => return unfit(wants_dir, &format!("{path:?} is a file")),
+            _ => SnapshotFile::open(path, !self.skip_hash_check)?,
+        };
+        self.create(&file, dir, bootstrap)
+    }
+
+    async fn replay(
+        &self,
+        url: &Path,
+        dir: &Path,
+        mut bootstrap: Bootstrap,
+    ) -> Result<String, Failure> {
+        let catalog = self.key.read(&url.to_string_lossy()).await?;
+        let absolute = std::path::absolute(dir)?;
+        let nearest = absolute
+            .ancestors()
+            .find(|it| it.exists())
+            .unwrap_or(&absolute);
+        let (scratch, snapshot, moment) = self.moment.restore(&catalog, nearest).await?;
+        eprintln!("read the archive up to {moment}");
+        // The open file outlives its name, and the data directory is empty again.
+        let file = SnapshotFile::open(snapshot.path(), true)?;
+        drop((snapshot, scratch));
+        // "10m ago" is another state on each machine. Such members must refuse each other.
+        if bootstrap.members.len() > 1 {
+            bootstrap.identity.cluster_id ^= moment.index;
+        }
+        self.create(&file, dir, bootstrap)
+    }
+
+    fn create(
+        &self,
+        file: &SnapshotFile,
+        dir: &Path,
+        bootstrap: Bootstrap,
+    ) -> Result<String, Failure> {
         if self.bump_revision > MAX_BUMPED_REVISION.saturating_sub(file.revision()).max(0) {
             let text = format!(
                 "--bump-revision {} would raise the revision above {MAX_BUMPED_REVISION}",
@@ -126,7 +181,7 @@ impl RestoreOptions {
         }
         let mut progress = ProgressBar::new();
         let founding = founding(bootstrap, self.bump_revision);
-        let restored = snapshot::restore(&file, dir, &founding, |part| {
+        let restored = snapshot::restore(file, dir, &founding, |part| {
             progress.show(part, || format!("of {} changes", file.changes()));
         })?;
         drop(progress);

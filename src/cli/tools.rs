@@ -61,7 +61,7 @@ enum Tool {
     /// Saves, checks and restores snapshots
     #[command(subcommand, infer_subcommands = true, alias = "s")]
     Snapshot(SnapshotTool),
-    /// Lists, restores and verifies the continuous backup of --stele-archive
+    /// Lists, restores, verifies and prunes the continuous backup of --stele-archive
     #[command(subcommand)]
     Archive(ArchiveTool),
     /// Prints the hash of the keys and their history in a snapshot file
@@ -129,8 +129,8 @@ enum SnapshotTool {
     /// Prints the hash, revision, key count and size of a snapshot file
     #[command(override_usage = "stele snapshot status [OPTIONS] <FILE>")]
     Status(SnapshotPath),
-    /// Creates a data directory for a member of a new cluster. FILE is a snapshot file, or a
-    /// stopped member's data directory, which may be damaged
+    /// Creates a data directory for a member of a new cluster. FILE is a snapshot file, an
+    /// archive's URL, or a stopped member's data directory, which may be damaged
     #[command(override_usage = "stele snapshot restore [OPTIONS] <FILE>")]
     Restore(RestoreOptions),
 }

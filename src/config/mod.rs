@@ -40,6 +40,7 @@ pub use features::Feature;
 use flags::Key;
 pub use help::{USAGE, help};
 pub use options::archive::ArchiveOptions;
+pub(crate) use options::archive::SEVERAL_FOUNDERS;
 pub use options::auth::{Auth, AuthToken, Password};
 pub use options::cluster::Cluster;
 pub use options::discovery::{Discovery, DnsDiscovery, ServiceDiscovery};

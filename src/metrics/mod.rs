@@ -506,7 +506,7 @@ metrics! {
         metric("stele_archive_enabled", "1 if this member has --stele-archive, else 0.");
     STELE_ARCHIVE_AGE_SECONDS: Gauge = metric(
         "stele_archive_age_seconds",
-        "On the leader, the time since the archive last had every write. 0 on other members.",
+        "The time since a restore would last have reached every write. Followers show less than 30 s as 0.",
     );
     STELE_ARCHIVE_WRITTEN_BYTES_TOTAL: IntCounter = metric(
         "stele_archive_written_bytes_total",
@@ -523,6 +523,10 @@ metrics! {
 
     // New metrics go below this mark.
     @private
+    STELE_ARCHIVE_FAILING_TASKS: IntGauge = metric(
+        "stele_archive_failing_tasks",
+        "The archive's tasks, such as a base or a deletion, whose last attempt has failed.",
+    );
     STELE_CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS: IntGaugeVec = metric(
         "stele_certificate_expiry_timestamp_seconds",
         "When the certificate in this option's file expires, in Unix time.",

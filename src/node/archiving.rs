@@ -40,14 +40,15 @@ impl Archiving {
             return Ok(None);
         };
         let commit = option_env!("STELE_GIT_SHA").unwrap_or_default();
+        let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
         let settings = ArchiveSettings {
             bucket,
             retention: options.retention,
             cluster_id: member.identity.cluster_id,
+            member_dirs: [member.data_dir.snap_dir(), wal_dir.clone()],
             release: format!("{} {commit}", env!("CARGO_PKG_VERSION")),
             decoder: settings::decoder(config),
         };
-        let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
         let history = LocalHistory::new(member.threads.log(), wal_dir, member.store.clone());
         let archiver = Archiver::new(settings, member.consensus.clone(), history);
         let runtime = SideRuntime::for_archive()?;
@@ -56,6 +57,11 @@ impl Archiving {
             archiver,
             _runtime: runtime,
         }))
+    }
+
+    /// Call this before the member hands over its leadership.
+    pub(super) fn begin_stop(&self) {
+        self.archiver.begin_stop();
     }
 
     /// Waits briefly for the last segment. The task must end, because it keeps the store open.

@@ -336,6 +336,9 @@ impl Node {
 
     /// Hands over leadership, finishes the accepted requests and closes the store.
     pub async fn stop(self) {
+        if let Some(archiving) = &self.archiving {
+            archiving.begin_stop();
+        }
         self.hand_over().await;
         let Node {
             threads,

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::place::{Place, state, wait_for_log};
+use crate::place::{Place, state, wait_for_age, wait_for_log};
 use crate::support::process::Server;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,21 +84,12 @@ async fn a_wrong_or_missing_key_is_named() {
         "{error}"
     );
 
-    // After a change of the key, each key reads only its own line.
+    // A member with another key writes nothing, and does not look healthy.
+    let objects = place.objects();
     server.restart().await;
-    let expected = (
-        server.client().put("key", "").await,
-        state(&server.client()).await.1,
-    );
-    place.wait_for(expected.0).await;
+    wait_for_log(&server, "has another key").await;
+    wait_for_age(&server, 2.0..).await;
     server.stop().await;
-    assert!(
-        place
-            .restore(&[])
-            .unwrap_err()
-            .contains("cannot be decrypted")
-    );
-    assert_eq!(place.restore_revision(expected.0), Ok(expected));
     place.variables.clear();
     assert!(
         place
@@ -108,7 +99,6 @@ async fn a_wrong_or_missing_key_is_named() {
     );
 
     // A member that lacks the key writes nothing in the clear.
-    let objects = place.objects();
     let environment = &mut server.settings_mut().environment;
     environment.retain(|(name, _)| !name.ends_with("KEY_FILE"));
     server.restart().await;

@@ -1,11 +1,13 @@
 //! Tests the continuous backup with real processes.
 //!
-//! Most tests archive to a directory. Those in `s3` and `faults` need a real S3 server, and
+//! Most tests archive to a directory. Those in `s3`, `faults` and `azure` need a server, and
 //! `make archive` runs them.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | STELE_MINIO | the S3 server, see `scripts/install-s3.sh` | `minio` |
+//! | STELE_AZURITE | the Azure emulator, see `scripts/install-azurite.sh` | |
+//! | STELE_ARCHIVE_ROUNDS | how many faults `mixture` injects | 12 |
 //! | STELE_ARCHIVE_FAULTS | how many leaders are killed or paused | 6 |
 //! | STELE_ARCHIVE_OUTAGE_SECONDS | how long the bucket is away meanwhile | 8 |
 //! | STELE_ARCHIVE_SAMPLES | how many revisions are restored afterwards | 10 |
@@ -14,11 +16,17 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod azure;
+mod clock;
+mod comeback;
 mod damage;
 mod faults;
+mod health;
 mod lines;
+mod mixture;
 mod place;
 mod restores;
 mod s3;
 #[path = "../support/mod.rs"]
 mod support;
+mod upgrade;

@@ -1,6 +1,7 @@
 //! An archive of a test: the settings of its writers, and the tools that read it.
 
 use std::fs;
+use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -55,6 +56,12 @@ impl Place {
         let settings = settings.argument(&format!("--stele-archive={}", self.url));
         let variables = self.variables.iter();
         variables.fold(settings, |it, (name, value)| it.variable(name, value))
+    }
+
+    /// With heartbeats and checks 50 times as often. A release build ignores that.
+    pub fn watchful(&self) -> Settings {
+        self.settings()
+            .variable("FAILPOINTS", "archive_checks_often=return")
     }
 
     /// Runs stele. Returns stdout, or stderr if it fails.
@@ -128,10 +135,32 @@ impl Place {
         files.sort();
         files
     }
+
+    /// The complete objects in the folders with this name, such as `log`.
+    pub fn objects_in(&self, folder: &str) -> Vec<PathBuf> {
+        let mut files = self.objects();
+        files.retain(|it| {
+            it.parent().unwrap().ends_with(folder) && !it.to_str().unwrap().contains('#')
+        });
+        files
+    }
+
+    /// Takes the directory away, as a lost volume does, or brings it back.
+    pub fn set_away(&self, is_away: bool) {
+        let (dir, away) = (self.path("archive"), self.path("away"));
+        match is_away {
+            true => fs::rename(dir, away).unwrap(),
+            false => fs::rename(away, dir).unwrap(),
+        }
+    }
 }
 
 fn files_below(dir: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
+    // A folder may expire meanwhile.
+    let paths = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .map(|it| it.unwrap().path());
     let files = |path: PathBuf| match path.is_dir() {
         true => files_below(&path),
         false => vec![path],
@@ -163,5 +192,18 @@ pub async fn wait_for_log(server: &Server, words: &str) {
         .contains(words)
     {
         wait.again((words, server.log_tail())).await;
+    }
+}
+
+pub async fn age(server: &Server) -> f64 {
+    metric(server, "stele_archive_age_seconds").await
+}
+
+pub async fn wait_for_age(server: &Server, seconds: impl RangeBounds<f64>) {
+    let wait = Wait::until("the age is in the range").every_ms(100);
+    while let age = age(server).await
+        && !seconds.contains(&age)
+    {
+        wait.again((age, server.log_tail())).await;
     }
 }

@@ -215,8 +215,8 @@ async fn old_bases_expire_while_no_segment_can_be_written() {
     let server = Server::start(place.settings().argument("--stele-archive-retention=6s")).await;
     place.wait_for(1).await;
     let bases = || place.lines()[0]["bases"].as_u64().unwrap();
-    let wait = Wait::until("there are two bases").every_ms(100);
-    while bases() < 2 {
+    let wait = Wait::until("there are three bases").every_ms(100);
+    while bases() < 3 {
         wait.again(server.client().put("key", "").await).await;
     }
     place.wait_for(server.client().put("key", "").await).await;
@@ -225,8 +225,8 @@ async fn old_bases_expire_while_no_segment_can_be_written() {
     fs::rename(&log, place.path("away")).unwrap();
     fs::write(&log, "").unwrap();
     server.client().put("key", "").await;
-    let wait = Wait::until("the older base has expired").every_ms(100);
-    while bases() > 1 {
+    let wait = Wait::until("the oldest base has expired").every_ms(100);
+    while bases() > 2 {
         wait.again(bases()).await;
     }
 }
@@ -319,6 +319,15 @@ async fn bad_options_end_the_start_with_their_cause() {
         (&["--stele-archive=s3:/bucket"], "use s3://BUCKET/PREFIX"),
         (&["--stele-archive=s3://<bucket>"], "use s3://BUCKET/PREFIX"),
         (&["--stele-archive=~/archive"], "use $HOME"),
+        (&["--stele-archive-restore"], "needs --stele-archive"),
+        (
+            &[
+                "--stele-archive=a",
+                "--stele-archive-restore",
+                "--initial-cluster=test=http://127.0.0.1:1,b=http://127.0.0.1:2",
+            ],
+            "needs --initial-cluster-state auto",
+        ),
         (&["--stele-archive=file://relative"], "file:///DIRECTORY"),
         (
             &["--stele-archive=s3://id:hidden@bucket"],
@@ -379,7 +388,7 @@ fn an_archive_of_format_1_restores() {
         }
         assert!(
             place
-                .tool("verify", &["--all"])
+                .tool("verify", &["--all", "--ended"])
                 .unwrap()
                 .contains("has the same hash")
         );

@@ -128,3 +128,40 @@ async fn a_wrong_bucket_or_secret_is_reported_and_the_member_serves() {
     s3.kill();
     assert_reported(&place, "Connection refused").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an S3 server; `make archive` runs it"]
+async fn a_restore_outlasts_an_outage_of_the_server() {
+    let (mut s3, place) = S3::start().await;
+    let settings = place.settings().argument("--stele-archive-retention=16s");
+    let mut server = Server::start(settings.log_level("info")).await;
+    place
+        .wait_for(server.client().put("keys/1", "").await)
+        .await;
+    server.kill();
+    server.wipe().unwrap();
+    s3.kill();
+    server
+        .settings_mut()
+        .arguments
+        .push("--stele-archive-restore".into());
+    server.spawn();
+    wait_for_log(&server, "waiting to restore the archive").await;
+    s3.restart(place.dir.path()).await;
+
+    // Once an attempt has listed the archive, an outage no longer ends it.
+    let attempt = "checking that the archive's writer is gone";
+    wait_for_log(&server, attempt).await;
+    s3.kill();
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    s3.restart(place.dir.path()).await;
+    server.wait_until_ready().await.unwrap();
+    assert_eq!(server.client().count("keys", 0).await, 1);
+    assert_eq!(
+        fs::read_to_string(server.log_path())
+            .unwrap()
+            .matches(attempt)
+            .count(),
+        1
+    );
+}

@@ -33,6 +33,21 @@ async fn a_member_refuses_writes_until_there_is_room_again() {
 
 #[tokio::test]
 #[ignore = "mounts a volume"]
+async fn an_archive_on_the_same_disk_pauses_before_the_store_is_short() {
+    let volume = Volume::new(300);
+    let archive = format!("--stele-archive={}", volume.path("archive").display());
+    let settings = Settings::new(Program::Stele).argument(&volume.flag());
+    let server = Server::start(settings.argument(&archive)).await;
+    volume.fill(140);
+    let wait = Wait::until("the archive pauses");
+    while !server.log_tail().contains("the archive pauses") {
+        server.client().put_bystander().await.unwrap();
+        wait.again(server.log_tail()).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
 async fn a_pause_of_merges_and_its_end_are_logged() {
     let volume = Volume::new(100);
     let settings = Settings::new(Program::Stele).log_level("info");

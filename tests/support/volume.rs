@@ -70,7 +70,7 @@ impl Volume {
         fs::remove_file(self.path("filler")).unwrap();
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.0.path().join("disk").join(name)
     }
 

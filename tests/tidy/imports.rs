@@ -229,6 +229,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "net",
             "peers",
             "rpc",
+            "snapshot",
             "space",
             "storage",
             "wal",

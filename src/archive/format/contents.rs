@@ -1,4 +1,4 @@
-//! The contents of a run's `start` and of its segments. A base is an ordinary snapshot file.
+//! The contents of a run's `start`, heartbeat and segments. A base is an ordinary snapshot file.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -31,6 +31,41 @@ pub(in crate::archive) struct RunStart {
     pub(in crate::archive) first: u64,
     #[prost(message, required, tag = "3")]
     pub(in crate::archive) rules: Rules,
+    /// `None` in the runs of release 0.1.0.
+    #[prost(message, optional, tag = "4")]
+    pub(in crate::archive) retention: Option<KeptTime>,
+}
+
+/// The only object that is overwritten. It tells an idle writer from a dead one.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(in crate::archive) struct WriterHeartbeat {
+    #[prost(int64, tag = "1")]
+    pub(in crate::archive) time_ms: i64,
+    /// The time until the next heartbeat.
+    #[prost(uint64, tag = "2")]
+    pub(in crate::archive) interval_ms: u64,
+    /// The writer's `stele_archive_age_seconds`.
+    #[prost(uint64, tag = "3")]
+    pub(in crate::archive) age_ms: u64,
+    /// The last entry that the run has uploaded.
+    #[prost(uint64, tag = "4")]
+    pub(in crate::archive) last: u64,
+    #[prost(message, required, tag = "5")]
+    pub(in crate::archive) retention: KeptTime,
+}
+
+/// A line's retention, which each run hands on to the next.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(in crate::archive) struct KeptTime {
+    /// The retention in force.
+    #[prost(uint64, tag = "1")]
+    pub(in crate::archive) kept_ms: u64,
+    /// The leader's option.
+    #[prost(uint64, tag = "2")]
+    pub(in crate::archive) wanted_ms: u64,
+    /// For how long all leaders have had this option.
+    #[prost(uint64, tag = "3")]
+    pub(in crate::archive) waited_ms: u64,
 }
 
 /// An earlier run, whose history is the same up to the segment that ends with entry `last`.

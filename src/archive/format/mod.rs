@@ -6,8 +6,9 @@ mod names;
 mod seal;
 
 pub(super) use contents::{
-    ArchiveSegment, ArchivedEntry, ParentRun, Rules, RunStart, pack, unpack,
+    ArchiveSegment, ArchivedEntry, KeptTime, ParentRun, Rules, RunStart, WriterHeartbeat, pack,
+    unpack,
 };
 pub(super) use names::{BaseName, RunName, SegmentName};
-pub(crate) use names::{Moment, Time};
+pub(crate) use names::{ClockStep, Moment, Time};
 pub(super) use seal::{ArchiveKey, Opener, Sealer, is_sealed};

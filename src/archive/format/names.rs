@@ -2,13 +2,17 @@
 //!
 //! ```text
 //! <time>-<cluster id>-<random>/start
+//! <time>-<cluster id>-<random>/heartbeat
+//! <time>-<cluster id>-<random>/steps/<index>-<revision>-<time before>-<time after>
 //! <time>-<cluster id>-<random>/bases/<index>-<revision>-<time>
 //! <time>-<cluster id>-<random>/log/<last index>-<first index>-<revision>-<time>
 //! ```
 
 use std::fmt;
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use chrono::{DateTime, NaiveDateTime, SecondsFormat, TimeDelta, Utc};
+
+const RUN_TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// Milliseconds since 1970, on the clock of the member that wrote the object.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +48,11 @@ impl Moment {
     pub(crate) fn time(&self) -> Time {
         Time(self.time_ms)
     }
+
+    /// A cluster that began empty needs an entry for each revision. False proves nothing.
+    pub(in crate::archive) fn is_of_restored_cluster(&self) -> bool {
+        self.revision.unsigned_abs() > self.index
+    }
 }
 
 impl fmt::Display for Moment {
@@ -52,7 +61,30 @@ impl fmt::Display for Moment {
     }
 }
 
-/// The folder of one leadership. Names sort by the time at which they were made.
+/// Between two moments, the clock went back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ClockStep {
+    /// The earlier moment, with the latest time that the clock then reached.
+    pub(crate) from: Moment,
+    /// The time of the later moment.
+    pub(crate) to: Time,
+}
+
+impl ClockStep {
+    /// Less is no step, because two members note the same entry at slightly different times.
+    pub(in crate::archive) const MIN_MS: i64 = 1000;
+
+    pub(in crate::archive) fn between(from: Moment, to: Time) -> Option<ClockStep> {
+        (from.time_ms - to.0 > ClockStep::MIN_MS).then_some(ClockStep { from, to })
+    }
+
+    pub(in crate::archive) fn parse(object: &str) -> Option<ClockStep> {
+        let [index, revision, time_ms, to] = numbers(object, "/steps/")?;
+        ClockStep::between(moment(index, revision, time_ms)?, Time(to))
+    }
+}
+
+/// The folder of one leadership. Names sort in the order in which they were made.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::archive) struct RunName {
     pub(in crate::archive) text: String,
@@ -61,8 +93,13 @@ pub(in crate::archive) struct RunName {
 }
 
 impl RunName {
-    pub(in crate::archive) fn new(cluster_id: u64) -> RunName {
-        let (time, random) = (Utc::now().format("%Y%m%dT%H%M%SZ"), rand::random::<u64>());
+    /// A name that sorts after `newest`, whatever the clock says.
+    pub(in crate::archive) fn after(newest: Option<&RunName>, cluster_id: u64) -> RunName {
+        let now = Utc::now().naive_utc();
+        let last =
+            newest.and_then(|it| NaiveDateTime::parse_from_str(it.time(), RUN_TIME_FORMAT).ok());
+        let time = last.map_or(now, |last| now.max(last + TimeDelta::seconds(1)));
+        let (time, random) = (time.format(RUN_TIME_FORMAT), rand::random::<u64>());
         let text = format!("{time}-{cluster_id:016x}-{random:016x}");
         RunName { text, cluster_id }
     }
@@ -83,6 +120,26 @@ impl RunName {
     /// The first eight digits of the random part, by which people name a line.
     pub(in crate::archive) fn short(&self) -> &str {
         &self.text[self.text.len() - 16..][..8]
+    }
+
+    pub(in crate::archive) fn time(&self) -> &str {
+        &self.text[..16]
+    }
+
+    pub(in crate::archive) fn heartbeat(&self) -> String {
+        format!("{}/heartbeat", self.text)
+    }
+
+    pub(in crate::archive) fn step(&self, ClockStep { from, to }: &ClockStep) -> String {
+        let (index, revision, time_ms) = (from.index, from.revision, from.time_ms);
+        format!(
+            "{}/steps/{index:020}-{revision}-{time_ms}-{}",
+            self.text, to.0
+        )
+    }
+
+    pub(in crate::archive) fn bases(&self) -> String {
+        format!("{}/bases", self.text)
     }
 
     pub(in crate::archive) fn start(&self) -> String {

@@ -7,11 +7,15 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::runs::{Run, read_runs};
+use super::runs::{Run, get_segment, read_runs};
 use crate::archive::error::unless_bad_object;
-use crate::archive::format::{ArchiveSegment, BaseName, Moment, SegmentName};
+use crate::archive::format::{BaseName, ClockStep, Moment, SegmentName, Time, WriterHeartbeat};
 use crate::archive::{ArchiveError, Bucket};
+
+/// After the first listing has worked, a reader repeats a failing request for this long.
+const PATIENCE: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug)]
 pub(crate) struct Line {
@@ -72,16 +76,61 @@ impl Line {
         })
     }
 
-    /// In the order of their last entries. A run's first segment overlaps its parent's last.
+    /// In the order of their last entries, without those that a later one of their run repeats. A
+    /// run's first segment overlaps its parent's last.
     pub(in crate::archive) fn segments(
         &self,
     ) -> impl DoubleEndedIterator<Item = (&Run, &SegmentName)> {
         self.parts.iter().flat_map(|(run, last)| {
-            let count = run.segments.partition_point(|it| it.end.index <= *last);
-            run.segments[..count]
-                .iter()
-                .map(move |segment| (&**run, segment))
+            let mut needed: Vec<(&Run, &SegmentName)> = Vec::new();
+            for segment in run.segments.iter().take_while(|it| it.end.index <= *last) {
+                while needed.pop_if(|(_, it)| it.first >= segment.first).is_some() {}
+                needed.push((run, segment));
+            }
+            needed
         })
+    }
+
+    /// The heartbeat of the last writer, unless that is of release 0.1.0.
+    pub(in crate::archive) fn heartbeat(&self) -> Option<WriterHeartbeat> {
+        let is_old = |run: &Run| run.start.as_ref().is_ok_and(|it| it.retention.is_none());
+        let telling = self
+            .runs()
+            .filter(|run| run.heartbeat.is_some() || is_old(run));
+        telling.max_by_key(|run| &run.name)?.heartbeat
+    }
+
+    /// The last time at which the line is known to have had all of its cluster's writes.
+    pub(crate) fn complete_at(&self) -> Time {
+        let (end, heartbeat) = (self.span().to, self.heartbeat());
+        let told = heartbeat.filter(|it| it.last >= end.index);
+        told.map_or(end.time(), |it| {
+            Time(it.time_ms.saturating_sub_unsigned(it.age_ms))
+        })
+    }
+
+    /// Where the clock went back, in order. Release 0.1.0 has not recorded that, but the names of its
+    /// segments show most of it.
+    pub(crate) fn clock_steps(&self) -> Vec<ClockStep> {
+        let mut steps: Vec<ClockStep> = Vec::new();
+        for (run, last) in &self.parts {
+            steps.extend(run.steps.iter().filter(|it| it.from.index < *last));
+        }
+        let ends = || {
+            self.segments()
+                .map(|(_, it)| it.end)
+                .filter(|it| it.time_ms > 0)
+        };
+        for (from, to) in ends().zip(ends().skip(1)) {
+            let is_recorded = |it: &ClockStep| (from.index..to.index).contains(&it.from.index);
+            let step =
+                ClockStep::between(from, to.time()).filter(|_| !steps.iter().any(is_recorded));
+            steps.extend(step);
+        }
+        let first = self.bases().next().map_or(0, |(_, it)| it.moment.index);
+        steps.retain(|it| it.from.index >= first);
+        steps.sort_by_key(|it| it.from.index);
+        steps
     }
 
     /// The first and the last moment of which the line has an object, restorable or not.
@@ -108,13 +157,17 @@ impl Line {
             let from = base.moment;
             let earlier = stretches.pop_if(|stretch| from.index <= stretch.to.index);
             let mut stretch = earlier.unwrap_or(Stretch { from, to: from });
-            stretch.to.time_ms = stretch.to.time_ms.max(from.time_ms);
+            if from.index == stretch.to.index {
+                stretch.to.time_ms = stretch.to.time_ms.max(from.time_ms);
+            }
             while let Some(segment) = segments.next_if(|it| it.first <= stretch.to.index + 1) {
-                stretch.to = Moment {
-                    index: stretch.to.index.max(segment.end.index),
-                    revision: stretch.to.revision.max(segment.end.revision),
-                    time_ms: stretch.to.time_ms.max(segment.end.time_ms),
-                };
+                if segment.end.index > stretch.to.index {
+                    let revision = stretch.to.revision.max(segment.end.revision);
+                    stretch.to = Moment {
+                        revision,
+                        ..segment.end
+                    };
+                }
             }
             stretches.push(stretch);
         }
@@ -151,6 +204,17 @@ impl Line {
         ends.rfind(|end| end.index <= *own_last.min(other_last))
     }
 
+    /// The number of runs that the line shares with a fork, if expiry has removed what followed them.
+    fn outgrown_runs(&self, lines: &[Line]) -> Option<usize> {
+        let is_shared = |run: &Run| self.others(lines).any(|line| line.has(&run.name.text));
+        let count = self.parts.iter().position(|(run, _)| !is_shared(run))?;
+        let run = &self.parts[count].0;
+        let (segment, base) = (run.segments.first()?, run.bases.first()?);
+        let has_expired = segment.first > run.start.as_ref().ok()?.first
+            && segment.end.index >= base.moment.index;
+        has_expired.then_some(count)
+    }
+
     /// Whether `other` adds nothing to this line.
     async fn includes(&self, bucket: &Bucket, other: &Line) -> Result<bool, ArchiveError> {
         let run = other.newest_run();
@@ -167,14 +231,14 @@ impl Line {
             return Ok(false);
         }
         let compare = async {
-            let tail: ArchiveSegment = bucket.get(&run.name.segment(tail)).await?;
+            let tail = get_segment(bucket, &run.name, tail).await?;
             let Some(index) = tail.anchor() else {
                 return Ok(false);
             };
             let mut segments = self.segments();
             match segments.find(|(_, it)| (it.first..=it.end.index).contains(&index)) {
                 Some((run, name)) => {
-                    let own: ArchiveSegment = bucket.get(&run.name.segment(name)).await?;
+                    let own = get_segment(bucket, &run.name, name).await?;
                     Ok(own.entry(index) == tail.entry(index))
                 }
                 None => Ok(false),
@@ -191,19 +255,37 @@ pub(in crate::archive) fn line_of<'a>(lines: &'a [Line], run: &str) -> Option<&'
     ending.or_else(|| lines.iter().find(|line| line.has(run)))
 }
 
-/// All lines, oldest first. Fails if there is none, or if no run can be read.
-pub(crate) async fn read_lines(bucket: &Bucket) -> Result<Vec<Line>, ArchiveError> {
-    let runs = read_runs(bucket, None).await?;
-    let lines = lines_of(bucket, &runs).await?;
-    match lines.last().map(Line::problem) {
-        None => Err(ArchiveError::Target(format!(
-            "there is no archive at {}",
-            bucket.url()
-        ))),
-        Some(Some(problem)) if runs.iter().all(|run| run.start.is_err()) => {
-            Err(ArchiveError::Target(problem.to_owned()))
+/// An archive's lines, oldest first, and a patient bucket to read them from.
+pub(crate) struct Catalog {
+    pub(crate) bucket: Bucket,
+    pub(crate) lines: Vec<Line>,
+}
+
+impl Catalog {
+    /// Fails if there is no line, or if no run can be read.
+    pub(crate) async fn read(bucket: &Bucket) -> Result<Catalog, ArchiveError> {
+        let missing = || ArchiveError::Target(format!("there is no archive at {}", bucket.url()));
+        Catalog::read_any(bucket).await?.ok_or_else(missing)
+    }
+
+    /// `None` if nothing has ever been archived.
+    pub(super) async fn read_any(bucket: &Bucket) -> Result<Option<Catalog>, ArchiveError> {
+        let (names, bucket) = (bucket.runs().await?, bucket.patient(PATIENCE)?);
+        let runs = read_runs(&bucket, names).await?;
+        let lines = lines_of(&bucket, &runs).await?;
+        match lines.last().map(Line::problem) {
+            None => match runs
+                .iter()
+                .find(|run| run.heartbeat.is_some_and(|it| it.last > 0))
+            {
+                Some(run) => Err(bucket.bad(&run.name.text, "has lost all its bases and segments")),
+                None => Ok(None),
+            },
+            Some(Some(problem)) if runs.iter().all(|run| run.start.is_err()) => {
+                Err(ArchiveError::Target(problem.to_owned()))
+            }
+            Some(_) => Ok(Some(Catalog { bucket, lines })),
         }
-        Some(_) => Ok(lines),
     }
 }
 
@@ -229,6 +311,10 @@ pub(in crate::archive) async fn lines_of(
             lines.push(candidate);
         }
     }
-    lines.sort_by_key(|line| (line.span().from.time_ms, line.span().to.time_ms));
+    for number in 0..lines.len() {
+        let outgrown = lines[number].outgrown_runs(&lines).unwrap_or(0);
+        lines[number].parts.drain(..outgrown);
+    }
+    lines.sort_by_cached_key(|line| (line.span().from.time_ms, line.span().to.time_ms));
     Ok(lines)
 }

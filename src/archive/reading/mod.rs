@@ -1,16 +1,24 @@
 //! Reads an archive.
 //!
-//! `runs` lists the objects, and `lines` chains the runs. `plan` chooses the line, the base and the
-//! segments for a target. `replay` applies them to a temporary store, which `tools` saves or checks.
+//! `runs` lists the objects, and `lines` chains the runs. `choice` picks the line for a target, and
+//! `plan` the base and the segments. `replay` applies them to a temporary store, which `restore`
+//! saves and `verify` checks. `ended` has the work that needs proof that a line's writer is gone.
 
+mod choice;
+mod ended;
 mod lines;
 mod plan;
 mod replay;
+mod restore;
 mod runs;
-mod tools;
+mod verify;
 
-pub(crate) use lines::{Line, Stretch, read_lines};
+pub(crate) use choice::choose;
+pub(crate) use ended::{EndedLine, prune, without};
+pub(crate) use lines::{Catalog, Line, Stretch};
 pub(super) use lines::{line_of, lines_of};
-pub(crate) use plan::{Target, choose};
+pub(crate) use plan::Target;
+pub(crate) use restore::{hash_at, restore};
+pub(crate) use runs::is_archive;
 pub(super) use runs::{Run, read_runs};
-pub(crate) use tools::{restore, verify};
+pub(crate) use verify::{check_whole, check_writer, verify};

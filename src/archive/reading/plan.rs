@@ -1,8 +1,8 @@
-//! Decides from the names of objects which line, base and segments lead to a target.
+//! Decides from the names of objects which base and segments of a line lead to a target.
 
 use super::lines::Line;
 use super::runs::Run;
-use crate::archive::format::{BaseName, Moment, ParentRun, SegmentName, Time};
+use crate::archive::format::{BaseName, ClockStep, Moment, ParentRun, SegmentName, Time};
 use crate::archive::{ArchiveError, Bucket};
 
 /// The state to restore.
@@ -13,14 +13,48 @@ pub(crate) enum Target {
     Revision(i64),
     /// The newest state that is known to have existed by this time.
     Time(Time),
+    /// Like `Time`, among the entries between two steps of the clock.
+    TimeAmong {
+        time: Time,
+        after: u64,
+        last: u64,
+    },
+    /// The state after this entry.
+    Entry(u64),
 }
 
 impl Target {
-    fn is_before(self, moment: Moment) -> bool {
+    /// Turns a time into each place at which the line's clock has passed it.
+    pub(super) fn places_in(self, line: &Line) -> Vec<Target> {
+        let Target::Time(time) = self else {
+            return vec![self];
+        };
+        let (mut places, mut after) = (Vec::new(), 0);
+        let mut from = line.bases().next().map_or(time, |(_, it)| it.moment.time());
+        for step in line.clock_steps() {
+            let last = step.from.index;
+            // The clock has run on for a while after its last reading.
+            if (from.0..=step.from.time_ms + ClockStep::MIN_MS).contains(&time.0) {
+                places.push(Target::TimeAmong { time, after, last });
+            }
+            (from, after) = (step.to, last);
+        }
+        if from <= time {
+            let last = u64::MAX;
+            places.push(Target::TimeAmong { time, after, last });
+        }
+        places
+    }
+
+    pub(super) fn is_before(self, moment: Moment) -> bool {
         match self {
             Target::Newest => false,
             Target::Revision(revision) => revision < moment.revision,
             Target::Time(time) => time < moment.time(),
+            Target::TimeAmong { time, after, last } => {
+                moment.index > last || (moment.index > after && time < moment.time())
+            }
+            Target::Entry(index) => index < moment.index,
         }
     }
 
@@ -29,71 +63,12 @@ impl Target {
             Target::Newest => false,
             Target::Revision(revision) => revision <= moment.revision,
             Target::Time(time) => time <= moment.time(),
+            Target::TimeAmong { time, after, last } => {
+                moment.index >= last || (moment.index > after && time <= moment.time())
+            }
+            Target::Entry(index) => index <= moment.index,
         }
     }
-
-    /// A line that has ended still fits a later time, because an idle cluster writes nothing.
-    fn may_be_in(self, line: &Line) -> bool {
-        let span = line.span();
-        let is_beyond = matches!(self, Target::Revision(_)) && !self.is_reached_at(span.to);
-        !self.is_before(span.from) && !is_beyond
-    }
-
-    /// Whether the time is after the end of `line`, and before another line of its cluster begins.
-    /// The cluster may have taken writes then that no line has.
-    fn is_between(self, line: &Line, lines: &[Line]) -> bool {
-        let is_later =
-            |it: &Line| it.cluster_id() == line.cluster_id() && self.is_before(it.span().from);
-        !self.is_reached_at(line.span().to) && lines.iter().any(is_later)
-    }
-}
-
-/// The line with this name, or else the only one that fits the target. It never guesses.
-pub(crate) fn choose<'a>(
-    lines: &'a [Line],
-    name: Option<&str>,
-    target: Target,
-) -> Result<&'a Line, ArchiveError> {
-    let those = |fits: &dyn Fn(&Line) -> bool| Vec::from_iter(lines.iter().filter(|it| fits(it)));
-    let mut fitting = match name {
-        Some(name) => those(&|line| line.name() == name),
-        None => those(&|line| lines.len() == 1 || target.may_be_in(line)),
-    };
-    // A line is named after its newest run, so a change of leader gives it another name.
-    if let (Some(name), []) = (name, &fitting[..]) {
-        fitting = those(&|line| line.runs().any(|run| run.name.short() == name));
-    }
-    let (question, shown) = match (&fitting[..], name) {
-        ([line], None) if target.is_between(line, lines) => (
-            "that time is between two lines; --line restores the end of the earlier one".to_owned(),
-            those(&|_| true),
-        ),
-        ([line], _) => return Ok(line),
-        ([], Some(name)) => (
-            format!("the archive has no line {name:?}"),
-            those(&|_| true),
-        ),
-        ([], None) => (
-            "no line of the archive has that moment".to_owned(),
-            those(&|_| true),
-        ),
-        _ => (
-            "several lines fit; choose one with --line".to_owned(),
-            fitting,
-        ),
-    };
-    let describe = |line: &Line| {
-        let (name, id, span) = (line.name(), line.cluster_id(), line.span());
-        let problem = line
-            .problem()
-            .map_or(String::new(), |text| format!("; {text}"));
-        format!(
-            "\n  {name}: cluster {id:x}, from {} to {}{problem}",
-            span.from, span.to
-        )
-    };
-    let list = String::from_iter(shown.into_iter().map(describe));
-    Err(ArchiveError::Target(format!("{question}:{list}")))
 }
 
 pub(super) struct Plan<'a> {
@@ -142,7 +117,7 @@ impl<'a> Plan<'a> {
             _ if end.index < newest.index => Err(ArchiveError::Target(format!(
                 "the archive has no entries between {end} and {newest}"
             ))),
-            Target::Revision(_) => Err(ArchiveError::Target(format!(
+            Target::Revision(_) | Target::Entry(_) => Err(ArchiveError::Target(format!(
                 "the newest state in the archive is {end}"
             ))),
             _ => Ok(plan),
@@ -181,12 +156,15 @@ impl<'a> Plan<'a> {
 
 /// Explains why the line that begins with `run` has no base.
 fn missing_base(bucket: &Bucket, run: &Run) -> ArchiveError {
+    if let Err(problem) = &run.start {
+        return ArchiveError::Target(format!("{problem}, and the line has no later base"));
+    }
     let continues =
         |parent: &&ParentRun| run.start.as_ref().is_ok_and(|it| it.first <= parent.last);
     match run.parent().filter(continues) {
         Some(parent) => bucket.bad(&parent.run, "is missing, and the line has no later base"),
         None => bucket.bad(
-            &format!("{}/bases", run.name.text),
+            &run.name.bases(),
             "is missing: the line has no base yet, or has lost it",
         ),
     }

@@ -12,8 +12,9 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _};
 use tempfile::TempDir;
+use tokio::sync::Semaphore;
 
-use super::runs::Run;
+use super::runs::{Run, get_segment};
 use crate::archive::format::{ArchiveSegment, BaseName, Moment, SegmentName};
 use crate::archive::{ArchiveError, Bucket};
 use crate::formats::entries::EntryDecoder;
@@ -23,8 +24,12 @@ use crate::state::machine::{ApplyFault, Body, Machine};
 use crate::state::mvcc::{Changes, Store};
 use crate::state::storage::{Engine, Settings};
 
-/// With a round trip of 50 ms, this many downloads fetch 80 times faster than a cluster writes.
-const CONCURRENT_SEGMENTS: usize = 8;
+/// With a round trip of 50 ms, this many downloads fetch a quiet day within seconds.
+const CONCURRENT_SEGMENTS: usize = 32;
+
+/// The running downloads are together no larger than one large segment, so that a link that can
+/// write the archive can also read it without timeouts.
+const CONCURRENT_BYTES: u64 = 6 << 20;
 
 /// Staged changes are written to the store when they reach this size.
 const MAX_STAGED_BYTES: usize = 1 << 20;
@@ -108,9 +113,15 @@ impl Replay {
         until: Until,
         report: Report<'_>,
     ) -> Result<Changes, ArchiveError> {
-        let download = |(run, segment): &(&Run, &SegmentName)| {
-            let (bucket, name) = (bucket.clone(), run.name.segment(segment));
-            tokio::spawn(async move { bucket.get::<ArchiveSegment>(&name).await })
+        let room = Arc::new(Semaphore::new(CONCURRENT_BYTES as usize));
+        let download = |&(run, &name): &(&Run, &SegmentName)| {
+            let (bucket, run, room) = (bucket.clone(), run.name.clone(), room.clone());
+            tokio::spawn(async move {
+                let _share = room
+                    .acquire_many(name.bytes.min(CONCURRENT_BYTES) as u32)
+                    .await;
+                get_segment(&bucket, &run, &name).await
+            })
         };
         let mut downloads = stream::iter(segments)
             .map(download)
@@ -124,7 +135,10 @@ impl Replay {
                 .start
                 .as_ref()
                 .map_err(|it| ArchiveError::Target(it.clone()))?;
-            let segment = downloads.next().await.expect("each segment has one")??;
+            let segment = downloads.next().await.expect("each segment has one")?;
+            let segment = segment.map_err(|error| {
+                error.advising(&format!("a restore is possible up to {}", self.checked))
+            })?;
             let bad = |problem| bucket.bad(&run.name.segment(name), problem);
             if let Some(state) =
                 self.apply_segment(&segment, &start.rules.decoder(), until, &bad)?

@@ -1,21 +1,27 @@
-//! Lists the objects of each run, and reads its `start`.
+//! Lists the objects of each run, and reads its `start` and its heartbeat.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::archive::error::unless_bad_object;
-use crate::archive::format::{BaseName, ParentRun, RunName, RunStart, SegmentName};
+use crate::archive::format::{
+    ArchiveSegment, BaseName, ClockStep, ParentRun, RunName, RunStart, SegmentName, WriterHeartbeat,
+};
 use crate::archive::{ArchiveError, Bucket};
 
 const CONCURRENT_RUNS: usize = 8;
 
-/// One leadership's objects. A week of constant writes is 1.2 million segments, or 50 MB here.
+/// One leadership's objects. A week of heavy writes is 1.2 million segments, or 50 MB here.
 #[derive(Debug)]
 pub(in crate::archive) struct Run {
     pub(in crate::archive) name: RunName,
     /// The error says why the object cannot be read.
     pub(in crate::archive) start: Result<RunStart, String>,
+    /// Read before the listing, so it names no segment that the listing cannot have.
+    pub(in crate::archive) heartbeat: Option<WriterHeartbeat>,
+    pub(in crate::archive) steps: Vec<ClockStep>,
     /// Sorted by index.
     pub(in crate::archive) bases: Vec<BaseName>,
     /// Sorted by index.
@@ -44,6 +50,8 @@ impl Run {
     async fn list(&mut self, bucket: &Bucket, last: u64) -> Result<(), ArchiveError> {
         let mut objects = bucket.list(&self.name.text, None);
         while let Some((object, bytes)) = objects.try_next().await? {
+            let step = ClockStep::parse(&object).filter(|it| !self.steps.contains(it));
+            self.steps.extend(step);
             self.bases.extend(BaseName::parse(&object, bytes));
             let segment = SegmentName::parse(&object, bytes);
             self.segments
@@ -59,13 +67,44 @@ impl Run {
     }
 }
 
-/// The runs of one cluster id, or of all.
+/// Whether this is an archive's URL, or a directory with a run in it.
+pub(crate) fn is_archive(path: &Path) -> bool {
+    let mut entries = path.read_dir().into_iter().flatten().flatten();
+    (path.to_string_lossy().contains("://") && !path.exists())
+        || entries.any(|it| RunName::parse(&it.file_name().to_string_lossy()).is_some())
+}
+
+/// Reads a listed segment. If the writer has merged it since, takes its part of the merged one.
+pub(super) async fn get_segment(
+    bucket: &Bucket,
+    run: &RunName,
+    name: &SegmentName,
+) -> Result<ArchiveSegment, ArchiveError> {
+    let error = match bucket.get(&run.segment(name)).await {
+        Err(error @ ArchiveError::Object { .. }) => error,
+        outcome => return outcome,
+    };
+    let (folder, last) = (run.log(), name.end.index);
+    let mut later = bucket.list(&folder, Some(&run.segments_from(last + 1)));
+    while let Some((object, bytes)) = later.try_next().await? {
+        if SegmentName::parse(&object, bytes)
+            .is_some_and(|it| it.first <= name.first && it.end.index > last)
+        {
+            let mut merged: ArchiveSegment = bucket.get(&object).await?;
+            merged
+                .entries
+                .truncate((last + 1).saturating_sub(merged.first) as usize);
+            merged.moments.retain(|it| it.index <= last);
+            return Ok(merged);
+        }
+    }
+    Err(error)
+}
+
 pub(in crate::archive) async fn read_runs(
     bucket: &Bucket,
-    cluster_id: Option<u64>,
+    names: Vec<RunName>,
 ) -> Result<Vec<Arc<Run>>, ArchiveError> {
-    let mut names = bucket.runs().await?;
-    names.retain(|name| cluster_id.is_none_or(|id| id == name.cluster_id));
     let runs = stream::iter(names).map(|name| read_run(bucket, name));
     runs.buffered(CONCURRENT_RUNS).try_collect().await
 }
@@ -73,7 +112,9 @@ pub(in crate::archive) async fn read_runs(
 async fn read_run(bucket: &Bucket, name: RunName) -> Result<Arc<Run>, ArchiveError> {
     let mut run = Run {
         start: unless_bad_object(bucket.get(&name.start()).await)?,
+        heartbeat: unless_bad_object(bucket.get(&name.heartbeat()).await)?.ok(),
         name,
+        steps: Vec::new(),
         bases: Vec::new(),
         segments: Vec::new(),
     };

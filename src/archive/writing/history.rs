@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::archive::ArchiveError;
-use crate::archive::format::{ArchivedEntry, Moment, Time};
+use crate::archive::format::{ArchivedEntry, ClockStep, Moment, Time};
 use crate::formats::wal::{SEGMENT_BYTES, Wal};
 use crate::state::log_id::LogId;
 use crate::state::machine::Contents;
@@ -27,7 +27,7 @@ const MAX_KEPT_BYTES: u64 = 512 << 20;
 /// It keeps at most this part of the free space, so that the archive never fills a disk.
 const FREE_BYTES_PER_KEPT_BYTE: u64 = 8;
 
-/// The moments of 14 hours, in 2.4 MB. Older entries get the time of the oldest moment.
+/// The moments of 14 hours, in 3.2 MB. Older entries get the time of the oldest moment.
 const MAX_MOMENTS: usize = 100_000;
 
 /// An observation waits this long for a sync of the log. The next one follows soon.
@@ -47,8 +47,8 @@ pub(crate) struct LocalHistory {
     log: Arc<Wal>,
     wal_dir: PathBuf,
     store: Store,
-    /// Sorted by index.
-    moments: Mutex<VecDeque<Moment>>,
+    /// Sorted by index. Beside each is the latest time that the clock reached before the next one.
+    moments: Mutex<VecDeque<(Moment, Time)>>,
     /// The last observation. The log has its entry, or has trimmed it.
     pub(super) observed: watch::Sender<Moment>,
 }
@@ -66,16 +66,15 @@ impl LocalHistory {
 
     /// The store's state now.
     pub(super) fn state(&self) -> Result<(Changes, Moment), ArchiveError> {
-        let changes = self.store.changes()?;
-        let (_, moment) = position_of(&changes)?;
+        let (changes, _, moment) = self.note()?;
         Ok((changes, moment))
     }
 
     /// Notes the present moment. Returns false if the log does not have the last applied entry yet.
     pub(super) fn observe(&self) -> Result<bool, ArchiveError> {
         self.log.keep_segments(kept_log_segments(&self.wal_dir));
-        let (applied, moment) = position_of(&self.store.changes()?)?;
-        self.note(moment);
+        let (state, applied, moment) = self.note()?;
+        drop(state);
         // A member can apply an entry that other members have made durable. Its own log may still
         // have another entry at that index.
         let began = Instant::now();
@@ -91,14 +90,41 @@ impl LocalHistory {
         Ok(true)
     }
 
-    fn note(&self, moment: Moment) {
+    /// Returns the state now, its last entry and its moment. A clock that has gone back does not make
+    /// a known state look older than it is.
+    fn note(&self) -> Result<(Changes, LogId, Moment), ArchiveError> {
         let (mut moments, oldest) = (self.moments.lock(), self.log.base_id().index);
-        while moments.len() >= MAX_MOMENTS || moments.front().is_some_and(|it| it.index < oldest) {
+        let state = self.store.changes()?;
+        let applied = applied_in(state.snapshot())?;
+        let mut moment = Moment {
+            index: applied.index,
+            revision: state.revision(),
+            time_ms: Time::now().0,
+        };
+        while moments.len() >= MAX_MOMENTS
+            || moments.front().is_some_and(|(it, _)| it.index < oldest)
+        {
             moments.pop_front();
         }
-        if moments.back().is_none_or(|last| last.index < moment.index) {
-            moments.push_back(moment);
+        match moments.back_mut() {
+            Some((last, latest)) if last.index >= moment.index => {
+                *latest = moment.time().max(*latest);
+                moment.time_ms = moment.time_ms.max(last.time_ms);
+            }
+            _ => moments.push_back((moment, moment.time())),
         }
+        Ok((state, applied, moment))
+    }
+
+    /// Whether the clock went back between two neighbouring moments. The first may be another member's.
+    pub(super) fn step_between(&self, from: Moment, to: Moment) -> Option<ClockStep> {
+        let moments = self.moments.lock();
+        let earlier = moments.range(..moments.partition_point(|(it, _)| it.index < to.index));
+        let time_ms = earlier
+            .last()
+            .map_or(0, |(_, latest)| latest.0)
+            .max(from.time_ms);
+        ClockStep::between(Moment { time_ms, ..from }, to.time())
     }
 
     /// The free space on the store's disk.
@@ -128,8 +154,11 @@ impl LocalHistory {
 
     pub(super) fn moments(&self, first: u64, last: u64) -> Vec<Moment> {
         let moments = self.moments.lock();
-        let later = moments.range(moments.partition_point(|it| it.index < first)..);
-        later.copied().take_while(|it| it.index <= last).collect()
+        let later = moments.range(moments.partition_point(|(it, _)| it.index < first)..);
+        later
+            .map(|(it, _)| *it)
+            .take_while(|it| it.index <= last)
+            .collect()
     }
 
     /// Like [`LocalHistory::entries`], but goes back to the last proposal if the entries have none.
@@ -175,17 +204,6 @@ impl LocalHistory {
     pub(super) fn forced_term(&self) -> Result<u64, ArchiveError> {
         Ok(Contents::forced_term_in(&self.store.changes()?)?)
     }
-}
-
-/// The last applied entry of a state that was taken just now, and its moment.
-fn position_of(state: &Changes) -> Result<(LogId, Moment), ArchiveError> {
-    let applied = applied_in(state.snapshot())?;
-    let moment = Moment {
-        index: applied.index,
-        revision: state.revision(),
-        time_ms: Time::now().0,
-    };
-    Ok((applied, moment))
 }
 
 #[cfg(test)]

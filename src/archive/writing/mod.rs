@@ -2,40 +2,65 @@
 //!
 //! Every member notes twice a second what it has applied, and keeps more of its raft log
 //! (`history`). A leader finds the run that it can continue (`resume`), and begins its own. It then
-//! uploads `segments`, and beside them writes `bases` and deletes old objects (`expiry`).
+//! uploads `segments` and `bases`, and deletes old objects (`expiry`, `retention`).
+//!
+//! ```text
+//!  segments, bases ── add to ──┐             leader          followers
+//!                            chain ── reach ── age ── heartbeats ── age
+//!  checks ─────── remove from ─┘
+//! ```
 //!
 //! The tasks here only read the log and the store. If the bucket is slow or away, they fall behind,
 //! and the entries wait in the raft log. A failed request is repeated for as long as the member leads.
 
+mod age;
 mod bases;
+mod chain;
+mod checks;
 mod expiry;
+mod heartbeats;
 mod history;
+mod open_run;
 mod resume;
+mod retention;
 mod retry;
 mod segments;
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use super::format::{ParentRun, Rules, RunName, RunStart, Time};
+use super::format::{ParentRun, Rules, RunName, RunStart};
 use super::{ArchiveError, Bucket};
 use crate::cluster::consensus::Consensus;
 use crate::formats::entries::EntryDecoder;
 use crate::metrics;
-use bases::BaseKeeper;
-use expiry::{ListingTurn, keep_expiring, upkeep_interval};
+use age::ArchiveAge;
+use chain::RestoreChain;
 pub(crate) use history::{LocalHistory, kept_log_segments};
+use open_run::OpenRun;
+use retention::{MAX_HEARTBEAT_INTERVAL, heartbeat_interval};
 use retry::insist;
-use segments::{SegmentUploader, Uploaded};
+use segments::SegmentStart;
 #[cfg(test)]
-pub(super) use {expiry::expired, resume::last_segment};
+pub(super) use {
+    expiry::{expired, oldest_retained},
+    resume::last_segment,
+};
+
+/// A follower's evidence can be two heartbeats old, so it shows an age below this as 0.
+const FOLLOWER_PRECISION: Duration = MAX_HEARTBEAT_INTERVAL.saturating_mul(3);
+
+/// A base begins again if one of its parts fails for this long.
+const BASE_PATIENCE: Duration = Duration::from_secs(120);
 
 /// The time between two segments. With the upload's time, this is what a disaster loses.
 const TICK: Duration = Duration::from_millis(500);
@@ -53,6 +78,8 @@ pub(crate) struct ArchiveSettings {
     pub(crate) bucket: Bucket,
     pub(crate) retention: Duration,
     pub(crate) cluster_id: u64,
+    /// The directories of the store and of the raft log.
+    pub(crate) member_dirs: [PathBuf; 2],
     /// Names this build of stele.
     pub(crate) release: String,
     pub(crate) decoder: EntryDecoder,
@@ -62,9 +89,10 @@ pub(crate) struct Archiver {
     settings: ArchiveSettings,
     consensus: Consensus,
     history: Arc<LocalHistory>,
-    uploaded: watch::Sender<Uploaded>,
-    /// The end of this leadership's last run. After a gap, it is the only link to the line.
-    written: Mutex<Option<ParentRun>>,
+    chain: watch::Sender<RestoreChain>,
+    age: Mutex<ArchiveAge>,
+    /// Cancelled if the member begins to stop while it leads.
+    stopping: CancellationToken,
 }
 
 impl Archiver {
@@ -77,8 +105,9 @@ impl Archiver {
             settings,
             consensus,
             history: Arc::new(history),
-            uploaded: watch::Sender::default(),
-            written: Mutex::default(),
+            chain: watch::Sender::default(),
+            age: Mutex::new(ArchiveAge::new(Instant::now())),
+            stopping: CancellationToken::new(),
         })
     }
 
@@ -95,24 +124,33 @@ impl Archiver {
                 sleep(RESTART_PAUSE).await;
             }
         };
-        tokio::join!(self.observe(), lead);
+        let observe = self.stopping.run_until_cancelled(self.observe());
+        tokio::join!(observe, self.show_age(), lead);
     }
 
-    /// On a leader, waits briefly until the archive has all applied entries.
+    /// From now on, a leader keeps its run after it has handed over, because all members may be
+    /// stopping. It adds only the segment of [`Archiver::finish`], which a successor ignores.
+    pub(crate) fn begin_stop(&self) {
+        if self.consensus.caught_up_leader_term().is_some() {
+            self.stopping.cancel();
+        }
+    }
+
+    /// If this member writes the archive, waits briefly until it has all applied entries.
     pub(crate) async fn finish(&self) {
-        if self.consensus.caught_up_leader_term().is_none() {
+        if !self.stopping.is_cancelled() && self.consensus.caught_up_leader_term().is_none() {
             return;
         }
-        let (applied, mut uploaded) = (
+        let (applied, mut chain) = (
             self.consensus.status().applied_index,
-            self.uploaded.subscribe(),
+            self.chain.subscribe(),
         );
         let finished = async {
-            self.tick().await;
-            uploaded
-                .wait_for(|it| it.has_base && it.index >= applied)
-                .await
-                .is_ok()
+            while self.history.observed.borrow().index < applied {
+                self.tick().await;
+                sleep(LEADER_POLL / 10).await;
+            }
+            chain.wait_for(|it| it.reach() >= applied).await.is_ok()
         };
         if timeout(FINISH_LIMIT, finished).await != Ok(true) {
             warn!("stopping before the archive is complete; the next leader will continue it");
@@ -120,20 +158,36 @@ impl Archiver {
     }
 
     async fn observe(&self) {
-        let (mut ticks, mut complete_at) = (interval(TICK), Time::now());
+        let mut ticks = interval(time_between_segments());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            // This gives the age the very time of each segment's end.
+            self.age();
             self.tick().await;
-            let (uploaded, now) = (*self.uploaded.borrow(), Time::now());
-            if !self.consensus.status().is_leader {
-                complete_at = now;
-            } else if uploaded.has_base {
-                complete_at = complete_at.max(uploaded.complete_at);
-            }
-            let age_ms = (now.0 - complete_at.0).max(0);
-            metrics::STELE_ARCHIVE_AGE_SECONDS.set(age_ms as f64 / 1000.0);
         }
+    }
+
+    /// Waits for no disk and no bucket, so the metric cannot freeze.
+    async fn show_age(&self) {
+        loop {
+            let age = self.age();
+            let is_known = self.consensus.status().is_leader || age > FOLLOWER_PRECISION;
+            let age_ms = if is_known { age.as_millis() } else { 0 };
+            metrics::STELE_ARCHIVE_AGE_SECONDS.set(age_ms as f64 / 1000.0);
+            sleep(TICK).await;
+        }
+    }
+
+    fn age(&self) -> Duration {
+        let (mut age, chain, now) = (self.age.lock(), self.chain.borrow(), Instant::now());
+        age.note_applied(self.consensus.status().applied_index, now);
+        if let Some(checked_at) = chain.checked_at {
+            let trusted_for =
+                heartbeat_interval(self.settings.retention) * (checks::HEARTBEATS_PER_CHECK + 1);
+            age.note_reach(chain.reach(), checked_at + trusted_for);
+        }
+        age.at(now)
     }
 
     async fn tick(&self) {
@@ -146,56 +200,104 @@ impl Archiver {
         let (bucket, leading) = (&self.settings.bucket, || {
             self.consensus.caught_up_leader_term()
         });
-        match bucket.prepare().await {
-            Ok(()) => info!(url = bucket.url(), "the archive is reachable"),
+        match self.runs().await {
+            Ok(_) => info!(url = bucket.url(), "the archive is reachable"),
             Err(error) => {
                 error!(%error, "the archive is not usable, so there is no continuous backup");
             }
         }
+        let own_runs = || async { Ok(self.runs().await?.0) };
+        let interval = heartbeat_interval(self.settings.retention);
         loop {
-            if let Some(term) = leading() {
-                let deposed = async {
-                    while leading() == Some(term) {
-                        sleep(LEADER_POLL).await;
-                    }
-                };
-                tokio::select! {
-                    () = deposed => {}
-                    never = self.write_runs() => match never {},
+            let term = leading().or(self.stopping.is_cancelled().then_some(0));
+            let changed = async {
+                while match self.stopping.is_cancelled() {
+                    true => term.is_some(),
+                    false => leading() == term,
+                } {
+                    sleep(LEADER_POLL).await;
                 }
+            };
+            let work = async {
+                match term {
+                    Some(_) => self.write_runs().await,
+                    None => heartbeats::keep_reading(bucket, own_runs, interval, &self.age).await,
+                }
+            };
+            tokio::select! {
+                () = changed => {}
+                never = work => match never {},
             }
-            sleep(LEADER_POLL).await;
         }
     }
 
-    /// Writes the runs of one leadership. Each gap begins another run.
+    /// The runs of this cluster's id, and the newest of all runs. Fails if this member must not write.
+    async fn runs(&self) -> Result<(Vec<RunName>, Option<RunName>), ArchiveError> {
+        let bucket = &self.settings.bucket;
+        bucket.prepare(&self.settings.member_dirs).await?;
+        let mut runs = bucket.runs().await?;
+        let newest = runs.last().cloned();
+        runs.retain(|run| run.cluster_id == self.settings.cluster_id);
+        resume::check_key(bucket, &runs).await?;
+        Ok((runs, newest))
+    }
+
+    /// Writes the runs of one leadership. A gap or a lost folder begins another run.
     async fn write_runs(&self) -> Infallible {
-        // Another leader may have continued the run of an earlier leadership.
-        *self.written.lock() = None;
+        // After a gap, the end of the last run is the only link to the line.
+        let mut written = None;
         loop {
-            insist(TICK, || self.write_run()).await;
+            let (run, start) = insist(TICK, || self.open_run(written.as_ref())).await;
+            // Expiry waits for no write, because a full bucket refuses writes until something expires.
+            tokio::select! {
+                () = self.write_run(&run, start) => {}
+                never = expiry::keep_expiring(&run) => match never {},
+            }
+            if let last @ 1.. = self.chain.borrow().uploaded {
+                let run = run.name.text.clone();
+                written = Some(ParentRun { run, last });
+            }
+            drop(run);
             sleep(LEADER_POLL).await;
         }
     }
 
-    /// Writes one run. Returns if the raft log no longer has the run's next entry.
-    async fn write_run(&self) -> Result<(), ArchiveError> {
-        let ArchiveSettings {
-            bucket, cluster_id, ..
-        } = &self.settings;
-        self.uploaded.send_replace(Uploaded::default());
+    async fn open_run(
+        &self,
+        written: Option<&ParentRun>,
+    ) -> Result<(OpenRun<'_>, SegmentStart), ArchiveError> {
+        let (bucket, wanted) = (&self.settings.bucket, self.settings.retention);
+        let (runs, newest) = self.runs().await?;
         while !self.read(LocalHistory::observe).await? {}
-        let resumed = resume::find(bucket, *cluster_id, &self.history).await?;
+        let resumed = resume::find(bucket, &runs, &self.history).await?;
         let (parent, first, before) = match &resumed {
-            Some(it) => (Some(it.parent.clone()), it.anchor, it.last_moment),
+            Some(it) => (Some(&it.parent), it.anchor, it.last_moment),
             None => {
-                let anchor = self.read(LocalHistory::newest_anchor).await?;
-                (self.written.lock().clone(), anchor, None)
+                let written = written.filter(|it| runs.iter().any(|run| run.text == it.run));
+                (written, self.read(LocalHistory::newest_anchor).await?, None)
             }
         };
-        let (name, rules) = (RunName::new(*cluster_id), self.rules().await?);
-        let run = name.text.as_str();
-        match &parent {
+        let open = OpenRun {
+            bucket,
+            patient_bucket: bucket.patient(BASE_PATIENCE)?,
+            history: &self.history,
+            chain: &self.chain,
+            name: Arc::new(RunName::after(newest.as_ref(), self.settings.cluster_id)),
+            start: RunStart {
+                parent: parent.cloned(),
+                first,
+                rules: self.rules().await?,
+                retention: Some(
+                    resume::retention_of(bucket, parent)
+                        .await?
+                        .handed_on(wanted),
+                ),
+            },
+            began: Instant::now(),
+            heartbeat_interval: heartbeat_interval(wanted),
+        };
+        let (run, now) = (open.name.text.as_str(), *self.history.observed.borrow());
+        match parent {
             Some(parent) if resumed.is_some() => {
                 info!(run, after = parent.run, "continuing the archive");
             }
@@ -206,48 +308,37 @@ impl Archiver {
                 "the archive has a gap, because the raft log no longer has the entries that were \
                  not archived; it continues with a new base"
             ),
+            None if newest.is_some() && !now.is_of_restored_cluster() => warn!(
+                run,
+                revision = now.revision,
+                "starting a new line in the archive, beside a history that this cluster does not \
+                 continue; if the cluster has lost its data, stop it, and see `stele archive list` \
+                 and --stele-archive-restore"
+            ),
             None => info!(run, "starting a new line in the archive, with a base"),
         }
-        let start = RunStart {
-            parent,
-            first,
-            rules,
+        Ok((open, SegmentStart { first, before }))
+    }
+
+    /// Returns if the raft log no longer has the run's next entry, or if the run's folder is gone.
+    async fn write_run(&self, run: &OpenRun<'_>, start: SegmentStart) {
+        insist(TICK, || run.put_start()).await;
+        let inherited = checks::inherit(run).await;
+        let objects = inherited.objects();
+        self.chain.send_replace(inherited);
+        let upkeep = async {
+            let beating = heartbeats::keep_writing(run, || self.age());
+            tokio::join!(
+                beating,
+                bases::keep_writing(run),
+                checks::read_back(run, objects)
+            )
+            .0
         };
-        let uploader = SegmentUploader {
-            bucket,
-            history: &self.history,
-            run: &name,
-            uploaded: &self.uploaded,
-            written: &self.written,
-        };
-        let listing = ListingTurn::default();
-        let keeper = BaseKeeper {
-            bucket,
-            history: &self.history,
-            run: &name,
-            start: &start,
-            interval: upkeep_interval(self.settings.retention),
-            listing: &listing,
-            uploaded: &self.uploaded,
-        };
-        let write = async {
-            let stored = bucket.encode(&name.start(), &start);
-            insist(TICK, || async {
-                bucket.put(&name.start(), stored.clone()).await
-            })
-            .await;
-            self.uploaded
-                .send_modify(|it| it.has_base = resumed.is_some());
-            tokio::select! {
-                () = uploader.run(first, before) => {}
-                never = keeper.run() => match never {},
-            }
-        };
-        // Expiry waits for no write, because a full bucket refuses writes until something expires.
-        let retention = self.settings.retention;
         tokio::select! {
-            () = write => Ok(()),
-            never = keep_expiring(bucket, &name, &start, retention, &listing) => match never {},
+            () = segments::keep_uploading(run, start) => {}
+            () = checks::keep_checking(run) => {}
+            never = upkeep => match never {},
         }
     }
 
@@ -269,4 +360,9 @@ impl Archiver {
         let history = self.history.clone();
         spawn_blocking(move || read(&history)).await?
     }
+}
+
+fn time_between_segments() -> Duration {
+    fail::fail_point!("archive_hurries", |_| Duration::from_millis(2));
+    TICK
 }

@@ -13,7 +13,10 @@ use tracing::warn;
 
 use super::history::LocalHistory;
 use crate::archive::error::unless_bad_object;
-use crate::archive::format::{ArchiveSegment, Moment, ParentRun, RunName, SegmentName};
+use crate::archive::format::{
+    ArchiveSegment, KeptTime, Moment, ParentRun, RunName, RunStart, SegmentName, WriterHeartbeat,
+    is_sealed,
+};
 use crate::archive::{ArchiveError, Bucket};
 
 /// The newest runs are examined in groups of this size. The first group nearly always has the last
@@ -34,17 +37,57 @@ pub(super) struct Resumed {
     pub(super) last_moment: Option<Moment>,
 }
 
-/// The history must have observed an entry of this leader's term.
+/// Fails if the cluster's runs are encrypted, and this member cannot read them. Under another key or
+/// in the clear, it would write a backup that the operator does not know of.
+pub(super) async fn check_key(bucket: &Bucket, runs: &[RunName]) -> Result<(), ArchiveError> {
+    let mut outcome = Ok(());
+    for run in runs.iter().rev().take(RUNS_PER_GROUP) {
+        // One object that does not open may just be damaged.
+        for name in [run.start(), run.heartbeat()] {
+            let Ok(stored) = unless_bad_object(bucket.get_stored(&name).await)? else {
+                continue;
+            };
+            if bucket.decode::<()>(&name, &stored).is_ok() {
+                return Ok(());
+            } else if is_sealed(&stored) && !bucket.has_key() {
+                let way_out =
+                    "set --stele-archive-key-file, or use another prefix for a plain archive";
+                return Err(bucket.bad(&name, format!("is encrypted; {way_out}")));
+            } else if is_sealed(&stored) && outcome.is_ok() {
+                let way_out = "give all members the same --stele-archive-key-file, or give a new key a new prefix";
+                outcome = Err(bucket.bad(&name, format!("has another key; {way_out}")));
+            }
+        }
+    }
+    outcome
+}
+
+/// The retention at the end of the parent.
+pub(super) async fn retention_of(
+    bucket: &Bucket,
+    parent: Option<&ParentRun>,
+) -> Result<KeptTime, ArchiveError> {
+    let Some(run) = parent.and_then(|it| RunName::parse(&it.run)) else {
+        return Ok(KeptTime::default());
+    };
+    if let Ok(heartbeat) = unless_bad_object(bucket.get::<WriterHeartbeat>(&run.heartbeat()).await)?
+    {
+        return Ok(heartbeat.retention);
+    }
+    let start = unless_bad_object(bucket.get::<RunStart>(&run.start()).await)?;
+    Ok(start
+        .ok()
+        .and_then(|it| it.retention)
+        .unwrap_or(KeptTime::UNKNOWN))
+}
+
+/// `runs` are those of this cluster's id. The history must have observed an entry of this
+/// leader's term.
 pub(super) async fn find(
     bucket: &Bucket,
-    cluster_id: u64,
+    runs: &[RunName],
     history: &Arc<LocalHistory>,
 ) -> Result<Option<Resumed>, ArchiveError> {
-    let mut runs = bucket.runs().await?;
-    runs.retain(|run| run.cluster_id == cluster_id);
-    if let Some(newest) = runs.last() {
-        bucket.check_plain(&newest.start()).await?;
-    }
     let log = (history.oldest_index(), history.observed.borrow().index);
     for group in runs.rchunks(RUNS_PER_GROUP).take(MAX_GROUPS) {
         let tails = try_join_all(group.iter().map(|run| last_segment(bucket, run, log))).await?;

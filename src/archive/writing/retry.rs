@@ -16,7 +16,7 @@ pub(super) async fn insist<T, F>(pause: Duration, mut attempt: impl FnMut() -> F
 where
     F: Future<Output = Result<T, ArchiveError>>,
 {
-    let mut warned_at: Option<Instant> = None;
+    let (mut warned_at, mut failing) = (None::<Instant>, None);
     loop {
         let error = match attempt().await {
             Ok(value) => {
@@ -28,10 +28,27 @@ where
             Err(error) => error,
         };
         metrics::STELE_ARCHIVE_FAILURES_TOTAL.inc();
+        failing.get_or_insert_with(FailingTask::count);
         if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
             warned_at = Some(Instant::now());
             warn!(%error, "failed to write the archive, will retry");
         }
         sleep(pause).await;
+    }
+}
+
+/// Counts in `stele_archive_failing_tasks` until the task succeeds or is dropped.
+struct FailingTask;
+
+impl FailingTask {
+    fn count() -> FailingTask {
+        metrics::STELE_ARCHIVE_FAILING_TASKS.inc();
+        FailingTask
+    }
+}
+
+impl Drop for FailingTask {
+    fn drop(&mut self) {
+        metrics::STELE_ARCHIVE_FAILING_TASKS.dec();
     }
 }

@@ -3,7 +3,7 @@
 use bytesize::ByteSize;
 use serde_json::{Value, json};
 
-use crate::archive::{Line, Moment, Stretch};
+use crate::archive::{ClockStep, Line, Moment, Stretch};
 
 /// The lines that have the same history as `line` up to some moment.
 fn forks<'a>(lines: &'a [Line], line: &'a Line) -> impl Iterator<Item = (&'a str, Moment)> {
@@ -25,14 +25,15 @@ fn gaps(line: &Line, stretches: &[Stretch]) -> Vec<Stretch> {
     gaps.filter(|gap| gap.from.index < gap.to.index).collect()
 }
 
+pub(super) fn size((bases, segments, bytes): (usize, usize, u64)) -> String {
+    let bytes = ByteSize(bytes).display().si();
+    format!("{bases} bases, {segments} segments, {bytes}")
+}
+
 pub(super) fn text(lines: &[Line]) -> String {
     let mut text = String::new();
     for line in lines {
-        let (name, id, (bases, segments, bytes)) = (line.name(), line.cluster_id(), line.size());
-        let size = format!(
-            "{bases} bases, {segments} segments, {}",
-            ByteSize(bytes).display().si()
-        );
+        let (name, id, size) = (line.name(), line.cluster_id(), size(line.size()));
         text += &format!("line {name} of cluster {id:x}: {size}\n");
         let stretches = line.stretches();
         let mut gaps = gaps(line, &stretches).into_iter();
@@ -47,6 +48,12 @@ pub(super) fn text(lines: &[Line]) -> String {
         }
         for (other, moment) in forks(lines, line) {
             text += &format!("  FORK: line {other} has the same history up to {moment}\n");
+        }
+        for ClockStep { from, to } in line.clock_steps() {
+            text += &format!("  CLOCK: after {from}, it went back to {to}\n");
+        }
+        if let Some(later) = line.replaced_by(lines) {
+            text += &format!("  line {} has replaced it\n", later.name());
         }
         if let Some(problem) = line.problem() {
             text += &format!("  {problem}\n");
@@ -65,6 +72,8 @@ pub(super) fn json(lines: &[Line]) -> String {
         let ((bases, segments, bytes), stretches) = (line.size(), line.stretches());
         let forks =
             forks(lines, line).map(|(line, at)| json!({"line": line, "after": of_moment(at)}));
+        let of_step =
+            |it: &ClockStep| json!({"after": of_moment(it.from), "to": it.to.to_string()});
         let object = json!({
             "line": line.name(),
             "cluster_id": format!("{:x}", line.cluster_id()),
@@ -75,6 +84,9 @@ pub(super) fn json(lines: &[Line]) -> String {
             "gaps": of_stretches(&gaps(line, &stretches)),
             "forks": Vec::from_iter(forks),
             "problem": line.problem(),
+            "clock_steps": Vec::from_iter(line.clock_steps().iter().map(of_step)),
+            "complete_at": line.complete_at().to_string(),
+            "replaced_by": line.replaced_by(lines).map(Line::name),
         });
         format!("{object}\n")
     };

@@ -397,10 +397,14 @@ flags! {
         /// Write a continuous backup to this place, from which `stele archive restore` restores any
         /// moment: s3://BUCKET/PREFIX, gs://, az:// or file:///DIRECTORY. Set it on every member.
         STELE_ARCHIVE: String = flag("stele-archive", "");
-        /// How far back the archive can restore, such as 12h or 30d.
+        /// How far back the archive can restore, such as 12h or 30d. A shorter time than before takes
+        /// effect after a day.
         STELE_ARCHIVE_RETENTION: String = flag("stele-archive-retention", "7d");
         /// Encrypt the archive with the key in this file, of at least 32 bytes.
         STELE_ARCHIVE_KEY_FILE: String = flag("stele-archive-key-file", "");
+        /// Instead of founding an empty cluster, restore the archive's newest state. With several
+        /// members, this needs --initial-cluster-state auto.
+        STELE_ARCHIVE_RESTORE: bool = flag("stele-archive-restore", "false");
         /// Audit log file, with one line of JSON per call: the user, the keys and the result. It is
         /// rotated according to --log-rotation-config-json.
         STELE_AUDIT_LOG: String = flag("stele-audit-log", "");

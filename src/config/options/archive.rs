@@ -1,5 +1,6 @@
 //! The options of the continuous backup.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,6 +9,9 @@ use crate::config::{ConfigError, flags, invalid, parse_duration, path};
 
 /// Bases and listings come twice within the retention, and segments twice a second.
 const MIN_RETENTION: Duration = Duration::from_secs(2);
+
+pub(crate) const SEVERAL_FOUNDERS: &str = "--stele-archive-restore needs --initial-cluster-state \
+    auto in a cluster of several members, because each founder could restore another state";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -23,6 +27,9 @@ pub(crate) fn archive(
 ) -> Result<Option<ArchiveOptions>, ConfigError> {
     let url = values.get(flags::STELE_ARCHIVE).trim().to_owned();
     let key_file = path(values, flags::STELE_ARCHIVE_KEY_FILE);
+    if values.get(flags::STELE_ARCHIVE_RESTORE) {
+        check_restore(values, &url)?;
+    }
     if url.is_empty() {
         if key_file.is_some() || values.is_given(flags::STELE_ARCHIVE_RETENTION.flag) {
             notices
@@ -48,4 +55,18 @@ pub(crate) fn archive(
             "--stele-archive-retention is {text:?}, must be a duration of at least 2s, such as 12h or 30d"
         )),
     }
+}
+
+/// Refuses at every start what would otherwise fail only after a disaster.
+fn check_restore(values: &FlagValues, url: &str) -> Result<(), ConfigError> {
+    if url.is_empty() {
+        return invalid("--stele-archive-restore needs --stele-archive");
+    }
+    let members = values.get(flags::INITIAL_CLUSTER);
+    let pairs = members.split(',').filter_map(|it| it.split_once('='));
+    let names = BTreeSet::from_iter(pairs.map(|(name, _)| name.trim()));
+    if names.len() > 1 && values.get(flags::INITIAL_CLUSTER_STATE) == "new" {
+        return invalid(SEVERAL_FOUNDERS);
+    }
+    Ok(())
 }

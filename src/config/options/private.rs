@@ -17,6 +17,7 @@ pub(crate) struct PrivateOptions {
     /// Zero turns the scrub off.
     pub(crate) scrub_period: Duration,
     pub(crate) max_repairs: u64,
+    pub(crate) restores_archive: bool,
 }
 
 impl PrivateOptions {
@@ -26,6 +27,7 @@ impl PrivateOptions {
             is_auto: values.get(flags::INITIAL_CLUSTER_STATE) == "auto",
             scrub_period: values.get(flags::STELE_SCRUB_PERIOD),
             max_repairs: values.get(flags::STELE_MAX_REPAIRS),
+            restores_archive: values.get(flags::STELE_ARCHIVE_RESTORE),
         }
     }
 }

@@ -14,7 +14,7 @@ use super::disk::Directory;
 use super::error::WalError;
 use super::index::{Index, Location};
 use super::record::{Envelope, Metadata, Record};
-use super::recovery::{Losses, recover};
+use super::recovery::{LogHistory, Losses, recover};
 use super::scan::{self, CRC_MISMATCH, Loss};
 use super::segment::{self, Segment, SegmentId};
 use super::spares::{self, Spares};
@@ -151,16 +151,24 @@ impl Wal {
         settings: &WalSettings,
         member_id: u64,
         applied: u64,
-        history_entries: u64,
+        history: impl Into<LogHistory>,
         losses: Losses,
     ) -> Result<Option<Wal>, WalError> {
         let ids = segment::list(&*settings.dir)?;
         if ids.is_empty() {
             return Ok(None);
         }
-        let oldest = applied.saturating_sub(history_entries);
-        let (writer, index, hard_state) =
-            recover(settings, &ids, member_id, applied, oldest, losses)?;
+        let history: LogHistory = history.into();
+        let read = |history| recover(settings, &ids, member_id, applied, history, losses);
+        let (writer, index, hard_state) = match read(history) {
+            // Damage to segments that only the archive wants must not cost the member its log.
+            Err(error) if history.segments > 0 => {
+                let recovered = read(history.entries.into())?;
+                tracing::warn!(%error, "cannot read the old part of the raft log");
+                recovered
+            }
+            outcome => outcome?,
+        };
         spares::remove_stale(&*settings.dir)?;
         Ok(Some(Wal::new(settings, ids, writer, index, hard_state)))
     }

@@ -56,7 +56,7 @@ pub use log::{Wal, create, create_on_disk};
 pub use raft::eraftpb::{Entry, EntryType, HardState};
 pub use reader::{LogContents, WalReader, first_index, metadata};
 pub use record::Metadata;
-pub(crate) use recovery::Losses;
+pub(crate) use recovery::{LogHistory, Losses};
 pub(crate) use remains::LogRemains;
 pub(crate) use writer::SEGMENT_BYTES;
 pub use writer::WalSettings;

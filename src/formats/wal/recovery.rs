@@ -20,6 +20,23 @@ use crate::state::log_id::LogId;
 /// that it can send their entries to lagging peers.
 const MAX_HISTORY_SEGMENTS: usize = 4;
 
+/// How much of the log before the applied entry is read at startup.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LogHistory {
+    pub(crate) entries: u64,
+    /// Counts if it is more than [`MAX_HISTORY_SEGMENTS`].
+    pub(crate) segments: usize,
+}
+
+impl From<u64> for LogHistory {
+    fn from(entries: u64) -> LogHistory {
+        LogHistory {
+            entries,
+            segments: 0,
+        }
+    }
+}
+
 /// Which signs of lost writes a log may have, and still be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Losses {
@@ -43,13 +60,13 @@ impl Losses {
 }
 
 /// Recovers the log from the segments in `ids`, which must not be empty. The log must reach back to
-/// the index `applied`. If possible, earlier entries are indexed too, back to the index `oldest`.
+/// the index `applied`. If possible, the entries of `history` are indexed too.
 pub(super) fn recover(
     settings: &WalSettings,
     ids: &[SegmentId],
     member_id: u64,
     applied: u64,
-    oldest: u64,
+    history: LogHistory,
     losses: Losses,
 ) -> Result<(SegmentWriter, Index, HardState), WalError> {
     let dir = &*settings.dir;
@@ -67,8 +84,9 @@ pub(super) fn recover(
     let ids = &ids[segment::after_last_gap(ids)..];
     let needed = segment::first_needed(ids, applied);
     let needed = needed.ok_or_else(|| WalError::MissingSegment(ids[0].path(dir)))?;
+    let oldest = applied.saturating_sub(history.entries);
     let wanted = segment::first_needed(ids, oldest).unwrap_or(0);
-    let first = wanted.max(needed.saturating_sub(MAX_HISTORY_SEGMENTS));
+    let first = wanted.max(needed.saturating_sub(history.segments.max(MAX_HISTORY_SEGMENTS)));
 
     let mut replay = Replay::default();
     let earlier = &ids[first..ids.len() - 1];

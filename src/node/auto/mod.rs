@@ -22,6 +22,7 @@ use tracing::{info, warn};
 use super::discovery::first_start;
 use super::listeners::{Listeners, bind};
 use super::opening::loading::FirstState;
+use super::opening::restoring::{self, NotRestored};
 use super::repair::records::{self, Repaired};
 use super::repair::{ROUND, Reminder};
 use super::{StartError, settings};
@@ -83,13 +84,21 @@ async fn seek(
     standing: &watch::Sender<PeerStanding>,
 ) -> FirstState {
     let (inquiry, mut reminder) = (settings::inquiry(config), Reminder::default());
-    let began = Instant::now();
+    let (began, mut prepared) = (Instant::now(), None);
     loop {
         let peers = seeker.lock().peers().to_vec();
         let heard = inquiry.standings(&peers).await;
         let (course, mut reasons) = (seeker.lock().decide(heard), Vec::new());
+        // A restore takes long, so the peers must still be empty after it.
+        if let (Some(first), Course::Found) = (prepared.take(), &course) {
+            info!("founding a cluster, because all listed members are empty");
+            return first;
+        }
         match course {
-            Course::Found if began.elapsed() > LISTEN_TIME => return found(own),
+            Course::Found if began.elapsed() > LISTEN_TIME => {
+                prepared = prepare_founding(config, own.clone()).await.ok();
+                continue;
+            }
             Course::Found | Course::AskAgain => {}
             Course::Wait(why) => reasons = why,
             Course::Join(members) => {
@@ -122,8 +131,7 @@ async fn seek(
     }
 }
 
-fn found(own: Seat) -> FirstState {
-    info!("founding a cluster, because all listed members are empty");
+async fn prepare_founding(config: &Config, own: Seat) -> Result<FirstState, NotRestored> {
     let identity = Identity {
         cluster_id: rand::random_range(1..=u64::MAX),
         member_id: settling::voter_id(),
@@ -135,11 +143,12 @@ fn found(own: Seat) -> FirstState {
         }
         .into(),
     ];
-    FirstState {
+    Ok(FirstState {
         start: Start::NewCluster,
+        restored: restoring::attempt(config, identity, &members).await?,
         identity,
         members,
-    }
+    })
 }
 
 fn applicant(config: &Config, own: &Seat, cluster: &MemberReport) -> Applicant {
@@ -170,6 +179,7 @@ async fn join(
     let members = seats.into_iter().map(Into::into).collect();
     Ok(FirstState {
         start: Start::Joining,
+        restored: None,
         identity,
         members,
     })

@@ -58,8 +58,12 @@ pub(in crate::node) async fn settle(
     // A cluster that is being founded must not acknowledge writes that only one disk has. One that
     // was written to, or that an operator has shrunk, waits for nobody.
     let is_first_term = || member.consensus.status().term <= FIRST_ENTRY.term + 1;
-    let is_new =
-        || store.revision() <= 1 && (is_first_term() || member.published.removed().is_empty());
+    let is_restored =
+        config.private().restores_archive && store.revision() == store.compacted_revision();
+    let is_new = || {
+        (is_restored || store.revision() <= 1)
+            && (is_first_term() || member.published.removed().is_empty())
+    };
     if !is_new() || config.cluster.is_forced_new {
         return;
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use tracing::warn;
 
+use super::restoring::{self, RestoredStore};
 use crate::archive::kept_log_segments;
 use crate::cluster::consensus::{self, ConsensusStartError};
 use crate::config::Config;
@@ -36,6 +37,8 @@ pub(in crate::node) struct FirstState {
     pub(in crate::node) start: Start,
     pub(in crate::node) identity: Identity,
     pub(in crate::node) members: Vec<Member>,
+    /// The store of a founder that does not begin empty.
+    pub(in crate::node) restored: Option<RestoredStore>,
 }
 
 pub(in crate::node) enum Unusable {
@@ -52,11 +55,18 @@ pub(in crate::node) enum Unusable {
 pub(in crate::node) fn load(
     config: &Config,
     dir: Arc<DataDir>,
-    first: Option<FirstState>,
+    mut first: Option<FirstState>,
 ) -> Result<Opened, Unusable> {
     if first.is_none() {
         examine(config, &dir)?;
     }
+    let restored = first.as_mut().and_then(|first| first.restored.take());
+    let installed = restored.map_or(Ok(()), |store| store.install(&dir));
+    let cleaned = installed.and_then(|()| restoring::clean_up(dir.path()));
+    cleaned.map_err(|source| OpenError::Io {
+        path: dir.path().to_owned(),
+        source,
+    })?;
     let engine = Arc::new(Engine::open(&dir.state_dir(), &settings::storage(config))?);
     if let Some(first) = first {
         first

@@ -2,6 +2,7 @@
 
 mod directory;
 pub(super) mod loading;
+pub(super) mod restoring;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use super::{Occasion, StartError, auto};
 use crate::api::rpc::SERVER_VERSION;
 use crate::cluster::consensus::ConsensusStartError;
 use crate::cluster::peers;
-use crate::config::{Bootstrap, Config, FirstStart, Joining};
+use crate::config::{Bootstrap, Config, ConfigError, FirstStart, Joining, SEVERAL_FOUNDERS};
 use crate::formats::wal;
 use crate::metrics;
 use crate::proto::etcdserverpb::Member;
@@ -94,10 +95,24 @@ async fn plan(config: &Config, waiting: &CancellationToken) -> Result<FirstState
         }
         FirstStart::Existing(joining) => (Start::Joining, join(config, joining).await?),
     };
+    let restores = start == Start::NewCluster && config.private().restores_archive;
+    let restored = match restores {
+        false => None,
+        true if members.len() > 1 => {
+            return Err(ConfigError::Invalid(SEVERAL_FOUNDERS.into()).into());
+        }
+        true => loop {
+            waiting.cancel();
+            if let Ok(store) = restoring::attempt(config, identity, &members).await {
+                break store;
+            }
+        },
+    };
     Ok(FirstState {
         start,
         identity,
         members,
+        restored,
     })
 }
 

@@ -15,31 +15,27 @@ use super::error::ConsensusStartError;
 use super::replica::{Recovered, StoredLog};
 use crate::formats::entries::adding_founder;
 use crate::formats::wal::raft_engine::OldFiles;
-use crate::formats::wal::{Entry, HardState, Losses, Metadata, Wal, WalError, WalSettings};
+use crate::formats::wal::{
+    Entry, HardState, LogHistory, Losses, Metadata, Wal, WalError, WalSettings,
+};
 use crate::proto::etcdserverpb::Member;
 use crate::state::log_id::LogId;
 use crate::state::machine::members::FIRST_ENTRY;
 
 /// Opens, converts or creates a member's log. `applied` is the last entry that the store has
-/// applied, and `members` is the store's member list, sorted by id. See [`Wal::open`] for
-/// `history_entries`. `is_installed` tells that a peer has sent the store as it is.
+/// applied, and `members` is the store's member list, sorted by id.
+/// `is_installed` tells that a peer has sent the store as it is.
 pub(super) fn open(
     settings: &WalSettings,
     owner: Metadata,
     applied: LogId,
     members: &[Member],
-    history_entries: u64,
+    history: LogHistory,
     losses: Losses,
     is_installed: bool,
 ) -> Result<Wal, ConsensusStartError> {
     let old_files = OldFiles::find(&*settings.dir)?;
-    let found = Wal::open_checked(
-        settings,
-        owner.member_id,
-        applied.index,
-        history_entries,
-        losses,
-    )?;
+    let found = Wal::open_checked(settings, owner.member_id, applied.index, history, losses)?;
     let log = match found {
         Some(log) => log,
         None => match old_files.convert(settings, owner, applied.index)? {

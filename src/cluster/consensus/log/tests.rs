@@ -32,7 +32,7 @@ fn open_at(dir: &TempDir, applied: impl Into<LogId>) -> Result<Wal, ConsensusSta
         OWNER,
         applied.into(),
         &[Member::default()],
-        0,
+        0.into(),
         Losses::Accepted,
         false,
     )
@@ -198,7 +198,7 @@ fn a_new_log_begins_with_etcds_entry_for_each_founder() {
         OWNER,
         FIRST_ENTRY,
         &founders,
-        0,
+        0.into(),
         Losses::Refused,
         false,
     )

@@ -18,7 +18,9 @@ use crate::cluster::consensus::replica::{LogWrite, MAX_WRITES, Replica, ReplicaS
 use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
-use crate::formats::wal::{Losses, MAX_KEPT_ENTRIES, Metadata, Wal, WalError, WalSettings};
+use crate::formats::wal::{
+    LogHistory, Losses, MAX_KEPT_ENTRIES, Metadata, Wal, WalError, WalSettings,
+};
 use crate::state::machine::members::Identity;
 use crate::state::machine::{Conf, Effects, Machine, is_just_installed};
 use crate::state::storage::Engine;
@@ -97,7 +99,10 @@ pub(crate) fn open_log_checked(
         owner,
         machine.last_applied(),
         &members,
-        history_entries.max(kept_entries),
+        LogHistory {
+            entries: history_entries.max(kept_entries),
+            segments: kept_segments,
+        },
         losses,
         is_just_installed(engine)?,
     )?;

@@ -1,0 +1,105 @@
+//! Chooses the line for a target, and never guesses.
+//!
+//! **A line replaces another if it began after that one had ended, and not with an empty store.**
+//! So a restored cluster's line replaces the one that it came from. A cluster that has lost its data
+//! replaces nothing, and neither does one that runs beside another.
+
+use super::lines::Line;
+use super::plan::Target;
+use crate::archive::ArchiveError;
+
+impl Line {
+    /// Whether the line began after `other` had ended, by the clocks and by the order of the runs.
+    fn follows(&self, other: &Line) -> bool {
+        self.parts[0].0.name.time() >= other.newest_run().name.time()
+            && self.shared_with(other).is_none()
+            && self.span().from.time() >= other.complete_at()
+    }
+
+    fn replaces(&self, other: &Line) -> bool {
+        let from = self.span().from;
+        self.follows(other)
+            && (from.revision >= other.span().to.revision || from.is_of_restored_cluster())
+    }
+
+    pub(crate) fn replaced_by<'a>(&'a self, lines: &'a [Line]) -> Option<&'a Line> {
+        self.others(lines).find(|it| it.replaces(self))
+    }
+}
+
+impl Target {
+    /// A line fits the times after its end too, until its cluster has begun another.
+    fn may_be_in(self, line: &Line, lines: &[Line]) -> bool {
+        let span = line.span();
+        let has_taken_over = |it: &Line| {
+            let is_next =
+                it.replaces(line) || (it.cluster_id() == line.cluster_id() && it.follows(line));
+            is_next && !self.is_before(it.span().from)
+        };
+        let is_beyond = match self {
+            Target::Newest => line.replaced_by(lines).is_some(),
+            Target::Time(_) => line.others(lines).any(has_taken_over),
+            _ => !self.is_reached_at(span.to),
+        };
+        !self.is_before(span.from) && !is_beyond
+    }
+
+    /// Whether the time is after the end of `line`, and before another line of its cluster begins.
+    /// The cluster may have taken writes then that no line has.
+    fn is_between(self, line: &Line, lines: &[Line]) -> bool {
+        let is_later = |it: &Line| {
+            (it.cluster_id() == line.cluster_id() || it.replaces(line))
+                && self.is_before(it.span().from)
+        };
+        let is_covered = matches!(self, Target::Time(time) if time <= line.complete_at());
+        !is_covered && !self.is_reached_at(line.span().to) && lines.iter().any(is_later)
+    }
+}
+
+/// The line with this name, or else the only one that fits the target.
+pub(crate) fn choose<'a>(
+    lines: &'a [Line],
+    name: Option<&str>,
+    target: Target,
+) -> Result<&'a Line, ArchiveError> {
+    let those = |fits: &dyn Fn(&Line) -> bool| Vec::from_iter(lines.iter().filter(|it| fits(it)));
+    let mut fitting = match name {
+        Some(name) => those(&|line| line.name() == name),
+        None => those(&|line| lines.len() == 1 || target.may_be_in(line, lines)),
+    };
+    // A line is named after its newest run, so a change of leader gives it another name.
+    if let (Some(name), []) = (name, &fitting[..]) {
+        fitting = those(&|line| line.runs().any(|run| run.name.short() == name));
+    }
+    let (question, shown) = match (&fitting[..], name) {
+        ([line], None) if target.is_between(line, lines) => (
+            "that time is between two lines; --line restores the end of the earlier one".to_owned(),
+            those(&|_| true),
+        ),
+        ([line], _) => return Ok(line),
+        ([], Some(name)) => (
+            format!("the archive has no line {name:?}"),
+            those(&|_| true),
+        ),
+        ([], None) => (
+            "no line of the archive has that moment".to_owned(),
+            those(&|_| true),
+        ),
+        _ => (
+            "several lines fit; choose one with --line".to_owned(),
+            fitting,
+        ),
+    };
+    let describe = |line: &Line| {
+        let (name, id, span) = (line.name(), line.cluster_id(), line.span());
+        let problem = line
+            .problem()
+            .map_or(String::new(), |text| format!("; {text}"));
+        format!(
+            "\n  {name}: cluster {id:x}, from {} to {}{problem}",
+            span.from, span.to
+        )
+    };
+    let list = String::from_iter(shown.into_iter().map(describe));
+    Err(ArchiveError::Target(format!("{question}:{list}")))
+}

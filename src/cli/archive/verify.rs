@@ -1,0 +1,187 @@
+//! `archive verify`: checks the lines, and compares the archive with a running cluster.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+
+use super::place::{ArchivePlace, progress, scratch_in};
+use crate::archive::{self, ArchiveError, Bucket, Catalog, Line, Target, Time};
+use crate::cli::client::{ClientOptions, NewestWrite};
+use crate::cli::failure::{EXIT_ERROR, Failure};
+use crate::cli::print;
+use crate::config::parse_duration;
+
+/// A healthy writer needs a second for a write, or a few after an election.
+const ARRIVAL_LIMIT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Args)]
+#[command(mut_arg("endpoints", |it| it.default_value(None).env(None).help(
+    "Also restore the newest write of the cluster at these client URLs, and compare the hashes"
+)))]
+pub(in crate::cli) struct ArchiveVerify {
+    #[command(flatten)]
+    place: ArchivePlace,
+    /// Begin with the oldest base, and not with the second newest
+    #[arg(long)]
+    all: bool,
+    /// The line to verify [default: each line that no later one has replaced]
+    #[arg(long)]
+    line: Option<String>,
+    /// The directory for the temporary store [default: TMPDIR]
+    #[arg(long)]
+    temp_dir: Option<PathBuf>,
+    /// Fail if the writer has been silent or behind for this long
+    #[arg(long, default_value = "5m", value_parser = parse_duration)]
+    max_age: Duration,
+    /// Accept a line that no cluster writes any more
+    #[arg(long, conflicts_with = "max_age")]
+    ended: bool,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+impl ArchiveVerify {
+    pub(super) async fn run(self) -> Result<String, Failure> {
+        let (now, Catalog { bucket, lines }) = (Time::now(), self.place.read().await?);
+        let named = self
+            .line
+            .as_deref()
+            .map(|name| archive::choose(&lines, Some(name), Target::Newest));
+        let chosen = named
+            .transpose()?
+            .map_or_else(|| current(&lines), |line| vec![line]);
+        let scratch = scratch_in(&self.temp_dir.clone().unwrap_or_else(std::env::temp_dir))?;
+        let mut failures = Vec::new();
+        for line in chosen {
+            let mut steps = String::new();
+            let mut tell = |step| steps += &format!("  {step}\n");
+            let errors = self
+                .check(&bucket, line, now, scratch.path(), &mut tell)
+                .await;
+            print(&format!("line {}:\n{steps}", line.name()));
+            failures.extend(
+                errors
+                    .iter()
+                    .map(|error| format!("line {}: {error}", line.name())),
+            );
+        }
+        if !self.client.endpoints.is_empty() {
+            match self.read_back(scratch.path()).await {
+                Ok(told) => _ = print(&told),
+                Err(failure) => failures.push(failure.text),
+            }
+        }
+        match failures.is_empty() {
+            true => Ok("the archive is sound\n".to_owned()),
+            false => Err(Failure::new(EXIT_ERROR, failures.join("\n"))),
+        }
+    }
+
+    async fn check(
+        &self,
+        bucket: &Bucket,
+        line: &Line,
+        now: Time,
+        scratch: &Path,
+        tell: &mut dyn FnMut(String),
+    ) -> Vec<ArchiveError> {
+        let bases = if self.all { usize::MAX } else { 2 };
+        let replayed = archive::verify(bucket, line, bases, scratch, &mut progress(), tell).await;
+        let max_age = if self.ended {
+            Duration::MAX
+        } else {
+            self.max_age
+        };
+        let written = archive::check_writer(line, now, max_age).map(tell);
+        [replayed, written]
+            .into_iter()
+            .filter_map(Result::err)
+            .collect()
+    }
+
+    /// Waits until the archive has the cluster's newest write, and compares the two states.
+    async fn read_back(&self, scratch: &Path) -> Result<String, Failure> {
+        let NewestWrite {
+            cluster_id,
+            index,
+            revision,
+            hash,
+        } = self.client.newest_write().await?;
+        let (began, mut compared) = (Instant::now(), Vec::new());
+        let mut reason =
+            format!("it has not arrived within {ARRIVAL_LIMIT:?}; see the leader's log");
+        loop {
+            let is_late = began.elapsed() > ARRIVAL_LIMIT;
+            let Catalog { bucket, lines } = self.place.read().await?;
+            // Earlier clusters can have had the same id.
+            for line in lines
+                .iter()
+                .rev()
+                .filter(|it| it.cluster_id() == cluster_id)
+            {
+                let name = line.name().to_owned();
+                if line.stretches().last().is_none_or(|it| it.to.index < index)
+                    || compared.contains(&name)
+                {
+                    continue;
+                }
+                reason = match archive::hash_at(
+                    &bucket,
+                    line,
+                    (index, revision),
+                    scratch,
+                    &mut progress(),
+                )
+                .await
+                {
+                    Ok(found) if found == Some(hash) => {
+                        let write = format!("the cluster's newest write, revision {revision}");
+                        return Ok(format!(
+                            "line {name} restores {write}, with the same hash, {}\n",
+                            hash.0
+                        ));
+                    }
+                    Ok(_) => format!("line {name} has other data"),
+                    Err(error) => format!("line {name}: {error}"),
+                };
+                compared.push(name);
+            }
+            if is_late {
+                let text = format!(
+                    "cannot read back revision {revision} of cluster {cluster_id:x}: {reason}"
+                );
+                return Err(Failure::new(EXIT_ERROR, text));
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    }
+}
+
+/// The lines that should have a writer. Prints the others.
+fn current(lines: &[Line]) -> Vec<&Line> {
+    let mut current = Vec::new();
+    for line in lines {
+        let is_later_fork =
+            |it: &&Line| it.shared_with(line).is_some() && it.complete_at() > line.complete_at();
+        let reason = match (
+            line.replaced_by(lines),
+            line.others(lines).find(is_later_fork),
+        ) {
+            (Some(later), _) => format!("line {} has replaced it", later.name()),
+            (_, Some(fork)) => format!(
+                "it is a fork of line {}; a restore needs --line",
+                fork.name()
+            ),
+            (None, None) => {
+                current.push(line);
+                continue;
+            }
+        };
+        print(&format!(
+            "line {} is not checked, because {reason}\n",
+            line.name()
+        ));
+    }
+    current
+}

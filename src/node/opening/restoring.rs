@@ -1,0 +1,140 @@
+//! `--stele-archive-restore`: gives the founder of a cluster the archive's newest state.
+//!
+//! The store is built in a folder of its own, and one rename puts it in place. A member that is
+//! interrupted before that is still empty, and begins again.
+
+use std::error::Error;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+
+use crate::archive::{Bucket, EndedLine};
+use crate::config::{ArchiveOptions, Config};
+use crate::formats::entries::ENTRY_STACK_BYTES;
+use crate::formats::snapshot::{self, Founding, SnapshotFile};
+use crate::node::side_runtime::SideRuntime;
+use crate::proto::etcdserverpb::Member;
+use crate::state::machine::members::Identity;
+use crate::state::storage::data_dir::{DataDir, create_dir_durably, look_into, rename_durably};
+
+/// The folder in the data directory.
+const SCRATCH: &str = "archive-restore";
+
+/// An attempt lists the archive, and may have downloaded much of it.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// A complete store that is not in its place yet.
+pub(in crate::node) struct RestoredStore {
+    state_dir: PathBuf,
+    line: EndedLine,
+    restored: snapshot::Restored,
+}
+
+impl RestoredStore {
+    /// `dir` must have no data.
+    pub(super) fn install(self, dir: &DataDir) -> io::Result<()> {
+        remove(&dir.state_dir())?;
+        rename_durably(&self.state_dir, &dir.state_dir())?;
+        warn!(
+            line = self.line.name,
+            from = %self.line.moment,
+            keys = self.restored.keys,
+            revision = self.restored.revision,
+            "restored the archive, with a higher revision; any later writes are lost"
+        );
+        Ok(())
+    }
+}
+
+/// Removes what an attempt has left.
+pub(super) fn clean_up(data_dir: &Path) -> io::Result<()> {
+    remove(&data_dir.join(SCRATCH))
+}
+
+fn remove(dir: &Path) -> io::Result<()> {
+    match dir.try_exists()? {
+        true => fs::remove_dir_all(dir),
+        false => Ok(()),
+    }
+}
+
+/// The founder must try again. The reason is logged, and a pause has passed.
+pub(in crate::node) struct NotRestored;
+
+/// `None` without the option, or if the archive is empty.
+pub(in crate::node) async fn attempt(
+    config: &Config,
+    identity: Identity,
+    members: &[Member],
+) -> Result<Option<RestoredStore>, NotRestored> {
+    let Some(archive) = config
+        .archive
+        .clone()
+        .filter(|_| config.private().restores_archive)
+    else {
+        return Ok(None);
+    };
+    let founding = Founding {
+        identity,
+        members: members.to_vec(),
+        raise_revision_by: 0,
+    };
+    let (scratch, began) = (config.data_dir.join(SCRATCH), Instant::now());
+    let reason = match on_own_thread(archive, scratch, founding).await {
+        Ok(store) => return Ok(store),
+        Err(error) => error.to_string(),
+    };
+    warn!(
+        reason,
+        "waiting to restore the archive; `stele archive prune` removes an unwanted line, and \
+         `stele snapshot restore` restores a chosen state"
+    );
+    tokio::time::sleep(RETRY_PAUSE.max(began.elapsed() / 4)).await;
+    Err(NotRestored)
+}
+
+type Built = Result<Option<RestoredStore>, Box<dyn Error + Send + Sync>>;
+
+/// A replay blocks, and needs a large stack.
+async fn on_own_thread(archive: ArchiveOptions, scratch: PathBuf, founding: Founding) -> Built {
+    let (runtime, (mut done, outcome)) = (SideRuntime::for_archive()?, oneshot::channel());
+    let work = move || {
+        runtime.handle().block_on(async {
+            tokio::select! {
+                built = build(&archive, &scratch, founding) => drop(done.send(built)),
+                () = done.closed() => {}
+            }
+        });
+    };
+    let thread = thread::Builder::new().name("stele-restore".into());
+    let thread = thread.stack_size(ENTRY_STACK_BYTES).spawn(work)?;
+    // The process must not exit while the thread uses RocksDB. The runtime waits for this task.
+    tokio::task::spawn_blocking(move || thread.join());
+    outcome.await?
+}
+
+async fn build(archive: &ArchiveOptions, scratch: &Path, mut founding: Founding) -> Built {
+    let bucket = Bucket::open(&archive.url, archive.key_file.as_deref())?;
+    remove(scratch)?;
+    create_dir_durably(scratch)?;
+    let (file, dir) = (scratch.join("snapshot"), scratch.join("data"));
+    let Some(line) = EndedLine::restore(&bucket, &File::create(&file)?, scratch).await? else {
+        info!(
+            url = bucket.url(),
+            "the archive is empty, so the cluster is new"
+        );
+        return Ok(None);
+    };
+    founding.raise_revision_by = line.bump;
+    let restored = snapshot::restore(&SnapshotFile::open(&file, true)?, &dir, &founding, drop)?;
+    Ok(Some(RestoredStore {
+        state_dir: look_into(&dir)?.state_dir(),
+        line,
+        restored,
+    }))
+}
