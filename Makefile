@@ -154,9 +154,16 @@ space: server etcd ## small volumes, full disks and little memory; tests/space/m
 	$(real_servers) $(own_mounts) $(cargo_test) --test space -- --ignored --nocapture $$skip $(OPTIONS)
 
 .PHONY: archive
-archive: server ## the continuous backup with a real S3 server and faults; tests/archive/main.rs lists the settings
+archive: server ## the continuous backup with a real S3 server, Azurite and faults; tests/archive/main.rs lists the settings
 	STELE_MINIO=$$(CARGO_TARGET_DIR=$(target) scripts/install-s3.sh) STELE_BINARY=$${STELE_BINARY:-$(server)} \
-	    $(cargo_test) --test archive -- --ignored --nocapture --test-threads 1 $(OPTIONS)
+	    STELE_AZURITE=$$(CARGO_TARGET_DIR=$(target) scripts/install-azurite.sh) \
+	    $(cargo_test) --test archive -- --ignored --nocapture --test-threads 1 --skip upgrade:: $(OPTIONS)
+
+.PHONY: archive-alerts
+archive-alerts: $(chosen_server) etcd ## a real Prometheus watches broken and healthy archives, for nine minutes; OPTIONS=hole_heals for one
+	export CARGO_TARGET_DIR=$(target); minio=$$(scripts/install-s3.sh); tools=$$(scripts/install-prometheus.sh); \
+	STELE_MINIO=$$minio STELE_PROMETHEUS=$$tools/usr/bin/prometheus $(real_servers) \
+	    python3 -B tests/clients/alerts/archive.py $(OPTIONS)
 
 .PHONY: sim
 sim: prerequisites ## simulated clusters; STELE_SIM_SEEDS=10000 for more
@@ -255,7 +262,7 @@ promise: prerequisites ## the public Rust API must be that of the former release
 .PHONY: upgrade
 upgrade: prerequisites ## a rolling upgrade from the former release, which is built from git's history
 	former=$${STELE_FORMER_BINARY:-$$(scripts/build-former.sh '$(target)')}; \
-	STELE_FORMER_BINARY=$$former $(cargo_test) --test formats -- --ignored --nocapture upgrade::
+	STELE_FORMER_BINARY=$$former $(cargo_test) --test formats --test archive -- --ignored --nocapture upgrade::
 
 .PHONY: bench
 bench: server etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under an hour

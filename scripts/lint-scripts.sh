@@ -22,5 +22,5 @@ git grep -lzE '^#!.*\b(ba)?sh$|^# shellcheck shell=' -- ':!*.md' ':!*.go' ':!*.r
 git ls-files -z '*.py' | xargs -0 "$tools/python/bin/ruff" check --no-cache
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" scripts/*.py tests/clients/kubernetes/*.py \
     benches/kubernetes/samples/*.py
-"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/promise/*.py
+"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/promise/*.py tests/clients/alerts/*.py
 "$tools/bin/actionlint" .github/workflows/*

@@ -41,7 +41,13 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the archive lacks the writes of the last {{ $value | humanizeDuration }}: see the leader's log"
+          summary: "a restore from the archive may lack the last {{ $value | humanizeDuration }}: see the members' logs"
+      - alert: SteleArchiveFailing
+        expr: max by (job) (stele_archive_failing_tasks) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "a task of the archive, such as a base or a deletion, keeps failing: see the leader's log"
       - alert: SteleArchiveWithoutWriter
         expr: >-
           max by (job) (stele_archive_enabled) == 1

@@ -2,7 +2,7 @@
 # Runs the alerts of etcd's monitoring mixin against three members. A healthy cluster under load
 # must raise none, and each fault must raise the same alerts as with real etcd (STELE_SERVER=etcd).
 #
-# stele's own alerts about space, certificates and damage, from docker/monitoring, are checked too.
+# stele's own alerts in docker/monitoring are checked too: space, certificates, damage and the archive.
 #
 # An alert normally fires after some minutes; here it counts as soon as its condition is true. We
 # skip the latency alerts, which a busy machine would trigger, and the four-hour growth forecast.
@@ -10,7 +10,7 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
 LEFT_OUT='Slow|Durations|ExcessiveDatabaseGrowth|Stele'
-tools=${CARGO_TARGET_DIR:-$here/../../../target}/clients/prometheus
+tools=$("$here/../../../scripts/install-prometheus.sh")
 scratch=$(mktemp -d)
 declare -A process
 finish() {
@@ -21,16 +21,6 @@ finish() {
 }
 trap finish EXIT
 
-# Only unpack the packages, because installing Prometheus would start a service.
-download() { apt-get -o Acquire::Retries=3 download prometheus jsonnet libjsonnet0 >&2; }
-if ! [[ -x $tools/usr/bin/prometheus && -x $tools/usr/bin/jsonnet ]]; then
-    mkdir -p "$tools"
-    cd "$tools"
-    download || { apt-get update --quiet --quiet >&2 && download; }
-    for package in *.deb; do dpkg --extract "$package" .; done
-    rm -- *.deb
-    cd "$OLDPWD"
-fi
 promtool=$tools/usr/bin/promtool
 "$promtool" test rules "$here"/*.yaml >&2
 version=$(sed -n 's/^\tgo.etcd.io\/etcd\/v3 \(v[0-9.]*\).*/\1/p' "$here/../../reference/go.mod")
