@@ -10,8 +10,8 @@
 #                                     machine's Rust and Go
 #
 # Further arguments select tests: entry, single, commands, health, compose, volume, hooks, cluster,
-# repair, mounts, swarm, grpc, faults, testcontainers, bitnami-chart. The last needs helm, PyYAML and
-# the chart in BITNAMI_CHART.
+# repair, archive, mounts, swarm, grpc, faults, testcontainers, bitnami-chart. The last needs helm,
+# PyYAML and the chart in BITNAMI_CHART. The test archive gets MinIO from scripts/install-s3.sh.
 #
 # With --local, STELE_BINARY selects a different stele binary. STELE_REFERENCE_ETCD is the path of
 # real etcd. ETCDCTL is the path of etcdctl (default: built by `make compat`, or else from PATH).
@@ -24,15 +24,15 @@ for argument in "$@"; do
     case $argument in
     --local) local=true ;;
     --compile) compile=true ;;
-    entry | single | commands | health | compose | volume | hooks | cluster | repair | mounts | swarm | \
-        grpc | faults | testcontainers | bitnami-chart)
+    entry | single | commands | health | compose | volume | hooks | cluster | repair | archive | mounts | \
+        swarm | grpc | faults | testcontainers | bitnami-chart)
         tests+=("$argument")
         ;;
     *) echo "docker-test.sh: unknown argument $argument" >&2 && exit 2 ;;
     esac
 done
 ((${#tests[@]} > 0)) ||
-    tests=(entry single commands health compose volume hooks cluster repair mounts swarm grpc faults
+    tests=(entry single commands health compose volume hooks cluster repair archive mounts swarm grpc faults
         testcontainers ${BITNAMI_CHART:+bitnami-chart})
 scripts/install-docker.sh
 if [[ -z ${ETCDCTL:-} ]]; then

@@ -1,0 +1,83 @@
+# Three members that restore their cluster from its archive if all of them lose their volumes, and an
+# S3 server to try it with. In production, the bucket belongs on other machines than the cluster.
+#
+#   export COMPOSE_FILE=docker/archive-cluster.yaml COMPOSE_PROJECT_NAME=archived
+#   docker compose up --detach
+#   etcdctl put greeting hello
+#   docker compose rm --stop --force stele1 stele2 stele3
+#   docker volume rm archived_data1 archived_data2 archived_data3
+#   docker compose up --detach
+#   etcdctl get greeting    # a minute later
+#
+# Before it restores, the first member watches the archive for 30 s to see that no cluster writes it.
+# `docker compose down --volumes` deletes the bucket too. cluster.yaml explains the other settings.
+x-member: &member
+  image: ${STELE_IMAGE:-stele}
+  user: "1001:1001"
+  restart: unless-stopped
+  stop_grace_period: 30s
+  depends_on:
+    s3:
+      condition: service_healthy
+
+x-environment: &environment
+  ETCD_DATA_DIR: /var/lib/etcd
+  ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
+  ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
+  ETCD_INITIAL_CLUSTER: stele1=http://stele1:2380,stele2=http://stele2:2380,stele3=http://stele3:2380
+  # With `auto`, one member restores and the others join it.
+  ETCD_INITIAL_CLUSTER_STATE: auto
+  ETCD_STELE_ARCHIVE: s3://backup/cluster
+  ETCD_STELE_ARCHIVE_RESTORE: "true"
+  AWS_ENDPOINT_URL: http://s3:9000
+  AWS_ACCESS_KEY_ID: stele
+  AWS_SECRET_ACCESS_KEY: ${S3_SECRET:-only-for-trying}
+
+services:
+  stele1:
+    <<: *member
+    environment:
+      <<: *environment
+      ETCD_NAME: stele1
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele1:2380
+      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:2379
+    ports:
+      - "127.0.0.1:2379:2379"
+    volumes:
+      - data1:/var/lib/etcd
+
+  stele2:
+    <<: *member
+    environment:
+      <<: *environment
+      ETCD_NAME: stele2
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele2:2380
+      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:22379
+    ports:
+      - "127.0.0.1:22379:2379"
+    volumes:
+      - data2:/var/lib/etcd
+
+  stele3:
+    <<: *member
+    environment:
+      <<: *environment
+      ETCD_NAME: stele3
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele3:2380
+      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:32379
+    ports:
+      - "127.0.0.1:32379:2379"
+    volumes:
+      - data3:/var/lib/etcd
+
+  s3:
+    extends:
+      file: archive.yaml
+      service: s3
+    restart: unless-stopped
+
+volumes:
+  data1:
+  data2:
+  data3:
+  bucket:
