@@ -87,6 +87,9 @@ archive:
   credentialsSecret: ""
   # Its entry `key` encrypts the archive.
   keySecret: ""
+  # If all pods are empty, restore the archive's newest state. Needs initialClusterState=auto. The
+  # users are restored too, so a new installation needs root's old password in auth.rbac.
+  restore: false
 
 # A member without data starts from this snapshot file.
 startFromSnapshot:

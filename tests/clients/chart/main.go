@@ -37,6 +37,7 @@ var variants = [][]string{
 	{"auth.client.secureTransport=true", "auth.client.existingSecret=certs", "auth.client.enableAuthentication=true",
 		"auth.peer.secureTransport=true", "auth.peer.useAutoTLS=true"},
 	{"archive.url=s3://backup/etcd", "archive.credentialsSecret=aws", "archive.keySecret=archive"},
+	{"archive.url=s3://backup/etcd", "archive.restore=true", "initialClusterState=auto"},
 	{"startFromSnapshot.enabled=true", "startFromSnapshot.existingClaim=old", "startFromSnapshot.snapshotFilename=db"},
 	{"metrics.enabled=true", "metrics.podMonitor.enabled=true", "commonLabels.team=a", "podAnnotations.b=c",
 		"extraEnvVars[0].name=ETCD_CFG_MAX_TXN_OPS", "extraEnvVars[0].value=\"200\"", "image.digest=sha256:0",
@@ -50,6 +51,12 @@ var refusals = map[string]string{
 	"initialClusterState=new": "initialClusterState",
 	"initialClusterState=auto,podManagementPolicy=OrderedReady": "needs podManagementPolicy=Parallel",
 	"initialClusterState=auto,startFromSnapshot.enabled=true":   "cannot start from a snapshot",
+
+	"archive.restore=no":                            "boolean",
+	"archive.restore=true,initialClusterState=auto": "needs archive.url",
+	"archive.restore=true,archive.url=/a":           "needs initialClusterState=auto",
+
+	"archive.restore=true,archive.url=/a,startFromSnapshot.enabled=true,startFromSnapshot.snapshotFilename=db": "choose one",
 }
 
 func main() {
@@ -84,6 +91,7 @@ func run() {
 		fmt.Printf("chart: initialClusterState=%q\n", state)
 		runCluster(chart, repository, server, state)
 	}
+	restoreCluster(chart, repository, server)
 }
 
 // Installs the chart, loses a volume, and scales up and down.
@@ -145,6 +153,32 @@ func runCluster(chart, repository, server, state string) {
 	log := must(os.ReadFile(filepath.Join(scratch, installed.pod(1)+".log")))
 	isByScript := regexp.MustCompile(`(?m)^Member +\w+ removed from cluster`).Match(log)
 	check(isByScript == (state == ""), fmt.Sprint("the script replaced the member: ", isByScript))
+}
+
+// Installs the chart with archive.restore, and loses all volumes.
+func restoreCluster(chart, repository, server string) {
+	scratch := must(os.MkdirTemp("", "chart"))
+	defer os.RemoveAll(scratch)
+	pods := newPods(scratch, repository, server)
+	defer pods.end()
+	clientPort, archive := freePort(), must(os.MkdirTemp(scratch, "archive"))
+	pods.endpoint = func(number int) string { return fmt.Sprintf("%s:%d", address(number), clientPort) }
+	installed := render(chart, []string{"replicaCount=3", "auth.rbac.rootPassword=secret",
+		"initialClusterState=auto", "startupProbe.enabled=true", "archive.restore=true", "archive.url=" + archive,
+		fmt.Sprintf("containerPorts.client=%d", clientPort), fmt.Sprintf("containerPorts.peer=%d", freePort())}, "--no-hooks")
+	pods.start(installed, 0, 1, 2)
+	pods.expect(0, "OK\n", "put", "greeting", "hello")
+	for number := range 3 {
+		pods.stop(number)
+		must(0, os.RemoveAll(pods.volume(number)))
+	}
+	pods.launch(installed, 0)
+	expectProbes(installed, true)
+	pods.start(installed, 0, 1, 2)
+	for number := range 3 {
+		pods.expect(number, "hello\n", "get", "--print-value-only", "greeting")
+	}
+	fmt.Println("chart: three pods that lost their data come back from the archive")
 }
 
 func settings(values []string) []string {

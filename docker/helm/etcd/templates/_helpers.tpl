@@ -76,6 +76,19 @@ labels:
 {{- end }}
 {{- end }}
 
+{{/* Even one pod needs `auto`: after an upgrade its state would be `existing`, which never restores. */}}
+{{- define "etcd.restoresArchive" -}}
+{{- if .Values.archive.restore }}
+{{- if not .Values.archive.url }}
+{{- fail "archive.restore needs archive.url" }}
+{{- else if .Values.startFromSnapshot.enabled }}
+{{- fail "archive.restore and startFromSnapshot both fill an empty cluster; choose one" }}
+{{- else if not .Values.initialClusterState }}
+{{- fail "archive.restore needs initialClusterState=auto, so that one pod restores and the others join it" }}
+{{- else }}yes{{ end }}
+{{- end }}
+{{- end }}
+
 {{- define "etcd.hasPassword" -}}
 {{- with .Values.auth.rbac }}{{ if .create }}yes{{ end }}{{ end }}
 {{- end }}

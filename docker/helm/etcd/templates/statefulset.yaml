@@ -118,6 +118,10 @@ spec:
             - name: ETCD_STELE_ARCHIVE_RETENTION
               value: {{ $.Values.archive.retention | quote }}
             {{- end }}
+            {{- if include "etcd.restoresArchive" . }}
+            - name: ETCD_STELE_ARCHIVE_RESTORE
+              value: "true"
+            {{- end }}
             {{- if .Values.archive.keySecret }}
             - name: ETCD_STELE_ARCHIVE_KEY_FILE
               value: /opt/etcd/archive/key
