@@ -120,13 +120,30 @@ impl Bucket {
         folder: &'a str,
         offset: Option<&str>,
     ) -> BoxStream<'a, Result<(String, u64), ArchiveError>> {
+        self.list_stamped(folder, offset)
+            .map_ok(|(name, bytes, _)| (name, bytes))
+            .boxed()
+    }
+
+    /// Also gives the time at which each object was written, in milliseconds on the bucket's clock.
+    pub(super) fn list_stamped<'a>(
+        &'a self,
+        folder: &'a str,
+        offset: Option<&str>,
+    ) -> BoxStream<'a, Result<(String, u64, i64), ArchiveError>> {
         let objects = match offset {
             Some(offset) => self
                 .store
                 .list_with_offset(Some(&folder.into()), &offset.into()),
             None => self.store.list(Some(&folder.into())),
         };
-        let named = objects.map_ok(|object| (object.location.into(), object.size));
+        let named = objects.map_ok(|it| {
+            (
+                it.location.into(),
+                it.size,
+                it.last_modified.timestamp_millis(),
+            )
+        });
         named.map_err(self.failed("list", folder)).boxed()
     }
 

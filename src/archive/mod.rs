@@ -34,6 +34,9 @@ mod store_url;
 mod tests;
 mod writing;
 
+/// The temporary folders of a replay begin with this.
+pub(crate) const SCRATCH_PREFIX: &str = "stele-replay-";
+
 pub(crate) use bucket::Bucket;
 pub(crate) use error::ArchiveError;
 pub(crate) use format::{ClockStep, Moment, Time};

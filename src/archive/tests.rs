@@ -160,6 +160,14 @@ async fn the_late_segments_of_a_deposed_leader_are_no_fork() {
 }
 
 #[tokio::test]
+async fn the_late_first_base_of_a_deposed_leader_is_no_fork() {
+    let sample = Sample::new();
+    sample.run('a', None, 1, &[0, 4, 11], &[10]).await;
+    sample.run('b', Some('a'), 1, &[4, 11, 20], &[11]).await;
+    assert_eq!(sample.lines().await, ["b 11-20"]);
+}
+
+#[tokio::test]
 async fn expiry_keeps_the_base_before_the_oldest_time_and_what_other_lines_use() {
     let sample = Sample::new();
     sample.run('a', None, 1, &[0, 10, 20, 25], &[10]).await;

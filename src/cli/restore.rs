@@ -15,12 +15,12 @@ use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, check_exists};
 use super::is_called_etcdutl;
 use super::progress::ProgressBar;
 use super::snapshot_path::SnapshotPath;
-use crate::archive::is_archive;
+use crate::archive::{SCRATCH_PREFIX, is_archive};
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::salvage;
 use crate::formats::snapshot::{self, Founding, SnapshotFile};
-use crate::state::storage::data_dir::{DirContent, NewDataDir};
+use crate::state::storage::data_dir::{DirContent, LockedDir, NewDataDir};
 
 /// This limit leaves half of the revision range for the restored cluster's future writes.
 const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
@@ -113,6 +113,7 @@ impl RestoreOptions {
         }
         // Check the directory first, because the file may take long to read.
         let dir = &config.data_dir;
+        remove_interrupted_replays(dir)?;
         if !NewDataDir::is_free(dir).unwrap_or(false) {
             let text = format!("data-dir {dir:?} not empty or could not be read");
             return Err(Failure::new(EXIT_ERROR, text));
@@ -264,6 +265,22 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     let restored = snapshot::restore(&file, &config.data_dir, &founding(bootstrap, 0), |_| {})?;
     let snapshot::Restored { revision, keys } = restored;
     info!(file = %path.display(), keys, revision, "restored a snapshot");
+    Ok(())
+}
+
+/// A founder that has waited for its archive leaves such a folder, and so does a killed restore.
+fn remove_interrupted_replays(dir: &Path) -> Result<(), Failure> {
+    // The caller reports a directory that cannot be read.
+    for entry in dir.read_dir().into_iter().flatten().flatten() {
+        if entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(SCRATCH_PREFIX)
+        {
+            let _lock = LockedDir::new(dir)?;
+            std::fs::remove_dir_all(entry.path())?;
+        }
+    }
     Ok(())
 }
 

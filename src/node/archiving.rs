@@ -45,6 +45,7 @@ impl Archiving {
             bucket,
             retention: options.retention,
             cluster_id: member.identity.cluster_id,
+            comes_back: config.private().restores_archive,
             member_dirs: [member.data_dir.snap_dir(), wal_dir.clone()],
             release: format!("{} {commit}", env!("CARGO_PKG_VERSION")),
             decoder: settings::decoder(config),

@@ -104,7 +104,15 @@ async fn a_founder_waits_for_a_missing_a_living_and_an_unclear_archive() {
     assert_eq!(fs::read_dir(place.path("archive")).unwrap().count(), 1);
     founder.restart().await;
     assert_eq!(founder.client().count("keys", 0).await, 1);
-    assert!(!founder.data_dir().join("archive-restore").exists());
+    assert!(!founder.data_dir().join("stele-replay-founder").exists());
+
+    // The restored cluster is lost before its first base is complete.
+    place.wait_for(state(&founder.client()).await.0).await;
+    founder.kill();
+    founder.wipe().unwrap();
+    fs::remove_file(place.objects_in("bases").pop().unwrap()).unwrap();
+    founder.restart().await;
+    assert_eq!(founder.client().count("keys", 0).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,7 +126,7 @@ async fn snapshot_restore_reads_an_archive() {
     server.stop().await;
     for source in [&place.url, "archive"] {
         server.wipe().unwrap();
-        fs::create_dir(server.data_dir()).unwrap();
+        fs::create_dir_all(server.data_dir().join("stele-replay-founder")).unwrap();
         let dir = format!("--data-dir={}", server.data_dir().display());
         place
             .stele(&["snapshot", "restore", source, "--revision=2", &dir])

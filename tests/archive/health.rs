@@ -98,6 +98,7 @@ async fn a_volume_that_leaves_an_empty_mount_point_loses_nothing() {
     let place = Place::directory();
     let server = Server::start(place.watchful()).await;
     place.wait_for(1).await;
+    place.wait_for(server.client().put("key", "").await).await;
     place.set_away(true);
     fs::create_dir(place.path("archive")).unwrap();
     place.wait_for(server.client().put("key", "").await).await;
@@ -114,6 +115,7 @@ async fn a_restart_keeps_the_backlog() {
     let place = Place::directory();
     let mut server = Server::start(place.settings().argument("--unsafe-no-fsync")).await;
     place.wait_for(1).await;
+    place.wait_for(server.client().put("key", "").await).await;
     place.set_away(true);
     for number in 0..60 {
         server.client().put("key", vec![number; 1 << 20]).await;
@@ -121,7 +123,7 @@ async fn a_restart_keeps_the_backlog() {
     server.stop().await;
     place.set_away(false);
     server.restart().await;
-    let line = place.wait_for(61).await;
+    let line = place.wait_for(62).await;
     assert_eq!(line["restores"][0]["from"]["revision"], 1, "{line}");
 }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::place::{Place, State, state};
+use crate::place::{Place, State, state, wait_for_log};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server};
 use crate::support::requests::put_request;
@@ -43,11 +43,11 @@ async fn a_foreign_and_a_restored_cluster_with_the_same_id_have_their_own_lines(
     let mut server = Server::start(place.settings()).await;
     place.wait_for(1).await;
     let first = write_and_stop(&place, &mut server, "first", 3).await;
-    let middle = place.restore_revision(3).unwrap();
+    let middle = place.restore_revision(2).unwrap();
     place.seed(&mut server);
     server.restart().await;
     assert_eq!(state(&server.client()).await, middle);
-    let restored = write_and_stop(&place, &mut server, "restored", 3).await;
+    let restored = write_and_stop(&place, &mut server, "restored", 4).await;
     server.wipe().unwrap();
     server.restart().await;
     let foreign = write_and_stop(&place, &mut server, "foreign", 4).await;
@@ -88,6 +88,14 @@ async fn a_copy_of_the_data_directory_is_a_fork() {
     let lines = assert_apart(&place, &[original, copy]).await;
     assert_eq!(lines[0]["forks"][0]["line"], lines[1]["line"]);
     assert_eq!(lines[0]["forks"][0]["after"]["revision"], shared.0);
+
+    // A member with the option for a comeback reports that it would not work.
+    server
+        .settings_mut()
+        .arguments
+        .push("--stele-archive-restore".into());
+    server.restart().await;
+    wait_for_log(&server, "--stele-archive-restore would not work").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,5 +129,35 @@ async fn each_leader_continues_the_line_and_a_forced_cluster_writes_a_base() {
     let put = put_request(&"k2".into(), &"".into(), 0);
     server.client().call(put).await.unwrap_err();
     let last = write_and_stop(&place, server, "last", 1).await;
+    assert_eq!(place.restore(&[]), Ok(last));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_that_lagged_replaces_the_line_and_a_second_prune_is_refused() {
+    let place = Place::directory();
+    let mut cluster = Cluster::start(&[Program::Stele; 3], place.watchful()).await;
+    cluster.lead(0).await;
+    let client = cluster.servers[0].client();
+    place
+        .wait_for(cluster.servers[2].client().put("shared", "").await)
+        .await;
+    cluster.servers[2].stop().await;
+    for _ in 0..15 {
+        client.put("lost", "").await;
+    }
+    let lost = place.wait_for(state(&client).await.0).await;
+    cluster.kill_all();
+    let server = &mut cluster.servers[2];
+    server
+        .settings_mut()
+        .arguments
+        .push("--force-new-cluster".into());
+    server.restart().await;
+    let last = write_and_stop(&place, server, "last", 1).await;
+    assert_eq!(place.restore(&[]), Ok(last));
+
+    let options = ["--line", lost["line"].as_str().unwrap(), "--yes"];
+    place.tool("prune", &options).unwrap();
+    place.tool("prune", &options).unwrap_err();
     assert_eq!(place.restore(&[]), Ok(last));
 }

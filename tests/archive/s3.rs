@@ -9,7 +9,6 @@ use std::process::{Child, Command};
 use crate::place::{Place, state, wait_for_log};
 use crate::support::ports::{Port, free_port};
 use crate::support::process::Server;
-use crate::support::settings::setting;
 use crate::support::wait::Wait;
 use crate::support::web::fetch;
 
@@ -49,7 +48,7 @@ impl S3 {
     pub async fn restart(&mut self, dir: &Path) {
         let (address, log) = (format!("127.0.0.1:{}", self.port), dir.join("s3.log"));
         let output = File::create(&log).unwrap();
-        let child = Command::new(setting("STELE_MINIO", "minio".to_owned()))
+        let child = Command::new(std::env::var_os("STELE_MINIO").unwrap_or("minio".into()))
             .args(["server", "s3", "--certs-dir=certs", "--address", &address])
             .arg(format!("--console-address=127.0.0.1:{}", self.console_port))
             .envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET)])

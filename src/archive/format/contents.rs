@@ -34,6 +34,19 @@ pub(in crate::archive) struct RunStart {
     /// `None` in the runs of release 0.1.0.
     #[prost(message, optional, tag = "4")]
     pub(in crate::archive) retention: Option<KeptTime>,
+    /// The runs from which this line has taken over, the oldest first.
+    #[prost(message, repeated, tag = "5")]
+    pub(in crate::archive) replaced: Vec<ReplacedRun>,
+}
+
+/// The last run of another line, as its successor found it.
+#[derive(Clone, PartialEq, Message)]
+pub(in crate::archive) struct ReplacedRun {
+    #[prost(string, tag = "1")]
+    pub(in crate::archive) run: String,
+    /// 0 without a heartbeat. If the run has another one now, it had not ended.
+    #[prost(int64, tag = "2")]
+    pub(in crate::archive) heartbeat_ms: i64,
 }
 
 /// The only object that is overwritten. It tells an idle writer from a dead one.

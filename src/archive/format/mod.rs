@@ -6,8 +6,8 @@ mod names;
 mod seal;
 
 pub(super) use contents::{
-    ArchiveSegment, ArchivedEntry, KeptTime, ParentRun, Rules, RunStart, WriterHeartbeat, pack,
-    unpack,
+    ArchiveSegment, ArchivedEntry, KeptTime, ParentRun, ReplacedRun, Rules, RunStart,
+    WriterHeartbeat, pack, unpack,
 };
 pub(super) use names::{BaseName, RunName, SegmentName};
 pub(crate) use names::{ClockStep, Moment, Time};

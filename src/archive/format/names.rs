@@ -49,9 +49,11 @@ impl Moment {
         Time(self.time_ms)
     }
 
-    /// A cluster that began empty needs an entry for each revision. False proves nothing.
+    /// Whether this is early in a restored cluster's life. One that began empty needs an entry for
+    /// each revision. False proves nothing.
     pub(in crate::archive) fn is_of_restored_cluster(&self) -> bool {
-        self.revision.unsigned_abs() > self.index
+        const EARLY_ENTRIES: u64 = 10_000;
+        self.revision.unsigned_abs() > self.index && self.index < EARLY_ENTRIES
     }
 }
 

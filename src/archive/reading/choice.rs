@@ -1,12 +1,17 @@
 //! Chooses the line for a target, and never guesses.
 //!
-//! **A line replaces another if it began after that one had ended, and not with an empty store.**
-//! So a restored cluster's line replaces the one that it came from. A cluster that has lost its data
-//! replaces nothing, and neither does one that runs beside another.
+//! **A line replaces another if its writer has recorded that, and the other has not been written
+//! since.** So does a restored cluster's line that began after the other's end, and the later part of
+//! a line that a lost `start` has split.
 
 use super::lines::Line;
 use super::plan::Target;
 use crate::archive::ArchiveError;
+
+const SEVERAL_LINES: &str = "several lines fit; choose one with --line";
+
+/// A line that is younger than this and has no base has probably never had one.
+const FIRST_BASE_MS: u64 = 10 * 60 * 1000;
 
 impl Line {
     /// Whether the line began after `other` had ended, by the clocks and by the order of the runs.
@@ -17,9 +22,26 @@ impl Line {
     }
 
     fn replaces(&self, other: &Line) -> bool {
-        let from = self.span().from;
-        self.follows(other)
-            && (from.revision >= other.span().to.revision || from.is_of_restored_cluster())
+        let last = other
+            .runs()
+            .max_by_key(|run| &run.name)
+            .expect("a line has a run");
+        let starts = self.parts.iter().flat_map(|(run, _)| &run.start);
+        let record = starts
+            .flat_map(|it| &it.replaced)
+            .find(|it| it.run == last.name.text);
+        let (first, from) = (&self.parts[0].0, self.span().from);
+        let is_rest = first.start.is_err()
+            && self.cluster_id() == other.cluster_id()
+            && first.name > last.name
+            && from.index >= last.last_index();
+        match (record, last.heartbeat) {
+            (Some(record), Some(heartbeat)) => record.heartbeat_ms == heartbeat.time_ms,
+            _ => {
+                is_rest
+                    || ((record.is_some() || from.is_of_restored_cluster()) && self.follows(other))
+            }
+        }
     }
 
     pub(crate) fn replaced_by<'a>(&'a self, lines: &'a [Line]) -> Option<&'a Line> {
@@ -32,9 +54,9 @@ impl Target {
     fn may_be_in(self, line: &Line, lines: &[Line]) -> bool {
         let span = line.span();
         let has_taken_over = |it: &Line| {
-            let is_next =
-                it.replaces(line) || (it.cluster_id() == line.cluster_id() && it.follows(line));
-            is_next && !self.is_before(it.span().from)
+            let is_next = it.cluster_id() == line.cluster_id() && it.follows(line);
+            let is_after = matches!(self, Target::Time(time) if time > line.complete_at());
+            (is_next || (is_after && it.replaces(line))) && !self.is_before(it.span().from)
         };
         let is_beyond = match self {
             Target::Newest => line.replaced_by(lines).is_some(),
@@ -85,10 +107,7 @@ pub(crate) fn choose<'a>(
             "no line of the archive has that moment".to_owned(),
             those(&|_| true),
         ),
-        _ => (
-            "several lines fit; choose one with --line".to_owned(),
-            fitting,
-        ),
+        _ => (SEVERAL_LINES.to_owned(), fitting),
     };
     let describe = |line: &Line| {
         let (name, id, span) = (line.name(), line.cluster_id(), line.span());
@@ -102,4 +121,27 @@ pub(crate) fn choose<'a>(
     };
     let list = String::from_iter(shown.into_iter().map(describe));
     Err(ArchiveError::Target(format!("{question}:{list}")))
+}
+
+/// The line that a founder restores. It passes over a cluster that was lost before its first base.
+pub(in crate::archive) fn line_to_come_back_from(
+    lines: &mut Vec<Line>,
+) -> Result<&Line, ArchiveError> {
+    let is_unfinished = |line: &Line| {
+        let (span, start) = (line.span(), &line.parts[0].0.start);
+        line.bases().next().is_none()
+            && start
+                .as_ref()
+                .is_ok_and(|it| it.parent.is_none() && !it.replaced.is_empty())
+            && span.from.is_of_restored_cluster()
+            && span.from.time_ms.abs_diff(line.complete_at().0) < FIRST_BASE_MS
+    };
+    if !lines.iter().all(is_unfinished) {
+        lines.retain(|line| !is_unfinished(line));
+    }
+    choose(lines, None, Target::Newest).map_err(|error| {
+        let advice =
+            "several lines fit; remove all but one with `stele archive prune URL --line NAME`";
+        ArchiveError::Target(error.to_string().replace(SEVERAL_LINES, advice))
+    })
 }

@@ -7,16 +7,14 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::sleep;
 use tracing::info;
 
-use super::choice::choose;
+use super::choice::line_to_come_back_from;
 use super::lines::{Catalog, Line, line_of};
 use super::plan::Target;
 use super::restore::restore;
 use super::verify::check_whole;
-use crate::archive::error::unless_bad_object;
 use crate::archive::removal::RunRemoval;
 use crate::archive::{ArchiveError, Bucket, Moment, Time};
 
@@ -50,73 +48,77 @@ impl EndedLine {
         scratch: &Path,
     ) -> Result<Option<EndedLine>, ArchiveError> {
         bucket.check_present().await?;
-        let Some(Catalog { bucket, lines }) = &Catalog::read_any(bucket).await? else {
+        let Some(Catalog {
+            ref bucket,
+            mut lines,
+        }) = Catalog::read_any(bucket).await?
+        else {
             return Ok(None);
         };
-        let line = choose(lines, None, Target::Newest)?;
-        info!(line = line.name(), end = %line.span().to, "checking that the archive's writer is gone");
-        let signs = watch(bucket, line).await?;
-        check_whole(bucket, line)?;
-        info!(line = line.name(), "restoring the archive");
-        let moment = restore(bucket, line, Target::Newest, file, scratch, &mut |_, _| {}).await?;
-        let later = Catalog::read(bucket).await?.lines;
-        signs
-            .check_same(bucket, choose(&later, None, Target::Newest)?)
-            .await?;
-
+        let signs = SignsOfLife::of(&lines);
         let highest = lines
             .iter()
             .map(|it| it.span().to.revision)
-            .fold(moment.revision, i64::max);
+            .max()
+            .unwrap_or(0);
+        let line = line_to_come_back_from(&mut lines)?;
+        info!(line = line.name(), end = %line.span().to, "checking that the archive's writer is gone");
+        let check_quiet = async || signs.check_same(&Catalog::read(bucket).await?.lines);
+        sleep(watch_time(line)).await;
+        check_quiet().await?;
+        check_whole(bucket, line)?;
+        info!(line = line.name(), "restoring the archive");
+        let moment = restore(bucket, line, Target::Newest, file, scratch, &mut |_, _| {}).await?;
+        check_quiet().await?;
+
         let unknown = (Time::now().0 - line.complete_at().0).saturating_mul(BUMP_PER_MS);
         Ok(Some(EndedLine {
             name: line.name().to_owned(),
             moment,
-            bump: highest - moment.revision + MIN_BUMP + unknown.clamp(0, MAX_BUMP),
+            bump: (highest - moment.revision).max(0) + MIN_BUMP + unknown.clamp(0, MAX_BUMP),
         }))
     }
 }
 
-/// All that a writer changes: each run with its last entry and its heartbeat. That stays encrypted,
-/// so a writer with another key is noticed too.
-#[derive(PartialEq)]
-struct SignsOfLife(Vec<(String, u64, Option<Bytes>)>);
+/// All that a writer changes: each run with its last entry, and the time at which the bucket got its
+/// heartbeat. A listing shows that without the key, and for an object in cold storage too.
+struct SignsOfLife(Vec<(String, u64, Option<i64>)>);
 
 impl SignsOfLife {
-    async fn of(bucket: &Bucket, line: &Line) -> Result<SignsOfLife, ArchiveError> {
-        let mut signs = Vec::new();
-        for run in line.repeats.iter().chain([line.newest_run()]) {
-            let heartbeat = unless_bad_object(bucket.get_stored(&run.name.heartbeat()).await)?;
-            signs.push((run.name.text.clone(), run.last_index(), heartbeat.ok()));
-        }
-        Ok(SignsOfLife(signs))
+    fn of<'a>(lines: impl IntoIterator<Item = &'a Line>) -> SignsOfLife {
+        let runs = lines
+            .into_iter()
+            .flat_map(|line| line.repeats.iter().chain([line.newest_run()]));
+        SignsOfLife(
+            runs.map(|run| (run.name.text.clone(), run.last_index(), run.heartbeat_stamp))
+                .collect(),
+        )
     }
 
-    async fn check_same(&self, bucket: &Bucket, line: &Line) -> Result<(), ArchiveError> {
-        if *self == SignsOfLife::of(bucket, line).await? {
-            return Ok(());
-        }
-        let (name, id) = (line.name(), line.cluster_id());
-        Err(ArchiveError::Target(format!(
-            "cluster {id:x} is still writing line {name}"
-        )))
+    fn check_same<'a>(
+        &self,
+        lines: impl IntoIterator<Item = &'a Line>,
+    ) -> Result<(), ArchiveError> {
+        let has_changed = |line: &&Line| {
+            !SignsOfLife::of([*line])
+                .0
+                .iter()
+                .all(|it| self.0.contains(it))
+        };
+        lines.into_iter().find(has_changed).map_or(Ok(()), |line| {
+            let (name, id) = (line.name(), line.cluster_id());
+            Err(ArchiveError::Target(format!(
+                "cluster {id:x} is still writing line {name}"
+            )))
+        })
     }
 }
 
-/// Fails if the line's writer is alive.
-async fn watch(bucket: &Bucket, line: &Line) -> Result<SignsOfLife, ArchiveError> {
-    let (signs, run) = (
-        SignsOfLife::of(bucket, line).await?,
-        &line.newest_run().name.text,
-    );
+fn watch_time(line: &Line) -> Duration {
     let time = line
         .heartbeat()
-        .map_or(MAX_WATCH, |it| Duration::from_millis(it.interval_ms) * 3);
-    sleep(time.clamp(MIN_WATCH, MAX_WATCH)).await;
-    let lines = Catalog::read(bucket).await?.lines;
-    let later = line_of(&lines, run).ok_or_else(|| bucket.bad(run, "has just been deleted"))?;
-    signs.check_same(bucket, later).await?;
-    Ok(signs)
+        .map(|it| Duration::from_millis(it.interval_ms) * 3);
+    time.map_or(MAX_WATCH, |it| it.clamp(MIN_WATCH, MAX_WATCH))
 }
 
 /// What must go for the archive to be without `line`. The other lines keep all that they use.
@@ -156,7 +158,9 @@ pub(crate) async fn prune(
     line: &Line,
     removals: &[RunRemoval<'_>],
 ) -> Result<(), ArchiveError> {
-    watch(bucket, line).await?;
+    sleep(watch_time(line)).await;
+    let later = Catalog::read(bucket).await?.lines;
+    SignsOfLife::of([line]).check_same(line_of(&later, &line.newest_run().name.text))?;
     for removal in removals {
         removal.carry_out(bucket).await?;
     }

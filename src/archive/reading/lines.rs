@@ -17,6 +17,8 @@ use crate::archive::{ArchiveError, Bucket};
 /// After the first listing has worked, a reader repeats a failing request for this long.
 const PATIENCE: Duration = Duration::from_secs(10 * 60);
 
+const TWIN_BASES_MS: u64 = 60_000;
+
 #[derive(Debug)]
 pub(crate) struct Line {
     /// Each run, oldest first, with its last entry that belongs to this line.
@@ -227,7 +229,14 @@ impl Line {
             return Ok(run.bases.is_empty() && run.parent().is_some_and(|it| self.has(&it.run)));
         };
         let first_base = |line: &Line| line.bases().next().map_or(u64::MAX, |it| it.1.moment.index);
-        if self.cluster_id() != other.cluster_id() || first_base(other) < first_base(self) {
+        // A line with an earlier base stays apart, unless two leaders have each written the first one.
+        let base_time = |line: &Line| Some(line.bases().next()?.1.moment.time_ms);
+        let is_twin = base_time(self)
+            .zip(base_time(other))
+            .is_some_and(|(a, b)| a.abs_diff(b) < TWIN_BASES_MS);
+        if self.cluster_id() != other.cluster_id()
+            || (first_base(other) < first_base(self) && !is_twin)
+        {
             return Ok(false);
         }
         let compare = async {
@@ -274,13 +283,7 @@ impl Catalog {
         let runs = read_runs(&bucket, names).await?;
         let lines = lines_of(&bucket, &runs).await?;
         match lines.last().map(Line::problem) {
-            None => match runs
-                .iter()
-                .find(|run| run.heartbeat.is_some_and(|it| it.last > 0))
-            {
-                Some(run) => Err(bucket.bad(&run.name.text, "has lost all its bases and segments")),
-                None => Ok(None),
-            },
+            None => Ok(None),
             Some(Some(problem)) if runs.iter().all(|run| run.start.is_err()) => {
                 Err(ArchiveError::Target(problem.to_owned()))
             }
@@ -307,7 +310,8 @@ pub(in crate::archive) async fn lines_of(
                 continue 'runs;
             }
         }
-        if run.last_index() > 0 {
+        // A run that has lost all its objects must not look as if it had never been.
+        if run.last_index() > 0 || run.heartbeat.is_some_and(|it| it.last > 0) {
             lines.push(candidate);
         }
     }

@@ -14,6 +14,7 @@ mod runs;
 mod verify;
 
 pub(crate) use choice::choose;
+pub(super) use choice::line_to_come_back_from;
 pub(crate) use ended::{EndedLine, prune, without};
 pub(crate) use lines::{Catalog, Line, Stretch};
 pub(super) use lines::{line_of, lines_of};

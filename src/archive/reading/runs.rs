@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
@@ -13,6 +14,9 @@ use crate::archive::{ArchiveError, Bucket};
 
 const CONCURRENT_RUNS: usize = 8;
 
+const LISTING_ATTEMPTS: u32 = 10;
+const LISTING_TIME: Duration = Duration::from_secs(10 * 60);
+
 /// One leadership's objects. A week of heavy writes is 1.2 million segments, or 50 MB here.
 #[derive(Debug)]
 pub(in crate::archive) struct Run {
@@ -21,6 +25,7 @@ pub(in crate::archive) struct Run {
     pub(in crate::archive) start: Result<RunStart, String>,
     /// Read before the listing, so it names no segment that the listing cannot have.
     pub(in crate::archive) heartbeat: Option<WriterHeartbeat>,
+    pub(super) heartbeat_stamp: Option<i64>,
     pub(in crate::archive) steps: Vec<ClockStep>,
     /// Sorted by index.
     pub(in crate::archive) bases: Vec<BaseName>,
@@ -48,8 +53,11 @@ impl Run {
 
     /// Adds the listed objects that are new, but no segment beyond `last`.
     async fn list(&mut self, bucket: &Bucket, last: u64) -> Result<(), ArchiveError> {
-        let mut objects = bucket.list(&self.name.text, None);
-        while let Some((object, bytes)) = objects.try_next().await? {
+        let mut objects = bucket.list_stamped(&self.name.text, None);
+        while let Some((object, bytes, stamp)) = objects.try_next().await? {
+            if object.ends_with("/heartbeat") {
+                self.heartbeat_stamp = Some(stamp);
+            }
             let step = ClockStep::parse(&object).filter(|it| !self.steps.contains(it));
             self.steps.extend(step);
             self.bases.extend(BaseName::parse(&object, bytes));
@@ -114,11 +122,20 @@ async fn read_run(bucket: &Bucket, name: RunName) -> Result<Arc<Run>, ArchiveErr
         start: unless_bad_object(bucket.get(&name.start()).await)?,
         heartbeat: unless_bad_object(bucket.get(&name.heartbeat()).await)?.ok(),
         name,
+        heartbeat_stamp: None,
         steps: Vec::new(),
         bases: Vec::new(),
         segments: Vec::new(),
     };
-    run.list(bucket, u64::MAX).await?;
+    // The library does not repeat a listing whose response is cut off.
+    let began = Instant::now();
+    for attempt in 1.. {
+        match run.list(bucket, u64::MAX).await {
+            Ok(()) => break,
+            Err(_) if attempt < LISTING_ATTEMPTS && began.elapsed() < LISTING_TIME => {}
+            Err(error) => return Err(error),
+        }
+    }
     // The listing of a directory can miss a file that is being added, and show the next one.
     if run.has_hole() {
         run.list(bucket, run.last_index()).await?;

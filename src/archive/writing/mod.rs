@@ -25,6 +25,7 @@ mod resume;
 mod retention;
 mod retry;
 mod segments;
+mod succession;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -78,6 +79,8 @@ pub(crate) struct ArchiveSettings {
     pub(crate) bucket: Bucket,
     pub(crate) retention: Duration,
     pub(crate) cluster_id: u64,
+    /// `--stele-archive-restore`.
+    pub(crate) comes_back: bool,
     /// The directories of the store and of the raft log.
     pub(crate) member_dirs: [PathBuf; 2],
     /// Names this build of stele.
@@ -234,6 +237,10 @@ impl Archiver {
     /// The runs of this cluster's id, and the newest of all runs. Fails if this member must not write.
     async fn runs(&self) -> Result<(Vec<RunName>, Option<RunName>), ArchiveError> {
         let bucket = &self.settings.bucket;
+        if self.settings.comes_back {
+            // A founder would take a directory underneath a missing volume for the archive.
+            bucket.check_present().await?;
+        }
         bucket.prepare(&self.settings.member_dirs).await?;
         let mut runs = bucket.runs().await?;
         let newest = runs.last().cloned();
@@ -277,7 +284,7 @@ impl Archiver {
                 (written, self.read(LocalHistory::newest_anchor).await?, None)
             }
         };
-        let open = OpenRun {
+        let mut open = OpenRun {
             bucket,
             patient_bucket: bucket.patient(BASE_PATIENCE)?,
             history: &self.history,
@@ -287,6 +294,7 @@ impl Archiver {
                 parent: parent.cloned(),
                 first,
                 rules: self.rules().await?,
+                replaced: Vec::new(),
                 retention: Some(
                     resume::retention_of(bucket, parent)
                         .await?
@@ -296,6 +304,7 @@ impl Archiver {
             began: Instant::now(),
             heartbeat_interval: heartbeat_interval(wanted),
         };
+        open.start.replaced = succession::replaced_by(&open, newest.as_ref()).await?;
         let (run, now) = (open.name.text.as_str(), *self.history.observed.borrow());
         match parent {
             Some(parent) if resumed.is_some() => {
@@ -338,6 +347,7 @@ impl Archiver {
         tokio::select! {
             () = segments::keep_uploading(run, start) => {}
             () = checks::keep_checking(run) => {}
+            never = succession::keep_rehearsing(run), if self.settings.comes_back => match never {},
             never = upkeep => match never {},
         }
     }

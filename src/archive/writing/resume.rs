@@ -134,7 +134,7 @@ pub(in crate::archive) async fn last_segment<'a>(
     Ok(last.map(|last| (run, last)))
 }
 
-fn compare(
+pub(super) fn compare(
     history: &LocalHistory,
     run: String,
     segment: &ArchiveSegment,

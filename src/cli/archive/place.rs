@@ -8,7 +8,7 @@ use clap::Args;
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::archive::{Bucket, Catalog};
+use crate::archive::{Bucket, Catalog, SCRATCH_PREFIX};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::progress::ProgressBar;
 use crate::formats::entries::ENTRY_STACK_BYTES;
@@ -73,7 +73,7 @@ pub(super) fn progress() -> impl FnMut(&str, f64) {
 /// A temporary directory that is removed after Ctrl-C too, because it may be very large.
 pub(super) fn scratch_in(dir: &Path) -> Result<TempDir, Failure> {
     let unwritable = |error| Failure::new(EXIT_ERROR, format!("cannot write to {dir:?}: {error}"));
-    let scratch = TempDir::with_prefix_in("stele-replay-", dir).map_err(unwritable)?;
+    let scratch = TempDir::with_prefix_in(SCRATCH_PREFIX, dir).map_err(unwritable)?;
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
         let (mut signals, path) = (signal(kind)?, scratch.path().to_owned());
         tokio::spawn(async move {

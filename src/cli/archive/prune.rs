@@ -5,7 +5,7 @@ use clap::Args;
 use super::list;
 use super::place::ArchivePlace;
 use crate::archive::{self, Catalog, Target};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::print;
 
 #[derive(Debug, Args)]
@@ -24,6 +24,14 @@ impl ArchivePrune {
     pub(super) async fn run(self) -> Result<String, Failure> {
         let Catalog { bucket, lines } = self.place.read().await?;
         let line = archive::choose(&lines, Some(&self.line), Target::Newest)?;
+        // A restore also accepts a line's earlier names. Here one could be that of a pruned fork.
+        if line.name() != self.line {
+            let text = format!(
+                "no line is called {:?} any more; see `stele archive list`",
+                self.line
+            );
+            return Err(Failure::new(EXIT_ERROR, text));
+        }
         let (removals, name, span) = (archive::without(&lines, line)?, line.name(), line.span());
         let mut text = format!(
             "line {name} goes from {} to {}. Only it uses:\n",

@@ -162,26 +162,16 @@ impl ArchiveVerify {
 fn current(lines: &[Line]) -> Vec<&Line> {
     let mut current = Vec::new();
     for line in lines {
-        let is_later_fork =
-            |it: &&Line| it.shared_with(line).is_some() && it.complete_at() > line.complete_at();
-        let reason = match (
-            line.replaced_by(lines),
-            line.others(lines).find(is_later_fork),
-        ) {
-            (Some(later), _) => format!("line {} has replaced it", later.name()),
-            (_, Some(fork)) => format!(
-                "it is a fork of line {}; a restore needs --line",
-                fork.name()
-            ),
-            (None, None) => {
-                current.push(line);
-                continue;
+        match line.replaced_by(lines) {
+            Some(later) => {
+                _ = print(&format!(
+                    "line {} is not checked, because line {} has replaced it\n",
+                    line.name(),
+                    later.name()
+                ))
             }
-        };
-        print(&format!(
-            "line {} is not checked, because {reason}\n",
-            line.name()
-        ));
+            None => current.push(line),
+        }
     }
     current
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use crate::archive::{Bucket, EndedLine};
+use crate::archive::{Bucket, EndedLine, SCRATCH_PREFIX};
 use crate::config::{ArchiveOptions, Config};
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::snapshot::{self, Founding, SnapshotFile};
@@ -21,9 +21,6 @@ use crate::node::side_runtime::SideRuntime;
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::members::Identity;
 use crate::state::storage::data_dir::{DataDir, create_dir_durably, look_into, rename_durably};
-
-/// The folder in the data directory.
-const SCRATCH: &str = "archive-restore";
 
 /// An attempt lists the archive, and may have downloaded much of it.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -53,7 +50,11 @@ impl RestoredStore {
 
 /// Removes what an attempt has left.
 pub(super) fn clean_up(data_dir: &Path) -> io::Result<()> {
-    remove(&data_dir.join(SCRATCH))
+    remove(&scratch_in(data_dir))
+}
+
+fn scratch_in(data_dir: &Path) -> PathBuf {
+    data_dir.join(format!("{SCRATCH_PREFIX}founder"))
 }
 
 fn remove(dir: &Path) -> io::Result<()> {
@@ -84,7 +85,7 @@ pub(in crate::node) async fn attempt(
         members: members.to_vec(),
         raise_revision_by: 0,
     };
-    let (scratch, began) = (config.data_dir.join(SCRATCH), Instant::now());
+    let (scratch, began) = (scratch_in(&config.data_dir), Instant::now());
     let reason = match on_own_thread(archive, scratch, founding).await {
         Ok(store) => return Ok(store),
         Err(error) => error.to_string(),
