@@ -57,9 +57,9 @@ async fn each_bad_object_is_named() {
             }
             fs::write(object, content).unwrap();
         }
-        // Two starts, the base and three segments are needed. Two of these may be missing unnoticed:
-        // the newest segment, and the one whose only entry the second run repeats.
-        assert!(named >= 22, "{named} errors for {objects:?}");
+        // Two starts, the base and two segments are needed, because the second run repeats the only
+        // entry of a third. The newest segment may be missing unnoticed.
+        assert!(named >= 19, "{named} errors for {objects:?}");
         assert_eq!(place.restore(&[]), Ok(expected));
     }
 }

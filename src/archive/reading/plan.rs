@@ -141,6 +141,9 @@ impl<'a> Plan<'a> {
             } else if segment.first > end.index + 1 {
                 return (plan, Some(gap(bucket, line, end, run, segment)));
             } else if segment.end.index > end.index {
+                // The writer does not check a segment that the next run repeats.
+                let is_repeated = |(_, it): &mut (_, &SegmentName)| it.first >= segment.first;
+                while plan.segments.pop_if(is_repeated).is_some() {}
                 plan.segments.push((run, segment));
             }
         }

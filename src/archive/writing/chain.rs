@@ -49,11 +49,11 @@ impl RestoreChain {
             })
     }
 
-    /// The segment replaces those of its run whose entries it repeats, as it does in a restore.
+    /// The segment replaces those whose entries it repeats, as it does in a restore.
     pub(super) fn add_segment(&mut self, run: &Arc<RunName>, segment: SegmentName) {
         while self
             .segments
-            .pop_if(|(own, it)| own == run && it.first >= segment.first)
+            .pop_if(|(_, it)| it.first >= segment.first)
             .is_some()
         {}
         self.segments.push((run.clone(), segment));

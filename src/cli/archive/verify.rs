@@ -164,11 +164,11 @@ fn current(lines: &[Line]) -> Vec<&Line> {
     for line in lines {
         match line.replaced_by(lines) {
             Some(later) => {
-                _ = print(&format!(
+                print(&format!(
                     "line {} is not checked, because line {} has replaced it\n",
                     line.name(),
                     later.name()
-                ))
+                ));
             }
             None => current.push(line),
         }
