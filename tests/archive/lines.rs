@@ -161,3 +161,22 @@ async fn a_survivor_that_lagged_replaces_the_line_and_a_second_prune_is_refused(
     place.tool("prune", &options).unwrap_err();
     assert_eq!(place.restore(&[]), Ok(last));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_cluster_does_not_replace_a_line_whose_last_run_is_bare() {
+    let place = Place::directory();
+    let mut server = Server::start(place.settings()).await;
+    write_and_stop(&place, &mut server, "real", 5).await;
+    server.restart().await;
+    write_and_stop(&place, &mut server, "lost", 1).await;
+    fs::remove_dir_all(place.objects_in("log").pop().unwrap().parent().unwrap()).unwrap();
+    server.wipe().unwrap();
+    server.restart().await;
+    write_and_stop(&place, &mut server, "empty", 1).await;
+    assert!(
+        place
+            .restore(&[])
+            .unwrap_err()
+            .contains("several lines fit")
+    );
+}

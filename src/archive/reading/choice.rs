@@ -35,12 +35,11 @@ impl Line {
             && self.cluster_id() == other.cluster_id()
             && first.name > last.name
             && from.index >= last.last_index();
+        let is_restored =
+            from.is_of_restored_cluster() && from.revision >= other.span().to.revision;
         match (record, last.heartbeat) {
             (Some(record), Some(heartbeat)) => record.heartbeat_ms == heartbeat.time_ms,
-            _ => {
-                is_rest
-                    || ((record.is_some() || from.is_of_restored_cluster()) && self.follows(other))
-            }
+            _ => is_rest || ((record.is_some() || is_restored) && self.follows(other)),
         }
     }
 

@@ -1,7 +1,8 @@
 //! Records which line a run replaces, so that a restore needs no clock to find the newest state.
 //!
-//! **A run that does not continue the newest one replaces it, if its cluster was restored or forced,
-//! or has merely lost the link.** An empty cluster and an old copy of a member replace nothing.
+//! **A run replaces the newest one if its cluster was just forced. Otherwise it needs at least that
+//! one's revision, and must be restored or have merely lost the link.** So an empty cluster and an old
+//! copy of a member replace nothing.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::archive::error::unless_bad_object;
 use crate::archive::format::{
     ArchiveSegment, ReplacedRun, RunName, RunStart, SegmentName, WriterHeartbeat,
 };
-use crate::archive::reading::line_to_come_back_from;
+use crate::archive::reading::{line_to_come_back_from, read_runs};
 use crate::archive::{ArchiveError, Bucket, Catalog};
 
 /// An older line is still known to be replaced, unless its own successors are pruned.
@@ -36,20 +37,30 @@ pub(super) async fn replaced_by(
         .parent
         .as_ref()
         .and_then(|it| RunName::parse(&it.run));
-    let mut replaced = match &parent {
-        Some(parent) => start_of(run.bucket, parent).await?.replaced,
-        None => Vec::new(),
+    let RunStart {
+        mut replaced,
+        rules,
+        ..
+    } = match &parent {
+        Some(parent) => start_of(run.bucket, parent).await?,
+        None => RunStart::default(),
     };
     let Some(other) = newest else {
         return Ok(replaced);
     };
     let start = start_of(run.bucket, other).await?;
-    let is_restored = parent.is_none() && run.history.observed.borrow().is_of_restored_cluster();
-    let is_forced = run.start.rules.forced_term > start.rules.forced_term;
-    let is_own = other.cluster_id == run.name.cluster_id;
-    let is_continued = parent.as_ref() == Some(other);
+    let (now, is_own) = (
+        *run.history.observed.borrow(),
+        other.cluster_id == run.name.cluster_id,
+    );
+    let is_restored = parent.is_none() && now.is_of_restored_cluster();
     // A forced survivor may continue the run from its middle.
-    if is_restored || (is_own && (is_forced || (!is_continued && may_be_past(run, other).await?))) {
+    let is_forced =
+        is_own && run.start.rules.forced_term > start.rules.forced_term.max(rules.forced_term);
+    let is_successor = parent.as_ref() != Some(other)
+        && (is_restored || (is_own && may_be_past(run, other).await?))
+        && last_revision(run.bucket, other).await? <= now.revision;
+    if is_forced || is_successor {
         let heartbeat = run.bucket.get::<WriterHeartbeat>(&other.heartbeat()).await;
         replaced.retain(|it| !start.replaced.contains(it));
         replaced.extend(start.replaced);
@@ -63,6 +74,30 @@ pub(super) async fn replaced_by(
 
 async fn start_of(bucket: &Bucket, run: &RunName) -> Result<RunStart, ArchiveError> {
     Ok(unless_bad_object(bucket.get(&run.start()).await)?.unwrap_or_default())
+}
+
+/// A run without objects has the revision of the one that it continues or replaces.
+async fn last_revision(bucket: &Bucket, run: &RunName) -> Result<i64, ArchiveError> {
+    let mut name = Some(run.clone());
+    for _ in 0..MAX_REPLACED {
+        let Some(run) = read_runs(bucket, Vec::from_iter(name)).await?.pop() else {
+            return Ok(0);
+        };
+        let ends = [
+            run.segments.last().map(|it| it.end),
+            run.bases.last().map(|it| it.moment),
+        ];
+        if let Some(revision) = ends.iter().flatten().map(|it| it.revision).max() {
+            return Ok(revision);
+        }
+        let Ok(start) = &run.start else { break };
+        let earlier = run
+            .parent()
+            .map(|it| &it.run)
+            .or(start.replaced.last().map(|it| &it.run));
+        name = earlier.and_then(|it| RunName::parse(it));
+    }
+    Ok(i64::MAX)
 }
 
 /// Whether this member is beyond the end of `other`, and its log does not contradict that run.
@@ -118,6 +153,9 @@ pub(super) async fn keep_rehearsing(run: &OpenRun<'_>) -> Infallible {
             "--stele-archive-restore would not work: {problem}"
         )))
     };
+    insist(RETRY_PAUSE, attempt).await;
+    // A replaced line that is still alive has had a heartbeat by then.
+    sleep(run.heartbeat_interval * 3).await;
     loop {
         insist(RETRY_PAUSE, attempt).await;
         sleep(run.retention().upkeep_interval()).await;

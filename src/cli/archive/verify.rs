@@ -173,5 +173,8 @@ fn current(lines: &[Line]) -> Vec<&Line> {
             None => current.push(line),
         }
     }
+    if current.len() > 1 {
+        print("several lines are current, so a restore needs --line, and a founder would wait\n");
+    }
     current
 }
