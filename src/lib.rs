@@ -1,7 +1,8 @@
 //! stele: a drop-in replacement for etcd, over RocksDB.
 //!
-//! The supported interfaces are the server's protocols and its command line. The public Rust
-//! items stay as they were released, and new ones are private: see `docs/internals/rust-api.md`.
+//! The supported interfaces are the server's protocols, its command line and [`embed`]. The other
+//! public Rust items stay as they were released, and new ones are private: see
+//! `docs/internals/rust-api.md`.
 //!
 //! ```text
 //! cli, config, node     the process: options, wiring, start and stop
@@ -21,6 +22,7 @@
 
 pub mod cli;
 pub mod config;
+pub mod embed;
 pub mod node;
 
 pub mod api;

@@ -68,6 +68,10 @@ fn missing_command(args: &[OsString]) -> Option<String> {
         "grpc-proxy" | "gateway" => Some(format!(
             "stele has no {name}; etcd's own `etcd {name}` works in front of stele"
         )),
+        "delete" | "rm" => Some(format!("stele has no {name} command; run `stele del KEY`")),
+        "ls" | "list" => Some(format!(
+            "stele has no {name} command; run `stele get PREFIX --prefix --keys-only`"
+        )),
         "endpoint" => Some(
             "stele has no endpoint command; run `stele status`, or use `etcdctl endpoint`".into(),
         ),

@@ -8,6 +8,7 @@
 //! This follows etcd's `embed/serve.go`, except that etcd has no gRPC-Web and accepts
 //! WebSockets from any origin.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
@@ -21,6 +22,9 @@ use super::response::error;
 
 /// Every gRPC-Web content type starts with this.
 pub(super) const GRPC_WEB: &[u8] = b"application/grpc-web";
+
+/// An entry of the origins. It allows the pages of this machine, and refuses all unlisted ones.
+pub(crate) const LOOPBACK_ORIGINS: &str = "loopback";
 
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
@@ -82,6 +86,15 @@ async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Ne
         return error(StatusCode::FORBIDDEN, text);
     }
     let origin = allowed_origin(&access.origins, request.headers());
+    // A name can be rebound to this server, so only an address shows that a page is our own.
+    let is_own_page =
+        !is_cross_origin(request.headers()) && host_name(&request).parse::<IpAddr>().is_ok();
+    let is_unlisted = origin.is_none() && request.headers().contains_key(header::ORIGIN);
+    if is_unlisted && allows(&access.origins, LOOPBACK_ORIGINS) && !is_own_page {
+        let text =
+            "Only the pages of this machine are allowed. To allow this origin, add it to --cors.";
+        return error(StatusCode::FORBIDDEN, text);
+    }
     if is_websocket(request.headers()) && origin.is_none() && is_cross_origin(request.headers()) {
         let text = "WebSocket connections from this origin are not allowed. To allow it, add it \
                     to --cors.";
@@ -116,7 +129,17 @@ fn allowed_origin(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue
         return Some(HeaderValue::from_static("*"));
     }
     let origin = headers.get(header::ORIGIN)?;
-    allows(origins, origin.to_str().ok()?).then(|| origin.clone())
+    let text = origin.to_str().ok()?;
+    let is_allowed =
+        allows(origins, text) || (allows(origins, LOOPBACK_ORIGINS) && is_loopback(text));
+    is_allowed.then(|| origin.clone())
+}
+
+fn is_loopback(origin: &str) -> bool {
+    let uri = origin.parse::<http::Uri>().unwrap_or_default();
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    host.rsplit('.').next() == Some("localhost")
+        || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
 }
 
 /// A request without an `Origin` header is not from a browser, and never counts as cross-origin.

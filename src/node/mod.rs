@@ -232,7 +232,7 @@ impl Node {
             listeners.shutdown.clone(),
         );
         let (memory_bytes, faults) = (config.memory.total_bytes, settings::faults(&config));
-        let (grpc, peer_service) = rpc::services_with(handles, memory_bytes, faults);
+        let (grpc, peer_service) = rpc::services_with_plan(handles, memory_bytes, faults);
         let (routes, for_etcd) = member
             .peers
             .routes(peer_service.clone(), member.incoming.clone());

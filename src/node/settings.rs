@@ -144,12 +144,14 @@ pub(super) fn auto_compaction(config: &Config) -> auto_compact::Mode {
     }
 }
 
-pub(super) fn faults(config: &Config) -> Option<rpc::FaultSettings> {
+pub(super) fn faults(config: &Config) -> Option<(rpc::FaultSettings, rpc::faults::FaultPlan)> {
     let chaos_seed = config.testing.chaos_seed;
-    config
-        .testing
-        .has_faults
-        .then_some(rpc::FaultSettings { chaos_seed })
+    config.testing.has_faults.then(|| {
+        (
+            rpc::FaultSettings { chaos_seed },
+            config.private().fault_plan.clone(),
+        )
+    })
 }
 
 /// The files whose expiry would break connections. Nobody verifies those of `--auto-tls`.

@@ -9,16 +9,19 @@ use stele::proto::client::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use stele::proto::client::mvccpb::KeyValue;
+use stele::proto::client::v3lockpb::UnlockRequest;
+use stele::proto::client::v3lockpb::lock_client::LockClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Streaming};
 
 use crate::calls::{http, post, stele};
 use crate::support::client::Client;
+use crate::support::client::keeper::Keeper;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_if_unchanged, put_request};
-use crate::support::wait::Wait;
+use crate::support::wait::{PATIENCE, Wait};
 use crate::support::web::{Lines, Web};
 
 fn settings() -> Settings {
@@ -497,4 +500,71 @@ async fn a_rule_hits_a_new_watcher_with_its_prefix_on_an_open_stream() {
     sender.send(watch_request(0)).await.unwrap();
     let error = stream.message().await.unwrap_err();
     assert_eq!(error.message(), "etcdserver: no leader");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_write_is_applied_after_the_read_that_looks_for_it() {
+    let server = Server::start(settings()).await;
+    let client = server.client();
+    add(&server, "late-write --duration 1h");
+    assert!(try_put(&client, "/a", 0).await.ends_with("timed out"));
+    assert_eq!(get(&client, "/b").await, None);
+    assert_eq!(get(&client, "/a").await, None);
+    assert!(get(&client, "/a").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_call_outlasts_its_lease_despite_keep_alives() {
+    let server = Server::start(settings()).await;
+    let client = server.client();
+    let keeper = Keeper::start(&[server.url()], 0, 5);
+    let lease = keeper.grant(&client).await.unwrap();
+    assert_eq!(try_put(&client, "/lock", lease).await, "");
+    add(&server, "lose-lease --method Put");
+    let patient = client.clone().timeout(PATIENCE);
+    assert_eq!(try_put(&patient, "/balance", 0).await, "");
+    assert_eq!(get(&client, "/lock").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_timeout_of_a_lock_has_etcds_code() {
+    let server = Server::start(settings()).await;
+    add(&server, "error");
+    let mut locks = LockClient::new(server.channel());
+    let request = UnlockRequest {
+        key: "/lock/1".into(),
+    };
+    assert_eq!(
+        locks.unlock(request).await.unwrap_err().code(),
+        Code::Unknown
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chaos_depends_only_on_the_calls_of_a_key_and_can_be_limited() {
+    let failing = async |client: &Client, key| {
+        let mut numbers = Vec::new();
+        for number in 0..150 {
+            numbers.extend((!try_put(client, key, 0).await.is_empty()).then_some(number));
+        }
+        numbers
+    };
+    let settings = settings().argument("--stele-chaos=7");
+    let (first, second) = (
+        Server::start(settings.clone()).await,
+        Server::start(settings).await,
+    );
+    let (client, expected) = (first.client(), failing(&second.client(), "/a").await);
+    assert!(!failing(&client, "/b").await.is_empty());
+    add(&first, "pause-chaos");
+    assert!(failing(&client, "/a").await.is_empty());
+    stele(&first.url(), "fault clear").unwrap();
+    assert!(
+        stele(&first.url(), "fault list")
+            .unwrap()
+            .contains(" chaos ")
+    );
+    add(&first, "chaos --prefix /a");
+    assert!(failing(&client, "/b").await.is_empty());
+    assert!(!expected.is_empty() && failing(&client, "/a").await == expected);
 }

@@ -13,7 +13,7 @@ from pathlib import Path
 from signatures import Json, Writer, tagged
 
 # Names that are declared here may be new, because they bring back names of earlier releases.
-RESTORING = "src/released/"
+MAY_GROW = ("src/released/", "src/embed.rs")
 
 # Stable Rust cannot name these traits.
 UNSTABLE_TRAITS = ("::Freeze", "::UnsafeUnpin")
@@ -28,8 +28,9 @@ class Fact:
     may_be_new: bool
 
 
-def is_restoring(item: Json) -> bool:
-    return bool(item["span"] and RESTORING in normpath(item["span"]["filename"]))
+def may_grow(item: Json) -> bool:
+    file = normpath(item["span"]["filename"]) if item["span"] else ""
+    return any(place in file for place in MAY_GROW)
 
 
 def is_public(item: Json) -> bool:
@@ -102,7 +103,7 @@ class Surface:
             else:
                 target = it if kind == "use" else item
                 is_value = self.kind(target["id"]) in VALUES
-                named[target["name"], is_value] = target["id"], is_restoring(item)
+                named[target["name"], is_value] = target["id"], may_grow(item)
         return globbed | named
 
     def value(self, item: Json, writer: Writer) -> str:
@@ -118,7 +119,7 @@ class Surface:
         return "mut " * bool(it.get("is_mutable")) + writer.type(it["type"])
 
     def add(self, key: str, text: str, item: Json) -> None:
-        self.facts[key] = Fact(text, is_restoring(item))
+        self.facts[key] = Fact(text, may_grow(item))
 
     def add_type(self, item: Json) -> None:
         name, (kind, it) = self.names[item["id"]], tagged(item["inner"])

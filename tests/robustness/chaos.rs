@@ -16,9 +16,10 @@ use crate::support::wait::Wait;
 use crate::trial::Trial;
 
 /// The actions of chaos. A trial runs until each has occurred.
-const ACTIONS: [&str; 7] = [
+const ACTIONS: [&str; 8] = [
     "conflict",
     "lose-reply",
+    "late-write",
     "error",
     "delay",
     "cut-watch",
@@ -91,10 +92,18 @@ async fn histories_under_chaos_are_linearizable() {
 const CHAOS: usize = usize::MAX;
 
 /// A request for each revision that only puts a key with its own value and lease. No client does
-/// that, because each of their values is unique.
+/// that, because each of their values is unique. Also one for each write before a compaction.
 pub fn rewrites(history: &History) -> impl Iterator<Item = Operation> {
     history.revisions().filter_map(|(revision, events)| {
         let [event] = events else { return None };
+        if let Some(scratch) = event.kv.as_ref().filter(|it| it.key == "/stele/fault") {
+            let change = match is_put(event) {
+                true => Change::put(scratch.key.clone(), "", 0),
+                false => Change::delete(scratch.key.clone(), ""),
+            };
+            let request = Request::Write(Intent::Write(vec![change]));
+            return Some(operation(request, Outcome::Wrote { revision }));
+        }
         let (new, old) = (event.kv.as_ref()?, event.prev_kv.as_ref()?);
         let put = Change::put(new.key.clone(), old.value.clone(), old.lease);
         let request = Request::Write(Intent::Write(vec![put]));

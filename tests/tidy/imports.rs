@@ -17,6 +17,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "config", "api", "archive", "cluster", "formats", "state", "net", "logging",
         ],
     ),
+    ("embed", &["config", "node"]),
     ("config", &["api", "cluster", "state", "net", "logging"]),
     ("api", &["cluster", "formats", "state", "net", "logging"]),
     ("archive", &["cluster", "formats", "state"]),
@@ -207,6 +208,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "net",
             "logging",
             "machine::members",
+            "rpc::faults",
             "space",
             "traces",
             "web::ConsoleMode",
@@ -253,6 +255,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::version",
             "mvcc",
             "node",
+            "rpc::faults",
             "salvage",
             "snapshot",
             "storage",
@@ -260,6 +263,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "wal::metadata",
         ],
     ),
+    ("embed", &["config", "node"]),
     ("main", &["cli"]),
 ];
 

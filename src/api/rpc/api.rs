@@ -87,23 +87,24 @@ impl Api {
         let has_request = method.cardinality != Cardinality::BidiStream;
         let auditor = self.auditor.as_ref().filter(|_| has_request);
         let entry = auditor.and_then(|auditor| auditor.begin(method.path, &caller, &message));
-        let trial = self
-            .faults
-            .trial(method.path, &caller, &message)
-            .filter(|_| has_request);
-        let mut admitted = self.authorizer.require(right, &caller).await;
-        if let (Some(trial), Ok(())) = (&trial, admitted) {
-            admitted = Box::pin(trial.before(&caller)).await;
-        }
-        let mut outcome = match admitted {
-            Ok(()) => function(Call { caller, message }).await,
-            Err(refusal) => Err(refusal.into()),
+        let trial = has_request
+            .then(|| self.faults.trial(method.path, &caller, &message))
+            .flatten();
+        let admitted = self.authorizer.require(right, &caller).await;
+        let mut outcome = 'run: {
+            if let Err(refusal) = admitted {
+                break 'run Err(refusal.into());
+            }
+            if let Some(trial) = &trial
+                && let Err(fault) = Box::pin(trial.before(&message)).await
+            {
+                break 'run Err(fault);
+            }
+            function(Call { caller, message }).await
         };
-        if let Some(lost) = trial
-            .filter(|_| outcome.is_ok())
-            .and_then(|trial| trial.lose_reply())
-        {
-            outcome = Err(lost.into());
+        if let Some(trial) = trial {
+            let ending = Box::pin(trial.after(outcome.as_ref().map(Out::message)));
+            outcome = ending.await.and(outcome);
         }
         if let Some(entry) = entry {
             entry.finish(outcome.as_ref().map(Out::message));

@@ -16,7 +16,7 @@
 
 mod access;
 mod api;
-mod faults;
+pub(crate) mod faults;
 mod grpc;
 mod header;
 mod quota;
@@ -54,7 +54,7 @@ pub use access::{
 };
 use api::Api;
 pub use faults::FaultSettings;
-use faults::Faults;
+use faults::{FaultPlan, Faults};
 pub use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
 use responses::{KvReader, MemoryBudget};
@@ -152,6 +152,18 @@ pub fn services_with(
     memory_bytes: Option<usize>,
     faults: Option<FaultSettings>,
 ) -> (GrpcServices, Arc<LocalPeerCalls>) {
+    services_with_plan(
+        handles,
+        memory_bytes,
+        faults.zip(Some(FaultPlan::default())),
+    )
+}
+
+pub(crate) fn services_with_plan(
+    handles: Handles,
+    memory_bytes: Option<usize>,
+    faults: Option<(FaultSettings, FaultPlan)>,
+) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for (method, _) in api::METHODS.iter() {
         if faults.is_some() || !method.path.starts_with("/stele.faults.") {
             // Registers the metrics, so that they appear before the first call.
@@ -174,7 +186,7 @@ pub fn services_with(
 
 impl Handles {
     /// `turns` is how many long tasks of one kind may run at once.
-    fn api(&self, turns: usize, faults: Option<FaultSettings>) -> Api {
+    fn api(&self, turns: usize, faults: Option<(FaultSettings, FaultPlan)>) -> Api {
         let settings = &self.settings;
         let max_message_bytes = settings
             .max_request_bytes

@@ -36,7 +36,8 @@ pub(in crate::cli) enum FaultTool {
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RuleOptions {
-    /// conflict, lose-reply, error, delay, cut-watch, compact, expire-lease or no-leader
+    /// conflict, lose-reply, error, late-write, delay, lose-lease, cut-watch, compact,
+    /// expire-lease, no-leader, chaos or pause-chaos
     action: String,
     /// Only calls, events and leases that have a key with this prefix
     #[arg(long)]
@@ -45,13 +46,14 @@ pub(in crate::cli) struct RuleOptions {
     #[arg(long)]
     method: Option<String>,
     /// Faults to inject on each member; 0: no limit [default: no limit for conflict, lose-reply,
-    /// error and delay, else 1]
+    /// error, late-write, delay and chaos, else 1]
     #[arg(long)]
     count: Option<u64>,
     /// Probability of a fault at each opportunity, such as 0.25 or 25% [default: 1]
     #[arg(long)]
     probability: Option<String>,
-    /// Length of a delay [default: 1s] or of the time without a leader [default: 3s]
+    /// Length of a delay, the longest wait of a late write [default: 1s], or the time without a
+    /// leader [default: 3s]
     #[arg(long, value_parser = parse_milliseconds)]
     duration: Option<u64>,
     /// For the action error: timeout, no-leader, leader-changed, too-many-requests, no-space,

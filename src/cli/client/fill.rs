@@ -21,7 +21,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Puts all pairs, without TLS and without a login.
 pub(in crate::cli) async fn put_all(
     endpoint: &str,
-    pairs: Vec<(String, String)>,
+    pairs: Vec<(Vec<u8>, Vec<u8>)>,
 ) -> Result<(), String> {
     let url = Url::of_endpoint(endpoint, false).map_err(|error| error.to_string())?;
     let connector = Connector {
@@ -39,7 +39,7 @@ pub(in crate::cli) async fn put_all(
         let mut pairs = pairs.into_iter().peekable();
         while let Some(first) = pairs.next() {
             // A pair that is too large is alone in its transaction, so the error names its key.
-            let context = format!("key {:?}", first.0);
+            let context = format!("key {:?}", String::from_utf8_lossy(&first.0));
             let mut bytes = first.0.len() + first.1.len();
             let mut success = vec![put(first)];
             while success.len() < TXN_OPS
@@ -62,7 +62,7 @@ pub(in crate::cli) async fn put_all(
     Ok(writing.await?)
 }
 
-fn put((key, value): (String, String)) -> RequestOp {
+fn put((key, value): (Vec<u8>, Vec<u8>)) -> RequestOp {
     let request = Some(RequestPut(PutRequest {
         key: key.into(),
         value: value.into(),

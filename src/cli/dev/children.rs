@@ -78,6 +78,13 @@ fn list() -> io::Result<Vec<(Pid, bool)>> {
     Ok(pids.filter_map(child).collect())
 }
 
+/// Kills one child, and waits for it.
+pub(super) fn kill(child: Pid) -> io::Result<()> {
+    kill_process(child, Signal::KILL)?;
+    rustix::io::retry_on_intr(|| waitpid(Some(child), WaitOptions::empty()))?;
+    Ok(())
+}
+
 /// Starts a child. [`Children`] waits for it.
 pub(super) fn start(command: &mut Command) -> io::Result<Pid> {
     Ok(Pid::from_child(&command.spawn()?))

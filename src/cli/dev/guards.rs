@@ -9,10 +9,11 @@ use clap::Parser as _;
 use rustix::process::{kill_process, setsid};
 
 use super::children::{self, Children, exit_code, own_program};
+use super::control::MemberOrder;
 use super::options::{DevOptions, Job};
 use super::supervisor::{STAND_INS, SUPERVISOR_ARGUMENT, clean_up, stand_in};
 use crate::cli::client::runtime;
-use crate::cli::failure::{EXIT_ERROR, Failure};
+use crate::cli::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure};
 use crate::cli::parent::Parent;
 use crate::cli::signals::{Signals, Stop};
 
@@ -21,6 +22,12 @@ pub(in crate::cli) const GUARD_ARGUMENT: &str = "guard-dev";
 
 /// Runs `stele dev`, and returns the exit code.
 pub(in crate::cli) fn run(options: &DevOptions, is_json: bool) -> Result<u8, Failure> {
+    options
+        .check()
+        .map_err(|text| Failure::new(EXIT_BAD_ARGS, text))?;
+    if let Some(order) = MemberOrder::of(options) {
+        return order.send(options.dev_dir.as_deref()).map(|()| 0);
+    }
     let job = Job {
         parent: 0,
         // The supervisor creates the directory, so that it never exists without the guard.

@@ -1,12 +1,25 @@
 //! Reads the file of `--load`. Its content decides what it is, not its name.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use indexmap::IndexMap;
 use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
+
+use crate::config::decode_text;
+
+/// The limit for a text file, and for its keys and values once YAML's aliases are expanded.
+const MAX_BYTES: usize = 256 << 20;
+
+/// The YAML parser's time grows with the square of the depth.
+const MAX_OPEN_BRACKETS: usize = 5000;
+
+type KeysAndValues = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// A snapshot is a bbolt file, which has its magic number after a page header of 16 bytes.
 const HEADER_BYTES: usize = 16;
@@ -16,7 +29,7 @@ pub(super) enum InitialData {
     /// A regular file. Only its first bytes have been checked.
     Snapshot(PathBuf),
     /// Keys and values, in the file's order.
-    Keys(Vec<(String, String)>),
+    Keys(KeysAndValues),
 }
 
 impl InitialData {
@@ -36,29 +49,126 @@ impl InitialData {
                 .map_err(|error| format!("cannot copy it to {}: {error}", copy.display()))?;
             return Ok(InitialData::Snapshot(copy));
         }
-        (file.read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
+        (file.take(MAX_BYTES as u64).read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
+        if bytes.len() > MAX_BYTES {
+            return Err(format!(
+                "it is larger than {} MiB; load a snapshot instead",
+                MAX_BYTES >> 20
+            ));
+        }
         parse(&bytes).map(InitialData::Keys).map_err(|reason| {
             format!(
-                "{reason}; the file must be a snapshot, or a JSON or YAML map such as \
-                 {{\"/key\": \"value\"}}, with quotes around a value that is a map or a list"
+                "{reason}; the file must be a snapshot, the output of `etcdctl get -w json`, or a \
+                 JSON or YAML map such as {{\"/key\": \"value\"}}, with quotes around a value that \
+                 is a map or a list"
             )
         })
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8 text")?;
+fn parse(bytes: &[u8]) -> Result<KeysAndValues, String> {
+    let text = decode_text(bytes).map_err(|_| "it is not UTF-8 or UTF-16 text")?;
     // Skip the byte order mark that Windows editors add.
     let text = text.trim_start_matches('\u{feff}');
     if text.trim().is_empty() {
         return Err("it is empty".to_owned());
     }
+    if let Ok(response) = serde_json::from_str::<GetOutput>(text) {
+        let decode = |text: &str| {
+            BASE64_STANDARD
+                .decode(text)
+                .map_err(|error| format!("kvs has invalid base64: {error}"))
+        };
+        return response
+            .kvs
+            .iter()
+            .map(|it| Ok((decode(&it.key)?, decode(&it.value)?)))
+            .collect();
+    }
     // The YAML parser also reads JSON, but it refuses surrogate pairs and very long keys.
     let pairs: Pairs = match serde_json::from_str::<IgnoredAny>(text) {
         Ok(_) => serde_json::from_str(&quote_scalars(text)).map_err(|error| error.to_string())?,
-        Err(_) => serde_norway::from_str(text).map_err(|error| error.to_string())?,
+        Err(error) if is_meant_as_json(text) => return Err(format!("it is broken JSON: {error}")),
+        Err(_) => parse_yaml(text)?,
     };
-    Ok(pairs.0.into_iter().collect())
+    Ok(pairs
+        .0
+        .into_iter()
+        .map(|(key, value)| (key.into(), value.into()))
+        .collect())
+}
+
+/// What `etcdctl get -w json` prints.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GetOutput {
+    #[serde(default, rename = "count")]
+    _count: IgnoredAny,
+    #[serde(default, rename = "more")]
+    _more: IgnoredAny,
+    #[serde(rename = "header")]
+    _header: BTreeMap<String, IgnoredAny>,
+    #[serde(default)]
+    kvs: Vec<PrintedPair>,
+}
+
+#[derive(serde::Deserialize)]
+struct PrintedPair {
+    key: String,
+    #[serde(default)]
+    value: String,
+}
+
+/// YAML accepts much broken JSON, and makes wrong keys of it. `{a: b}` is still YAML.
+fn is_meant_as_json(text: &str) -> bool {
+    let begins =
+        |text: &str, marks: &[&str]| marks.iter().any(|it| text.trim_start().starts_with(it));
+    match text.trim_start().strip_prefix('{') {
+        Some(rest) => begins(rest, &["\"", "“", "”", "„", "/*", "//"]),
+        None => begins(text, &["/* ", "// "]),
+    }
+}
+
+fn parse_yaml(text: &str) -> Result<Pairs, String> {
+    if is_too_deep(text) {
+        return Err(format!(
+            "it has more than {MAX_OPEN_BRACKETS} open brackets"
+        ));
+    }
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let has_key = |line: &&str| line.contains(':') && !line.trim_start().starts_with('#');
+    let top = text.lines().find(has_key).map(indent);
+    // The parser ignores the tag, so the value would stay in base64.
+    let is_binary = |line: &str| {
+        let is_entry = has_key(&line) && Some(indent(line)) == top;
+        is_entry
+            && line
+                .split_once(": ")
+                .is_some_and(|(_, value)| value.trim_start().starts_with("!!binary"))
+    };
+    if let Some(line) = text.lines().position(is_binary) {
+        return Err(format!("!!binary in line {} is not supported", line + 1));
+    }
+    serde_norway::from_str(text).map_err(|error| error.to_string())
+}
+
+/// Counts the brackets outside comments and outside quotes within one line.
+fn is_too_deep(text: &str) -> bool {
+    let (mut open, mut skipped_until, mut last) = (0_usize, None, b' ');
+    text.bytes().any(|byte| {
+        match (skipped_until, byte) {
+            (Some(end), _) if byte == b'\n' || (byte == end && last != b'\\') => {
+                skipped_until = None;
+            }
+            (None, b'"' | b'\'') if !last.is_ascii_alphanumeric() => skipped_until = Some(byte),
+            (None, b'#') if last.is_ascii_whitespace() => skipped_until = Some(b'\n'),
+            (None, b'[' | b'{') => open += 1,
+            (None, b']' | b'}') => open = open.saturating_sub(1),
+            _ => {}
+        }
+        last = byte;
+        open > MAX_OPEN_BRACKETS
+    })
 }
 
 /// Puts quotes around the numbers and words of valid JSON, so that they are read as they are written.
@@ -98,7 +208,15 @@ impl<'de> Visitor<'de> for Pairs {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Pairs, A::Error> {
+        let mut bytes = 0;
         while let Some((key, value)) = map.next_entry::<String, String>()? {
+            bytes += key.len() + value.len();
+            if bytes > MAX_BYTES {
+                return Err(A::Error::custom(format!(
+                    "its aliases expand to more than {} MiB",
+                    MAX_BYTES >> 20
+                )));
+            }
             if key.is_empty() {
                 return Err(A::Error::custom("a key is empty"));
             }

@@ -6,12 +6,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread::{self, JoinHandle};
 
 use rustix::process::Pid;
 use tokio::net::TcpSocket;
 use tokio::sync::oneshot;
 
 use super::children::{self, own_program};
+use super::options::DevOptions;
+use super::record::RunRecord;
 use super::stderr::Stderr;
 use crate::cli::print::printable;
 
@@ -31,19 +34,32 @@ const HIDDEN_VARIABLES: [&str; 4] = [
 
 pub(super) struct DevMember {
     pub(super) name: String,
-    data_dir: PathBuf,
+    pub(super) data_dir: PathBuf,
     client: ReservedPort,
     peer: ReservedPort,
+    /// A test that polls the client port must not see a part of the initial keys.
+    loading: ReservedPort,
+}
+
+pub(super) struct StartedMember {
+    pub(super) pid: Pid,
+    /// Resolves when the member serves clients.
+    pub(super) is_ready: oneshot::Receiver<()>,
+    pub(super) record: JoinHandle<RunRecord>,
 }
 
 impl DevMember {
-    /// Reserves the ports of `count` members. If `first_port` is 0, it picks free client ports.
-    pub(super) fn plan(count: u16, first_port: u16, dir: &Path) -> Result<Vec<DevMember>, String> {
+    /// Reserves the members' ports.
+    pub(super) fn plan(options: &DevOptions, dir: &Path) -> Result<Vec<DevMember>, String> {
+        let (count, first_port, host) = (options.members, options.port, options.host);
         let client = |index| match first_port {
-            0 => ReservedPort::new(0),
-            _ => ReservedPort::new(first_port.checked_add(index).ok_or(format!(
-                "--port {first_port} is too high for {count} members: the last port is 65535"
-            ))?),
+            0 => ReservedPort::new(host, 0),
+            _ => ReservedPort::new(
+                host,
+                first_port.checked_add(index).ok_or(format!(
+                    "--port {first_port} is too high for {count} members: the last port is 65535"
+                ))?,
+            ),
         };
         // Reserve the client ports first, so that no peer port takes one of them.
         let clients = (0..count).map(client).collect::<Result<Vec<_>, _>>()?;
@@ -53,14 +69,27 @@ impl DevMember {
                 data_dir: dir.join(&name),
                 name,
                 client,
-                peer: ReservedPort::new(0)?,
+                loading: ReservedPort::new(Ipv4Addr::LOCALHOST, 0)?,
+                peer: ReservedPort::new(Ipv4Addr::LOCALHOST, 0)?,
             })
         };
         clients.into_iter().zip(1..=count).map(member).collect()
     }
 
-    pub(super) fn url(&self) -> &str {
-        &self.client.url
+    pub(super) fn url(&self, has_tls: bool) -> String {
+        self.listen_url(has_tls)
+            .replace("//0.0.0.0:", "//127.0.0.1:")
+    }
+
+    pub(super) fn loading_url(&self) -> String {
+        self.loading.url.clone()
+    }
+
+    pub(super) fn listen_url(&self, has_tls: bool) -> String {
+        match has_tls {
+            true => self.client.url.replace("http:", "https:"),
+            false => self.client.url.clone(),
+        }
     }
 
     /// The command that creates this member's data directory from a snapshot.
@@ -72,42 +101,45 @@ impl DevMember {
         Ok(command)
     }
 
-    /// Starts the server, and a thread that copies its warnings and errors to stderr. The receiver
-    /// resolves when the member serves clients.
+    /// Starts the server, and threads that read its journal and copy its errors to stderr.
     pub(super) fn start(
         &self,
         all: &[DevMember],
-        chaos_seed: Option<u64>,
+        options: &[String],
         stderr: Stderr,
-    ) -> io::Result<(Pid, oneshot::Receiver<()>)> {
+        shows_warnings: bool,
+    ) -> io::Result<StartedMember> {
         let mut command = own_program()?;
         command.arg("serve").args(self.identity(all)).args([
-            &format!("--listen-client-urls={}", self.client.url),
-            &format!("--advertise-client-urls={}", self.client.url),
             &format!("--listen-peer-urls={}", self.peer.url),
             "--log-format=console",
             "--unsafe-no-fsync",
             "--stele-console=write",
+            "--cors=loopback",
             "--stele-faults",
+            "--stele-fault-journal",
             "--stele-exit-with-parent",
         ]);
-        command.args(chaos_seed.map(|seed| format!("--stele-chaos={seed}")));
+        command.args(options);
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if HIDDEN_VARIABLES.iter().any(|it| text.starts_with(it)) {
                 command.env_remove(&name);
             }
         }
-        let (log, writer) = io::pipe()?;
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .process_group(0);
+        let ((log, writer), (journal, stdout)) = (io::pipe()?, io::pipe()?);
+        command.stdin(Stdio::null()).stdout(stdout).process_group(0);
         let pid = children::start(command.stderr(writer))?;
         let (ready, is_ready) = oneshot::channel();
         let name = self.name.clone();
-        std::thread::Builder::new().spawn(move || copy_log(&name, log, ready, &stderr))?;
-        Ok((pid, is_ready))
+        thread::Builder::new()
+            .spawn(move || copy_log(&name, log, ready, &stderr, shows_warnings))?;
+        let record = thread::Builder::new().spawn(|| RunRecord::read(journal))?;
+        Ok(StartedMember {
+            pid,
+            is_ready,
+            record,
+        })
     }
 
     /// The flags that a restore and the server must agree on.
@@ -122,7 +154,13 @@ impl DevMember {
     }
 }
 
-fn copy_log(name: &str, log: PipeReader, ready: oneshot::Sender<()>, stderr: &Stderr) {
+fn copy_log(
+    name: &str,
+    log: PipeReader,
+    ready: oneshot::Sender<()>,
+    stderr: &Stderr,
+    shows_warnings: bool,
+) {
     let mut ready = Some(ready);
     for line in BufReader::new(log).split(b'\n').map_while(Result::ok) {
         let line = String::from_utf8_lossy(&line);
@@ -133,6 +171,7 @@ fn copy_log(name: &str, log: PipeReader, ready: oneshot::Sender<()>, stderr: &St
                 continue;
             }
             [_, "info", ..] => continue,
+            [_, "warn", ..] if !shows_warnings => continue,
             [_, "warn", _, EARLY_MESSAGE, ..] if ready.is_some() => continue,
             [time, level, _caller, rest @ ..] => format!("{time} {level} {}", rest.join(" ")),
             // For example, the text of a panic.
@@ -142,7 +181,7 @@ fn copy_log(name: &str, log: PipeReader, ready: oneshot::Sender<()>, stderr: &St
     }
 }
 
-/// A loopback port that is bound but does not listen. The kernel then gives it to no program that
+/// A port that is bound but does not listen. The kernel then gives it to no program that
 /// asks for a free port. The member can still listen on it, because both set `SO_REUSEADDR`.
 struct ReservedPort {
     url: String,
@@ -150,8 +189,8 @@ struct ReservedPort {
 }
 
 impl ReservedPort {
-    fn new(port: u16) -> Result<ReservedPort, String> {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    fn new(host: Ipv4Addr, port: u16) -> Result<ReservedPort, String> {
+        let address = SocketAddr::from((host, port));
         let reserve = || {
             let socket = TcpSocket::new_v4()?;
             socket.set_reuseaddr(true)?;

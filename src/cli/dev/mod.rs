@@ -11,12 +11,19 @@
 //!
 //! [`supervisor`] does the work. A killed process cannot clean up, so [`guards`] has the two
 //! processes above it. Each of the three cleans up if another is killed.
+//!
+//! The supervisor runs the command beside a [`cluster`], once or many times ([`explore`]). The
+//! members tell it their calls and faults ([`record`]), and tests give it orders ([`control`]).
 
 mod children;
+mod cluster;
+mod control;
+mod explore;
 mod guards;
 mod load;
 mod members;
 mod options;
+mod record;
 mod stderr;
 mod supervisor;
 

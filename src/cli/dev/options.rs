@@ -1,12 +1,35 @@
 //! The options of `stele dev`, and the command line that passes them to its other processes.
 
 use std::ffi::OsString;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser};
 use rustix::process::Pid;
 
+use crate::api::rpc::faults::FaultAction;
+use crate::api::rpc::faults::place::FaultPlace;
 use crate::cli::parent::Parent;
+use crate::config::{parse_bool, parse_duration};
+
+const DEFAULT_PORT: u16 = 2379;
+
+/// `stele dev` depends on its own values for the options that begin like this.
+const OWN_OPTIONS: [&str; 12] = [
+    "name",
+    "data-dir",
+    "wal-dir",
+    "config-file",
+    "initial-cluster",
+    "initial-advertise",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "log-",
+    "stele-fault",
+    "stele-chaos",
+    "stele-exit",
+];
 
 #[derive(Debug, Clone, Args)]
 pub(in crate::cli) struct DevOptions {
@@ -14,14 +37,56 @@ pub(in crate::cli) struct DevOptions {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(super) members: u16,
     /// Client port of the first member; the others use the next ports. 0: any free ports
-    #[arg(long, default_value_t = 2379)]
+    #[arg(long, default_value_t = DEFAULT_PORT)]
     pub(super) port: u16,
-    /// Start with the keys of a snapshot, or of a JSON or YAML map of keys and values
+    /// IPv4 address on which clients are served, such as 0.0.0.0 in a container
+    #[arg(long, default_value_t = Ipv4Addr::LOCALHOST)]
+    pub(super) host: Ipv4Addr,
+    /// An option for every member, such as --quota-backend-bytes=8GiB or --auto-tls; may be repeated
+    #[arg(long = "server-option", value_name = "OPTION", allow_hyphen_values = true, value_parser = parse_server_option)]
+    pub(super) server_options: Vec<String>,
+    /// Start with the keys of a snapshot, of `etcdctl get -w json`, or of a JSON or YAML map
     #[arg(long, value_name = "FILE")]
     pub(super) load: Option<PathBuf>,
     /// Inject random faults that a real cluster can also have [default seed: a random one]
-    #[arg(long, value_name = "SEED")]
+    #[arg(long, value_name = "SEED", group = "search")]
     chaos: Option<Option<u64>>,
+    /// Run the command again and again, each time with another fault, and report what breaks it
+    #[arg(long, group = "search", requires = "command")]
+    pub(super) explore: bool,
+    /// Inject the faults that --explore has printed, such as lose-reply:Txn:/counter:2
+    #[arg(
+        long,
+        value_name = "FAULTS",
+        value_delimiter = ',',
+        conflicts_with = "search"
+    )]
+    pub(super) replay: Vec<FaultPlace>,
+    /// Limit --explore or --chaos to the keys with this prefix
+    #[arg(long, requires = "search")]
+    pub(super) prefix: Option<String>,
+    /// The faults that --explore tries [default: lose-reply, compact, late-write, error, conflict,
+    /// cut-watch, delay, lose-lease]
+    #[arg(long, value_delimiter = ',', value_parser = FaultAction::at_places)]
+    pub(super) actions: Vec<FaultAction>,
+    /// The most faults or pairs of faults that --explore tries [default: 100]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) runs: Option<u32>,
+    /// Let --explore go on after the first wrong result or hang
+    #[arg(long)]
+    pub(super) keep_going: bool,
+    /// --explore takes a longer run for a hang [default: 5m without faults, then by that run's time]
+    #[arg(long, value_parser = parse_duration)]
+    pub(super) run_timeout: Option<Duration>,
+    /// Kill these members of a running `stele dev`, such as dev2
+    #[arg(long, value_name = "MEMBERS", conflicts_with_all = ["restart", "command"])]
+    pub(super) kill: Option<String>,
+    /// Start these members of a running `stele dev` again, with their data; kill them first if they run
+    #[arg(long, value_name = "MEMBERS", conflicts_with = "command")]
+    pub(super) restart: Option<String>,
+    /// For --kill and --restart: the directory that `stele dev` has printed
+    #[arg(long, env = "STELE_DEV_DIR", value_name = "DIR")]
+    pub(super) dev_dir: Option<PathBuf>,
     /// Run this with ETCD_ENDPOINTS and ETCDCTL_ENDPOINTS set, then exit with its status
     #[arg(last = true)]
     pub(super) command: Vec<OsString>,
@@ -35,21 +100,93 @@ impl DevOptions {
         self.chaos.map(|seed| seed.unwrap_or_else(random))
     }
 
+    pub(super) fn check(&self) -> Result<(), &'static str> {
+        let is_for_search = !self.actions.is_empty()
+            || self.runs.is_some()
+            || self.keep_going
+            || self.run_timeout.is_some();
+        if is_for_search && !self.explore {
+            Err("--actions, --runs, --keep-going and --run-timeout need --explore")
+        } else if self.members > 1 && self.counts_calls() {
+            Err("--explore and --replay count the calls of one member; leave --members out")
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn counts_calls(&self) -> bool {
+        self.explore || !self.replay.is_empty()
+    }
+
+    pub(super) fn has_tls(&self) -> bool {
+        let is_tls = |it: &String| {
+            let (name, value) = it.split_once('=').unwrap_or((it, "true"));
+            name == "--cert-file" || (name == "--auto-tls" && parse_bool(value) == Ok(true))
+        };
+        self.server_options.iter().any(is_tls)
+    }
+
+    /// The options that describe the cluster, where they differ from the defaults.
+    pub(super) fn cluster_args(&self) -> Vec<OsString> {
+        let texts = [
+            (self.members != 1).then(|| format!("--members={}", self.members)),
+            (self.port != DEFAULT_PORT).then(|| format!("--port={}", self.port)),
+            (self.host != Ipv4Addr::LOCALHOST).then(|| format!("--host={}", self.host)),
+        ];
+        let passed = self
+            .server_options
+            .iter()
+            .map(|it| format!("--server-option={it}"));
+        let load = self
+            .load
+            .iter()
+            .map(|file| OsString::from_iter(["--load=".as_ref(), file.as_os_str()]));
+        texts
+            .into_iter()
+            .flatten()
+            .chain(passed)
+            .map(OsString::from)
+            .chain(load)
+            .collect()
+    }
+
     /// A command line with these options.
     fn to_args(&self) -> Vec<OsString> {
-        let mut args: Vec<OsString> = vec![
-            format!("--members={}", self.members).into(),
-            format!("--port={}", self.port).into(),
+        let texts = [
+            self.choose_seed().map(|seed| format!("--chaos={seed}")),
+            self.explore.then(|| "--explore".to_owned()),
+            self.keep_going.then(|| "--keep-going".to_owned()),
+            self.prefix.as_ref().map(|it| format!("--prefix={it}")),
+            self.runs.map(|it| format!("--runs={it}")),
+            self.run_timeout
+                .map(|it| format!("--run-timeout={}ms", it.as_millis())),
         ];
-        if let Some(file) = &self.load {
-            args.push(OsString::from_iter(["--load=".as_ref(), file.as_os_str()]));
-        }
-        if let Some(seed) = self.choose_seed() {
-            args.push(format!("--chaos={seed}").into());
-        }
+        let mut args = self.cluster_args();
+        args.extend(texts.into_iter().flatten().map(OsString::from));
+        args.extend(self.replay.iter().map(|it| format!("--replay={it}").into()));
+        args.extend(
+            self.actions
+                .iter()
+                .map(|it| format!("--actions={}", it.name()).into()),
+        );
         args.push("--".into());
         args.extend(self.command.iter().cloned());
         args
+    }
+}
+
+/// Accepts the option with or without its dashes, and with a space before its value.
+fn parse_server_option(text: &str) -> Result<String, String> {
+    let option = text.trim().trim_start_matches('-');
+    match option.split_once(['=', ' ']) {
+        _ if option.is_empty() => Err("give an option of the server, such as --auto-tls".to_owned()),
+        _ if OWN_OPTIONS.iter().any(|own| option.starts_with(own)) => {
+            Err("stele dev sets this option itself; see --host, --port and --chaos, or run `stele --stele-faults`".to_owned())
+        }
+        // One more origin must not let all others write.
+        Some(("cors", origins)) if !origins.ends_with(",loopback") => Ok(format!("--cors={origins},loopback")),
+        Some((name, value)) => Ok(format!("--{name}={value}")),
+        None => Ok(format!("--{option}")),
     }
 }
 

@@ -257,7 +257,8 @@ flags! {
         SELF_SIGNED_CERT_VALIDITY: u64 = flag("self-signed-cert-validity", "1");
         /// Comma-separated cipher suites to allow with TLS 1.2.
         CIPHER_SUITES: Vec<String> = flag("cipher-suites", "");
-        /// Comma-separated origins from which browsers may send HTTP requests (CORS).
+        /// Comma-separated origins from which browsers may send HTTP requests (CORS). The entry
+        /// loopback allows the pages of this machine, and refuses all that are not listed.
         CORS: Vec<String> = flag("cors", "*");
         /// Comma-separated values that the Host header of an HTTP request without TLS may have.
         HOST_WHITELIST: Vec<String> = flag("host-whitelist", "*");
@@ -420,6 +421,13 @@ flags! {
         /// For testing clients: inject random faults that a real cluster can also have. The value
         /// is the seed, a number. Implies --stele-faults.
         STELE_CHAOS: String = flag("stele-chaos", "");
+        /// Limit --stele-chaos to the keys with this prefix.
+        STELE_CHAOS_PREFIX: String = flag("stele-chaos-prefix", "");
+        /// With --stele-faults, inject these comma-separated faults, as `stele dev --replay` does.
+        STELE_FAULT_PLAN: Vec<String> = flag("stele-fault-plan", "");
+        /// With --stele-faults, print each call and fault on stdout. This is for `stele dev`, and
+        /// the format may change.
+        STELE_FAULT_JOURNAL: bool = flag("stele-fault-journal", "false");
         /// Stop when the process that started this server exits, even if it was killed. A test
         /// then leaves no server behind.
         STELE_EXIT_WITH_PARENT: bool = flag("stele-exit-with-parent", "false");

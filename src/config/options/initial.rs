@@ -62,7 +62,7 @@ impl Initial {
             cluster: Some(values.get(flags::INITIAL_CLUSTER)).filter(|text| !text.is_empty()),
             cluster_token: values.get(flags::INITIAL_CLUSTER_TOKEN),
             joins_existing: values.get(flags::INITIAL_CLUSTER_STATE) == "existing",
-            private: PrivateOptions::from_values(values),
+            private: PrivateOptions::from_values(values)?,
             peer_urls: advertised(values, flags::INITIAL_ADVERTISE_PEER_URLS)?,
             discovery: discovery::discovery(values)?,
         })

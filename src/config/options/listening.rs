@@ -4,6 +4,7 @@ use crate::api::web::ConsoleMode;
 use crate::config::flags::{self, Key};
 use crate::config::sources::precedence::FlagValues;
 use crate::config::{ConfigError, invalid};
+use crate::net::access::LOOPBACK_ORIGINS;
 use crate::net::{AllowLists, Url, listener};
 
 /// Where to accept connections.
@@ -92,11 +93,12 @@ pub(crate) fn console(values: &FlagValues) -> Result<Option<ConsoleMode>, Config
     }
 }
 
-/// Each CORS origin must be `*` or a URL without a path.
+/// Each CORS origin must be `*`, `loopback` or a URL without a path.
 pub(crate) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
     let origins = values.get(flags::CORS);
     for origin in &origins {
         if origin != "*"
+            && origin != LOOPBACK_ORIGINS
             && let Err(error) = origin.parse::<Url>()
         {
             return invalid(format!("--cors: {error}"));

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
-use crate::config::flags;
+use crate::api::rpc::faults::FaultPlan;
 use crate::config::sources::precedence::FlagValues;
+use crate::config::{ConfigError, flags, invalid};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PrivateOptions {
@@ -18,16 +19,29 @@ pub(crate) struct PrivateOptions {
     pub(crate) scrub_period: Duration,
     pub(crate) max_repairs: u64,
     pub(crate) restores_archive: bool,
+    pub(crate) fault_plan: FaultPlan,
 }
 
 impl PrivateOptions {
-    pub(super) fn from_values(values: &FlagValues) -> PrivateOptions {
-        PrivateOptions {
+    pub(super) fn from_values(values: &FlagValues) -> Result<PrivateOptions, ConfigError> {
+        let places = Result::from_iter(
+            values
+                .get(flags::STELE_FAULT_PLAN)
+                .iter()
+                .map(|it| it.parse()),
+        );
+        Ok(PrivateOptions {
             allows_old_etcd: values.get(flags::STELE_ALLOW_OLD_ETCD),
             is_auto: values.get(flags::INITIAL_CLUSTER_STATE) == "auto",
             scrub_period: values.get(flags::STELE_SCRUB_PERIOD),
             max_repairs: values.get(flags::STELE_MAX_REPAIRS),
             restores_archive: values.get(flags::STELE_ARCHIVE_RESTORE),
-        }
+            fault_plan: FaultPlan {
+                chaos_prefix: values.get(flags::STELE_CHAOS_PREFIX).into(),
+                places: places
+                    .or_else(|problem| invalid(format!("--stele-fault-plan: {problem}")))?,
+                has_journal: values.get(flags::STELE_FAULT_JOURNAL),
+            },
+        })
     }
 }

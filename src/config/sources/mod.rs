@@ -6,4 +6,4 @@
 pub(super) mod bitnami;
 mod file;
 pub(super) mod precedence;
-mod yaml;
+pub(super) mod yaml;

@@ -48,7 +48,7 @@ pub(super) struct YamlDocument {
 
 impl YamlDocument {
     pub(crate) fn parse(bytes: &[u8]) -> Result<YamlDocument, String> {
-        let text = decode(bytes)?;
+        let text = decode_text(bytes)?;
         // Skip the byte order mark that Windows editors add.
         let text = text.trim_start_matches('\u{feff}');
         let documents = serde_norway::Deserializer::from_str(text);
@@ -73,7 +73,8 @@ fn repeated_anchor(text: &str) -> Option<&str> {
     names.find(|name| !name.is_empty() && !seen.insert(*name) && text.contains(&format!("*{name}")))
 }
 
-fn decode(bytes: &[u8]) -> Result<String, String> {
+/// Reads UTF-8, or UTF-16 with a byte order mark.
+pub(crate) fn decode_text(bytes: &[u8]) -> Result<String, String> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,

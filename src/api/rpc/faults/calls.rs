@@ -1,22 +1,35 @@
-//! The faults that hit one call: it waits out a time without a leader, is delayed, fails without
-//! effect, loses a race, or loses its reply.
+//! The faults that hit one call: it waits, fails without effect, is applied late, loses a race or a
+//! lease, or loses its reply.
 
 use std::any::Any;
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tonic::{Result, Status};
 
+use super::holders::LeaseUse;
 use super::injector::Injector;
-use super::rule::{ETCD_PACKAGES, FaultAction};
-use super::rules::{DrawnFault, Fault};
+use super::journal::{CallEnd, JournalLine};
+use super::late::{LateWrite, Ranges};
+use super::place::KEEP_ALIVE;
+use super::rivals::rivals;
+use super::rule::{ETCD_PACKAGES, FaultAction, LATE_METHODS};
+use super::rules::{DrawnFault, Fault, Opportunity};
 use crate::api::rpc::access::{Call, Caller, visit_keys};
+use crate::api::rpc::grpc::BoxFuture;
+use crate::api::rpc::services::contender_error;
 use crate::api::rpc::status::{self, Refusal};
 use crate::api::rpc::validate;
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use crate::proto::etcdserverpb::{
+    LeaseGrantResponse, LeaseKeepAliveRequest, RangeRequest, TxnRequest, TxnResponse,
+    WatchCreateRequest,
+};
+use crate::state::auth::Access;
 use crate::state::machine::txn;
 use crate::state::mvcc::KeyRange;
+
+/// A call stalls this much longer than its lease, so that another client can take the lock first.
+const TAKEOVER_TIME: Duration = Duration::from_millis(700);
 
 /// etcd's request timeout with default options. A call waits this long for a leader.
 const LEADER_PATIENCE: Duration = Duration::from_secs(7);
@@ -41,19 +54,27 @@ const READS: [&str; 4] = ["Range", "RangeStream", "Leader", "LeaseTimeToLive"];
 /// A call of etcd's API, or one request on a watch or keep-alive stream, as the rules see it.
 pub(crate) struct Trial<'a> {
     injector: &'a Injector,
-    method: &'static str,
+    caller: Caller,
+    at: Opportunity,
     is_write: bool,
     is_read: bool,
     is_serializable: bool,
-    /// Each `key` and `range_end` in the request.
-    ranges: Vec<(Bytes, Bytes)>,
-    txn: Option<TxnRequest>,
+    /// Whether it is a call of the lock or the election service.
+    is_contender: bool,
+    ranges: Ranges,
+    /// The revision that it reads or watches from, if it names one.
+    past_revision: Option<i64>,
+    has_rival: bool,
+    relied_lease: Option<i64>,
+    lease_uses: Vec<LeaseUse>,
+    late_writes: Vec<LateWrite>,
 }
 
 impl<'a> Trial<'a> {
     pub(super) fn of(
         injector: &'a Injector,
         path: &'static str,
+        caller: &Caller,
         request: &dyn Any,
     ) -> Option<Trial<'a>> {
         let (package, _) = path[1..].split_once('.')?;
@@ -63,46 +84,197 @@ impl<'a> Trial<'a> {
         let txn = request.downcast_ref::<TxnRequest>();
         let is_read_txn = txn.is_some_and(txn::is_read_only);
         let range = request.downcast_ref::<RangeRequest>();
-        let mut ranges = Vec::new();
-        visit_keys(request, &mut |_, key, end| {
+        let watched = request
+            .downcast_ref::<WatchCreateRequest>()
+            .map(|it| it.start_revision);
+        let (mut ranges, mut written) = (Ranges::new(), None);
+        visit_keys(request, &mut |access, key, end| {
             ranges.push((key.clone(), end.clone()));
+            if access == Access::Write {
+                written.get_or_insert_with(|| key.clone());
+            }
         });
+        let renewed = request
+            .downcast_ref::<LeaseKeepAliveRequest>()
+            .map(|it| it.id);
+        let key = written
+            .or_else(|| injector.holders.key_of(renewed?))
+            .or(ranges.first().map(|it| it.0.clone()))
+            .unwrap_or_default();
+        let conflict = Fault::planned(FaultAction::Conflict, method);
+        let revision = injector.kv.reader.store.revision();
         Some(Trial {
             injector,
-            method,
+            caller: caller.clone(),
             is_write: WRITES.contains(&method) && !is_read_txn,
             is_read: READS.contains(&method) || is_read_txn,
             is_serializable: range.is_some_and(|range| range.serializable)
                 || (is_read_txn && txn.is_some_and(txn::is_serializable)),
+            is_contender: package != ETCD_PACKAGES[0],
+            past_revision: range
+                .map(|it| it.revision)
+                .or(watched)
+                .filter(|it| (1..=revision + 1).contains(it)),
+            has_rival: txn.is_some_and(|txn| rivals(txn, &conflict, revision).next().is_some()),
+            relied_lease: renewed.or_else(|| injector.holders.relied_on(caller, &key)),
+            lease_uses: LeaseUse::all_in(request),
+            late_writes: injector.late.due_after(&ranges, request.downcast_ref()),
             ranges,
-            txn: txn.cloned(),
+            at: injector.rules.lock().arrive(method, key),
         })
     }
 
     /// Injects the faults that come before the call's effect.
-    pub(crate) async fn before(&self, caller: &Caller) -> Result<(), Refusal> {
-        if self.needs_leader() {
-            let waiting = tokio::time::timeout(LEADER_PATIENCE, self.injector.outage_ended());
-            waiting.await.map_err(|_| status::TIMEOUT)?;
-        }
-        if let Some(drawn) = self.inject(FaultAction::Delay, |_| true) {
-            tokio::time::sleep(drawn.fault.rule.duration).await;
-        }
+    pub(crate) async fn before(&self, request: &(impl Any + Sync)) -> Result<()> {
+        let (injector, method) = (self.injector, self.at.method);
+        self.stall().await?;
         if let Some(drawn) = self.inject(FaultAction::Error, |fault| self.may_fail_with(fault)) {
-            return Err(drawn.fault.rule.error.1);
+            return Err(self.error(drawn.fault.rule.error.1));
         }
-        if let Some(txn) = &self.txn {
-            self.race(txn, caller).await;
+        let can_be_late = self.can_be_late() && injector.late.has_room();
+        if let Some(drawn) = self.inject(FaultAction::LateWrite, |_| can_be_late) {
+            let retry = (request as &dyn Any)
+                .downcast_ref()
+                .filter(|_| drawn.fault.is_planned());
+            injector.late.add(
+                self.ranges.clone(),
+                retry.cloned(),
+                self.write_of(request),
+                drawn.fault.rule.duration,
+            );
+            return Err(self.error(status::TIMEOUT));
+        }
+        let compaction = injector
+            .rules
+            .lock()
+            .planned(FaultAction::Compact, &self.at);
+        if let Some((drawn, revision)) = compaction.zip(self.past_revision) {
+            injector.rules.lock().report(&drawn, method, &self.at.key);
+            injector.compact_beyond(revision).await;
+        }
+        let txn = (request as &dyn Any).downcast_ref::<TxnRequest>();
+        if let Some(txn) = txn {
+            self.race(txn).await;
         }
         Ok(())
     }
 
-    /// Called after the call has succeeded. Returns the error that replaces its response.
-    pub(crate) fn lose_reply(&self) -> Option<Refusal> {
-        let applies =
-            |fault: &Fault| self.is_write || fault.rule.method.is_some() && self.txn.is_none();
-        self.inject(FaultAction::LoseReply, applies)
-            .map(|_| status::TIMEOUT)
+    async fn stall(&self) -> Result<()> {
+        let injector = self.injector;
+        if self.needs_leader() {
+            // An outage would reach beyond a prefix.
+            let is_everywhere = |fault: &Fault| fault.is_unasked && fault.rule.prefix.is_empty();
+            if let Some(drawn) = self.inject(FaultAction::NoLeader, is_everywhere) {
+                injector.begin_outage(drawn.fault.rule.duration);
+            }
+            let waiting = tokio::time::timeout(LEADER_PATIENCE, injector.outage_ended());
+            waiting.await.map_err(|_| self.error(status::TIMEOUT))?;
+        }
+        if let Some(drawn) = self.inject(FaultAction::Delay, |_| true) {
+            tokio::time::sleep(drawn.fault.rule.duration).await;
+        }
+        if let Some(lease) = self.relied_lease
+            && self.inject(FaultAction::LoseLease, |_| true).is_some()
+        {
+            injector.holders.starve(lease);
+            // A keep-alive waits later, without holding up its stream.
+            if self.at.method != KEEP_ALIVE {
+                injector.holders.outlast(lease).await;
+                tokio::time::sleep(TAKEOVER_TIME).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Called with the call's outcome. An error replaces its response.
+    pub(crate) fn after(
+        &self,
+        outcome: Result<&dyn Any, &Status>,
+    ) -> impl Future<Output = Result<()>> + use<> {
+        let response = outcome.ok();
+        let compared = response
+            .and_then(|it| it.downcast_ref::<TxnResponse>())
+            .map(|it| it.succeeded);
+        let has_effect = outcome.is_ok() && compared != Some(false);
+        for used in self.lease_uses.iter().filter(|_| has_effect) {
+            self.injector.holders.note(&self.caller, used);
+        }
+        let can_lose = |fault: &Fault| {
+            outcome.is_ok() && (self.is_write || fault.rule.method.is_some() && compared.is_none())
+        };
+        let lost = self
+            .inject(FaultAction::LoseReply, can_lose)
+            .map(|_| self.error(status::TIMEOUT));
+        let granted = response.and_then(|it| it.downcast_ref::<LeaseGrantResponse>());
+        let end = CallEnd {
+            result: match (outcome, compared) {
+                (Err(status), _) => status.message().to_owned(),
+                (_, Some(true)) => "succeeded".to_owned(),
+                (_, Some(false)) => "compare failed".to_owned(),
+                _ => String::new(),
+            },
+            fits: FaultAction::AT_PLACES
+                .into_iter()
+                .filter(|it| self.fits(*it, has_effect))
+                .collect(),
+            ttl_seconds: granted.map_or(0, |it| it.ttl),
+        };
+        self.injector.rules.lock().journal.write(&JournalLine::End {
+            id: self.at.id,
+            end,
+        });
+        let late_writes = self.late_writes.clone();
+        async move {
+            for write in late_writes {
+                write.await;
+            }
+            lost.map_or(Ok(()), Err)
+        }
+    }
+
+    fn fits(&self, action: FaultAction, has_effect: bool) -> bool {
+        match action {
+            FaultAction::LoseReply => self.is_write && has_effect,
+            FaultAction::LateWrite => self.can_be_late() && has_effect,
+            FaultAction::Conflict => self.has_rival && has_effect,
+            FaultAction::Error => self.needs_leader(),
+            FaultAction::Delay => !self.ranges.is_empty(),
+            FaultAction::Compact => self.past_revision.is_some(),
+            FaultAction::LoseLease => {
+                self.relied_lease.is_some() && !self.at.key.is_empty() && has_effect
+            }
+            _ => false,
+        }
+    }
+
+    fn can_be_late(&self) -> bool {
+        self.is_write && LATE_METHODS.contains(&self.at.method)
+    }
+
+    fn error(&self, refusal: Refusal) -> Status {
+        match self.is_contender {
+            true => contender_error(refusal.into()),
+            false => refusal.into(),
+        }
+    }
+
+    /// The call, to be run later. Its outcome is dropped, because the caller has its answer by then.
+    fn write_of(&self, request: &dyn Any) -> BoxFuture<()> {
+        fn call<M: Any + Clone>(caller: &Caller, request: &dyn Any) -> Option<Call<M>> {
+            let (caller, message) = (caller.clone(), request.downcast_ref::<M>()?.clone());
+            Some(Call { caller, message })
+        }
+        let (kv, lease) = (self.injector.kv.clone(), self.injector.lease.clone());
+        if let Some(put) = call(&self.caller, request) {
+            async move { drop(kv.put(put).await) }.boxed()
+        } else if let Some(delete) = call(&self.caller, request) {
+            async move { drop(kv.delete_range(delete).await) }.boxed()
+        } else if let Some(txn) = call(&self.caller, request) {
+            async move { drop(kv.txn(txn).await) }.boxed()
+        } else {
+            let revoke = call(&self.caller, request).expect("no other method can be late");
+            async move { drop(lease.lease_revoke(revoke).await) }.boxed()
+        }
     }
 
     fn needs_leader(&self) -> bool {
@@ -112,7 +284,7 @@ impl<'a> Trial<'a> {
     /// Chaos returns an error only where etcd can: "too many requests" for a write, "leader
     /// changed" for a read, and neither of them for a serializable read.
     fn may_fail_with(&self, fault: &Fault) -> bool {
-        !fault.is_chaos
+        !fault.is_unasked
             || match fault.rule.error.1 {
                 status::TOO_MANY_REQUESTS => self.is_write,
                 status::LEADER_CHANGED => self.is_read && self.needs_leader(),
@@ -123,15 +295,18 @@ impl<'a> Trial<'a> {
     fn inject(&self, action: FaultAction, applies: impl Fn(&Fault) -> bool) -> Option<DrawnFault> {
         let selects = |fault: &Fault| {
             let has_method = match &fault.rule.method {
-                Some(method) => method == self.method,
+                Some(method) => method == self.at.method,
                 None => self.is_write || self.is_read,
             };
             let prefix = &fault.rule.prefix;
             has_method && (prefix.is_empty() || self.key_below(prefix).is_some()) && applies(fault)
         };
-        let drawn = self.injector.rules.lock().draw(action, selects)?;
+        let drawn = self.injector.rules.lock().draw(action, &self.at, selects)?;
         let key = self.key_below(&drawn.fault.rule.prefix);
-        drawn.report(self.method, key.unwrap_or_default());
+        self.injector
+            .rules
+            .lock()
+            .report(&drawn, self.at.method, key.unwrap_or_default());
         Some(drawn)
     }
 
@@ -144,90 +319,25 @@ impl<'a> Trial<'a> {
         Some(&range.0)
     }
 
-    /// Lets a rival's transaction come first. It has the caller's permissions and all of its
-    /// compares, so it runs only if the caller's would have succeeded.
-    async fn race(&self, txn: &TxnRequest, caller: &Caller) {
+    /// Lets a rival's transaction come first, with the caller's permissions.
+    async fn race(&self, txn: &TxnRequest) {
         let Injector { rules, kv, .. } = self.injector;
         if validate::txn(txn, kv.max_txn_ops).is_err() {
             return;
         }
         let revision = kv.reader.store.revision();
-        let rivals = |fault: &Fault| {
-            let rival = |compare: &Compare| {
-                Some((
-                    compare.key.clone(),
-                    rival_ops(txn, compare, fault, revision)?,
-                ))
-            };
-            Vec::from_iter(txn.compare.iter().filter_map(rival))
-        };
-        let applies = |fault: &Fault| !rivals(fault).is_empty();
-        let Some(drawn) = rules.lock().draw(FaultAction::Conflict, applies) else {
+        let applies = |fault: &Fault| rivals(txn, fault, revision).next().is_some();
+        let Some(drawn) = rules.lock().draw(FaultAction::Conflict, &self.at, applies) else {
             return;
         };
-        for (key, success) in rivals(&drawn.fault) {
-            let (caller, compare) = (caller.clone(), txn.compare.clone());
-            let message = TxnRequest {
-                compare,
-                success,
-                failure: Vec::new(),
-            };
+        for (key, message) in rivals(txn, &drawn.fault, revision) {
+            let caller = self.caller.clone();
             // An error needs no report here, because the caller's own transaction runs next.
             let outcome = kv.own_txn(Call { caller, message }).await;
             if outcome.is_ok_and(|response| response.message.succeeded) {
-                return drawn.report(self.method, &key);
+                return rules.lock().report(&drawn, self.at.method, &key);
             }
         }
-        rules.lock().give_back(drawn);
-    }
-}
-
-/// Operations that make `compare` fail. If it is on a revision or version, the key is put again
-/// with its own value. If it expects no key or a value, they are the transaction's own, as if a
-/// second copy of the client had come first. Chaos does only the former, and only to a key that the
-/// client itself puts.
-fn rival_ops(
-    txn: &TxnRequest,
-    compare: &Compare,
-    fault: &Fault,
-    revision: i64,
-) -> Option<Vec<RequestOp>> {
-    use CompareResult::{Equal, Less};
-    use CompareTarget::{Create, Mod, Value, Version};
-    if !compare.range_end.is_empty() || !compare.key.starts_with(&fault.rule.prefix) {
-        return None;
-    }
-    let own_put = txn.success.iter().find_map(|op| match &op.request {
-        Some(Op::RequestPut(put)) if put.key == compare.key => Some(put),
-        _ => None,
-    });
-    let rewrite = (own_put.is_some() || !fault.is_chaos).then(|| {
-        let request = Some(Op::RequestPut(PutRequest {
-            key: compare.key.clone(),
-            ignore_value: true,
-            ignore_lease: true,
-            ..PutRequest::default()
-        }));
-        vec![RequestOp { request }]
-    });
-    let own_put = own_put.filter(|put| !put.ignore_value && !fault.is_chaos);
-    let (number, value) = match compare.target_union.clone() {
-        Some(TargetUnion::Value(value)) => (0, value),
-        Some(
-            TargetUnion::ModRevision(n)
-            | TargetUnion::Version(n)
-            | TargetUnion::CreateRevision(n)
-            | TargetUnion::Lease(n),
-        ) => (n, Bytes::new()),
-        None => (0, Bytes::new()),
-    };
-    match (compare.result(), compare.target(), number) {
-        (Equal, Mod | Version | Create, 0) => own_put.map(|_| txn.success.clone()),
-        (Equal, Mod | Version, _) => rewrite,
-        (Less, Mod, _) if number <= revision + 1 => rewrite,
-        (Equal, Value, _) => own_put
-            .filter(|put| put.value != value)
-            .map(|_| txn.success.clone()),
-        _ => None,
+        rules.lock().give_back(&drawn);
     }
 }

@@ -13,9 +13,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Result;
 
+use super::holders::LeaseHolders;
+use super::journal::{CallEnd, JournalLine};
+use super::late::LateWrites;
 use super::mark::Marker;
+use super::place::EVENT;
 use super::rule::FaultAction;
-use super::rules::{DrawnFault, FaultRules};
+use super::rules::{FaultRules, Opportunity};
 use crate::api::rpc::grpc::BoxFuture;
 use crate::api::rpc::responses::run_blocking;
 use crate::api::rpc::services::{KvService, LeaseService};
@@ -40,19 +44,19 @@ pub(crate) struct Injector {
     pub(super) rules: Mutex<FaultRules>,
     pub(super) marker: Marker,
     pub(super) kv: Arc<KvService>,
-    lease: Arc<LeaseService>,
+    pub(super) lease: Arc<LeaseService>,
+    pub(super) holders: LeaseHolders,
+    pub(super) late: LateWrites,
     /// When the last *outage* ends: a time in which this member pretends to have no leader.
     outage_end: watch::Sender<Option<Instant>>,
 }
 
 impl Injector {
-    pub(super) fn new(
-        chaos_seed: Option<u64>,
-        kv: Arc<KvService>,
-        lease: Arc<LeaseService>,
-    ) -> Injector {
+    pub(super) fn new(rules: FaultRules, kv: Arc<KvService>, lease: Arc<LeaseService>) -> Injector {
         Injector {
-            rules: Mutex::new(FaultRules::new(chaos_seed)),
+            rules: Mutex::new(rules),
+            holders: LeaseHolders::new(lease.clone()),
+            late: LateWrites::default(),
             marker: Marker::new(kv.clone(), lease.clone()),
             kv,
             lease,
@@ -69,7 +73,7 @@ impl Injector {
 
     /// A new outage begins only if the last one has been over for `pause`.
     pub(super) async fn inject_without_call(&self, pause: Duration) {
-        self.begin_outage(pause);
+        self.try_outage(pause);
         if let Err(status) = self.expire_leases().await {
             tracing::warn!(
                 error = status.message(),
@@ -84,31 +88,55 @@ impl Injector {
             .iter()
             .filter_map(|event| Event::decode(event.clone()).ok()?.kv);
         let changes: Vec<KeyValue> = changes.filter(|kv| kv.key != SCRATCH_KEY).collect();
-        let below = |prefix: &[u8]| changes.iter().find(|kv| kv.key.starts_with(prefix));
-        let draw = |action| {
-            let drawn = self
-                .rules
-                .lock()
-                .draw(action, |fault| below(&fault.rule.prefix).is_some())?;
-            let missed = below(&drawn.fault.rule.prefix)?;
-            drawn.report("Watch", &missed.key);
-            Some((drawn, missed.mod_revision))
-        };
-        if let Some((drawn, missed_revision)) = draw(FaultAction::Compact) {
-            if let Err(error) = self.compact(&drawn, missed_revision).await {
-                tracing::warn!(%error, "failed to compact for a fault rule");
+        match self.cut(&changes) {
+            None => return Ok(()),
+            Some((FaultAction::Compact, missed_revision)) => {
+                self.compact_beyond(missed_revision).await;
             }
-        } else if draw(FaultAction::CutWatch).is_none() {
-            return Ok(());
+            Some(_) => {}
         }
         Err(status::STOPPED.into())
     }
 
-    /// Compacts at the newest revision. A watch can still start at the compacted revision, so for a
-    /// rule that revision must be after the missed one. Chaos writes no key of its own.
-    async fn compact(&self, drawn: &DrawnFault, missed_revision: i64) -> Result<(), ProposeError> {
+    /// The action that keeps these events from their watcher, and the revision that it is about. A
+    /// place names one event, while a rule has one opportunity for the whole response.
+    fn cut(&self, changes: &[KeyValue]) -> Option<(FaultAction, i64)> {
+        const CUTS: [FaultAction; 2] = [FaultAction::Compact, FaultAction::CutWatch];
+        let below = |prefix: &[u8]| changes.iter().find(|kv| kv.key.starts_with(prefix));
+        let mut rules = self.rules.lock();
+        for (position, change) in changes.iter().enumerate() {
+            let at = rules.arrive(EVENT, change.key.clone());
+            let end = CallEnd {
+                fits: CUTS.into(),
+                ..CallEnd::default()
+            };
+            rules.journal.write(&JournalLine::End { id: at.id, end });
+            let drawn = CUTS.into_iter().find_map(|action| match position {
+                0 => rules.draw(action, &at, |fault| below(&fault.rule.prefix).is_some()),
+                _ => rules.planned(action, &at),
+            });
+            if let Some(drawn) = drawn {
+                let missed = below(&drawn.fault.rule.prefix)
+                    .filter(|_| position == 0)
+                    .unwrap_or(change);
+                rules.report(&drawn, "Watch", &missed.key);
+                return Some((drawn.fault.rule.action, missed.mod_revision));
+            }
+        }
+        None
+    }
+
+    pub(super) async fn compact_beyond(&self, revision: i64) {
+        if let Err(error) = self.compact(revision).await {
+            tracing::warn!(%error, "failed to compact for a fault rule");
+        }
+    }
+
+    /// Compacts at the newest revision. A watch can still start at the compacted revision, so that
+    /// must be after the missed one.
+    async fn compact(&self, missed_revision: i64) -> Result<(), ProposeError> {
         let (consensus, store) = (&self.kv.consensus, &self.kv.reader.store);
-        if store.revision() <= missed_revision && !drawn.fault.is_chaos {
+        if store.revision() <= missed_revision {
             let put = PutRequest {
                 key: SCRATCH_KEY,
                 ..PutRequest::default()
@@ -134,9 +162,11 @@ impl Injector {
         let prefixes = self.rules.lock().prefixes(FaultAction::ExpireLease);
         for prefix in prefixes {
             for (id, key) in self.leases_below(prefix.clone()).await? {
-                let drawn = self.rules.lock().draw(FaultAction::ExpireLease, |fault| {
-                    fault.rule.prefix == prefix
-                });
+                let drawn = self.rules.lock().draw(
+                    FaultAction::ExpireLease,
+                    &Opportunity::default(),
+                    |fault| fault.rule.prefix == prefix,
+                );
                 let Some(drawn) = drawn else { continue };
                 match self
                     .kv
@@ -144,9 +174,9 @@ impl Injector {
                     .propose(Origin::Member, LeaseRevokeRequest { id })
                     .await
                 {
-                    Ok(_) => drawn.report("", &key),
+                    Ok(_) => self.rules.lock().report(&drawn, "", &key),
                     Err(error) => {
-                        self.rules.lock().give_back(drawn);
+                        self.rules.lock().give_back(&drawn);
                         if !matches!(error, ProposeError::Rejected(CommandError::LeaseNotFound)) {
                             return Err(error.into());
                         }
@@ -177,19 +207,25 @@ impl Injector {
         .await
     }
 
-    fn begin_outage(&self, pause: Duration) {
+    fn try_outage(&self, pause: Duration) {
         let now = Instant::now();
         let is_due = self
             .outage_end
             .borrow()
             .is_none_or(|end| now >= end + pause);
-        let drawn = self.rules.lock().draw(FaultAction::NoLeader, |_| is_due);
-        if let Some(drawn) = drawn {
-            drawn.report("", b"");
-            self.outage_end
-                .send_replace(Some(now + drawn.fault.rule.duration));
-            self.kv.consensus.step_aside();
+        let (mut rules, tick) = (self.rules.lock(), Opportunity::default());
+        if let Some(drawn) = rules.draw(FaultAction::NoLeader, &tick, |fault| {
+            is_due && !fault.is_unasked
+        }) {
+            rules.report(&drawn, "", b"");
+            self.begin_outage(drawn.fault.rule.duration);
         }
+    }
+
+    pub(super) fn begin_outage(&self, duration: Duration) {
+        self.outage_end
+            .send_modify(|end| *end = Some(Instant::now() + duration).max(*end));
+        self.kv.consensus.step_aside();
     }
 
     pub(super) fn end_outage(&self) {

@@ -2,8 +2,10 @@
 //!
 //! ```text
 //! rule       what a rule says, and whether it is valid
-//! rules      this member's rules and those of chaos; draws the next fault
-//! calls      faults before and after a call: conflict, lose-reply, error, delay
+//! place      one fault at one call, for `stele dev --explore` and `--replay`
+//! rules      this member's rules, places and chaos; draws the next fault
+//! journal    tells `stele dev` the calls and the faults
+//! calls      faults before and after a call, with `rivals`, `late` and `holders`
 //! injector   faults of watches, and those that need no call: expire-lease, no-leader
 //! mark       `stele mark` and `stele reset`
 //! ```
@@ -12,8 +14,13 @@
 //! Without the option there is no injector, and a call only tests for that.
 
 mod calls;
+mod holders;
 mod injector;
+pub(crate) mod journal;
+mod late;
 mod mark;
+pub(crate) mod place;
+mod rivals;
 mod rule;
 mod rules;
 
@@ -23,6 +30,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select;
+use futures_util::stream::{BoxStream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tonic::{Result, Status};
 
@@ -32,8 +40,12 @@ use super::services::{KvService, LeaseService};
 use super::status;
 use crate::proto::faults as proto;
 use calls::Trial;
+pub(crate) use holders::MAX_LOST_TTL_SECONDS;
 use injector::Injector;
+pub(crate) use rule::FaultAction;
 use rule::FaultRule;
+use rules::FaultRules;
+pub(crate) use rules::{FaultPlan, PLANNED_DELAY};
 
 #[derive(Debug, Clone, Copy)]
 pub struct FaultSettings {
@@ -48,7 +60,7 @@ pub(crate) struct Faults(Option<Arc<Injector>>);
 impl Faults {
     /// Must be called on the runtime.
     pub(super) fn start(
-        settings: FaultSettings,
+        (settings, plan): (FaultSettings, FaultPlan),
         kv: Arc<KvService>,
         lease: Arc<LeaseService>,
         shutdown: CancellationToken,
@@ -57,7 +69,11 @@ impl Faults {
             chaos_seed = settings.chaos_seed,
             "fault injection is on; use this server only for tests"
         );
-        let injector = Arc::new(Injector::new(settings.chaos_seed, kv, lease));
+        let injector = Arc::new(Injector::new(
+            FaultRules::new(settings.chaos_seed, plan),
+            kv,
+            lease,
+        ));
         tokio::spawn(shutdown.run_until_cancelled_owned(injector.clone().run()));
         Faults(Some(injector))
     }
@@ -79,7 +95,7 @@ impl Faults {
         request: &dyn Any,
     ) -> Option<Box<Trial<'_>>> {
         let injector = self.injector_for(caller)?;
-        Trial::of(injector, path, request).map(Box::new)
+        Trial::of(injector, path, caller, request).map(Box::new)
     }
 
     /// Injects the faults of one request on a stream. An error must end the stream.
@@ -89,10 +105,31 @@ impl Faults {
         caller: &Caller,
         request: &(impl Any + Sync),
     ) -> Result<()> {
-        if let Some(trial) = self.trial(path, caller, request) {
-            Box::pin(trial.before(caller)).await?;
-        }
-        Ok(())
+        let Some(trial) = self.trial(path, caller, request) else {
+            return Ok(());
+        };
+        let outcome = Box::pin(trial.before(request)).await;
+        let ending = Box::pin(trial.after(outcome.as_ref().map(|it| it as &dyn Any)));
+        ending.await.and(outcome)
+    }
+
+    /// Holds back the renewals of a lease that is to be lost. Those of other leases overtake them.
+    pub(super) fn withhold<'a>(
+        &'a self,
+        ids: BoxStream<'a, Result<i64>>,
+    ) -> BoxStream<'a, Result<i64>> {
+        /// A Go client asks twice a second until the lease has expired.
+        const MAX_WITHHELD: usize = 256;
+        let Some(injector) = self.injector() else {
+            return ids;
+        };
+        let pass = move |id: Result<i64>| async move {
+            if let Ok(id) = id {
+                injector.holders.outlast(id).await;
+            }
+            id
+        };
+        ids.map(pass).buffer_unordered(MAX_WITHHELD).boxed()
     }
 
     /// Whether this member pretends to have no leader.
@@ -135,6 +172,7 @@ impl Faults {
         let injector = self.admit(&call.caller).await?;
         injector.rules.lock().clear();
         injector.end_outage();
+        injector.holders.feed_all();
         Ok(proto::ClearRulesResponse {})
     }
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::api::rpc::status::{self, Refusal};
 use crate::proto::{POOL, faults as proto};
@@ -31,6 +32,8 @@ const METHODS_WITH_KEYS: [&str; 13] = [
     "Resign",
 ];
 
+pub(super) const LATE_METHODS: [&str; 4] = ["Put", "DeleteRange", "Txn", "LeaseRevoke"];
+
 const ERRORS: [(&str, Refusal); 9] = [
     ("timeout", status::TIMEOUT),
     ("no-leader", status::NO_LEADER),
@@ -43,7 +46,7 @@ const ERRORS: [(&str, Refusal); 9] = [
     ("invalid-token", status::INVALID_AUTH_TOKEN),
 ];
 
-const ACTIONS: [(&str, FaultAction); 8] = [
+const ACTIONS: [(&str, FaultAction); 12] = [
     ("conflict", FaultAction::Conflict),
     ("lose-reply", FaultAction::LoseReply),
     ("error", FaultAction::Error),
@@ -52,10 +55,15 @@ const ACTIONS: [(&str, FaultAction); 8] = [
     ("compact", FaultAction::Compact),
     ("expire-lease", FaultAction::ExpireLease),
     ("no-leader", FaultAction::NoLeader),
+    ("late-write", FaultAction::LateWrite),
+    ("lose-lease", FaultAction::LoseLease),
+    ("chaos", FaultAction::Chaos),
+    ("pause-chaos", FaultAction::PauseChaos),
 ];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FaultAction {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum FaultAction {
     Conflict,
     LoseReply,
     Error,
@@ -64,17 +72,37 @@ pub(super) enum FaultAction {
     Compact,
     ExpireLease,
     NoLeader,
+    LateWrite,
+    LoseLease,
+    Chaos,
+    PauseChaos,
 }
 
 impl FaultAction {
-    pub(super) fn name(self) -> &'static str {
+    /// The actions that can be tied to one call or event, those that find the most bugs first.
+    pub(crate) const AT_PLACES: [FaultAction; 8] = {
+        use FaultAction::*;
+        [
+            LoseReply, Compact, LateWrite, Error, Conflict, CutWatch, Delay, LoseLease,
+        ]
+    };
+
+    pub(crate) fn at_places(name: &str) -> Result<FaultAction, String> {
+        let table = FaultAction::AT_PLACES.map(|it| (it.name(), it));
+        Ok(named(&table, "action", name)?.1)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
         let row = ACTIONS.iter().find(|(_, action)| *action == self);
         row.expect("each action has a name").0
     }
 
     fn hits_calls(self) -> bool {
         use FaultAction::*;
-        matches!(self, Conflict | LoseReply | Error | Delay)
+        matches!(
+            self,
+            Conflict | LoseReply | Error | Delay | LateWrite | LoseLease
+        )
     }
 }
 
@@ -94,11 +122,24 @@ pub(super) struct FaultRule {
 }
 
 impl FaultRule {
+    /// A rule that hits every opportunity.
+    pub(super) fn always(action: FaultAction) -> FaultRule {
+        FaultRule {
+            action,
+            prefix: Bytes::new(),
+            method: None,
+            count: 0,
+            probability: 1.0,
+            duration: Duration::ZERO,
+            error: ERRORS[0],
+        }
+    }
+
     pub(super) fn parse(rule: proto::Rule) -> Result<FaultRule, String> {
         use FaultAction::*;
         let (name, action) = named(&ACTIONS, "action", &rule.action)?;
         let default_milliseconds = match action {
-            Delay => 1000,
+            Delay | LateWrite => 1000,
             NoLeader => 3000,
             _ => 0,
         };
@@ -111,6 +152,16 @@ impl FaultRule {
                 default_milliseconds != 0,
             ),
             ("error", !rule.error.is_empty(), action == Error),
+            (
+                "count",
+                rule.count.is_some_and(|it| it > 0),
+                action != PauseChaos,
+            ),
+            (
+                "probability",
+                !matches!(&*rule.probability, "" | "1"),
+                action != PauseChaos,
+            ),
         ] {
             if is_given && !is_used {
                 return Err(format!("the action {name} takes no {option}; leave it out"));
@@ -121,6 +172,16 @@ impl FaultRule {
             .transpose()?;
         if action == Conflict && method.as_ref().is_some_and(|name| name != "Txn") {
             return Err("only the method Txn can have a conflict; leave the method out".to_owned());
+        }
+        if action == LateWrite
+            && method
+                .as_deref()
+                .is_some_and(|it| !LATE_METHODS.contains(&it))
+        {
+            return Err(format!(
+                "only {} can be late; name one of them",
+                LATE_METHODS.join(", ")
+            ));
         }
         if let (LoseReply, Some(name @ ("Watch" | "LeaseKeepAlive"))) = (action, method.as_deref())
         {
@@ -160,11 +221,15 @@ impl FaultRule {
                 "the duration {duration:?} is over an hour; give a shorter one"
             ));
         }
+        let is_once = matches!(
+            action,
+            CutWatch | Compact | ExpireLease | NoLeader | LoseLease
+        );
         Ok(FaultRule {
             action,
             prefix: rule.prefix,
             method,
-            count: rule.count.unwrap_or(u64::from(!action.hits_calls())),
+            count: rule.count.unwrap_or(is_once.into()),
             probability: probability(&rule.probability)?,
             duration,
             error,
@@ -206,7 +271,7 @@ fn named<T: Copy>(
 }
 
 /// Accepts `Put`, `KV.Put` and `/etcdserverpb.KV/Put`.
-fn method(given: &str) -> Result<String, String> {
+pub(super) fn method(given: &str) -> Result<String, String> {
     let name = given.rsplit(['/', '.']).next().unwrap_or(given);
     let services = POOL
         .services()

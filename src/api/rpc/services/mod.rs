@@ -25,7 +25,7 @@ mod watch;
 pub(super) use auth::AuthService;
 pub(super) use cluster::ClusterService;
 pub(super) use console::ConsoleService;
-pub(super) use contenders::{Contenders, range as contender_range};
+pub(super) use contenders::{Contenders, outer as contender_error, range as contender_range};
 pub(super) use contention::{ContentionRecorder, ContentionService};
 pub(super) use health::HealthService;
 pub(super) use kv::KvService;

@@ -339,6 +339,11 @@ impl Lessor {
         (lease.end > now).then(|| lease.remaining(now))
     }
 
+    /// `None` once the lease is revoked. Unlike the deadline, this is the same on every member.
+    pub(crate) fn granted_ttl(&self, id: i64) -> Option<i64> {
+        Some(self.state.lock().leases.get(&id)?.ttl_seconds)
+    }
+
     /// The lease as the leader of `term` sees it, or `None` if it is unknown (LEA-25).
     pub fn standing(&self, term: u64, id: i64, now: Instant) -> Option<Standing> {
         let state = self.state.lock();

@@ -36,7 +36,7 @@ impl KeepAliveService {
                 Ok(Some((request.id, ())))
             });
             // Clients never end this stream, so a stopping member would wait for it in vain.
-            let renewing = lease.keep_alive(&caller, ids.boxed(), &pipe);
+            let renewing = lease.keep_alive(&caller, faults.withhold(ids.boxed()), &pipe);
             let ended = shutdown.run_until_cancelled(renewing).await;
             ended.ok_or(status::STOPPED)?
         }))

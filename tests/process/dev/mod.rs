@@ -1,5 +1,8 @@
 //! Tests `stele dev` and `--stele-exit-with-parent`: what they start, and that nothing is left.
 
+mod cluster;
+mod explore;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -288,16 +291,31 @@ fn errors_name_their_cause() {
     let in_use = format!("port {port} is already in use");
     fails(&format!("--port {port} -- true"), 1, &in_use);
     fails("--port 65535 --members 2 -- true", 1, "--port");
+    fails("--runs 3 -- true", 128, "need --explore");
+    fails("--replay error:Put -- true", 1, "ACTION:METHOD:KEY:NUMBER");
+    fails(
+        "--server-option=--name=a -- true",
+        1,
+        "sets this option itself",
+    );
     fails("--members 0 -- true", 1, "--members");
     fails("--port 0 -- ./none", 127, r#"cannot run "./none": No such"#);
     fails("--port 0 -- ./tmp", 126, "Permission denied");
     fails("--port 0 --load none -- true", 1, "load none: No such file");
     let large = format!("a: b\nlarge: {}", "x".repeat(1_600_000));
+    let aliases = (0..300).fold(format!("a: &a {}", "x".repeat(1 << 20)), |text, key| {
+        text + &format!("\n{key}: *a")
+    });
     let cut_snapshot = [&[0; 16][..], &[0xED, 0xDA, 0x0C, 0xED]].concat();
     for (content, cause) in [
         (&b""[..], "it is empty"),
         (b"\xff", "not UTF-8"),
         (b"[a]", "expected a map"),
+        (br#"{"a": 1,5}"#, "broken JSON"),
+        (br#"{"header": {}, "a": 1}"#, "expected a string"),
+        (b" a: !!binary YQ==", "!!binary in line 1"),
+        (&vec![b'['; 100_000], "open brackets"),
+        (aliases.as_bytes(), "aliases expand"),
         (b"a: b\nc: {d: e}", "line 2"),
         (b"a: b\na: c", r#""a" occurs twice"#),
         (br#"{"": "a"}"#, "a key is empty"),

@@ -1,0 +1,184 @@
+//! `lose-lease`: a client stalls, so its call and its keep-alives wait until its lease has expired.
+//!
+//! The lease ends by its TTL, so a client that watches its own clock is not deceived.
+
+use std::any::Any;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::api::rpc::access::Caller;
+use crate::api::rpc::services::LeaseService;
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+use crate::proto::v3electionpb::{CampaignRequest, ResignRequest};
+use crate::proto::v3lockpb::{LockRequest, UnlockRequest};
+use crate::state::mvcc::KeyRange;
+
+/// Every call looks through these. A test holds a few locks at a time.
+const MAX_HOLDERS: usize = 64;
+
+/// The default of Go's sessions. No test waits for a longer lease to expire.
+pub(crate) const MAX_LOST_TTL_SECONDS: i64 = 60;
+
+const POLL: Duration = Duration::from_millis(20);
+
+/// A successful call gives these keys this lease, or takes theirs away if it is 0.
+pub(super) struct LeaseUse {
+    key: Bytes,
+    end: Bytes,
+    lease: i64,
+}
+
+impl LeaseUse {
+    pub(super) fn all_in(request: &dyn Any) -> Vec<LeaseUse> {
+        let one = |key: &Bytes, lease| {
+            vec![LeaseUse {
+                key: key.clone(),
+                end: Bytes::new(),
+                lease,
+            }]
+        };
+        let contender = |name: &Bytes, lease| {
+            one(
+                &[name, format!("/{lease:x}").as_bytes()].concat().into(),
+                lease,
+            )
+        };
+        if let Some(put) = request
+            .downcast_ref::<PutRequest>()
+            .filter(|it| !it.ignore_lease)
+        {
+            one(&put.key, put.lease)
+        } else if let Some(delete) = request.downcast_ref::<DeleteRangeRequest>() {
+            vec![LeaseUse {
+                key: delete.key.clone(),
+                end: delete.range_end.clone(),
+                lease: 0,
+            }]
+        } else if let Some(txn) = request.downcast_ref::<TxnRequest>() {
+            let in_op = |op: &Op| match op {
+                Op::RequestPut(put) => LeaseUse::all_in(put),
+                Op::RequestDeleteRange(delete) => LeaseUse::all_in(delete),
+                _ => Vec::new(),
+            };
+            txn.success
+                .iter()
+                .flat_map(|it| &it.request)
+                .flat_map(in_op)
+                .collect()
+        } else if let Some(lock) = request.downcast_ref::<LockRequest>() {
+            contender(&lock.name, lock.lease)
+        } else if let Some(campaign) = request.downcast_ref::<CampaignRequest>() {
+            contender(&campaign.name, campaign.lease)
+        } else if let Some(unlock) = request.downcast_ref::<UnlockRequest>() {
+            one(&unlock.key, 0)
+        } else {
+            let leader = request
+                .downcast_ref::<ResignRequest>()
+                .and_then(|it| it.leader.as_ref());
+            leader.map_or(Vec::new(), |it| one(&it.key, 0))
+        }
+    }
+}
+
+struct LeaseHolder {
+    key: Bytes,
+    lease: i64,
+    client: String,
+}
+
+pub(super) struct LeaseHolders {
+    service: Arc<LeaseService>,
+    /// The oldest first.
+    holders: Mutex<VecDeque<LeaseHolder>>,
+    starved: Mutex<BTreeSet<i64>>,
+}
+
+impl LeaseHolders {
+    pub(super) fn new(service: Arc<LeaseService>) -> LeaseHolders {
+        LeaseHolders {
+            service,
+            holders: Mutex::default(),
+            starved: Mutex::default(),
+        }
+    }
+
+    pub(super) fn note(&self, caller: &Caller, LeaseUse { key, end, lease }: &LeaseUse) {
+        let mut holders = self.holders.lock();
+        holders.retain(|it| it.lease == *lease || !KeyRange::new(key, end).contains(&it.key));
+        if *lease != 0 && !holders.iter().any(|it| it.key == key) {
+            holders.push_back(LeaseHolder {
+                key: key.clone(),
+                lease: *lease,
+                client: caller.address(),
+            });
+        }
+        if holders.len() > MAX_HOLDERS {
+            holders.pop_front();
+        }
+    }
+
+    /// The lease on which a call most likely relies: one from its connection, with a key in the
+    /// nearest folder. Of several, the oldest holds the lock.
+    pub(super) fn relied_on(&self, caller: &Caller, key: &[u8]) -> Option<i64> {
+        let (mut holders, client) = (self.holders.lock(), caller.address());
+        holders.retain(|it| {
+            self.ttl_of(it.lease)
+                .is_some_and(|ttl| ttl <= MAX_LOST_TTL_SECONDS)
+        });
+        let nearness = |holder: &&LeaseHolder| {
+            let shared = holder
+                .key
+                .iter()
+                .zip(key)
+                .take_while(|(left, right)| left == right);
+            Reverse((
+                holder.client == client,
+                shared.filter(|(byte, _)| **byte == b'/').count(),
+            ))
+        };
+        holders.iter().min_by_key(nearness).map(|it| it.lease)
+    }
+
+    pub(super) fn key_of(&self, lease: i64) -> Option<Bytes> {
+        self.ttl_of(lease)
+            .filter(|ttl| *ttl <= MAX_LOST_TTL_SECONDS)?;
+        Some(
+            self.holders
+                .lock()
+                .iter()
+                .find(|it| it.lease == lease)?
+                .key
+                .clone(),
+        )
+    }
+
+    pub(super) fn starve(&self, lease: i64) {
+        let mut starved = self.starved.lock();
+        starved.retain(|it| self.ttl_of(*it).is_some());
+        starved.insert(lease);
+    }
+
+    pub(super) fn feed_all(&self) {
+        self.starved.lock().clear();
+    }
+
+    /// If the lease is starved, waits until it is gone.
+    pub(super) async fn outlast(&self, lease: i64) {
+        while self.starved.lock().contains(&lease) {
+            if self.ttl_of(lease).is_none() {
+                self.starved.lock().remove(&lease);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    fn ttl_of(&self, lease: i64) -> Option<i64> {
+        self.service.lessor.granted_ttl(lease)
+    }
+}

@@ -1,0 +1,68 @@
+//! What clients did and which faults they met, as lines of JSON on stdout. `stele dev` reads them.
+//!
+//! A line is written before the client gets its answer, so the journal is complete when a test ends.
+
+use std::io::{self, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use serde::{Deserialize, Serialize};
+
+use super::rule::FaultAction;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum JournalLine {
+    /// A call or an event, in the order in which places count them. Ids begin with 0.
+    Call {
+        id: u64,
+        method: String,
+        key: String,
+    },
+    End {
+        id: u64,
+        end: CallEnd,
+    },
+    Rule {
+        id: u64,
+        text: String,
+    },
+    Fault {
+        action: FaultAction,
+        source: FaultSource,
+    },
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct CallEnd {
+    /// The error, or the result of a transaction's compares, or nothing.
+    pub(crate) result: String,
+    /// The faults that would have made a difference here.
+    pub(crate) fits: Vec<FaultAction>,
+    /// The TTL, if the call has granted a lease.
+    pub(crate) ttl_seconds: i64,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum FaultSource {
+    Rule(u64),
+    /// The place's position in the plan, and the call's id.
+    Place(usize, u64),
+}
+
+pub(super) struct FaultJournal {
+    pub(super) is_on: AtomicBool,
+}
+
+impl FaultJournal {
+    pub(super) fn write(&self, line: &JournalLine) {
+        if !self.is_on.load(Relaxed) {
+            return;
+        }
+        let text = serde_json::to_string(line).expect("a line has no map") + "\n";
+        if let Err(error) = io::stdout().write_all(text.as_bytes()) {
+            self.is_on.store(false, Relaxed);
+            tracing::warn!(%error, "cannot write the journal of faults any more");
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! The result of a search, as text and as JSON.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::finding::{Behaviour, Finding};
+use super::runs::CommandRun;
+use crate::cli::dev::cluster::plan_text;
+use crate::cli::dev::options::DevOptions;
+use crate::logging::is_control_or_direction;
+
+/// The text shows this many runs in which the client gave up, and this many faults that missed.
+const MAX_SHOWN: usize = 3;
+
+/// Why there was no search.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Obstacle {
+    FailsWithoutFaults,
+    HangsWithoutFaults,
+    NeverConnects,
+    NotRepeatable,
+    NoPlace,
+}
+
+impl Obstacle {
+    pub(super) fn in_plain(run: &CommandRun, is_second: bool) -> Option<Obstacle> {
+        Some(match (run.code, run.record.call_count) {
+            (Some(0), 1..) => return None,
+            _ if is_second => Obstacle::NotRepeatable,
+            (None, _) => Obstacle::HangsWithoutFaults,
+            (Some(0), _) => Obstacle::NeverConnects,
+            (Some(_), _) => Obstacle::FailsWithoutFaults,
+        })
+    }
+
+    fn text(self) -> &'static str {
+        match self {
+            Obstacle::FailsWithoutFaults => {
+                "The command fails without any fault. Make it pass under plain `stele dev` first."
+            }
+            Obstacle::HangsWithoutFaults => {
+                "The command hangs without any fault. Check that it connects to $ETCD_ENDPOINTS, or raise --run-timeout."
+            }
+            Obstacle::NeverConnects => {
+                "The command passes, but never calls the server. Let it connect to $ETCD_ENDPOINTS."
+            }
+            Obstacle::NotRepeatable => {
+                "The command passed once, but not a second time with calls and without faults. Let it keep no state and cache no result."
+            }
+            Obstacle::NoPlace => {
+                "No fault fits any call of the command. Check --prefix and --actions."
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SearchReport {
+    /// With the command's output.
+    pub(super) obstacle: Option<(Obstacle, String)>,
+    pub(super) is_interrupted: bool,
+    pub(super) runs: usize,
+    pub(super) untried: usize,
+    /// The plans of which a fault did not hit.
+    pub(super) missed: Vec<String>,
+    pub(super) findings: Vec<Finding>,
+}
+
+impl SearchReport {
+    /// A search in which no fault has hit proves nothing.
+    pub(super) fn has_passed(&self) -> bool {
+        !self.is_interrupted && self.findings.is_empty() && self.missed.len() < self.runs
+    }
+
+    pub(super) fn text(&self, options: &DevOptions) -> String {
+        if let Some((obstacle, output)) = &self.obstacle {
+            return format!("{}\n{}", obstacle.text(), indented(output));
+        }
+        let (mut text, mut gave_up) = (String::new(), 0);
+        for (position, finding) in self.findings.iter().enumerate() {
+            gave_up += usize::from(finding.behaviour == Behaviour::GaveUp);
+            if finding.behaviour != Behaviour::GaveUp || gave_up <= MAX_SHOWN {
+                text += &describe(finding, options);
+            }
+            if finding.behaviour != Behaviour::GaveUp || position == 0 {
+                text += &indented(&finding.output);
+            }
+        }
+        text += &format!("\n{} of {} runs failed.", self.findings.len(), self.runs);
+        if self.is_interrupted {
+            text += " The search was interrupted.";
+        }
+        if gave_up > 0 {
+            text += &format!(
+                " In {gave_up}, the client seems to have given up; --prefix and --actions keep fixtures out."
+            );
+        }
+        if self.untried > 0 {
+            text += &format!(
+                "\nNot tried: {} faults and pairs; see --runs and --keep-going.",
+                self.untried
+            );
+        }
+        if let count @ 1.. = self.missed.len() {
+            let shown = self.missed[..count.min(MAX_SHOWN)].join(" ");
+            text += &format!(
+                "\nIn {count} runs a fault did not hit, because the calls differed: {shown}"
+            );
+        }
+        text + "\n"
+    }
+
+    pub(super) fn json(&self, options: &DevOptions) -> String {
+        let of_finding = |it: &Finding| {
+            json!({
+                "run": it.number.0,
+                "kind": it.behaviour,
+                "faults": plan_text(&it.plan),
+                "story": it.story(),
+                "next_calls": it.next_calls,
+                "confirmed": it.is_confirmed(),
+                "replay": replay(it, options),
+                "output": it.output,
+            })
+        };
+        let of_obstacle = |(it, output): &(Obstacle, String)| json!({"kind": it, "story": it.text(), "output": output});
+        let object = json!({
+            "passed": self.has_passed(),
+            "obstacle": self.obstacle.as_ref().map(of_obstacle),
+            "interrupted": self.is_interrupted,
+            "runs": self.runs,
+            "untried": self.untried,
+            "missed": self.missed,
+            "failures": Vec::from_iter(self.findings.iter().map(of_finding)),
+        });
+        format!("{object}\n")
+    }
+}
+
+fn describe(finding: &Finding, options: &DevOptions) -> String {
+    let (number, total) = finding.number;
+    let verb = if finding.behaviour == Behaviour::Hung {
+        "hung"
+    } else {
+        "failed"
+    };
+    let mut text = format!("\nrun {number} of {total} {verb}. {}\n", finding.story());
+    if finding.behaviour == Behaviour::GaveUp {
+        text += "The client seems to have given up: it did no more work in that key's folder.\n";
+    }
+    if !finding.next_calls.is_empty() {
+        text += &format!(
+            "The client's next calls: {}\n",
+            finding.next_calls.join(", ")
+        );
+    }
+    if finding.failures < finding.tries {
+        text += &format!(
+            "It failed in {} of {} tries, so it depends on timing too.\n",
+            finding.failures, finding.tries
+        );
+    }
+    text + &format!("Again: {}\n", replay(finding, options))
+}
+
+fn indented(output: &str) -> String {
+    output
+        .lines()
+        .flat_map(|line| ["  | ", line, "\n"])
+        .collect()
+}
+
+fn replay(finding: &Finding, options: &DevOptions) -> String {
+    let mut words = options.cluster_args();
+    if !finding.plan.is_empty() {
+        words.extend(["--replay", &plan_text(&finding.plan)].map(OsString::from));
+    }
+    words.push("--".into());
+    let words = words
+        .iter()
+        .chain(&options.command)
+        .map(|it| shell_word(it));
+    format!("stele dev {}", Vec::from_iter(words).join(" "))
+}
+
+/// Quotes a word for a shell. The result has no control characters, so it is safe on a terminal too.
+fn shell_word(word: &OsStr) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:,%=+@".contains(&byte);
+    match word
+        .to_str()
+        .filter(|text| !text.contains(is_control_or_direction))
+    {
+        Some(text) if !text.is_empty() && text.bytes().all(is_plain) => text.to_owned(),
+        Some(text) => format!("'{}'", text.replace('\'', r"'\''")),
+        // A shell that lacks this form still sees one quoted word.
+        None => format!(
+            "$'{}'",
+            word.as_bytes()
+                .escape_ascii()
+                .to_string()
+                .replace(r"\'", r"\x27")
+        ),
+    }
+}

@@ -1,0 +1,136 @@
+//! What happened in one run, from the members' journals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader, PipeReader};
+
+use serde_json::json;
+
+use crate::api::rpc::faults::journal::{CallEnd, FaultSource, JournalLine};
+use crate::api::rpc::faults::place::{EVENT, FaultPlace};
+
+/// Later calls are only counted. A search could not try a fraction of these.
+pub(super) const MAX_KEPT_CALLS: usize = 20_000;
+
+/// A call or an event.
+#[derive(Debug, Clone)]
+pub(super) struct RecordedCall {
+    pub(super) method: String,
+    pub(super) key: String,
+    pub(super) end: CallEnd,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RunRecord {
+    /// Those of the first member's first process, by their ids.
+    pub(super) calls: Vec<RecordedCall>,
+    pub(super) call_count: u64,
+    /// For each planned fault that has hit, its position in the plan and its call.
+    pub(super) hits: BTreeMap<usize, usize>,
+    faults: BTreeMap<&'static str, u64>,
+    /// Whether each rule has fired. Equal rules are numbered, and so count as one across members.
+    rules: BTreeMap<(String, usize), bool>,
+}
+
+impl RunRecord {
+    /// Returns when the member has exited.
+    pub(super) fn read(journal: PipeReader) -> RunRecord {
+        let (mut record, mut rules) = (RunRecord::default(), BTreeMap::new());
+        let lines = BufReader::new(journal).split(b'\n').map_while(Result::ok);
+        // A kill can cut the last line, and an option can send other text here.
+        for line in lines.filter_map(|line| serde_json::from_slice(&line).ok()) {
+            match line {
+                JournalLine::Call { method, key, .. } => {
+                    record.call_count += u64::from(method != EVENT);
+                    if record.calls.len() < MAX_KEPT_CALLS {
+                        let end = CallEnd {
+                            result: "no answer".to_owned(),
+                            ..CallEnd::default()
+                        };
+                        record.calls.push(RecordedCall { method, key, end });
+                    }
+                }
+                JournalLine::End { id, end } => {
+                    if let Some(call) = record.calls.get_mut(id as usize) {
+                        call.end = end;
+                    }
+                }
+                JournalLine::Rule { id, text } => {
+                    let number = record
+                        .rules
+                        .keys()
+                        .filter(|(known, _)| *known == text)
+                        .count();
+                    record.rules.insert((text.clone(), number), false);
+                    rules.insert(id, (text, number));
+                }
+                JournalLine::Fault { action, source } => {
+                    *record.faults.entry(action.name()).or_default() += 1;
+                    match source {
+                        FaultSource::Rule(id) => {
+                            record.rules.extend(rules.remove(&id).zip(Some(true)));
+                        }
+                        FaultSource::Place(position, call) => {
+                            record.hits.insert(position, call as usize);
+                        }
+                    }
+                }
+            }
+        }
+        record
+    }
+
+    /// Adds the counts of another process.
+    pub(super) fn merged(mut self, other: RunRecord) -> RunRecord {
+        self.call_count += other.call_count;
+        for (action, count) in other.faults {
+            *self.faults.entry(action).or_default() += count;
+        }
+        for (rule, has_fired) in other.rules {
+            *self.rules.entry(rule).or_default() |= has_fired;
+        }
+        self
+    }
+
+    pub(super) fn missed(&self, plan: &[FaultPlace]) -> Vec<String> {
+        let missed = plan
+            .iter()
+            .enumerate()
+            .filter(|(position, _)| !self.hits.contains_key(position));
+        missed.map(|(_, place)| place.to_string()).collect()
+    }
+
+    pub(super) fn summary(
+        &self,
+        plan: &[FaultPlace],
+        chaos_seed: Option<u64>,
+        is_json: bool,
+    ) -> String {
+        let unused = self.rules.iter().filter(|(_, has_fired)| !**has_fired);
+        let unused = BTreeSet::from_iter(
+            unused
+                .map(|((text, _), _)| text.clone())
+                .chain(self.missed(plan)),
+        );
+        let (calls, faults) = (self.call_count, &self.faults);
+        if is_json {
+            return format!(
+                "{}\n",
+                json!({"calls": calls, "faults": faults, "never_fired": unused})
+            );
+        }
+        let counts = Vec::from_iter(
+            faults
+                .iter()
+                .map(|(action, count)| format!("{count} {action}")),
+        );
+        let counts = if counts.is_empty() {
+            "none".to_owned()
+        } else {
+            counts.join(", ")
+        };
+        let mut text = format!("Calls: {calls}. Faults: {counts}.");
+        text.extend(chaos_seed.map(|seed| format!(" Chaos seed: {seed}.")));
+        text.extend(unused.iter().map(|rule| format!("\nNever fired: {rule}")));
+        text + "\n"
+    }
+}

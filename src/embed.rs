@@ -1,0 +1,125 @@
+//! A server inside a test's own process.
+//!
+//! [`start`] returns once the server answers. Any etcd client can connect to its endpoint:
+//!
+//! ```no_run
+//! let server = stele::embed::start(&[])?;
+//! println!("{}", server.endpoint());
+//! # Ok::<(), std::io::Error>(())
+//! ```
+//!
+//! `examples/embed.rs` is a whole program.
+//!
+//! Each server has its own threads, free ports on loopback and a temporary directory, so tests can
+//! run in parallel, with any runtime or none. It never syncs, and has `--stele-faults`. All servers
+//! of a process share their metrics, and log through `tracing`.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::{self, JoinHandle};
+
+use tokio::net::TcpSocket;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{self, Action};
+use crate::node::Node;
+
+/// A running server. Dropping it stops the server and deletes its data.
+#[derive(Debug)]
+#[must_use = "the server stops when this is dropped"]
+pub struct EmbeddedServer {
+    endpoint: String,
+    stop: CancellationToken,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// Starts an empty server. `options` are further options of the server, such as
+/// `--quota-backend-bytes=1000000`. `ETCD_` variables are not read.
+///
+/// # Errors
+/// Fails if an option is invalid, or if the server cannot start.
+pub fn start(options: &[&str]) -> io::Result<EmbeddedServer> {
+    let options = Vec::from_iter(options.iter().map(ToString::to_string));
+    let (stop, (started, endpoint)) = (CancellationToken::new(), sync_channel(1));
+    let stopped = stop.clone();
+    let thread = thread::Builder::new()
+        .name("stele-embed".into())
+        .spawn(move || {
+            if let Err(error) = serve(options, &started, &stopped) {
+                started.send(Err(error)).expect("`start` waits for this");
+            }
+        })?;
+    Ok(EmbeddedServer {
+        endpoint: endpoint.recv().map_err(io::Error::other)??,
+        stop,
+        thread: Some(thread),
+    })
+}
+
+impl EmbeddedServer {
+    /// The URL for clients, such as `http://127.0.0.1:40113`.
+    pub fn endpoint(&self) -> &str {
+        &self.endpoint
+    }
+}
+
+impl Drop for EmbeddedServer {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        let has_panicked = self.thread.take().is_some_and(|it| it.join().is_err());
+        assert!(
+            !has_panicked || thread::panicking(),
+            "the embedded server has panicked"
+        );
+    }
+}
+
+fn serve(
+    options: Vec<String>,
+    started: &SyncSender<io::Result<String>>,
+    stop: &CancellationToken,
+) -> io::Result<()> {
+    // The member must advertise its port before it listens. A bound socket reserves one.
+    let (dir, port) = (
+        tempfile::TempDir::with_prefix("stele-embed-")?,
+        TcpSocket::new_v4()?,
+    );
+    port.set_reuseaddr(true)?;
+    port.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    let url = format!("http://{}", port.local_addr()?);
+    // These come last, so that the endpoint is the right one whatever the options say.
+    let own = [
+        format!("--data-dir={}", dir.path().display()),
+        format!("--listen-client-urls={url}"),
+        format!("--advertise-client-urls={url}"),
+    ];
+    let defaults = [
+        "--listen-peer-urls=http://127.0.0.1:0",
+        "--cors=loopback",
+        "--unsafe-no-fsync",
+        "--stele-faults",
+    ];
+    let args = defaults
+        .map(String::from)
+        .into_iter()
+        .chain(options)
+        .chain(own);
+    let Action::Serve(config) = config::read(args, []).map_err(io::Error::other)? else {
+        return Err(io::Error::other(
+            "--help and --version start no server; leave them out",
+        ));
+    };
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder
+        .worker_threads(2)
+        .enable_all()
+        .build()?
+        .block_on(async {
+            let node = Node::start(*config).await.map_err(io::Error::other)?;
+            started.send(Ok(url)).expect("`start` waits for this");
+            stop.cancelled().await;
+            node.stop().await;
+            Ok(())
+        })
+}

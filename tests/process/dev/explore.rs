@@ -1,0 +1,111 @@
+//! `--explore` and `--replay`, with shell scripts as the clients.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::Sandbox;
+use crate::command_line::output_of;
+
+/// Returns the report. The exit status must agree with it.
+fn explore(sandbox: &Sandbox, options: &str, script: &str) -> Value {
+    let mut dev = sandbox.dev(&format!("--port 0 -w json --explore {options} -- sh -ec"));
+    let output = dev
+        .arg(script)
+        .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
+        .output()
+        .unwrap();
+    let report: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    assert_eq!(report["passed"], output.status.success());
+    sandbox.assert_empty();
+    report
+}
+
+#[test]
+fn a_bug_on_a_random_and_hostile_key_is_found_and_its_command_can_be_pasted() {
+    let sandbox = Sandbox::new();
+    let script = r#"key="/run-$$/it's *,\$(touch hacked)"
+        "$STELE" put "$key" 0
+        count() { "$STELE" get "$key" --print-value-only; }
+        until "$STELE" put "$key" $(($(count) + 1)); do :; done
+        test "$(count)" = 1 || exit 7"#;
+    let report = explore(&sandbox, "--actions lose-reply --keep-going", script);
+    let [bug, fixture] = &report["failures"].as_array().unwrap()[..] else {
+        panic!("{report:#}");
+    };
+    assert!(
+        bug["kind"] == "went-on" && bug["confirmed"] == true,
+        "{report:#}"
+    );
+    assert_eq!(fixture["kind"], "gave-up");
+    assert!(
+        bug["story"]
+            .as_str()
+            .unwrap()
+            .starts_with("The reply to the 2nd Put on /run-*/it%27s")
+    );
+    let line = format!(
+        r#"stele() {{ "$STELE" "$@"; }}; {}"#,
+        bug["replay"].as_str().unwrap()
+    );
+    let (code, text) = output_of(sandbox.command("bash").args(["-c", &line]));
+    assert!(code == 7 && !sandbox.path("hacked").exists(), "{text}");
+}
+
+#[test]
+fn a_pair_is_found_and_each_run_begins_with_the_loaded_keys() {
+    let sandbox = Sandbox::new();
+    fs::write(sandbox.path("keys"), "/fixture: 1").unwrap();
+    let client = |puts| {
+        format!(
+            r#"test "$("$STELE" del /fixture)" = 1; put() {{ "$STELE" put /app/a 1; }}; {puts}"#
+        )
+    };
+    let options = "--load keys --prefix /app/ --actions error";
+    let report = explore(&sandbox, options, &client("put || put"));
+    assert_eq!(
+        report["failures"][0]["faults"],
+        "error:Put:/app/a:1,error:Put:/app/a:2"
+    );
+    let report = explore(&sandbox, options, &client("put || put || put"));
+    assert!(
+        report["passed"] == true && report["runs"] == 2,
+        "{report:#}"
+    );
+}
+
+#[test]
+fn a_search_that_proves_nothing_fails_with_its_reason() {
+    let sandbox = Sandbox::new();
+    for (options, script, kind) in [
+        ("--runs 1", "false", "fails-without-faults"),
+        ("--runs 1", "true", "never-connects"),
+        ("--run-timeout 100ms", "sleep 600", "hangs-without-faults"),
+        (
+            "--runs 1",
+            r#""$STELE" get a; mkdir once"#,
+            "not-repeatable",
+        ),
+        ("--prefix /none", r#""$STELE" get a"#, "no-place"),
+    ] {
+        let report = explore(&sandbox, options, script);
+        assert!(
+            report["obstacle"]["kind"] == kind && report["passed"] == false,
+            "{report:#}"
+        );
+    }
+    let script = r#"echo >>runs; test "$(wc -l <runs)" -gt 2 || "$STELE" get a"#;
+    let report = explore(&sandbox, "--runs 1", script);
+    assert!(
+        report["missed"][0] == "error:Range:a:1" && report["passed"] == false,
+        "{report:#}"
+    );
+}
+
+#[test]
+fn a_key_that_changes_only_in_later_runs_is_still_hit() {
+    let script = r#"echo >>runs; "$STELE" put "/at/$(($(wc -l <runs) / 3))" 1"#;
+    let report = explore(&Sandbox::new(), "--actions error", script);
+    assert_eq!(report["failures"][0]["faults"], "error:Put:/at/*:1");
+}
