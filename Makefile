@@ -10,7 +10,7 @@ target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 # Real etcd and its tools.
 reference := $(target)/reference
 clients := etcdctl grpcurl tours pages cluster alerts go go35 streams python targets etcd3gw patroni \
-    browser console rust java javascript protoloader generated examples coredns \
+    browser console rust java javascript protoloader generated examples explore coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
 # Cargo, with the RocksDB that `make prerequisites` has built.

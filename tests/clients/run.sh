@@ -4,7 +4,7 @@
 #
 #   tests/clients/run.sh go|go35|streams|python|targets|etcd3gw|patroni|browser|rust|java|
 #                        javascript|protoloader|examples|coredns|etcdctl|grpcurl|tours|pages|
-#                        generated|cluster|alerts|chart
+#                        generated|cluster|alerts|chart|explore
 #   tests/clients/run.sh console|console-scale
 #   tests/clients/run.sh secure-go|secure-python|secure-java|secure-etcdctl|secure-etcd3gw|
 #                        secure-patroni|secure-browser
@@ -93,10 +93,14 @@ again() {
     return 1
 }
 run_go() { (cd "$here/$1" && go build -o "$work/$client-client" "$2") && "$work/$client-client"; }
-run_examples() {
+build_examples() {
     mkdir -p "$work/examples"
-    (cd "$repository/examples" && go build -o "$work/examples/" ./...) || return
-    "$here/examples/main.sh" "$work/examples"
+    (cd "$repository/examples" && go build -o "$work/examples/" ./...)
+}
+run_explore() {
+    build_examples && go -C "$repository/examples" test -c -o "$work/resign.test" ./resign &&
+        ETCD_ENDPOINTS=$STELE_ENDPOINT run_node javascript counter.js &&
+        "$here/examples/explore.sh" "$work"
 }
 run_chart() {
     mkdir -p "$work/chart"
@@ -156,7 +160,8 @@ run_client() {
     java) run_java ;;
     javascript) run_node javascript main.js ;;
     protoloader) STELE_PROTO=$repository/proto run_node javascript protoloader.js ;;
-    examples) run_examples ;;
+    examples) build_examples && "$here/examples/main.sh" "$work/examples" ;;
+    explore) run_explore ;;
     chart) run_chart ;;
     rust)
         CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --example client \

@@ -3,6 +3,7 @@
 package support
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -21,10 +22,7 @@ const programTimeout = 5 * time.Minute
 // Run connects to --endpoints and calls the example with a key prefix of its own. Keys with that
 // prefix are deleted before and after the call.
 func Run(name string, example func(ctx context.Context, client *clientv3.Client, prefix string)) {
-	given := os.Getenv("STELE_ENDPOINT")
-	if given == "" {
-		given = "127.0.0.1:2379"
-	}
+	given := cmp.Or(os.Getenv("ETCD_ENDPOINTS"), os.Getenv("STELE_ENDPOINT"), "127.0.0.1:2379")
 	endpoints := flag.String("endpoints", given, "where the server listens, several with commas")
 	flag.Parse()
 	ctx, cancel := context.WithTimeout(context.Background(), programTimeout)
