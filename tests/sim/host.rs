@@ -153,17 +153,22 @@ impl Host {
         self.fresh = Some(engine);
     }
 
-    pub fn wipe(&mut self) {
+    /// A simulated crash does not end the thread that removes a replaced store, so a new store needs
+    /// another path. The old one is removed with the run's directory.
+    fn leave_dir(&mut self) {
         assert!(self.life.is_none());
-        std::fs::remove_dir_all(&self.dir).unwrap();
+        self.dir.push("next");
+    }
+
+    pub fn wipe(&mut self) {
+        self.leave_dir();
         (self.disk, self.is_wiped) = (Disk::default(), true);
         self.bootstrap();
     }
 
     /// Replaces the store with a checkpoint of a peer's, and keeps the log.
     pub fn adopt(&mut self, peer: &Engine) {
-        assert!(self.life.is_none());
-        std::fs::remove_dir_all(&self.dir).unwrap();
+        self.leave_dir();
         std::fs::create_dir(&self.dir).unwrap();
         peer.checkpoint(&self.dir.join("state")).unwrap();
         internals::adopt(&self.open_engine(), self.identity()).unwrap();

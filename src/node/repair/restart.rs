@@ -70,9 +70,13 @@ impl Node {
     /// Like [`Node::stop`], and waits until no thread uses the files. Returns false if one still does.
     pub(crate) async fn close(self) -> bool {
         let (state, log) = (self.engine.generation(), self.threads.log());
+        let retirements = self.engine.retirements();
         self.stop().await;
         let began = Instant::now();
-        while Arc::strong_count(&state) > 1 || Arc::strong_count(&log) > 1 {
+        while Arc::strong_count(&state) > 1
+            || Arc::strong_count(&log) > 1
+            || Arc::strong_count(&retirements) > 1
+        {
             if began.elapsed() > CLOSE_LIMIT {
                 error!("the store is still in use; start this member again to finish its repair");
                 return false;
