@@ -98,7 +98,7 @@ fn a_search_that_proves_nothing_fails_with_its_reason() {
     let script = r#"echo >>runs; test "$(wc -l <runs)" -gt 2 || "$STELE" get a"#;
     let report = explore(&sandbox, "--runs 1", script);
     assert!(
-        report["missed"][0] == "error:Range:a:1" && report["passed"] == false,
+        report["missed"][0] == "error:Range:*:1" && report["passed"] == false,
         "{report:#}"
     );
 }
