@@ -1,11 +1,11 @@
-//! Generates and checks COMPAT.md. That page lists each call, flag, feature gate, endpoint and
-//! metric of etcd, and what stele does with it.
+//! Generates and checks COMPAT.md. That page counts etcd's calls, flags, feature gates, endpoints
+//! and metrics, and lists those that differ in stele.
 //!
 //! The names come from etcd's tables in `tests/data`, and deliberate differences from
 //! `differences.tsv`. Support is detected on a running node, by making each call, requesting
 //! each path and scraping the metrics. `make compat-page` regenerates the page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -30,7 +30,16 @@ const REFUSAL: Duration = Duration::from_secs(5);
 const NOT_YET: &str = "**not yet**";
 
 /// Headings for differences that do not belong to a single call, flag or other item.
-const TOPICS: [&str; 4] = ["gRPC", "JSON gateway", "TLS", "Process"];
+const TOPICS: [&str; 8] = [
+    "gRPC",
+    "JSON gateway",
+    "TLS",
+    "Cluster",
+    "Data",
+    "Configuration",
+    "Process",
+    "Commands",
+];
 
 /// stele accepts all flags that etcd 3.7 has dropped, except this one.
 const REFUSED: &str = "--discovery";
@@ -39,14 +48,11 @@ const REFUSED: &str = "--discovery";
 const METRICS_OF_OTHERS: [&str; 1] = ["up"];
 
 const HEAD: &str = "\
-# Compatibility with etcd 3.7
+# Differences from etcd 3.7
 
-[Ten differences](docs/start/differences.md) has those that matter most. This page lists each call, flag,
-feature gate, endpoint and metric of etcd, and what stele does with it:
-
-- **same**: the tests against real etcd find no difference;
-- **differs**: stele differs on purpose, for the reason in parentheses;
-- **not yet**: a call returns `Unimplemented`, and a path returns 404 or 501. A flag is accepted with a warning.
+This page lists all known differences. [Ten differences](docs/start/differences.md) has those that matter
+most. If a call, flag, feature gate, endpoint or metric of etcd is not listed, stele has it, and the tests
+against real etcd find no difference. A flag or gate marked **not yet** is accepted with a warning.
 
 [docs/reference/behaviour.md](docs/reference/behaviour.md) has the text of statements such as `WAT-36`.
 
@@ -56,37 +62,27 @@ feature gate, endpoint and metric of etcd, and what stele does with it:
 /// Compares COMPAT.md with the detected support. If `is_written` is true, rewrites the page
 /// instead.
 ///
-/// The page must list every item, and must mark each unsupported item as "not yet". If the page
-/// marks a supported item as "not yet", the test only prints a reminder.
+/// The page must count every item, and must list each one that differs or is unsupported.
 pub(crate) async fn check(is_written: bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("COMPAT.md");
-    let page = Page::find().await;
+    let page = Page::find().await.render();
     if is_written {
-        std::fs::write(&path, page.render()).expect("COMPAT.md can be written");
+        std::fs::write(&path, page).expect("COMPAT.md can be written");
         return;
     }
     let present = std::fs::read_to_string(&path).expect("COMPAT.md is there");
-    let (mut wrong, mut late) = (Vec::new(), Vec::new());
-    for row in page.sections.iter().flat_map(|section| &section.rows) {
-        let start = format!("| `{}` |", row.name);
-        let line = present.lines().find(|line| line.starts_with(&start));
-        let is_promised = line.map(|line| !line.contains(NOT_YET));
-        match (is_promised, row.is_there) {
-            (None, _) => wrong.push(format!("{} is not on the page", row.name)),
-            (Some(true), false) => wrong.push(format!("{} is not there", row.name)),
-            (Some(false), true) => late.push(row.name.as_str()),
-            _ => {}
-        }
-    }
-    println!("COMPAT.md says \"not yet\" of what is there: {late:?}");
+    let missing = Vec::from_iter(page.lines().filter(|line| !present.contains(line)));
     assert!(
-        wrong.is_empty(),
-        "COMPAT.md is wrong; `make compat-page` writes it:\n{}",
-        wrong.join("\n")
+        present == page,
+        "COMPAT.md is outdated; `make compat-page` writes it. Lines that it lacks:\n{}",
+        missing.join("\n")
     );
 }
 
-/// The page's sections. Each row has a name, a remark and a state.
+/// What stele does, and why.
+type Difference = (&'static str, &'static str);
+
+/// Everything that etcd has, including the items that are only counted.
 struct Page {
     sections: Vec<Section>,
     differences: Differences,
@@ -94,17 +90,16 @@ struct Page {
 
 struct Section {
     heading: &'static str,
-    /// The titles of the first two columns.
-    columns: [&'static str; 2],
+    /// The title of the first column.
+    column: &'static str,
     rows: Vec<Row>,
 }
 
 struct Row {
     name: String,
-    remark: String,
     is_there: bool,
     /// A difference from etcd that this test has detected. `differences.tsv` lists the others.
-    difference: Option<String>,
+    difference: Option<Difference>,
 }
 
 impl Page {
@@ -137,11 +132,12 @@ impl Page {
         self.differences.assert_known(&names);
         text.push_str("\n| | same | differs | not yet |\n|---|---|---|---|\n");
         for section in &self.sections {
-            let count = |state: &str| {
-                let states = section.rows.iter().map(|row| self.state(row));
-                states.filter(|text| text.starts_with(state)).count()
+            let count = |is_counted: &dyn Fn(&Row) -> bool| {
+                section.rows.iter().filter(|row| is_counted(row)).count()
             };
-            let (same, differs, not_yet) = (count("same"), count("**differs"), count(NOT_YET));
+            let same = count(&|row| self.differences_of(row).is_empty());
+            let not_yet = count(&|row| !row.is_there);
+            let differs = section.rows.len() - same - not_yet;
             line(
                 &mut text,
                 &[
@@ -153,18 +149,12 @@ impl Page {
             );
         }
         for section in &self.sections {
-            let [name, remark] = section.columns;
-            write!(text, "\n## {}\n\n", section.heading).expect("a String takes any text");
-            line(&mut text, &[name, remark, "stele"]);
-            text.push_str("|---|---|---|\n");
-            for row in &section.rows {
-                line(
-                    &mut text,
-                    &[&format!("`{}`", row.name), &row.remark, &self.state(row)],
-                );
+            table(&mut text, section.heading, section.column);
+            for ((what, why), names) in self.grouped(section) {
+                line(&mut text, &[&names.join(", "), what, why]);
             }
         }
-        text.push_str("\n## Everything else\n\n| | stele | why |\n|---|---|---|\n");
+        table(&mut text, "Everything else", "topic");
         for topic in TOPICS {
             for (what, why) in self.differences.of(topic) {
                 line(&mut text, &[topic, what, why]);
@@ -173,17 +163,32 @@ impl Page {
         text
     }
 
-    fn state(&self, row: &Row) -> String {
-        let written = self.differences.of(&row.name);
-        let written = written.map(|(what, why)| format!("{what} ({why})"));
-        let differences: Vec<String> = row.difference.iter().cloned().chain(written).collect();
-        match (row.is_there, differences.is_empty()) {
-            (true, true) => "same".to_owned(),
-            (true, false) => format!("**differs**: {}", differences.join("; ")),
-            (false, true) => NOT_YET.to_owned(),
-            (false, false) => format!("{NOT_YET}; then: {}", differences.join("; ")),
+    /// Each difference in the section, with the names of all items that share it.
+    fn grouped(&self, section: &Section) -> Vec<(Difference, Vec<String>)> {
+        let mut groups: Vec<(Difference, Vec<String>)> = Vec::new();
+        for row in &section.rows {
+            for difference in self.differences_of(row) {
+                let name = format!("`{}`", row.name);
+                match groups.iter_mut().find(|group| group.0 == difference) {
+                    Some((_, names)) => names.push(name),
+                    None => groups.push((difference, vec![name])),
+                }
+            }
         }
+        groups
     }
+
+    fn differences_of(&self, row: &Row) -> Vec<Difference> {
+        let unsupported = (!row.is_there).then_some((NOT_YET, "not implemented"));
+        let detected = unsupported.into_iter().chain(row.difference);
+        detected.chain(self.differences.of(&row.name)).collect()
+    }
+}
+
+fn table(text: &mut String, heading: &str, column: &str) {
+    write!(text, "\n## {heading}\n\n").expect("a String takes any text");
+    line(text, &[column, "in stele", "why"]);
+    text.push_str("|---|---|---|\n");
 }
 
 fn line(text: &mut String, cells: &[&str]) {
@@ -209,7 +214,7 @@ impl Differences {
         Differences(rows(DIFFERENCES).map(cells).collect())
     }
 
-    fn of(&self, name: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    fn of(&self, name: &str) -> impl Iterator<Item = Difference> {
         let rows = self.0.iter().filter(move |[item, ..]| is_named(item, name));
         rows.map(|[_, what, why]| (*what, *why))
     }
@@ -236,15 +241,6 @@ fn is_named(item: &str, name: &str) -> bool {
 
 /// Detects which methods are implemented, by sending an empty message to each.
 async fn calls(channel: Channel) -> Section {
-    let mut fields: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for row in rows(API).filter(|row| row[0] == "field") {
-        if let Some((message, field)) = row[1].rsplit_once('.') {
-            fields
-                .entry(message)
-                .or_default()
-                .push(format!("`{field}`"));
-        }
-    }
     let mut rows_found = Vec::new();
     for row in rows(API).filter(|row| row[0] == "rpc") {
         let entry = |key: &str| {
@@ -256,18 +252,16 @@ async fn calls(channel: Channel) -> Section {
                 .map_or("", |entry| entry.1)
         };
         let has_stream = entry("client_streaming") == "yes" || entry("server_streaming") == "yes";
-        let fields = fields.get(entry("request")).map(|fields| fields.join(" "));
         let (_, name) = row[1].split_once('.').expect("a service is in a package");
         rows_found.push(Row {
             name: name.to_owned(),
-            remark: fields.unwrap_or_default(),
             is_there: is_implemented(&channel, row[1], has_stream).await,
             difference: None,
         });
     }
     Section {
         heading: "Calls",
-        columns: ["call", "fields of the request"],
+        column: "call",
         rows: rows_found,
     }
 }
@@ -296,25 +290,27 @@ async fn is_implemented(channel: &Channel, method: &str, has_stream: bool) -> bo
 fn flags_of_etcd() -> Section {
     let idle: Vec<_> = config::without_effect().collect();
     let rows = rows(FLAGS).map(|row| {
-        let (name, default, versions) = (row[0].trim_start_matches('-'), row[4], row[6]);
+        let (name, versions) = (row[0].trim_start_matches('-'), row[6]);
         let idle = idle.iter().find(|idle| idle.flag == name);
         let is_dropped = !versions.contains("3.7") || versions.contains("gone in 3.7");
         let difference = if is_dropped && row[0] != REFUSED {
-            Some("still accepted (etcd 3.7 does not start with it)".to_owned())
+            Some((
+                "still accepted, unlike in etcd 3.7",
+                "command lines for older releases keep working",
+            ))
         } else {
             let for_good = idle.filter(|idle| idle.is_for_good);
-            for_good.map(|idle| format!("accepted without effect ({})", idle.reason))
+            for_good.map(|idle| ("accepted without effect", idle.reason))
         };
         Row {
             name: row[0].to_owned(),
-            remark: default.to_owned(),
             is_there: idle.is_none_or(|idle| idle.is_for_good),
             difference,
         }
     });
     Section {
         heading: "Flags",
-        columns: ["flag", "default"],
+        column: "flag",
         rows: rows.collect(),
     }
 }
@@ -330,14 +326,13 @@ fn gates() -> Section {
         };
         Row {
             name: feature.name.to_owned(),
-            remark: feature.stage.to_lowercase(),
             is_there: !notices.iter().any(is_idle),
             difference: None,
         }
     });
     Section {
         heading: "Feature gates",
-        columns: ["gate", "stage"],
+        column: "gate",
         rows: rows.collect(),
     }
 }
@@ -354,20 +349,15 @@ async fn endpoints(server: &Target) -> Section {
     let mut found = Vec::new();
     for row in rows(ENDPOINTS) {
         let (status, _) = fetch(&server.address(), row[0], row[1]).await.unwrap();
-        let needs = match row[2] {
-            "" => String::new(),
-            flag => format!(" with `{flag}`"),
-        };
         found.push(Row {
             name: row[1].to_owned(),
-            remark: format!("{}{needs}", row[0]),
             is_there: ![404, 405, 501].contains(&status),
             difference: None,
         });
     }
     Section {
         heading: "Endpoints",
-        columns: ["path", "method"],
+        column: "path",
         rows: found,
     }
 }
@@ -384,13 +374,12 @@ async fn metrics(server: &Target) -> Section {
     let rows = rows(METRICS).filter(|row| !METRICS_OF_OTHERS.contains(&row[1]));
     let rows = rows.map(|row| Row {
         name: row[1].to_owned(),
-        remark: row[2].to_owned(),
         is_there: names.contains(row[1]),
         difference: None,
     });
     Section {
         heading: "Metrics",
-        columns: ["metric", "type"],
+        column: "metric",
         rows: rows.collect(),
     }
 }
