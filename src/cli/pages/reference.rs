@@ -14,6 +14,37 @@ const NOTE: &str = "<!-- Written from the code by `make reference-pages`. -->";
 /// The heading of the options that all commands for a running member share.
 const CONNECTION: Option<&str> = Some("Connection");
 
+/// Each example is parsed, and shown in the section of the command that it runs.
+const EXAMPLES: &[&str] = &[
+    "stele put leader ann --if-mod-revision 0",
+    "stele get /jobs/ --prefix --keys-only",
+    "stele del /jobs/ --prefix",
+    "stele watch /jobs/ --prefix --rev 42",
+    "stele history /jobs/ --deletions",
+    "stele status --cluster",
+    "stele dev --port 0 -- go test ./...",
+    "stele snapshot save backup.db",
+    "stele snapshot status backup.db -w table",
+    "stele snapshot restore backup.db --data-dir restored",
+    "stele archive list s3://bucket/production",
+    "stele archive restore s3://bucket/production old.db --revision 42",
+    "stele archive verify s3://bucket/production --key-file archive.key",
+    "stele hashkv backup.db --rev 42",
+    "stele inspect backup.db --depth 3",
+    "stele inspect backup.db list /jobs/",
+    "stele inspect backup.db get /jobs/1 --revision 42",
+    "stele inspect backup.db history /jobs/1",
+    "stele inspect backup.db diff /jobs/ --from 42",
+    "stele restore-range /jobs/ --revision 42 --dry-run",
+    "stele top /registry/ --sort growth",
+    "stele quota set /jobs/ --bytes 100MB --write-rate 5MB",
+    "stele quota remove /jobs/ --only write-rate",
+    "stele fault add lose-reply --prefix /jobs/ --count 1",
+    "stele convert --to-etcd /var/lib/etcd",
+    "stele defrag --data-dir /var/lib/stele",
+    "stele completion bash",
+];
+
 #[test]
 fn the_reference_pages_are_current() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
@@ -67,11 +98,23 @@ fn commands() -> String {
     let arguments = tools.find_subcommand("put").unwrap().get_arguments();
     let shared = arguments.filter(|it| it.get_help_heading() == CONNECTION);
     text.extend(shared.map(row));
-    text.extend(tools.get_subcommands().map(|it| section("stele", it)));
+    let mut built = tools.clone().bin_name("stele");
+    built.build();
+    text.extend(
+        tools
+            .get_subcommands()
+            .map(|it| section("stele", it, &built)),
+    );
+    for example in EXAMPLES {
+        assert!(text.contains(example), "no section shows `{example}`");
+    }
     text
 }
 
-fn section(parent: &str, command: &Command) -> String {
+/// Only a built command knows its whole usage line. The table comes from the unbuilt `command`,
+/// because building adds `--help` and the global options to each one.
+fn section(parent: &str, command: &Command, built_parent: &Command) -> String {
+    let built = built_parent.find_subcommand(command.get_name()).unwrap();
     let name = format!("{parent} {}", command.get_name());
     let mut text = format!("\n## {name}\n\n{}.", command.get_about().unwrap());
     // A positional argument is hidden only to keep etcdutl's usage line.
@@ -82,15 +125,42 @@ fn section(parent: &str, command: &Command) -> String {
     if !shared.is_empty() {
         text += " It takes the [connection options](#connection).";
     }
-    text += "\n";
+    text += &format!("\n\n```text\n{}\n```\n", usage(built));
     if !own.is_empty() {
         text += &format!("\n{HEAD}");
         text.extend(own.iter().copied().map(row));
     }
     let positionals = own.iter().filter(|it| it.is_positional());
     let name = positionals.fold(name, |name, it| format!("{name} {}", value_name(it)));
-    text.extend(command.get_subcommands().map(|it| section(&name, it)));
+    text.extend(
+        command
+            .get_subcommands()
+            .map(|it| section(&name, it, built)),
+    );
     text
+}
+
+/// The usage line of a built command, and its examples.
+fn usage(built: &Command) -> String {
+    let mut text = built.clone().render_usage().to_string();
+    for example in EXAMPLES {
+        if built.get_bin_name() == Some(command_of(example).as_str()) {
+            text += &format!("\nExample: {example}");
+        }
+    }
+    text
+}
+
+/// The command that an example runs, such as `stele quota set`.
+fn command_of(example: &str) -> String {
+    let parsed = Tools::command().try_get_matches_from(example.split(' '));
+    let parsed = parsed.unwrap_or_else(|error| panic!("{example}: {error}"));
+    let (mut names, mut matches) = (vec!["stele"], &parsed);
+    while let Some((name, inner)) = matches.subcommand() {
+        names.push(name);
+        matches = inner;
+    }
+    names.join(" ")
 }
 
 const HEAD: &str = "| option | default | |\n|---|---|---|\n";
