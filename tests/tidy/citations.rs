@@ -81,10 +81,12 @@ const PAGES: &[&str] = &[
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
     "README.md",
+    "docs/internals/benchmarks.md",
     "docs/internals/on-disk.md",
     "docs/internals/own-code.md",
     "docs/internals/replication.md",
     "docs/internals/rust-api.md",
+    "docs/internals/suites.md",
 ];
 
 /// Every path in backticks in [`PAGES`] must exist. If function names follow the

@@ -16,6 +16,12 @@ if [[ $("$STELE_SERVER" --help 2>&1) != *--stele-* ]]; then
 fi
 stele() { "$STELE_SERVER" "$@"; }
 
+# shellcheck source=tests/support/page.sh
+source "$here/../../support/page.sh"
+code_block "$here/../../../docs/use/testing.md" 'A complete test' 1 >"$work/javascript/stock.js"
+stele dev --port 0 -- node "$work/javascript/stock.js"
+pass "the manual's complete test"
+
 # finds COMPLAINT COMMAND...
 finds() {
     local complaint=$1 report again began round longest=0

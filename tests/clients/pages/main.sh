@@ -27,7 +27,8 @@ exec -a "$1" "$2" "\$@"
 END
     chmod +x "$scratch/bin/$1"
 }
-server stele "$(realpath "$STELE_SERVER")"
+STELE_SERVER=$(realpath "$STELE_SERVER")
+server stele "$STELE_SERVER"
 server etcd "$(command -v etcd)"
 export PATH=$scratch/bin:$PATH
 
@@ -72,5 +73,6 @@ for page in backup undo moving quorum-lost tls; do
     run_page "$page"
 done
 kill $other_job
+"$here/runbooks.sh"
 ((passed > 0))
 echo "pages: $passed steps passed"

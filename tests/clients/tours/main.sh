@@ -8,8 +8,11 @@ source "$here/../check.sh"
 pages=("$here"/../../../docs/start/{tour,cluster}.md)
 endpoint=${STELE_ENDPOINT:-localhost:2379}
 export ETCDCTL_ENDPOINTS=$endpoint
+bin=$(mktemp -d)
+ln -s "$(realpath "$(command -v "$STELE_SERVER")")" "$bin/stele"
+PATH=$bin:$PATH
 # Stop the members if a tour fails.
-trap 'jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true' EXIT
+trap 'jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true; rm -r "$bin"' EXIT
 
 # Simulate a background job in the reader's shell. The tours' commands must neither stop this job
 # nor wait for it.
@@ -25,7 +28,6 @@ while IFS= read -r line; do
     '```')
         if $in_tour && [[ $kind == sh ]]; then
             commands=${block//localhost:2379/$endpoint}
-            commands=${commands//stele --name/$STELE_SERVER --name}
         elif $in_tour && [[ $kind == text ]]; then
             # Do not use a subshell, because later blocks use the variables that this block sets.
             output=$(mktemp)

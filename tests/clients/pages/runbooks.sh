@@ -1,0 +1,139 @@
+#!/usr/bin/env bash
+# Runs the blocks of docs/operate/runbooks.md on three local members. A folder stands in for each
+# machine, and functions for sudo and systemctl. stele and etcdctl must be in the path.
+set -euo pipefail
+repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../.." && pwd)
+cd "$repository"
+source tests/clients/check.sh
+source tests/support/page.sh
+server=$(realpath "$STELE_SERVER")
+first=$(scripts/free-ports.sh 6)
+scratch=$(mktemp -d)
+finish() {
+    (($? == 0)) || tail -n 20 "$scratch"/m?/log >&2
+    jobs -p | xargs --no-run-if-empty kill -9 2>/dev/null || true
+    wait 2>/dev/null || true
+    rm -rf "$scratch"
+}
+trap finish EXIT
+cd "$scratch"
+
+client_url() { echo "http://127.0.0.1:$((first + $1 - 1))"; }
+peer_url() { echo "http://127.0.0.1:$((first + $1 + 2))"; }
+pids=()
+sudo() { "$@"; }
+# Acts on the member whose number is in $machine.
+systemctl() {
+    local options
+    if [[ $1 == stop || $1 == restart ]]; then
+        kill "${pids[machine]}"
+        wait "${pids[machine]}"
+    fi
+    if [[ $1 != stop ]]; then
+        mapfile -t options <"m$machine/options"
+        env "${options[@]}" "$server" &>>"m$machine/log" &
+        pids[machine]=$!
+    fi
+}
+
+# step BLOCK MACHINE...: runs that block of the section $runbook on each machine.
+step() {
+    local commands machine peer
+    for machine in "${@:2}"; do
+        commands=$(code_block "$repository/docs/operate/runbooks.md" "$runbook" "$1")
+        commands=${commands/name=m1 url=http:\/\/10.0.0.1/name=m$machine url=http://10.0.0.$machine}
+        commands=${commands//\/var\/lib/$scratch/m$machine}
+        commands=${commands//\/etc\/default\/stele/m$machine/options}
+        for peer in 1 2 3; do
+            commands=${commands//http:\/\/10.0.0.$peer:2380/$(peer_url "$peer")}
+        done
+        eval "$commands"
+    done
+}
+
+await() {
+    local deadline=$((SECONDS + 120))
+    until "$@" &>last; do
+        ((SECONDS < deadline)) || { echo "still failing: $*: $(<last)" >&2 && exit 1; }
+        sleep 0.5
+    done
+}
+all_serve() {
+    local member
+    for member in 1 2 3; do
+        ETCDCTL_ENDPOINTS=$(client_url "$member") stele get kept || return
+    done
+}
+# The page says to repeat a membership change that comes too early.
+etcdctl() {
+    if [[ $1 == member && $2 != list ]]; then await command etcdctl "$@"; else command etcdctl "$@"; fi
+}
+has_no_alarm() { [[ -z $(step 5 1) ]] && stele put probe ok; }
+
+# fill KEYS: writes to that many keys in turn, until the store is full.
+fill() {
+    local count
+    for ((count = 0; count < 100; count++)); do
+        head -c 200000 /dev/urandom | stele put "/runaway/$((count % $1))" &>last || break
+    done
+    contains 'the last put' 'database space exceeded' "$(<last)"
+    contains 'the alarms' NOSPACE "$(step 5 1)"
+}
+
+for machine in 1 2 3; do
+    # systemd makes the data directory of a dynamic user a link too.
+    mkdir -p "m$machine/private"
+    ln -s private "m$machine/stele"
+    cat >"m$machine/options" <<END
+ETCD_NAME=m$machine
+ETCD_DATA_DIR=$scratch/m$machine/stele
+ETCD_LISTEN_CLIENT_URLS=$(client_url "$machine")
+ETCD_ADVERTISE_CLIENT_URLS=$(client_url "$machine")
+ETCD_LISTEN_PEER_URLS=$(peer_url "$machine")
+ETCD_INITIAL_ADVERTISE_PEER_URLS=$(peer_url "$machine")
+ETCD_INITIAL_CLUSTER=m1=$(peer_url 1),m2=$(peer_url 2),m3=$(peer_url 3)
+ETCD_QUOTA_BACKEND_BYTES=4MB
+END
+    systemctl start
+done
+ETCDCTL_ENDPOINTS=$(client_url 1)
+export ETCDCTL_ENDPOINTS
+await all_serve
+stele put kept saved
+stele snapshot save backup.db
+
+runbook='Replace a member'
+step 1 3
+step 2 1
+step 3 3
+await all_serve
+step 4 1
+equals 'started members' 3 "$(etcdctl member list | grep -c ', started,')"
+pass "$runbook"
+
+runbook='Clear a full store'
+fill 100
+step 1 1
+step 2 1
+await has_no_alarm
+fill 1
+step 3 1
+await has_no_alarm
+fill 100
+for member in 1 2 3; do
+    step 4 "$member"
+    await all_serve
+done
+await has_no_alarm
+pass "$runbook"
+
+runbook='Restore a cluster'
+stele put kept lost
+step 1 1
+step 2 1 2 3
+step 3 1 2 3
+step 4 1 2 3
+await all_serve
+step 5 1
+equals 'the restored keys' $'kept\nsaved' "$(stele get '' --prefix)"
+pass "$runbook"
