@@ -10,6 +10,9 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
+/// The prefix of all keys in the data set.
+pub const PREFIX: &str = "/registry/pods/default/";
+
 /// The size of the pool of random bytes. It exceeds every server's compression block and window.
 const POOL_BYTES: usize = 16 << 20;
 
@@ -48,14 +51,6 @@ impl KeySpace {
     pub fn key(&self, number: usize) -> Bytes {
         let start = number * self.length;
         self.all.slice(start..start + self.length)
-    }
-
-    /// Parses the number out of one of this space's keys.
-    pub fn number(&self, key: &[u8]) -> usize {
-        key.strip_prefix(self.prefix.as_bytes())
-            .and_then(|digits| std::str::from_utf8(digits).ok())
-            .and_then(|digits| digits.parse().ok())
-            .unwrap_or_else(|| panic!("{key:?} is no key below {}", self.prefix))
     }
 
     pub fn random_key(&self, random: &mut StdRng) -> Bytes {

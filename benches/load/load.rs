@@ -15,9 +15,6 @@ use crate::measure::{Interval, Sample, latencies, record};
 use crate::target::Target;
 use crate::wire;
 
-/// The prefix of all keys in the data set.
-pub const PREFIX: &str = "/registry/pods/default/";
-
 /// Puts per transaction. This is below etcd's default limit of 128 operations.
 pub const BATCH: usize = 100;
 

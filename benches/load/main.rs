@@ -18,11 +18,11 @@
 #![allow(unreachable_pub)]
 
 mod apart;
-mod awake;
 #[path = "../../tests/support/frames.rs"]
 #[allow(dead_code, reason = "tests share the file")]
 mod frames;
 mod keys;
+mod leader;
 mod lean;
 mod limit;
 mod load;

@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::usage::{Processes, Threads, disk_bytes};
+use crate::usage::{Processes, disk_bytes};
 
 pub type Latencies = Histogram<u32>;
 
@@ -50,8 +50,6 @@ pub struct Sample {
     pub p999_us: u64,
     pub max_us: u64,
     pub cpu_us_per_operation: f64,
-    /// The CPU time per operation, by thread name.
-    pub thread_us_per_operation: BTreeMap<String, f64>,
     pub write_bytes_per_operation: f64,
     /// Resident memory at the end of the interval.
     pub rss_bytes: u64,
@@ -73,7 +71,6 @@ impl Sample {
             cpu_us: processes.cpu_us(),
             // The bytes written are unknown, because the disk counter was not read at `began`.
             disk_bytes: 0,
-            thread_us: processes.threads().cpu_us_since(&Threads::default()),
             rss_bytes: processes.rss_bytes(),
             peak_rss_bytes: processes.peak_rss_bytes(),
         };
@@ -93,7 +90,6 @@ pub struct Interval {
     began: Instant,
     cpu_us: u64,
     disk_bytes: u64,
-    threads: Threads,
 }
 
 impl Interval {
@@ -101,7 +97,6 @@ impl Interval {
         processes.reset_peak();
         Interval {
             disk_bytes: disk_bytes(),
-            threads: processes.threads(),
             cpu_us: processes.cpu_us(),
             processes,
             began: Instant::now(),
@@ -113,7 +108,6 @@ impl Interval {
         Ended {
             elapsed: self.began.elapsed(),
             cpu_us: self.processes.cpu_us() - self.cpu_us,
-            thread_us: self.processes.threads().cpu_us_since(&self.threads),
             rss_bytes: self.processes.rss_bytes(),
             peak_rss_bytes: self.processes.peak_rss_bytes(),
             disk_bytes: disk_bytes() - self.disk_bytes,
@@ -127,7 +121,6 @@ pub struct Ended {
     elapsed: Duration,
     cpu_us: u64,
     disk_bytes: u64,
-    thread_us: BTreeMap<String, f64>,
     rss_bytes: u64,
     peak_rss_bytes: u64,
 }
@@ -151,7 +144,6 @@ impl Ended {
         );
         let seconds = self.elapsed.as_secs_f64();
         let count = operations as f64;
-        let of_one = |(name, cpu_us)| (name, cpu_us / count);
         Sample {
             operations,
             seconds,
@@ -161,7 +153,6 @@ impl Ended {
             p999_us: latencies.value_at_quantile(0.999),
             max_us: latencies.max(),
             cpu_us_per_operation: self.cpu_us as f64 / count,
-            thread_us_per_operation: self.thread_us.into_iter().map(of_one).collect(),
             write_bytes_per_operation: self.disk_bytes as f64 / count,
             rss_bytes: self.rss_bytes,
             peak_rss_bytes: self.peak_rss_bytes,

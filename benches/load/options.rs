@@ -15,8 +15,6 @@ usage: make bench OPTIONS='...'
   --quick            one short round with small data sets, under 10 minutes
   --scale            only what needs 10 million keys (etcd and stele)
   --cluster          three members of etcd beside three of stele; goes with --quick
-  --overload         puts while 2,000 clients list 1 GB each (stele alone, unless
-                     --target names etcd, which then needs more memory than there is)
   --only TEXT        scenarios whose name contains TEXT; may be repeated
   --target LIST      of limit,etcd,former,stele; all but former by default, which
                      is the build of stele that STELE_FORMER_BINARY names
@@ -24,10 +22,9 @@ usage: make bench OPTIONS='...'
                      the other
   --tls              gets, and puts of up to 4 KB, use TLS (not to the limit)
   --tonic            these calls use tonic's client, as all others do
-  --threads          what each thread of stele takes for an operation
   --seconds N        how long a round of a scenario is measured
   --rounds N         rounds of each scenario; the median is reported
-  --out DIR          where load.json and load.svg are written
+  --out DIR          where load.json is written
   --data DIR         where the servers keep their data: a disk, not memory
   --list             print the names of the scenarios
 ";
@@ -55,8 +52,6 @@ pub struct Options {
     pub mode: Mode,
     /// Measures clusters instead of single servers.
     pub is_cluster: bool,
-    /// Runs only the overload scenarios.
-    pub is_overload: bool,
     /// Selects the scenarios whose name contains one of these strings. An empty list selects all
     /// scenarios.
     pub only: Vec<String>,
@@ -66,8 +61,6 @@ pub struct Options {
     pub out: PathBuf,
     pub data: PathBuf,
     pub is_list: bool,
-    /// Shows CPU times by thread.
-    pub shows_threads: bool,
     /// Pins servers and clients to separate CPUs.
     pub is_apart: bool,
     pub is_tls: bool,
@@ -90,11 +83,9 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
     let mut seconds: Option<f64> = None;
     let mut rounds: Option<usize> = None;
     let mut is_cluster = false;
-    let mut is_overload = false;
     let mut out: Option<PathBuf> = None;
     let mut data = below_target.join("data");
     let mut is_list = false;
-    let mut shows_threads = false;
     let mut is_apart = false;
     let mut is_tls = false;
     let mut is_tonic_only = false;
@@ -103,7 +94,6 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
             Long("quick") => mode = Mode::Quick,
             Long("scale") => mode = Mode::Scale,
             Long("cluster") => is_cluster = true,
-            Long("overload") => is_overload = true,
             Long("only") => only.push(arguments.value()?.string()?),
             Long("target") => targets = Some(arguments.value()?.parse_with(kinds)?),
             Long("seconds") => seconds = Some(arguments.value()?.parse()?),
@@ -111,7 +101,6 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
             Long("out") => out = Some(arguments.value()?.into()),
             Long("data") => data = arguments.value()?.into(),
             Long("list") => is_list = true,
-            Long("threads") => shows_threads = true,
             Long("apart") => is_apart = true,
             Long("tls") => is_tls = true,
             Long("tonic") => is_tonic_only = true,
@@ -129,27 +118,21 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
         .ok()
         .filter(|measured| !measured.is_zero())
         .ok_or("--seconds must be above 0")?;
-    let kinds = [is_cluster, is_overload, mode == Mode::Scale];
-    if kinds.into_iter().filter(|is_asked| *is_asked).count() > 1 {
-        return Err("--cluster, --overload and --scale do not go together".into());
+    if is_cluster && mode == Mode::Scale {
+        return Err("--cluster and --scale do not go together".into());
     }
     if is_tls && (is_cluster || is_tonic_only) {
         return Err("--tls goes with neither --cluster nor --tonic".into());
     }
-    let targets = targets.unwrap_or_else(|| match is_overload {
-        true => vec![Kind::Stele],
-        false => vec![Kind::Limit, Kind::Etcd, Kind::Stele],
-    });
-    // Cluster and overload runs get their own folders, so they do not overwrite other results.
-    let out = out.unwrap_or_else(|| match (is_cluster, is_overload) {
-        (true, _) => below_target.join("cluster"),
-        (_, true) => below_target.join("overload"),
-        _ => below_target,
+    let targets = targets.unwrap_or_else(|| vec![Kind::Limit, Kind::Etcd, Kind::Stele]);
+    // Cluster runs get their own folder, so they do not overwrite other results.
+    let out = out.unwrap_or_else(|| match is_cluster {
+        true => below_target.join("cluster"),
+        false => below_target,
     });
     Ok(Some(Options {
         mode,
         is_cluster,
-        is_overload,
         only,
         targets,
         measured,
@@ -157,7 +140,6 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
         out,
         data,
         is_list,
-        shows_threads,
         is_apart,
         is_tls,
         is_tonic_only,

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::apart;
-use crate::keys::KeySpace;
+use crate::keys::{KeySpace, PREFIX};
+use crate::leader;
 use crate::load;
 use crate::measure::{Sample, Timing};
 use crate::options::Options;
 use crate::scenarios::{Headline, Scenario, Step, Suite};
 use crate::target::{Kind, Target};
 use crate::tls::TlsPort;
-use crate::workloads::elections;
 use crate::workloads::points::VALUE_BYTES;
 
 /// Long enough for connections, caches and the allocator to settle.
@@ -112,7 +112,7 @@ impl Suite {
 }
 
 async fn start(suite: &Suite, options: &Options) -> Vec<Target> {
-    let space = KeySpace::new(load::PREFIX, suite.keys);
+    let space = KeySpace::new(PREFIX, suite.keys);
     let mut targets = Vec::new();
     for &kind in &options.targets {
         if kind.stores() || suite.has_limit() {
@@ -122,7 +122,7 @@ async fn start(suite: &Suite, options: &Options) -> Vec<Target> {
             let target = Target::start(kind, suite.members, data, space, VALUE_BYTES, processors);
             let mut target = target.await;
             if suite.members > 1 {
-                elections::lead_with_first(&target).await;
+                leader::lead_with_first(&target).await;
             }
             target.is_tonic_only = options.is_tonic_only;
             if options.is_tls && kind.stores() {
@@ -239,16 +239,9 @@ fn median(rounds: &[Sample]) -> Sample {
     let operations: u64 = rounds.iter().map(|round| round.operations).sum();
     let mut median = sorted[sorted.len() / 2].clone();
     median.cpu_us_per_operation = 0.0;
-    median.thread_us_per_operation.clear();
     for round in rounds {
         let share = round.operations as f64 / operations as f64;
         median.cpu_us_per_operation += share * round.cpu_us_per_operation;
-        for (name, us) in &round.thread_us_per_operation {
-            *median
-                .thread_us_per_operation
-                .entry(name.clone())
-                .or_default() += share * us;
-        }
     }
     median
 }

@@ -146,13 +146,6 @@ impl Target {
         std::iter::once(&self.server).chain(&self.others)
     }
 
-    pub fn member_mut(&mut self, number: usize) -> &mut Server {
-        match number.checked_sub(1) {
-            None => &mut self.server,
-            Some(other) => &mut self.others[other],
-        }
-    }
-
     /// Waits until every member has applied what was written.
     pub async fn settle(&self) {
         for member in self.members() {

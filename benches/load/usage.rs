@@ -1,9 +1,7 @@
-//! Reads a server's resource usage from `/proc/<pid>`: CPU time from `stat`, per-thread time from
-//! `task/<tid>/schedstat`, and memory from `status`. Disk writes are counted for the whole machine.
-//! An unreadable file causes a panic, so that a missing number never appears as zero. Threads that
-//! have exited are skipped.
+//! Reads a server's resource usage from `/proc/<pid>`: CPU time from `stat`, and memory from
+//! `status`. Disk writes are counted for the whole machine. An unreadable file causes a panic, so
+//! that a missing number never appears as zero.
 
-use std::collections::BTreeMap;
 use std::fs;
 
 /// The length of a clock tick, which is the unit of times in `/proc`. There are 100 ticks per
@@ -26,12 +24,6 @@ impl Processes {
     /// User and system time of all threads since the processes began.
     pub fn cpu_us(&self) -> u64 {
         self.all.iter().map(|process| process.cpu_us()).sum()
-    }
-
-    /// Reads the CPU times of the current threads.
-    pub fn threads(&self) -> Threads {
-        let all = self.all.iter().flat_map(|process| process.threads());
-        Threads(all.collect())
     }
 
     pub fn rss_bytes(&self) -> u64 {
@@ -68,47 +60,7 @@ pub fn disk_bytes() -> u64 {
     labelled(&text, "pgpgout ") * 1024
 }
 
-/// The CPU time of each thread since it started, by thread id.
-#[derive(Clone, Debug, Default)]
-pub struct Threads(BTreeMap<u32, Thread>);
-
-#[derive(Clone, Debug)]
-struct Thread {
-    name: String,
-    cpu_ns: u64,
-}
-
-impl Threads {
-    /// CPU time since `earlier`, in microseconds, by thread name.
-    pub fn cpu_us_since(&self, earlier: &Threads) -> BTreeMap<String, f64> {
-        let mut by_name = BTreeMap::new();
-        for (id, thread) in &self.0 {
-            let before = earlier.0.get(id).map_or(0, |thread| thread.cpu_ns);
-            let spent_ns = thread.cpu_ns.saturating_sub(before);
-            *by_name.entry(thread.name.clone()).or_default() += spent_ns as f64 / 1e3;
-        }
-        by_name
-    }
-}
-
 impl Process {
-    fn threads(self) -> Vec<(u32, Thread)> {
-        let path = self.path("task");
-        let tasks = fs::read_dir(&path).unwrap_or_else(|error| panic!("no {path}: {error}"));
-        let read = |task: std::io::Result<fs::DirEntry>| {
-            let folder = task.ok()?.path();
-            let id = folder.file_name()?.to_str()?.parse().ok()?;
-            let name = fs::read_to_string(folder.join("comm")).ok()?;
-            let times = fs::read_to_string(folder.join("schedstat")).ok()?;
-            let thread = Thread {
-                name: name.trim().to_owned(),
-                cpu_ns: times.split(' ').next()?.parse().ok()?,
-            };
-            Some((id, thread))
-        };
-        tasks.filter_map(read).collect()
-    }
-
     fn cpu_us(self) -> u64 {
         let stat = self.read("stat");
         // The second field is the program's name, which may contain spaces and parentheses. The

@@ -57,14 +57,6 @@ impl Wire {
         self
     }
 
-    /// Returns a client on the same connection that uses gzip for requests and responses.
-    #[must_use]
-    pub fn with_gzip(mut self) -> Wire {
-        let gzip = tonic::codec::CompressionEncoding::Gzip;
-        self.grpc = self.grpc.send_compressed(gzip).accept_compressed(gzip);
-        self
-    }
-
     pub async fn range(&mut self, request: RangeRequest) -> RangeResponse {
         self.unary("/etcdserverpb.KV/Range", request).await
     }

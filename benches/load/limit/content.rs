@@ -40,7 +40,7 @@ impl Content {
             ..KeyValue::default()
         };
         let record = KeyValue {
-            key: KeySpace::new(crate::load::PREFIX, 1).key(0),
+            key: KeySpace::new(crate::keys::PREFIX, 1).key(0),
             ..without_key.clone()
         };
         Content {

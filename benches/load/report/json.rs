@@ -6,7 +6,6 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
-use super::budgets::Verdict;
 use crate::options::Options;
 use crate::rounds::Row;
 use crate::support::process::Program;
@@ -18,7 +17,6 @@ struct Report<'a> {
     measured_seconds: f64,
     rounds: usize,
     machine: Machine,
-    budgets: &'a [Verdict],
     rows: &'a [Row],
 }
 
@@ -34,19 +32,13 @@ pub(super) struct Machine {
     unix_time: u64,
 }
 
-pub(super) fn text(
-    rows: &[Row],
-    budgets: &[Verdict],
-    machine: Machine,
-    options: &Options,
-) -> String {
+pub(super) fn text(rows: &[Row], machine: Machine, options: &Options) -> String {
     let report = Report {
         mode: options.mode.name(),
         is_cluster: options.is_cluster,
         measured_seconds: options.measured.as_secs_f64(),
         rounds: options.rounds,
         machine,
-        budgets,
         rows,
     };
     serde_json::to_string_pretty(&report).expect("numbers and names are JSON")

@@ -1,10 +1,7 @@
-//! Reports a run. Prints the results and the performance goals, and writes a JSON file and a chart.
+//! Reports a run. Prints the results, and writes them to a JSON file.
 
-mod budgets;
 mod json;
-mod plot;
 mod table;
-mod threads;
 
 use std::fs;
 use std::io;
@@ -23,22 +20,10 @@ pub fn write(rows: &[Row], options: &Options) -> io::Result<()> {
     };
     let caption = format!("{}; {} {kind}", machine.caption(), options.mode.name());
     println!("{caption}\n\n{}", table::text(rows));
-    if options.shows_threads {
-        println!("{}", threads::text(rows));
-    }
-    let verdicts = budgets::verdicts(rows);
-    if !verdicts.is_empty() {
-        println!("{}", budgets::text(&verdicts));
-    }
 
     fs::create_dir_all(&options.out)?;
     let path = options.out.join("load.json");
-    fs::write(&path, json::text(rows, &verdicts, machine, options))?;
+    fs::write(&path, json::text(rows, machine, options))?;
     println!("{}", path.display());
-    if let Some(drawing) = plot::drawing(rows, &caption) {
-        let path = options.out.join("load.svg");
-        fs::write(&path, drawing)?;
-        println!("{}", path.display());
-    }
     Ok(())
 }

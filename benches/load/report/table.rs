@@ -80,7 +80,6 @@ fn also(row: &Row, kind: Kind, sample: &Sample) -> String {
         named.extend(match row.headline {
             Headline::Rate | Headline::None => None,
             Headline::P99 => Some(format!("p99 {}", of_former(|it| it.p99_us as f64))),
-            Headline::Slowest => Some(format!("slowest {}", of_former(|it| it.max_us as f64))),
             Headline::Memory => Some(format!("RSS {}", of_former(|it| it.peak_rss_bytes as f64))),
         });
     }
@@ -115,7 +114,7 @@ fn number(value: f64) -> String {
     }
 }
 
-pub(super) fn time(us: f64) -> String {
+fn time(us: f64) -> String {
     match us {
         us if us < 10.0 => format!("{us:.1} us"),
         us if us < 1e3 => format!("{us:.0} us"),
@@ -125,7 +124,7 @@ pub(super) fn time(us: f64) -> String {
     }
 }
 
-pub(super) fn bytes(value: f64) -> String {
+fn bytes(value: f64) -> String {
     match value {
         value if value >= 1e9 => format!("{:.2} GB", value / 1e9),
         value if value >= 1e6 => format!("{:.0} MB", value / 1e6),
@@ -134,7 +133,7 @@ pub(super) fn bytes(value: f64) -> String {
     }
 }
 
-pub(super) fn ratio(value: f64) -> String {
+fn ratio(value: f64) -> String {
     match value {
         value if value >= 10.0 => format!("{value:.0}x"),
         value if value >= 0.1 => format!("{value:.2}x"),

@@ -45,12 +45,6 @@ pub fn points(sizes: Sizes) -> Suite {
             scenario("list-500-of-4KB/8".to_owned(), Work::List(List::Page), 8),
             scenario("list-all-of-4KB/1".to_owned(), Work::List(List::Whole), 1),
             point("get-4KB", get(false), 64),
-            scenario(
-                "put-beside-4-lists-of-4KB/1".to_owned(),
-                Work::BesideCrowd { listing: 4 },
-                1,
-            )
-            .by_p99(),
         ],
     }
 }
@@ -67,7 +61,7 @@ pub fn large_values(sizes: Sizes) -> Suite {
         put("put-100KB", 100 << 10, 64),
         put("put-1MB", 1 << 20, 8),
     ];
-    steps.extend(deletions("", sizes));
+    steps.extend(deletions(sizes));
     Suite {
         name: "large values and deletions",
         members: 1,
@@ -76,14 +70,14 @@ pub fn large_values(sizes: Sizes) -> Suite {
     }
 }
 
-pub fn deletions(prefix: &str, sizes: Sizes) -> Vec<Step> {
+fn deletions(sizes: Sizes) -> Vec<Step> {
     let deletion = |name: &str, keys, value_bytes, by| {
         let deletion = Deletion {
             keys,
             value_bytes,
             by,
         };
-        let name = format!("{prefix}{}", name.replace('#', &short(keys)));
+        let name = name.replace('#', &short(keys));
         scenario(name, Work::Deletion(deletion), 1).once()
     };
     let (many, most) = (sizes.deleted, 10 * sizes.deleted);
@@ -128,13 +122,10 @@ pub fn leases(sizes: Sizes) -> Suite {
     let keep_alive = LeaseWork::KeepAlive {
         leases: sizes.leases,
     };
-    let expiry = LeaseWork::Expiry {
-        leases: sizes.expiring,
-    };
     Suite {
         name: "leases",
         members: 1,
-        keys: sizes.expiring,
+        keys: sizes.small,
         steps: vec![
             lease(
                 format!("lease-keep-alive-of-{}/64", short(sizes.leases)),
@@ -142,7 +133,6 @@ pub fn leases(sizes: Sizes) -> Suite {
             )
             .with_limit(),
             lease("lease-grant/64".to_owned(), LeaseWork::Grant).with_limit(),
-            lease(format!("lease-expiry-{}", short(sizes.expiring)), expiry).once(),
         ],
     }
 }

@@ -1,14 +1,15 @@
-//! Cluster scenarios: elections, and the same workloads as for a single server. The clients are
+//! Cluster scenarios: gets, puts, and a member that joins with an empty disk. The clients are
 //! spread over the members. Both etcd and stele use their default timeouts and sync their logs.
 
-use super::basic::deletions;
 use super::{Suite, Work, load, load_large, scenario};
 use crate::keys::short;
 use crate::sizes::Sizes;
 use crate::workloads::points::Point;
 
 pub fn suite(sizes: Sizes) -> Suite {
-    let get = |is_serializable| Point::Get { is_serializable };
+    let get = Point::Get {
+        is_serializable: false,
+    };
     let put = Point::Put { value_bytes: 256 };
     let point = |name: &str, point, clients| {
         scenario(
@@ -17,27 +18,15 @@ pub fn suite(sizes: Sizes) -> Suite {
             clients,
         )
     };
-    let mut steps = vec![
+    let steps = vec![
         load(format!("cluster-load-{}", short(sizes.points)), 1),
-        point("get", get(false), 1),
-        point("get", get(false), 64),
-        point("get", get(false), 1000),
-        point("get-serializable", get(true), 64),
-        point("get-serializable", get(true), 1000),
+        point("get", get, 1),
+        point("get", get, 64),
+        point("get", get, 1000),
         point("put-256B", put, 1),
         point("put-256B", put, 64),
         point("put-256B", put, 1000),
-        point("mix-80-20", Point::Mix, 64),
-        scenario(
-            "cluster-follower-catches-up".to_owned(),
-            Work::FollowerCatchUp,
-            64,
-        ),
     ];
-    steps.extend(deletions("cluster-", sizes));
-    let kills = sizes.kills;
-    let name = format!("cluster-leader-killed-{kills}-times");
-    steps.push(scenario(name, Work::Election { kills }, 1).once());
     Suite {
         name: "clusters of three",
         members: 3,

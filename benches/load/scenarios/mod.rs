@@ -19,17 +19,12 @@ use crate::target::{Kind, Target};
 use crate::workloads::accounts;
 use crate::workloads::catch_up;
 use crate::workloads::compaction;
-use crate::workloads::crowd;
 use crate::workloads::deletion::{self, Deletion};
-use crate::workloads::elections;
 use crate::workloads::fairness::{self, Neighbour};
-use crate::workloads::floods::{self, Flood};
 use crate::workloads::history::{self, Scan};
-use crate::workloads::large_calls::{self, LargeCall};
 use crate::workloads::leases::{self, LeaseWork};
 use crate::workloads::lists::{self, List};
 use crate::workloads::points::{self, Point, VALUE_BYTES};
-use crate::workloads::queue;
 use crate::workloads::rejoin;
 use crate::workloads::restarts::{self, Stop};
 use crate::workloads::saving;
@@ -55,16 +50,13 @@ pub enum Step {
     Measure(Scenario),
 }
 
-/// A scenario's main result, which the chart shows.
+/// A scenario's main result, which the table compares with an earlier build's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Headline {
     /// Operations per second. For a single operation, this is 1 divided by its duration.
     Rate,
     P99,
-    /// The slowest operation. A stall delays only one of a single client's operations, so the p99
-    /// can miss it.
-    Slowest,
     Memory,
     /// There is no main result, because the step only prepares data for later steps.
     None,
@@ -94,33 +86,19 @@ pub enum Work {
         versions: usize,
     },
     Deletion(Deletion),
-    Queue {
-        items: usize,
-    },
     Lease(LeaseWork),
     FirstVersion {
         versions: usize,
     },
     Scan(Scan),
     Beside(Neighbour),
-    BesideLargeCalls(LargeCall),
-    BesideFlood(Flood),
-    BesideCrowd {
-        listing: usize,
-    },
     /// Compares the same load with and without auth.
     Authorised(Point),
     BesideWrongLogins {
         logins: usize,
     },
     Restart(Stop),
-    /// Measures gets right after a start, when the caches are empty.
-    Cold,
-    FollowerCatchUp,
     Rejoin,
-    Election {
-        kills: usize,
-    },
 }
 
 /// The suites, in groups. The suites of a group run side by side, so their times can be compared.
@@ -128,9 +106,6 @@ pub fn suites(options: &Options) -> Vec<Vec<Suite>> {
     let sizes = Sizes::of(options.mode);
     if options.is_cluster {
         return vec![vec![cluster::suite(sizes)], vec![cluster::rejoin(sizes)]];
-    }
-    if options.is_overload {
-        return vec![vec![ranges::overload(sizes)]];
     }
     match options.mode {
         Mode::Full | Mode::Quick => vec![
@@ -141,11 +116,7 @@ pub fn suites(options: &Options) -> Vec<Vec<Suite>> {
             vec![basic::leases(sizes)],
             vec![basic::accounts(sizes)],
             vec![ranges::large(sizes)],
-            vec![costs::large_calls(sizes)],
-            vec![costs::floods(sizes)],
             vec![costs::old_revisions(sizes)],
-            vec![costs::queue(sizes.queue / 10)],
-            vec![costs::queue(sizes.queue)],
             vec![costs::scans(sizes.large), costs::scans(2 * sizes.large)],
         ],
         Mode::Scale => vec![vec![ranges::scale(sizes)]],
@@ -190,13 +161,9 @@ impl Step {
         self
     }
 
-    fn by_p99(self) -> Step {
-        self.by(Headline::P99)
-    }
-
-    fn by(mut self, headline: Headline) -> Step {
+    fn by_p99(mut self) -> Step {
         if let Step::Measure(scenario) = &mut self {
-            scenario.headline = headline;
+            scenario.headline = Headline::P99;
         }
         self
     }
@@ -237,23 +204,16 @@ impl Scenario {
                 compaction::run(target, versions, clients, timing).await
             }
             Work::Deletion(deletion) => deletion::run(target, deletion).await,
-            Work::Queue { items } => queue::run(target, items).await,
             Work::Lease(work) => leases::run(target, work, clients, timing).await,
             Work::FirstVersion { versions } => history::get_first_version(target, versions).await,
             Work::Scan(scan) => history::scan_after_compaction(target, scan).await,
-            Work::BesideLargeCalls(call) => large_calls::run(target, call).await,
-            Work::BesideFlood(flood) => floods::run(target, flood, timing).await,
             Work::Beside(neighbour) => fairness::run(target, neighbour, clients, timing).await,
-            Work::BesideCrowd { listing } => crowd::run(target, listing, timing).await,
             Work::Authorised(point) => accounts::run(target, point, clients, timing).await,
             Work::BesideWrongLogins { logins } => {
                 accounts::beside_wrong_logins(target, logins, timing).await
             }
             Work::Restart(stop) => restarts::run(target, stop, clients).await,
-            Work::Cold => restarts::cold(target, clients, timing).await,
-            Work::FollowerCatchUp => restarts::catch_up(target, clients).await,
             Work::Rejoin => rejoin::run(target).await,
-            Work::Election { kills } => elections::run(target, kills).await,
         }
     }
 }

@@ -12,23 +12,18 @@ use crate::workloads::restarts::Stop;
 /// Lists a small data set while its history grows, then watches and compacts that history.
 pub fn small(sizes: Sizes) -> Suite {
     let keys = short(sizes.small);
+    let versions = sizes.versions;
     let history = short(sizes.history);
     let list = |name: String| scenario(name, Work::List(List::Page), 8);
     let mut steps = vec![
         load(format!("load-small-{keys}"), 1),
         list(format!("list-500-of-{keys}/8")).with_limit(),
-    ];
-    let mut before = 1;
-    for &versions in sizes.versions {
-        steps.push(load(
+        load(
             format!("load-small-{keys}-to-{versions}-versions"),
-            versions - before,
-        ));
-        steps.push(list(format!(
-            "list-500-of-{keys}-with-{versions}-versions/8"
-        )));
-        before = versions;
-    }
+            versions - 1,
+        ),
+        list(format!("list-500-of-{keys}-with-{versions}-versions/8")),
+    ];
     let catch_up = Work::CatchUp {
         events: sizes.history,
     };
@@ -56,23 +51,6 @@ pub fn small(sizes: Sizes) -> Suite {
         members: 1,
         keys: sizes.small,
         steps,
-    }
-}
-
-/// Requests so many full lists at once that their responses do not fit in memory.
-pub fn overload(sizes: Sizes) -> Suite {
-    let (listing, keys) = (sizes.crowd, sizes.crowded_keys);
-    let work = Work::BesideCrowd { listing };
-    let name = format!(
-        "put-beside-{}-lists-of-{}-of-4KB/1",
-        short(listing),
-        short(keys)
-    );
-    Suite {
-        name: "overload",
-        members: 1,
-        keys,
-        steps: vec![scenario(name, work, 1).by_p99().once()],
     }
 }
 
@@ -133,9 +111,8 @@ pub fn scale(sizes: Sizes) -> Suite {
     }
 }
 
-fn restarts(keys: &str) -> [Step; 3] {
+fn restarts(keys: &str) -> [Step; 2] {
     [
-        scenario(format!("get-cold-of-{keys}/64"), Work::Cold, 64),
         scenario(
             format!("restart-clean-{keys}"),
             Work::Restart(Stop::Clean),

@@ -25,9 +25,9 @@ const PASSWORD: &str = "password";
 
 /// Keys in a sample's `extra` map. Their values are the sample's rate, CPU time per operation and
 /// p99, each divided by the baseline's.
-pub const RATE_CHANGE: &str = "rate_of_that_without";
-pub const CPU_CHANGE: &str = "cpu_of_that_without";
-pub const P99_CHANGE: &str = "p99_of_that_without";
+const RATE_CHANGE: &str = "rate_of_that_without";
+const CPU_CHANGE: &str = "cpu_of_that_without";
+const P99_CHANGE: &str = "p99_of_that_without";
 
 pub async fn run(target: &mut Target, point: Point, clients: usize, timing: Timing) -> Sample {
     let without = points::run(target, point, clients, timing).await;
@@ -51,7 +51,7 @@ pub async fn beside_wrong_logins(target: &mut Target, clients: usize, timing: Ti
 }
 
 /// Compares `sample` with the baseline `without`, and stores the ratios in `sample`.
-pub fn compared(sample: Sample, without: &Sample) -> Sample {
+fn compared(sample: Sample, without: &Sample) -> Sample {
     let rate = sample.operations_per_s / without.operations_per_s;
     let cpu = sample.cpu_us_per_operation / without.cpu_us_per_operation;
     let p99 = sample.p99_us as f64 / without.p99_us as f64;

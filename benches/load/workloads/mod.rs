@@ -4,17 +4,12 @@
 pub mod accounts;
 pub mod catch_up;
 pub mod compaction;
-pub mod crowd;
 pub mod deletion;
-pub mod elections;
 pub mod fairness;
-pub mod floods;
 pub mod history;
-pub mod large_calls;
 pub mod leases;
 pub mod lists;
 pub mod points;
-pub mod queue;
 pub mod rejoin;
 pub mod restarts;
 pub mod saving;
