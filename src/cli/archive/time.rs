@@ -1,4 +1,6 @@
-//! Reads the moment of `--time` as people type it.
+//! Reads the moment of `--time`, and ages, as people type them.
+
+use std::time::Duration;
 
 use chrono::{DateTime, NaiveDateTime, NaiveTime, TimeDelta, TimeZone};
 
@@ -12,8 +14,7 @@ const FORMS: &str = "expected a time such as 2026-12-28T14:30:00Z, \"2026-12-28 
 pub(super) fn parse_time<Zone: TimeZone>(text: &str, now: DateTime<Zone>) -> Result<Time, String> {
     let lower = text.trim().to_lowercase();
     if let Some(ago) = lower.strip_suffix("ago") {
-        // A negative duration would be read as zero, and so restore the newest state.
-        let ago = parse_duration(ago).ok().filter(|_| !ago.starts_with('-'));
+        let ago = parse_age(ago).ok();
         let time = ago.and_then(|ago| now.checked_sub_signed(TimeDelta::from_std(ago).ok()?));
         return Ok(Time(time.ok_or(FORMS)?.timestamp_millis()));
     }
@@ -37,6 +38,15 @@ pub(super) fn parse_time<Zone: TimeZone>(text: &str, now: DateTime<Zone>) -> Res
         }
     }
     Err(FORMS.to_owned())
+}
+
+/// Refuses a negative duration. It would be read as zero, and so restore the newest state or make a
+/// sound archive look too old.
+pub(super) fn parse_age(text: &str) -> Result<Duration, String> {
+    if text.trim_start().starts_with('-') {
+        return Err("an age cannot be negative; use one such as 5m".to_owned());
+    }
+    parse_duration(text)
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::place::{ArchivePlace, progress, scratch_in};
+use super::time::parse_age;
 use crate::archive::{self, ArchiveError, Bucket, Catalog, Line, Target, Time};
 use crate::cli::client::{ClientOptions, NewestWrite};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::print;
-use crate::config::parse_duration;
 
 /// A healthy writer needs a second for a write, or a few after an election.
 const ARRIVAL_LIMIT: Duration = Duration::from_secs(15);
@@ -32,7 +32,7 @@ pub(in crate::cli) struct ArchiveVerify {
     #[arg(long)]
     temp_dir: Option<PathBuf>,
     /// Fail if the writer has been silent or behind for this long
-    #[arg(long, default_value = "5m", value_parser = parse_duration)]
+    #[arg(long, default_value = "5m", value_parser = parse_age, allow_hyphen_values = true)]
     max_age: Duration,
     /// Accept a line that no cluster writes any more
     #[arg(long, conflicts_with = "max_age")]
@@ -177,4 +177,22 @@ fn current(lines: &[Line]) -> Vec<&Line> {
         print("several lines are current, so a restore needs --line, and a founder would wait\n");
     }
     current
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_negative_max_age_is_refused() {
+        let read = |age: &str| {
+            let command = ArchiveVerify::augment_args(clap::Command::new("verify"));
+            command.try_get_matches_from(["verify", "file:///archive", "--max-age", age])
+        };
+        read("5m").unwrap();
+        for age in ["-5m", " -1s"] {
+            let error = read(age).unwrap_err().to_string();
+            assert!(error.contains("cannot be negative"), "{error}");
+        }
+    }
 }
