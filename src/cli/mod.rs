@@ -86,6 +86,14 @@ fn is_called_etcdutl() -> bool {
     program.is_some_and(|path| Path::new(&path).ends_with("etcdutl"))
 }
 
+/// The environment. Variables that are not UTF-8 are skipped.
+fn variables() -> Vec<(String, String)> {
+    let text = |(name, value): (OsString, OsString)| {
+        Some((name.into_string().ok()?, value.into_string().ok()?))
+    };
+    std::env::vars_os().filter_map(text).collect()
+}
+
 /// Prints to stdout. A closed pipe (`stele --help | head`) is not a failure.
 fn print(text: &str) -> ExitCode {
     match write_stdout(text.as_bytes()) {

@@ -1,7 +1,8 @@
 //! Checks that there are no import cycles between files.
 //!
-//! An import points to the file that defines the item, even if it goes through a re-export. Imports
-//! between a module and its own submodules do not count, because they form one unit.
+//! An import points to the file that defines the item, even if it goes through a re-export. A
+//! submodule may use the items of its parents. A parent's use of a submodule counts, so a cycle
+//! cannot hide behind a `mod.rs`. Re-exporting a submodule's item is no use of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,10 +42,12 @@ fn edges(sources: &[Source]) -> Edges {
         imports.extend(source.absolute_imports());
     }
     let mut edges = Edges::new();
-    for (from, imports) in &modules {
-        for import in imports {
+    for source in sources {
+        let from = source.module_path();
+        for import in source.absolute_imports() {
             let to = defining_module(&modules, &import.path);
-            if !is_at_or_below(from, &to) && !is_at_or_below(&to, from) {
+            let is_handed_on = is_at_or_below(&to, &from) && source.is_re_export(&import);
+            if !is_at_or_below(&from, &to) && !is_handed_on {
                 edges.insert((from.clone(), to));
             }
         }
@@ -97,5 +100,23 @@ fn a_cycle_through_a_re_export_is_found() {
     let sources = files.map(|(path, text)| Source::new("src", path.into(), text.into()));
     let cycle = [("a", "b"), ("b", "c"), ("c", "a")];
     let cycle = cycle.map(|(from, to)| (format!("src::m::{from}"), format!("src::m::{to}")));
+    assert_eq!(only_cycles(&edges(&sources)), cycle.into());
+}
+
+#[test]
+fn a_cycle_through_a_submodule_is_found() {
+    let files = [
+        ("lib.rs", ""),
+        ("a.rs", "use crate::b::B;"),
+        ("b/mod.rs", "mod inner; fn f() { inner::g() }"),
+        ("b/inner.rs", "use crate::a::A;"),
+    ];
+    let sources = files.map(|(path, text)| Source::new("src", path.into(), text.into()));
+    let cycle = [
+        ("src::a", "src::b"),
+        ("src::b", "src::b::inner"),
+        ("src::b::inner", "src::a"),
+    ];
+    let cycle = cycle.map(|(from, to)| (from.to_owned(), to.to_owned()));
     assert_eq!(only_cycles(&edges(&sources)), cycle.into());
 }

@@ -146,8 +146,20 @@ impl Source {
     /// crate is treated as if that crate were a submodule of this file.
     pub(crate) fn absolute_imports(&self) -> Vec<Import> {
         let trees = words(&self.code, "use").map(|at| at + "use".len());
-        let paths = words(&self.code, "crate").chain(words(&self.code, "super"));
+        let submodules = self
+            .declared_with(&["mod"])
+            .into_iter()
+            .map(|(_, name)| name);
+        let paths = submodules.chain(["crate", "super"]).flat_map(|root| {
+            words(&self.code, root).filter(move |at| self.code[at + root.len()..].starts_with("::"))
+        });
         self.resolve(trees.chain(paths.filter(|&at| !self.code[..at].ends_with("::"))))
+    }
+
+    /// Whether the import is in a `use` declaration with a visibility.
+    pub(crate) fn is_re_export(&self, import: &Import) -> bool {
+        let line = self.code.lines().nth(import.line - 1);
+        line.is_some_and(|line| line.starts_with("pub") && has_word(line, "use"))
     }
 
     /// Expands the paths and `use` trees that begin at `starts`, and makes them absolute.

@@ -6,18 +6,16 @@
 //! next round of snapshots shows it again. A member that is starting gets a short time to come up.
 
 use std::fmt::Write as _;
-use std::fs::{File, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use futures_util::future::try_join_all;
-use tempfile::TempDir;
 
 use super::check_move::MoveOptions;
 use super::error::{CallError, CallErrorKind};
-use super::save::download;
+use super::save::{download, private_dir};
 use super::{ClientOptions, Connector, Link, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::formats::snapshot::{
@@ -91,13 +89,6 @@ impl CheckTool {
             Err(differences) => Err(Failure::new(EXIT_ERROR, report(&members, &differences))),
         }
     }
-}
-
-/// A temporary directory for snapshots, which other users must not read.
-pub(super) fn private_dir() -> Result<TempDir, String> {
-    let mut builder = tempfile::Builder::new();
-    let created = builder.permissions(Permissions::from_mode(0o700)).tempdir();
-    created.map_err(|error| format!("cannot create a temporary directory: {error}"))
 }
 
 async fn list_members(link: Link) -> Result<Vec<Member>, CallError> {
@@ -248,18 +239,4 @@ fn report(members: &[Member], differences: &[DifferingItem]) -> String {
         write!(text, "\nand {more} more").expect("a string grows");
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn other_users_cannot_read_the_snapshots() {
-        let dir = private_dir().unwrap();
-        assert_eq!(
-            dir.path().metadata().unwrap().permissions().mode() & 0o077,
-            0
-        );
-    }
 }

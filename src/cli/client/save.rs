@@ -2,13 +2,14 @@
 //!
 //! The file has the suffix `.part` until it is complete and synced.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, BufWriter, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use sha2::{Digest as _, Sha256};
+use tempfile::TempDir;
 
 use super::{CallError, ClientOptions, Link};
 use crate::cli::failure::{EXIT_BAD_ARGS, Failure};
@@ -120,4 +121,25 @@ pub(super) async fn download(
     file.sync_all()
         .map_err(|error| format!("could not fsync snapshot: {error}"))?;
     Ok(version)
+}
+
+/// A temporary directory for snapshots, which other users must not read.
+pub(super) fn private_dir() -> Result<TempDir, String> {
+    let mut builder = tempfile::Builder::new();
+    let created = builder.permissions(Permissions::from_mode(0o700)).tempdir();
+    created.map_err(|error| format!("cannot create a temporary directory: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_users_cannot_read_the_snapshots() {
+        let dir = private_dir().unwrap();
+        assert_eq!(
+            dir.path().metadata().unwrap().permissions().mode() & 0o077,
+            0
+        );
+    }
 }

@@ -21,7 +21,7 @@ use self::greeting::greeting;
 use super::failure::EXIT_USAGE;
 use super::parent::Parent;
 use super::signals::{Signals, Stop};
-use super::{print, restore, tools};
+use super::{print, restore, tools, variables};
 use crate::config::{self, Action, Config, ConfigError};
 use crate::node::{Ending, Node, Occasion, SERVER_VERSION, StartError, priority};
 use crate::state::storage::OpenError;
@@ -68,14 +68,6 @@ fn arguments(args: impl Iterator<Item = OsString>) -> Result<Vec<String>, Config
             .map_err(|arg| ConfigError::Usage(format!("not a flag: {}", arg.display())))
     };
     args.map(text).collect()
-}
-
-/// The environment. Variables that are not UTF-8 are skipped.
-pub(super) fn variables() -> Vec<(String, String)> {
-    let text = |(name, value): (OsString, OsString)| {
-        Some((name.into_string().ok()?, value.into_string().ok()?))
-    };
-    std::env::vars_os().filter_map(text).collect()
 }
 
 /// The output of `--version`: etcd's four lines, which scripts parse, then stele's own version.

@@ -9,7 +9,6 @@ use std::{env, fs, io};
 
 use super::facts::{ClusterFacts, DiskFacts, LocalFacts, OptionFacts};
 use crate::cli::health::Process;
-use crate::cli::serve;
 use crate::config::{self, Action, Config};
 use crate::formats::wal::metadata;
 use crate::node::check_key_files;
@@ -18,7 +17,7 @@ use crate::state::storage::free_bytes;
 
 /// Examines flags that the operator has given.
 pub(super) fn of_flags(flags: &[String]) -> LocalFacts {
-    let config = read_config(flags.to_vec(), serve::variables());
+    let config = read_config(flags.to_vec(), crate::cli::variables());
     let disk = match &config {
         Ok(config) => measure(&etcd_database(&config.data_dir)),
         Err(_) => Err("its data directory is unknown".to_owned()),

@@ -12,9 +12,8 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use super::facts::{ClusterFacts, MemberFacts, TrialFault, TrialImport, V2Api};
-use crate::cli::client::check::private_dir;
 use crate::cli::client::error::{CallError, CallErrorKind};
-use crate::cli::client::save::download;
+use crate::cli::client::save::{download, private_dir};
 use crate::cli::client::{ClientOptions, Connector, Link};
 use crate::cli::print::rounded_bytes;
 use crate::formats::snapshot::{self, FileError, RestoreError, SnapshotFile};
