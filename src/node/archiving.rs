@@ -24,7 +24,7 @@ pub(super) fn open_bucket(config: &Config) -> Result<Option<Bucket>, ConfigError
 }
 
 pub(super) struct Archiving {
-    archiver: Arc<Archiver>,
+    pub(super) archiver: Arc<Archiver>,
     task: JoinHandle<()>,
     _runtime: SideRuntime,
 }

@@ -231,8 +231,10 @@ impl Node {
             audit_log,
             listeners.shutdown.clone(),
         );
+        let archiving = Archiving::start(&config, bucket, &member).map_err(StartError::Threads)?;
+        let archive_age = archiving.as_ref().map(|it| it.archiver.shown_age());
         let (memory_bytes, faults) = (config.memory.total_bytes, settings::faults(&config));
-        let (grpc, peer_service) = rpc::services_with_plan(handles, memory_bytes, faults);
+        let (grpc, peer_service) = rpc::build_services(handles, memory_bytes, faults, archive_age);
         let (routes, for_etcd) = member
             .peers
             .routes(peer_service.clone(), member.incoming.clone());
@@ -254,7 +256,6 @@ impl Node {
             &is_ready,
             on_fetched,
         );
-        let archiving = Archiving::start(&config, bucket, &member).map_err(StartError::Threads)?;
         let clients = Clients {
             check_first: config
                 .cluster

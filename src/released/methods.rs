@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::cluster::consensus::replica::{Cancellable, ReadyOutput, Replica, StoredLog};
 use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::cluster::peers::Peers;
 use crate::cluster::space::{CompactWhenFull, Disks, SpaceKeeper, StoreLimit};
 use crate::config::{ConfigError, Discovery, Initial};
 use crate::logging::AuditClass;
@@ -16,6 +17,7 @@ use crate::state::lease::table::{GrantedLease, LeaseChange};
 use crate::state::lease::{Lessor, Remaining, Renewal};
 use crate::state::machine::command::Origin;
 use crate::state::machine::{Body, Command, Machine};
+use crate::state::mvcc::Writer;
 use crate::state::storage::data_dir::DirContent;
 use crate::state::storage::{DataDir, Engine, EngineStats, NewDataDir, StorageError};
 
@@ -122,6 +124,14 @@ impl Lessor {
 
 #[doc(hidden)]
 impl Machine {
+    pub fn applied(&self) -> (u64, u64) {
+        self.last_applied().into()
+    }
+
+    pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
+        self.install_snapshot(dir, applied.into())
+    }
+
     pub fn background_step(&mut self) -> Result<bool, StorageError> {
         self.compaction_step()
     }
@@ -136,7 +146,18 @@ impl NewDataDir {
 }
 
 #[doc(hidden)]
+impl Peers {
+    pub fn is_connected(&self, id: u64) -> Option<Duration> {
+        self.connected_for(id)
+    }
+}
+
+#[doc(hidden)]
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
+    pub fn trim(&mut self, applied: u64) -> Option<(u64, u64)> {
+        self.trim_log(applied).map(Into::into)
+    }
+
     pub fn is_saved(&self) -> bool {
         self.is_persisted()
     }
@@ -156,5 +177,12 @@ impl SpaceKeeper {
         mode: CompactWhenFull,
     ) -> Self {
         Self::of(limit, disks, mode)
+    }
+}
+
+#[doc(hidden)]
+impl Writer {
+    pub fn applied(&self) -> (u64, u64) {
+        self.last_applied().into()
     }
 }

@@ -1,9 +1,11 @@
 //! The paths and signatures of earlier releases, for programs that were written against them.
 //!
 //! The crate itself uses only the paths of the layers. A name that is defined here hides the one
-//! that the `*` beside it re-exports.
+//! that the `*` beside it re-exports. A module that still has a released path includes its file
+//! of this folder with `#[path]`.
 
 pub mod auth;
+mod deletions;
 pub mod machine;
 mod methods;
 pub mod snapshot;

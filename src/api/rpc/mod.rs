@@ -1,7 +1,7 @@
 //! The gRPC API: the services, and the parts that they share.
 //!
 //! A method is an async function from a [`Call`] to a response. It knows the API's messages, but
-//! not HTTP, RocksDB or raft. [`services()`] builds all services.
+//! not HTTP, RocksDB or raft. `build_services` builds all services.
 //!
 //! ```text
 //! grpc/        the protocol around each call: metadata, framing, deadlines, metrics
@@ -20,6 +20,8 @@ pub(crate) mod faults;
 mod grpc;
 mod header;
 mod quota;
+#[path = "../../released/rpc.rs"]
+mod released;
 mod responses;
 mod services;
 mod slow_calls;
@@ -33,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tonic_reflection::server::Builder;
 
@@ -57,6 +59,8 @@ pub use faults::FaultSettings;
 use faults::{FaultPlan, Faults};
 pub use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
+#[doc(hidden)]
+pub use released::{services, services_with, services_within};
 use responses::{KvReader, MemoryBudget};
 pub use responses::{max_readers, max_turns};
 use services::{
@@ -134,35 +138,13 @@ pub struct Handles {
 }
 
 /// Builds the services for clients and for peers. Must be called on the runtime.
-pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
-    services_within(handles, None)
-}
-
-/// Like [`services()`], for a member that may have a memory limit.
-pub fn services_within(
-    handles: Handles,
-    memory_bytes: Option<usize>,
-) -> (GrpcServices, Arc<LocalPeerCalls>) {
-    services_with(handles, memory_bytes, None)
-}
-
-/// Like [`services_within`], for a member that may inject faults.
-pub fn services_with(
-    handles: Handles,
-    memory_bytes: Option<usize>,
-    faults: Option<FaultSettings>,
-) -> (GrpcServices, Arc<LocalPeerCalls>) {
-    services_with_plan(
-        handles,
-        memory_bytes,
-        faults.zip(Some(FaultPlan::default())),
-    )
-}
-
-pub(crate) fn services_with_plan(
+///
+/// `memory_bytes` is the member's memory limit. `archive_age` is `None` without an archive.
+pub(crate) fn build_services(
     handles: Handles,
     memory_bytes: Option<usize>,
     faults: Option<(FaultSettings, FaultPlan)>,
+    archive_age: Option<watch::Receiver<Duration>>,
 ) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for (method, _) in api::METHODS.iter() {
         if faults.is_some() || !method.path.starts_with("/stele.faults.") {
@@ -173,7 +155,7 @@ pub(crate) fn services_with_plan(
     }
     tokio::spawn(access::cancel_suspended(Arc::downgrade(&handles.hub)));
     let turns = max_turns(memory_bytes);
-    let api = Arc::new(handles.api(turns, faults));
+    let api = Arc::new(handles.api(turns, faults, archive_age));
     let for_peers = LocalPeerCalls {
         times: api.lease.times.clone(),
         cluster: api.cluster.clone(),
@@ -186,7 +168,12 @@ pub(crate) fn services_with_plan(
 
 impl Handles {
     /// `turns` is how many long tasks of one kind may run at once.
-    fn api(&self, turns: usize, faults: Option<(FaultSettings, FaultPlan)>) -> Api {
+    fn api(
+        &self,
+        turns: usize,
+        faults: Option<(FaultSettings, FaultPlan)>,
+        archive_age: Option<watch::Receiver<Duration>>,
+    ) -> Api {
         let settings = &self.settings;
         let max_message_bytes = settings
             .max_request_bytes
@@ -247,6 +234,7 @@ impl Handles {
                 cluster.clone(),
                 turns,
                 has_faults,
+                archive_age,
             ),
             cluster,
             maintenance: self.maintenance(),
@@ -297,7 +285,7 @@ impl Handles {
                 memory,
                 max_response_bytes: self.settings.max_response_bytes,
                 long_reads: self.long_reads.clone(),
-                disk_reads: responses::DiskReads::default(),
+                disk_turns: Arc::new(Semaphore::new(responses::MAX_DISK_READS)),
             },
             limit: self.limit.clone(),
             authorizer: self.authorizer(),

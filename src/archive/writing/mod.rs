@@ -94,6 +94,7 @@ pub(crate) struct Archiver {
     history: Arc<LocalHistory>,
     chain: watch::Sender<RestoreChain>,
     age: Mutex<ArchiveAge>,
+    shown_age: watch::Sender<Duration>,
     /// Cancelled if the member begins to stop while it leads.
     stopping: CancellationToken,
 }
@@ -110,8 +111,14 @@ impl Archiver {
             history: Arc::new(history),
             chain: watch::Sender::default(),
             age: Mutex::new(ArchiveAge::new(Instant::now())),
+            shown_age: watch::Sender::default(),
             stopping: CancellationToken::new(),
         })
+    }
+
+    /// How far the archive is behind. Unlike the archiver, the receiver does not keep the store open.
+    pub(crate) fn shown_age(&self) -> watch::Receiver<Duration> {
+        self.shown_age.subscribe()
     }
 
     /// Runs until it is dropped. A panic in the archive does not stop the member.
@@ -176,8 +183,9 @@ impl Archiver {
         loop {
             let age = self.age();
             let is_known = self.consensus.status().is_leader || age > FOLLOWER_PRECISION;
-            let age_ms = if is_known { age.as_millis() } else { 0 };
-            metrics::STELE_ARCHIVE_AGE_SECONDS.set(age_ms as f64 / 1000.0);
+            let age = if is_known { age } else { Duration::ZERO };
+            self.shown_age.send_replace(age);
+            metrics::STELE_ARCHIVE_AGE_SECONDS.set(age.as_millis() as f64 / 1000.0);
             sleep(TICK).await;
         }
     }

@@ -37,6 +37,8 @@ mod log;
 mod outbox;
 mod proposer;
 mod queues;
+#[path = "../../released/consensus.rs"]
+mod released;
 #[doc(hidden)]
 pub mod replica;
 mod settings;
@@ -56,6 +58,7 @@ pub use proposer::{Consensus, ProposalBatch, timeout_at};
 #[cfg(test)]
 pub(super) use queues::inbox::DriveEvent;
 pub use queues::inbox::{Events, Full, PeerInbox, inbox};
+pub use released::start;
 pub(crate) use replica::Fitness;
 pub use replica::Progress;
 pub use settings::{ConsensusSettings, ENTRIES_PER_FLUSH};
@@ -63,6 +66,6 @@ pub use shared::GroupStatus;
 pub use snapshot::{SnapshotInstaller, SnapshotSource};
 #[cfg(test)]
 pub(crate) use tests::fixture::NoSnapshots;
+pub use threads::Threads;
 pub use threads::assembly::Links;
-pub use threads::{Threads, start};
 pub(crate) use threads::{assembly::open_log_checked, runtime::DriveRuntime, start_on};

@@ -8,10 +8,11 @@ use std::ops::Deref;
 use super::error::ConsensusStartError;
 use super::proposer::Consensus;
 use super::queues::inbox::{DriveEvent, Persisted};
+pub use super::released::open_log;
 use super::replica::{LogWrite, Progress};
 use super::settings::ConsensusSettings;
+pub use super::threads::assembly::MemberParts;
 use super::threads::assembly::{Assembled, assemble};
-pub use super::threads::assembly::{MemberParts, open_log};
 use crate::state::machine::Machine;
 
 /// A member whose loops the caller runs step by step. See the [module documentation](self).

@@ -25,17 +25,6 @@ use crate::state::log_id::LogId;
 /// The index of this many entries takes 20 MB of memory.
 pub(crate) const MAX_KEPT_ENTRIES: u64 = 400_000;
 
-#[doc(hidden)]
-pub fn create(
-    dir: &Path,
-    metadata: Metadata,
-    base: (u64, u64),
-    hard_state: &HardState,
-    entries: &[Entry],
-) -> Result<(), WalError> {
-    create_on_disk(dir, metadata, base.into(), hard_state, entries)
-}
-
 /// Calls [`Wal::create_after`] on a real disk, and closes the new log.
 pub fn create_on_disk(
     dir: &Path,
@@ -131,22 +120,7 @@ impl Wal {
     ///
     /// The log must begin at or before the index `applied`. Up to `history_entries` entries before
     /// that index stay readable for lagging peers, if they are still on disk.
-    pub fn open(
-        settings: &WalSettings,
-        member_id: u64,
-        applied: u64,
-        history_entries: u64,
-    ) -> Result<Option<Wal>, WalError> {
-        Wal::open_checked(
-            settings,
-            member_id,
-            applied,
-            history_entries,
-            Losses::Accepted,
-        )
-    }
-
-    /// Like [`Wal::open`], but may refuse a log that has lost writes.
+    /// `losses` says whether a log that has lost writes is refused.
     pub(crate) fn open_checked(
         settings: &WalSettings,
         member_id: u64,
@@ -459,35 +433,6 @@ impl Wal {
         };
         drop(durable);
         Segment::open(&*self.dir, id).map(Arc::new)
-    }
-}
-
-/// The released signatures, in which a place in the log is the pair `(index, term)`.
-impl Wal {
-    #[doc(hidden)]
-    pub fn create(
-        settings: &WalSettings,
-        metadata: Metadata,
-        base: (u64, u64),
-        hard_state: &HardState,
-        entries: &[Entry],
-    ) -> Result<Wal, WalError> {
-        Wal::create_after(settings, metadata, base.into(), hard_state, entries)
-    }
-
-    #[doc(hidden)]
-    pub fn base(&self) -> (u64, u64) {
-        self.base_id().into()
-    }
-
-    #[doc(hidden)]
-    pub fn write(
-        &self,
-        snapshot: Option<(u64, u64)>,
-        entries: &[Entry],
-        hard_state: Option<HardState>,
-    ) -> Result<(), WalError> {
-        self.persist(snapshot.map(LogId::from), entries, hard_state)
     }
 }
 

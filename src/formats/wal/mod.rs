@@ -41,6 +41,8 @@ pub(crate) mod raft_engine;
 mod reader;
 mod record;
 mod recovery;
+#[path = "../../released/wal.rs"]
+mod released;
 mod remains;
 mod scan;
 mod segment;
@@ -52,11 +54,13 @@ mod writer;
 pub use disk::{Directory, DiskDirectory, SegmentFile};
 pub use error::WalError;
 pub(crate) use log::{MAX_KEPT_ENTRIES, create_for_etcd};
-pub use log::{Wal, create, create_on_disk};
+pub use log::{Wal, create_on_disk};
 pub use raft::eraftpb::{Entry, EntryType, HardState};
 pub use reader::{LogContents, WalReader, first_index, metadata};
 pub use record::Metadata;
 pub(crate) use recovery::{LogHistory, Losses};
+#[doc(hidden)]
+pub use released::create;
 pub(crate) use remains::LogRemains;
 pub(crate) use writer::SEGMENT_BYTES;
 pub use writer::WalSettings;

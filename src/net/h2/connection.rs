@@ -45,23 +45,11 @@ pub enum ConnectionError {
 /// Serves a connection until the client closes it, or until `stop` resolves and the open calls have
 /// finished. `already_read` holds the bytes that the caller has already read from the socket.
 ///
-/// # Errors
-/// If the connection ended in any other way.
-pub async fn serve<S: Service>(
-    socket: impl AsyncRead + AsyncWrite + Unpin,
-    already_read: &[u8],
-    service: S,
-    limits: Limits,
-    stop: impl Future<Output = ()>,
-) -> Result<(), ConnectionError> {
-    serve_records(socket, already_read, service, limits, u64::MAX, stop).await
-}
-
-/// Like [`serve`], but asks the client to move to a new connection once `max_records` TLS records
-/// are written. Open calls continue.
+/// It asks the client to move to a new connection once `max_records` TLS records are written.
+/// Open calls continue.
 ///
 /// # Errors
-/// As for [`serve`].
+/// If the connection ended in any other way.
 pub async fn serve_records<S: Service>(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     already_read: &[u8],

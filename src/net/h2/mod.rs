@@ -25,18 +25,23 @@ mod huffman;
 mod intake;
 mod limits;
 mod output;
+#[path = "../../released/h2.rs"]
+mod released;
 mod service;
 mod session;
 mod stream;
 mod wakes;
 
-pub use connection::{ConnectionError, serve, serve_records};
+pub use connection::{ConnectionError, serve_records};
 pub use exchange::{Exchange, RequestBody, ResponseTimers};
 pub use frame::{ErrorCode, PREFACE, Violation};
 pub use head::Head;
 pub use hpack::HeaderDecoder;
 pub use intake::RequestBudget;
+pub(super) use limits::CONNECTION_WINDOW_BYTES;
 pub use limits::{Limits, MAX_HEADER_BYTES, STALL_LIMIT, TLS_RECORD_BYTES};
+#[doc(hidden)]
+pub use released::serve;
 pub use service::{End, Service};
 pub use session::Session;
 pub use stream::Stream;

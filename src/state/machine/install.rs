@@ -122,11 +122,6 @@ impl Machine {
         });
         Ok(())
     }
-
-    #[doc(hidden)]
-    pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
-        self.install_snapshot(dir, applied.into())
-    }
 }
 
 #[cfg(test)]

@@ -161,11 +161,6 @@ impl Machine {
         self.applied
     }
 
-    #[doc(hidden)]
-    pub fn applied(&self) -> (u64, u64) {
-        self.last_applied().into()
-    }
-
     /// The store's revision, including staged changes.
     pub(crate) fn revision(&self) -> i64 {
         self.writer.revision()

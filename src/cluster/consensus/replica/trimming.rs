@@ -96,11 +96,6 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         Some(LogId { index, term })
     }
 
-    #[doc(hidden)]
-    pub fn trim(&mut self, applied: u64) -> Option<(u64, u64)> {
-        self.trim_log(applied).map(Into::into)
-    }
-
     /// The highest index that every responsive peer has, or will have from a snapshot in transit.
     fn needed_by_peers(&self) -> u64 {
         if !self.is_leader() {

@@ -57,18 +57,8 @@ pub(in crate::cluster::consensus) struct Assembled {
     pub(in crate::cluster::consensus) shared: Arc<SharedState>,
 }
 
-/// Opens the log that belongs to `machine`.
-pub fn open_log(
-    settings: &ConsensusSettings,
-    wal: &WalSettings,
-    machine: &Machine,
-    engine: &Engine,
-) -> Result<Arc<Wal>, ConsensusStartError> {
-    open_log_checked(settings, wal, machine, engine, 0, Losses::Accepted)
-}
-
-/// Like [`open_log`], but may refuse a log that has lost writes. The log [keeps](Wal::keep_segments)
-/// `kept_segments` from the beginning.
+/// Opens the log that belongs to `machine`, and may refuse one that has lost writes. The log
+/// [keeps](Wal::keep_segments) `kept_segments` from the beginning.
 pub(crate) fn open_log_checked(
     settings: &ConsensusSettings,
     wal: &WalSettings,

@@ -36,7 +36,7 @@ use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::wal::Wal;
 use crate::state::machine::{Effects, Machine};
 use crate::state::storage::Engine;
-use assembly::{Assembled, Links, MemberParts, assemble, open_log};
+use assembly::{Assembled, Links, MemberParts, assemble};
 use runtime::DriveRuntime;
 use trim::Trimmer;
 
@@ -55,26 +55,11 @@ pub struct Threads {
 /// A thread's handle. Joining it yields `None` if the thread has panicked.
 pub(super) type Thread<T> = JoinHandle<Option<T>>;
 
-/// Opens the log and starts the threads. It returns before the existing log is applied;
-/// proposals and read barriers wait for that.
+/// Starts the threads. The transport uses `runtime` too. It returns before the existing log is
+/// applied; proposals and read barriers wait for that.
 ///
 /// The applying thread calls `on_effects` after each commit, before it sends the replies. The
 /// callback must not block.
-pub fn start(
-    settings: ConsensusSettings,
-    machine: Machine,
-    engine: Arc<Engine>,
-    events: Events,
-    links: Links,
-    on_effects: Box<dyn FnMut(&Effects) + Send>,
-) -> Result<(Consensus, Threads), ConsensusStartError> {
-    let log = open_log(&settings, &settings.wal(), &machine, &engine)?;
-    start_on(
-        None, log, settings, machine, engine, events, links, on_effects,
-    )
-}
-
-/// Like [`start`], with a log that is open already, and a runtime that the transport uses too.
 pub(crate) fn start_on(
     runtime: Option<DriveRuntime>,
     log: Arc<Wal>,

@@ -163,12 +163,6 @@ impl Peers {
         Some(since.elapsed())
     }
 
-    /// The released name of [`Peers::connected_for`].
-    #[doc(hidden)]
-    pub fn is_connected(&self, id: u64) -> Option<Duration> {
-        self.connected_for(id)
-    }
-
     /// The last measured round-trip time.
     pub fn round_trip(&self, id: u64) -> Option<Duration> {
         self.group.remote(id)?.round_trip()

@@ -138,11 +138,6 @@ impl Writer {
         self.applied
     }
 
-    #[doc(hidden)]
-    pub fn applied(&self) -> (u64, u64) {
-        self.last_applied().into()
-    }
-
     /// Starts a command.
     pub fn begin(&mut self) -> Staged<'_> {
         let compacted = self.compacted_revision;

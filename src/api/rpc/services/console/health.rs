@@ -11,7 +11,6 @@ use super::ConsoleService;
 use crate::api::rpc::access::{Call, Right};
 use crate::api::rpc::timing::request_totals;
 use crate::cluster::peers::questions::PeerStanding;
-use crate::metrics;
 use crate::proto::console::{HealthRequest, HealthResponse, MemberHealth};
 use crate::proto::damage::{DamageRequest, DamageResponse};
 use crate::proto::etcdserverpb::Member;
@@ -25,14 +24,15 @@ impl ConsoleService {
         let published = &self.cluster.published;
         let members = published.members().to_vec();
         let (requests, request_seconds) = request_totals();
+        let archive_age = self.archive_age.as_ref().map(|age| *age.borrow());
         Ok(HealthResponse {
             stele_version: env!("CARGO_PKG_VERSION").to_owned(),
             requests,
             request_microseconds: (request_seconds * 1e6) as u64,
             members: join_all(members.into_iter().map(|member| self.probe(member))).await,
             alarms: published.alarms().to_vec(),
-            has_archive: metrics::STELE_ARCHIVE_ENABLED.get() == 1,
-            archive_age_seconds: metrics::STELE_ARCHIVE_AGE_SECONDS.get() as i64,
+            has_archive: archive_age.is_some(),
+            archive_age_seconds: archive_age.unwrap_or_default().as_secs() as i64,
         })
     }
 

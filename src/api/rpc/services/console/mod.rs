@@ -10,9 +10,10 @@ mod leases;
 mod search;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tonic::Result;
 
 use super::cluster::ClusterService;
@@ -47,6 +48,7 @@ pub(crate) struct ConsoleService {
     turns: Arc<Semaphore>,
     pub(crate) slow_calls: SlowCalls,
     has_faults: bool,
+    archive_age: Option<watch::Receiver<Duration>>,
 }
 
 impl ConsoleService {
@@ -56,6 +58,7 @@ impl ConsoleService {
         cluster: Arc<ClusterService>,
         turns: usize,
         has_faults: bool,
+        archive_age: Option<watch::Receiver<Duration>>,
     ) -> ConsoleService {
         ConsoleService {
             slow_calls: SlowCalls::new(cluster.settings.slow_request),
@@ -64,6 +67,7 @@ impl ConsoleService {
             lease,
             cluster,
             has_faults,
+            archive_age,
         }
     }
 
