@@ -312,6 +312,10 @@ fn options_are_checked_against_each_other() {
             "--cipher-suites applies only to TLS 1.2; remove it, or lower --tls-min-version",
         ),
         (
+            "--stele-http2-server hyper",
+            r#"--stele-http2-server is "hyper", but must be own or tonic"#,
+        ),
+        (
             "--auto-compaction-mode often",
             r#"--auto-compaction-mode is "often", must be one of: periodic, revision"#,
         ),

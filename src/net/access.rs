@@ -66,7 +66,7 @@ pub(super) fn is_grpc_web(request: &Request) -> bool {
     content_type.is_some_and(|value| value.as_bytes().starts_with(GRPC_WEB))
 }
 
-pub(super) fn is_preflight(request: &Request) -> bool {
+pub(super) fn is_preflight<B>(request: &Request<B>) -> bool {
     let method = request.headers().get(header::ACCESS_CONTROL_REQUEST_METHOD);
     request.method() == Method::OPTIONS && method.is_some()
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::BoxError;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use rustls::SupportedCipherSuite;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
@@ -16,8 +17,8 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use super::drain::ConnectionGuard;
-use super::http2::Dispatcher;
-use super::services::{GrpcServer, PortServices};
+use super::http2::{Dispatcher, tonic_stack};
+use super::services::{GrpcServer, Http2Server, PortServices};
 use super::socket::Accepted;
 use super::{ClientInfo, Url, http1, limit_log, tls};
 use crate::net::h2;
@@ -190,13 +191,23 @@ pub(super) async fn serve_http<G: GrpcServer>(
         () = guard.stopping() => return Ok(()),
     };
     let client = Arc::new(client);
-    if first.starts_with(h2::PREFACE) {
-        let service = Dispatcher::new(services, client);
-        let (records, stop) = (limits.max_records, guard.stopping());
-        Ok(h2::serve_records(stream, &first, service, limits.http2, records, stop).await?)
-    } else {
+    if !first.starts_with(h2::PREFACE) {
         let services = services.http.clone();
-        http1::serve(stream, first, services, client, limits.max_records, guard).await
+        return http1::serve(stream, first, services, client, limits.max_records, guard).await;
+    }
+    match services.http2_server {
+        Http2Server::Own => {
+            let service = Dispatcher::new(services, client);
+            let (records, stop) = (limits.max_records, guard.stopping());
+            Ok(h2::serve_records(stream, &first, service, limits.http2, records, stop).await?)
+        }
+        Http2Server::Tonic => {
+            let (grpc, http) = (services.channel.clone(), services.http.clone());
+            let serving =
+                tonic_stack::serve(stream, first, grpc, http, client, limits.http2, guard);
+            // Boxed, so that the connections of our own server do not grow.
+            serving.boxed().await
+        }
     }
 }
 

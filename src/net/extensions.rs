@@ -30,6 +30,10 @@ impl ClientInfo {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CallTimeout(pub Duration);
 
+/// Marks a call whose response goes to the client as it is, without a translation.
+#[derive(Clone, Copy)]
+pub(crate) struct NativeCall;
+
 /// The memory reserved for a large response. The connection holds it until the last byte is
 /// written. If the client stops reading or the deadline passes, the response is dropped.
 #[derive(Clone)]

@@ -123,7 +123,7 @@ pub(super) async fn serve(
 
 /// Closes our side and discards input until the client closes too. Closing a socket with
 /// unread input resets the connection, and the client could lose the last response.
-async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+pub(super) async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let closing = async {
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await

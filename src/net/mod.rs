@@ -36,7 +36,9 @@ mod url;
 
 pub use access::AllowLists;
 pub use axum::Router;
+pub(crate) use extensions::NativeCall;
 pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};
+pub(crate) use services::Http2Server;
 pub use services::{GrpcChannel, GrpcServer};
 pub use slots::Slots;
 pub use url::{Scheme, Url, UrlError};

@@ -29,9 +29,19 @@ pub trait GrpcServer: Clone + Send + Sync + 'static {
 pub type GrpcChannel =
     BoxCloneSyncService<Request<tonic::body::Body>, http::Response<tonic::body::Body>, Infallible>;
 
+/// `--stele-http2-server`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Http2Server {
+    Own,
+    Tonic,
+}
+
 #[derive(Clone)]
 pub struct PortServices<G> {
     pub(super) grpc: G,
+    /// The same methods as `grpc`, for tonic's stack. Only the clients' gRPC ports have it.
+    pub(super) channel: Option<GrpcChannel>,
+    pub(super) http2_server: Http2Server,
     pub(super) http: HttpServices,
     /// Whether plain HTTP has been moved to other ports.
     pub(super) is_grpc_only: bool,
@@ -41,6 +51,8 @@ impl<G: GrpcServer> PortServices<G> {
     pub fn new(grpc: G, routes: Router) -> PortServices<G> {
         PortServices {
             grpc,
+            channel: None,
+            http2_server: Http2Server::Own,
             http: HttpServices::new(routes),
             is_grpc_only: false,
         }
@@ -54,12 +66,18 @@ impl<G: GrpcServer> PortServices<G> {
         access: Arc<AllowLists>,
         routes: Option<Router>,
     ) -> PortServices<G> {
-        let translator = Router::new().fallback_service(GrpcWebLayer::new().layer(channel));
+        let translator = Router::new().fallback_service(GrpcWebLayer::new().layer(channel.clone()));
         let is_grpc_only = routes.is_none();
         let mut services = PortServices::new(grpc, routes.unwrap_or_else(|| translator.clone()));
         services.is_grpc_only = is_grpc_only;
         services.http.grpc_web = Some(access::guard(access, translator));
+        services.channel = Some(channel);
         services
+    }
+
+    pub(crate) fn served_by(mut self, server: Http2Server) -> PortServices<G> {
+        self.http2_server = server;
+        self
     }
 }
 

@@ -69,7 +69,8 @@ impl Listeners {
     ) {
         self.serving.spawn(listener::serve(
             with_slots(ports, &Slots::for_probes()),
-            PortServices::from_router(web::metrics_router(probes)),
+            PortServices::from_router(web::metrics_router(probes))
+                .served_by(config.private().http2_server),
             metrics_tls(config),
             config.connections.clone(),
             self.shutdown.clone(),

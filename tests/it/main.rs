@@ -37,31 +37,36 @@ use std::process::Command;
 use run::run_all;
 use support::process::Program;
 use support::settings::is_set;
-use target::Role;
+use target::{Role, TONIC};
 
 #[test]
 fn scripts_against_a_single_member() {
-    run_all(Program::Stele, Role::Alone, false);
+    run_all(Program::Stele, Role::Alone, &[], false);
+}
+
+#[test]
+fn scripts_through_tonics_stack() {
+    run_all(Program::Stele, Role::Alone, &[TONIC], false);
 }
 
 #[test]
 #[ignore = "slow; `make compat` runs it"]
 fn scripts_against_members_of_a_cluster() {
-    run_all(Program::Stele, Role::Leader, false);
-    run_all(Program::Stele, Role::Follower, false);
+    run_all(Program::Stele, Role::Leader, &[], false);
+    run_all(Program::Stele, Role::Follower, &[], false);
 }
 
 #[test]
 #[ignore = "needs real etcd; `make compat` runs it"]
 fn scripts_against_etcd() {
-    run_all(reference(), Role::Alone, is_set("STELE_RECORD"));
+    run_all(reference(), Role::Alone, &[], is_set("STELE_RECORD"));
 }
 
 #[test]
 #[ignore = "needs real etcd and is slow; run it after a change of alone.rs"]
 fn scripts_against_a_cluster_of_etcd() {
-    run_all(reference(), Role::Leader, false);
-    run_all(reference(), Role::Follower, false);
+    run_all(reference(), Role::Leader, &[], false);
+    run_all(reference(), Role::Follower, &[], false);
 }
 
 /// With `STELE_WRITE_COMPAT=1` (`make compat-page`), rewrites the page instead of checking it.

@@ -10,14 +10,15 @@ use http_body_util::{BodyExt as _, Full};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::body::Body;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
 use crate::frames::{self, ACK, DATA, END_STREAM, GOAWAY, HEADERS, PING, RST_STREAM, frame};
 use crate::support::client::Client;
 use crate::support::ports::free_port;
+use crate::support::process::{Program, Server, Settings};
 use crate::support::web::Web;
-use crate::target::Target;
+use crate::target::{OWN, TONIC, Target};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -55,6 +56,44 @@ async fn any_authority_is_served_on_any_call_of_a_connection() {
     }
     drop(client);
     server.stop(false).await.unwrap();
+}
+
+/// Only the crate h2 refuses an authority that is invalid in a URI.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_option_selects_the_http2_server() {
+    for (flag, is_own) in [(None, true), (Some(OWN), true), (Some(TONIC), false)] {
+        let mut server = Target::single(flag.as_slice()).await;
+        let mut client = RawClient::connect(&server).await;
+        for (authority, is_served) in [("localhost", true), ("x y", is_own)] {
+            let id = client.open(RANGE, &[(":authority", authority)]).await;
+            assert_eq!(client.finish(id, GET_A).await > 0, is_served, "{flag:?}");
+        }
+        drop(client);
+        server.stop(false).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tonics_stack_serves_unix_sockets_and_grpc_web_and_counts_calls() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = format!("unix://{}/socket", dir.path().display());
+    let settings = Settings::new(Program::Stele).argument("--cors=https://a.example:1");
+    let mut server = Server::create(settings.argument(TONIC));
+    let urls = format!("--listen-client-urls={},{socket}", server.url());
+    server.settings_mut().arguments.push(urls);
+    server.spawn();
+    server.wait_until_ready().await.unwrap();
+
+    let channel = Endpoint::from_shared(socket).unwrap().connect_lazy();
+    assert_eq!(Client::on(channel).put("a", "1").await, 2);
+    check_grpc_web(&HttpClient::Http2(server.channel())).await;
+    let http1 = HttpClient::Http1(server.address());
+    let metrics = http1.send("GET", "/metrics", &[], b"").await;
+    let metrics = String::from_utf8_lossy(metrics.body());
+    let puts = r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Put","#;
+    let line = metrics.lines().find(|line| line.starts_with(puts)).unwrap();
+    assert!(line.ends_with(" 1"), "{line}");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,12 +158,15 @@ async fn a_deadline_inside_a_watch_response_resets_the_stream() {
     panic!("the stream was never cancelled");
 }
 
-/// A client that pings too often gets a GOAWAY (LIM-8).
+/// A client that pings too often gets a GOAWAY (LIM-8), but not from tonic's stack.
 #[tokio::test(flavor = "multi_thread")]
 async fn flags_limit_streams_and_pings() {
-    for (min_time, is_limited) in [("1h", true), ("0s", false)] {
+    for (http2_server, min_time, is_limited) in
+        [(OWN, "1h", true), (OWN, "0s", false), (TONIC, "1h", false)]
+    {
         let min_time = format!("--grpc-keepalive-min-time={min_time}");
-        let mut server = Target::single(&[&min_time, "--max-concurrent-streams=1"]).await;
+        let mut server =
+            Target::single(&[http2_server, &min_time, "--max-concurrent-streams=1"]).await;
         let mut client = RawClient::connect(&server).await;
         let first = client.open(RANGE, &[]).await;
         let second = client.open(RANGE, &[]).await;
@@ -142,7 +184,13 @@ async fn flags_limit_streams_and_pings() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_ignores_pings_is_disconnected() {
+    check_ignored_pings(OWN).await;
+    check_ignored_pings(TONIC).await;
+}
+
+async fn check_ignored_pings(http2_server: &str) {
     let mut server = Target::single(&[
+        http2_server,
         "--grpc-keepalive-interval=1s",
         "--grpc-keepalive-timeout=100ms",
     ])
@@ -157,7 +205,12 @@ async fn a_client_that_ignores_pings_is_disconnected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_sends_goaway_and_finishes_open_calls() {
-    let mut server = Target::single(&[]).await;
+    check_stop(OWN).await;
+    check_stop(TONIC).await;
+}
+
+async fn check_stop(http2_server: &str) {
+    let mut server = Target::single(&[http2_server]).await;
     let mut client = RawClient::connect(&server).await;
     let id = client.open(RANGE, &[]).await;
     client.wait_for(frames::SETTINGS).await;
@@ -245,9 +298,18 @@ async fn check_grpc_web(client: &HttpClient) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http2_serves_the_gateway_only_with_tls() {
+    check_gateway(OWN).await;
+    check_gateway(TONIC).await;
+}
+
+async fn check_gateway(http2_server: &str) {
     let pem = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/tls/server.pem");
-    let mut server =
-        Target::single(&[&format!("--cert-file={pem}"), &format!("--key-file={pem}")]).await;
+    let mut server = Target::single(&[
+        http2_server,
+        &format!("--cert-file={pem}"),
+        &format!("--key-file={pem}"),
+    ])
+    .await;
     let tls = HttpClient::Http2(server.certified_channel("ann"));
     // The value is larger than the flow-control windows in both directions.
     let value = "dmFs".repeat(100_000);
@@ -257,6 +319,12 @@ async fn http2_serves_the_gateway_only_with_tls() {
     let response = tls.send("POST", "/v3/kv/range", &[], GET_A_JSON).await;
     let json: serde_json::Value = serde_json::from_slice(response.body()).unwrap();
     assert!(json["kvs"][0]["value"] == value);
+    // tonic's stack splits a response of more than 2 MiB.
+    let gets = [r#"{"request_range":{"key":"YQ=="}}"#; 12].join(",");
+    let txn = format!(r#"{{"success":[{gets}]}}"#);
+    let response = tls.send("POST", "/v3/kv/txn", &[], txn.as_bytes()).await;
+    let json: serde_json::Value = serde_json::from_slice(response.body()).unwrap();
+    assert!((0..12).all(|at| json["responses"][at]["response_range"]["kvs"][0]["value"] == value));
     let lines = tls.send("POST", "/v3/lease/keepalive", &[], b"{}{}").await;
     assert_eq!(
         String::from_utf8_lossy(lines.body())
@@ -264,6 +332,7 @@ async fn http2_serves_the_gateway_only_with_tls() {
             .count(),
         2
     );
+    assert_eq!(tls.send("GET", "/health", &[], b"").await.status(), 200);
     let head = tls.send("HEAD", "/metrics", &[], b"").await;
     assert!(head.status() == 200 && head.body().is_empty());
 

@@ -84,8 +84,8 @@ fn matches(pattern: &str, name: &str) -> bool {
 }
 
 /// Runs the selected scripts and panics with a report if any fails. If `record` is true, it writes
-/// the output into the scripts instead.
-pub(crate) fn run_all(program: Program, role: Role, record: bool) {
+/// the output into the scripts instead. The servers get `flags` in addition to a script's own.
+pub(crate) fn run_all(program: Program, role: Role, flags: &'static [&str], record: bool) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     let turns = Arc::new(Semaphore::new(SERVERS_AT_A_TIME));
     let mut running = JoinSet::new();
@@ -96,7 +96,7 @@ pub(crate) fn run_all(program: Program, role: Role, record: bool) {
         }
         let run = async move {
             let _turn = turns.acquire().await;
-            let attempt = || run_file(program, role, &path, record);
+            let attempt = || run_file(program, role, flags, &path, record);
             let announce = |failure: &Failure| announce(&shown, failure);
             let outcome = certain(program == Program::Etcd, attempt, announce).await;
             outcome.err().map(|failure| format!("{shown}\n{failure}\n"))
@@ -109,12 +109,20 @@ pub(crate) fn run_all(program: Program, role: Role, record: bool) {
     assert!(report.is_empty(), "scripts failed as {role:?}:\n\n{report}");
 }
 
-async fn run_file(program: Program, role: Role, path: &Path, record: bool) -> Result<(), Failure> {
+async fn run_file(
+    program: Program,
+    role: Role,
+    flags: &[&str],
+    path: &Path,
+    record: bool,
+) -> Result<(), Failure> {
     let mut script = Script::parse(&std::fs::read_to_string(path).context("cannot read it")?);
     if program == Program::Etcd && !script.directives("etcd-crashes").is_empty() {
         return Ok(());
     }
-    let mut session = Session::new(Target::start(program, role, script.server_flags()).await?);
+    let mut all_flags = script.server_flags();
+    all_flags.extend(flags.iter().map(ToString::to_string));
+    let mut session = Session::new(Target::start(program, role, all_flags).await?);
     let mut report = String::new();
     for block in script.paragraphs.iter_mut().filter(|it| it.has_commands()) {
         let output = run_block(&mut session, &block.lines).await;

@@ -12,7 +12,7 @@ use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::support::web::{Lines, Web, fetch};
-use crate::target::Target;
+use crate::target::{OWN, TONIC, Target};
 
 /// The number of slow clients. Their responses total 1.6 GB. Socket buffers and flow-control
 /// windows absorb only a few megabytes of each response.
@@ -37,7 +37,12 @@ const REFUSAL: &str = "etcdserver: too many requests";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_readers_stay_within_the_memory_budget() {
-    let server = filled_server(BUDGET_BYTES).await;
+    check_budget(OWN).await;
+    check_budget(TONIC).await;
+}
+
+async fn check_budget(http2_server: &str) {
+    let server = filled_server(http2_server, BUDGET_BYTES).await;
     let mut kv = KvClient::new(server.channel()).max_decoding_message_size(usize::MAX);
     let before = resident_bytes(&server).await;
 
@@ -70,8 +75,13 @@ async fn slow_readers_stay_within_the_memory_budget() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unread_response_releases_its_memory_at_the_deadline() {
+    check_deadline(OWN).await;
+    check_deadline(TONIC).await;
+}
+
+async fn check_deadline(http2_server: &str) {
     // The memory budget is so small that a single response takes all of it.
-    let server = filled_server(1 << 20).await;
+    let server = filled_server(http2_server, 1 << 20).await;
     let mut kv = KvClient::new(server.channel()).max_decoding_message_size(usize::MAX);
     for path in [Some(RANGE), Some(RANGE_STREAM), None] {
         let mut timeout = Duration::from_millis(500);
@@ -94,9 +104,14 @@ async fn an_unread_response_releases_its_memory_at_the_deadline() {
     }
 }
 
-async fn filled_server(budget_bytes: usize) -> Target {
+async fn filled_server(http2_server: &str, budget_bytes: usize) -> Target {
     let budget = format!("--stele-max-inflight-bytes={budget_bytes}");
-    let flags = [&budget, "--heartbeat-interval=10", "--election-timeout=100"];
+    let flags = [
+        http2_server,
+        &budget,
+        "--heartbeat-interval=10",
+        "--election-timeout=100",
+    ];
     let server = Target::single(&flags).await;
     let mut kv = KvClient::new(server.channel());
     for number in 0..KEYS {

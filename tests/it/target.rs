@@ -26,6 +26,10 @@ const BUSY_MACHINE: [&str; 5] = [
     "the log is still not written",
 ];
 
+/// The flags that select each HTTP/2 server.
+pub(crate) const OWN: &str = "--stele-http2-server=own";
+pub(crate) const TONIC: &str = "--stele-http2-server=tonic";
+
 /// The role of the member that the script talks to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {

@@ -393,6 +393,9 @@ flags! {
         /// this option only in its configuration file.
         STELE_CLIENT_CERT_ALLOWED_CN: Vec<String> = flag("stele-client-cert-allowed-cn", "")
             .file("client-transport-security/allowed-cn");
+        /// The HTTP/2 server of the client and metrics ports: own, or tonic for tonic's stack
+        /// (hyper and h2), which has fewer limits on clients.
+        STELE_HTTP2_SERVER: String = flag("stele-http2-server", "own");
         /// Serve the web console under /console/: off, read (read-only) or write.
         STELE_CONSOLE: String = flag("stele-console", "off");
         /// Write a continuous backup to this place, from which `stele archive restore` restores any

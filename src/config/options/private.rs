@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::api::rpc::faults::FaultPlan;
 use crate::config::sources::precedence::FlagValues;
 use crate::config::{ConfigError, flags, invalid};
+use crate::net::Http2Server;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PrivateOptions {
@@ -19,6 +20,7 @@ pub(crate) struct PrivateOptions {
     pub(crate) scrub_period: Duration,
     pub(crate) max_repairs: u64,
     pub(crate) restores_archive: bool,
+    pub(crate) http2_server: Http2Server,
     pub(crate) fault_plan: FaultPlan,
 }
 
@@ -36,6 +38,7 @@ impl PrivateOptions {
             scrub_period: values.get(flags::STELE_SCRUB_PERIOD),
             max_repairs: values.get(flags::STELE_MAX_REPAIRS),
             restores_archive: values.get(flags::STELE_ARCHIVE_RESTORE),
+            http2_server: http2_server(values)?,
             fault_plan: FaultPlan {
                 chaos_prefix: values.get(flags::STELE_CHAOS_PREFIX).into(),
                 places: places
@@ -43,5 +46,15 @@ impl PrivateOptions {
                 has_journal: values.get(flags::STELE_FAULT_JOURNAL),
             },
         })
+    }
+}
+
+fn http2_server(values: &FlagValues) -> Result<Http2Server, ConfigError> {
+    match values.get(flags::STELE_HTTP2_SERVER).as_str() {
+        "own" => Ok(Http2Server::Own),
+        "tonic" => Ok(Http2Server::Tonic),
+        other => invalid(format!(
+            "--stele-http2-server is {other:?}, but must be own or tonic"
+        )),
     }
 }

@@ -36,7 +36,7 @@ pub(super) const REQUEST_RESERVE_BYTES: usize = 64 << 20;
 
 /// The connection's receive window. It is refilled as data arrives, even if no call has read the
 /// data yet, so that one stream's unread data cannot block the other streams.
-pub(super) const CONNECTION_WINDOW_BYTES: usize = 32 << 20;
+pub(in crate::net) const CONNECTION_WINDOW_BYTES: usize = 32 << 20;
 
 /// The backlog is the data of finished responses that still waits to be sent. New calls are
 /// postponed while the backlog is at least this large.

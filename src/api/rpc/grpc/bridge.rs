@@ -1,4 +1,5 @@
-//! Exposes the gRPC API as a tower service, for the JSON gateway, WebSockets and gRPC-Web.
+//! Exposes the gRPC API as a tower service, for the JSON gateway, WebSockets, gRPC-Web and
+//! `--stele-http2-server=tonic`.
 //!
 //! The response future polls the call until the headers are ready. After that, the response body
 //! polls it. Dropping either one cancels the call.
@@ -24,7 +25,7 @@ use super::record::Tally;
 use super::{BoxFuture, GrpcServices};
 use crate::api::rpc::api::Api;
 use crate::api::rpc::responses::Reservation;
-use crate::net::{CallTimeout, ResponseMemory};
+use crate::net::{CallTimeout, NativeCall, ResponseMemory};
 
 impl tower::Service<Request<Body>> for GrpcServices {
     type Response = Response<Body>;
@@ -68,6 +69,7 @@ impl BridgedCall {
             metadata.timeout = Some(timeout);
         }
         let (mut buffers, mut tally) = (Buffers::default(), Tally::default());
+        buffers.is_native = head.extensions.get::<NativeCall>().is_some();
         let client = head.extensions.remove();
         let (api, turns) = (Arc::clone(&services.api), services.decoding_turns);
         let call = ActiveCall::open(&api, turns, &metadata, client, &mut buffers, &mut tally);
@@ -150,6 +152,8 @@ struct Buffers {
     is_finished: bool,
     /// Reserves memory for the JSON copy of the response that the gateway makes.
     second_copy: Reservation,
+    /// A native gRPC call needs no second copy.
+    is_native: bool,
 }
 
 impl CallIo for Buffers {
@@ -189,7 +193,9 @@ impl CallIo for Buffers {
     }
 
     fn limit_sending(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>) {
-        self.second_copy = memory.duplicate();
+        if !self.is_native {
+            self.second_copy = memory.duplicate();
+        }
         let held = ResponseMemory::new(memory.clone(), deadline);
         let head = self.head.get_or_insert_default();
         head.extensions_mut().insert(held);

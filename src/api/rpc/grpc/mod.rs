@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! connection   the calls of an HTTP/2 connection
-//! bridge       the same calls as a tower service, for the JSON gateway and gRPC-Web
+//! bridge       the same calls as a tower service, for the JSON gateway, gRPC-Web and tonic's stack
 //! call         one call, from its headers to its status
 //! io           the interface between a call and its transport
 //! reply        the values that a method may return

@@ -3,6 +3,10 @@
 //! As in etcd, every stream of a connection without TLS is a gRPC call. With TLS, the content type
 //! decides. gRPC-Web requests and CORS preflights are not treated as gRPC calls even without TLS,
 //! because proxies forward them over unencrypted HTTP/2.
+//!
+//! This file routes for our own server, and [`tonic_stack`] applies the same rule to hyper's.
+
+pub(super) mod tonic_stack;
 
 use std::future::ready;
 use std::sync::Arc;
@@ -22,6 +26,8 @@ use super::{ClientInfo, ResponseMemory, limit_log, response};
 use crate::net::h2::{self, End, Exchange, Head, RequestBudget, ResponseTimers, Stream};
 
 const GRPC: &[u8] = b"application/grpc";
+
+const TOO_MANY_FIELDS: &str = "the request has more than 4096 header fields";
 
 pub(super) struct Dispatcher<S> {
     grpc: S,
@@ -46,17 +52,16 @@ impl<S> Dispatcher<S> {
             },
         }
     }
+}
 
-    fn is_grpc(&self, head: &Head) -> bool {
-        let content_type = head.get("content-type").unwrap_or_default();
-        if content_type.starts_with(GRPC_WEB) {
-            false
-        } else if self.http.client.is_tls {
-            // Like etcd, accept `application/grpc` anywhere in the content type.
-            content_type.windows(GRPC.len()).any(|part| part == GRPC)
-        } else {
-            head.method() != b"OPTIONS" || head.get(header::ACCESS_CONTROL_REQUEST_METHOD).is_none()
-        }
+fn is_grpc(client: &ClientInfo, content_type: &[u8], is_preflight: impl FnOnce() -> bool) -> bool {
+    if content_type.starts_with(GRPC_WEB) {
+        false
+    } else if client.is_tls {
+        // Like etcd, accept `application/grpc` anywhere in the content type.
+        content_type.windows(GRPC.len()).any(|part| part == GRPC)
+    } else {
+        !is_preflight()
     }
 }
 
@@ -64,7 +69,11 @@ impl<S: h2::Service> h2::Service for Dispatcher<S> {
     type Call = RoutedCall<S::Call>;
 
     fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call {
-        if self.is_grpc(head) {
+        let content_type = head.get("content-type").unwrap_or_default();
+        let is_preflight = || {
+            head.method() == b"OPTIONS" && head.get(header::ACCESS_CONTROL_REQUEST_METHOD).is_some()
+        };
+        if is_grpc(&self.http.client, content_type, is_preflight) {
             RoutedCall::Grpc(self.grpc.open(head, stream))
         } else {
             RoutedCall::Http(self.http.open(head, stream))
@@ -126,9 +135,8 @@ impl h2::Service for RouterBridge {
     fn open(&mut self, head: &Head, _: &mut Stream<'_>) -> Exchange {
         // A `HeaderMap` panics if it grows too large, and the services add fields of their own.
         if head.fields().count() > MAX_HEADER_LINES {
-            let reason = "the request has more than 4096 header fields";
-            limit_log::ended_call(&self.client, reason);
-            return refuse(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, reason);
+            limit_log::ended_call(&self.client, TOO_MANY_FIELDS);
+            return refuse(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, TOO_MANY_FIELDS);
         }
         let (stall_limit, is_tls) = (self.services.stall_limit, self.client.is_tls);
         let complete = move |mut response: Response| {
