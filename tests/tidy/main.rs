@@ -115,6 +115,23 @@ fn the_state_machine_is_deterministic() {
 }
 
 #[test]
+fn consensus_does_not_know_what_a_command_means() {
+    let mut wrong = Findings::default();
+    for source in read_sources() {
+        for (line, code) in source.code_lines() {
+            if source.is_in("cluster/consensus") && code.contains("Body::") {
+                wrong.add(
+                    &source,
+                    line,
+                    "only `machine` and `entries` tell commands apart",
+                );
+            }
+        }
+    }
+    wrong.assert_none();
+}
+
+#[test]
 fn files_have_a_module_comment_and_are_short() {
     let mut wrong = Findings::default();
     for source in read_all_sources() {

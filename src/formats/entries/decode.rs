@@ -8,11 +8,12 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::beside_etcd::repair;
 use super::messages::{
     ChangeContext, ClusterVersionSet, ConfChange, DowngradeInfo, InternalLogin, MemberAttributes,
     V2Request, field,
 };
-use super::{EntryError, fields, is_checked_at_apply, repair, txn};
+use super::{EntryError, fields, is_checked_at_apply, txn};
 use crate::formats::snapshot::parse_version;
 use crate::formats::wal::{Entry, EntryType};
 use crate::proto::JsonMember;

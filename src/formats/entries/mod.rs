@@ -31,20 +31,19 @@ mod error;
 mod fields;
 mod leases;
 mod messages;
-mod repair;
-mod stele_only;
+mod proposing;
 #[cfg(test)]
 mod tests;
 mod txn;
 
-pub(crate) use beside_etcd::check_shape;
-pub use beside_etcd::{check_beside_etcd, check_beside_etcd_3_5};
+pub use beside_etcd::commands::{check_beside_etcd, check_beside_etcd_3_5};
+pub(crate) use beside_etcd::hazards::{EtcdHazard, EtcdReplay, etcd_hazard};
 pub(crate) use decode::is_login;
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
 pub use encode::{adding_founder, encode, in_first_format};
 pub use error::EntryError;
 pub use leases::{LeaseEntry, lease_entry};
-pub(crate) use stele_only::{EtcdHazard, etcd_hazard};
+pub(crate) use proposing::{Unproposable, check_proposal, encode_proposal};
 
 use crate::state::machine::command::Body;
 

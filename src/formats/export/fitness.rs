@@ -1,16 +1,11 @@
 //! Decides whether etcd can continue with a member's state and log.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::Bytes;
 use thiserror::Error;
 
-use crate::formats::entries::{EntryDecoder, EntryError, check_shape, etcd_hazard};
+use crate::formats::entries::{EntryDecoder, EntryError, EtcdReplay};
 use crate::formats::wal::Entry;
-use crate::proto::authpb::Permission;
 use crate::proto::space::WriteRate;
 use crate::state::machine::Contents;
-use crate::state::machine::command::{AuthChange, AuthChangeKind, Body};
 use crate::state::machine::version::ETCD_FORMAT;
 
 const RESTART: &str = "start stele on the directory, let it catch up, stop it, and convert again";
@@ -101,72 +96,33 @@ fn check_release((major, minor): (u32, u32), release: Option<(u32, u32)>) -> Res
 
 /// Checks that etcd applies the `entries` after `state` as stele would.
 pub(super) fn check_entries(state: &Contents, entries: &[Entry]) -> Result<(), Unfit> {
-    let skips_ranges = state
-        .version
-        .is_none_or(|version| version.release() < (3, 7));
-    let mut ranges = GrantedRanges::default();
-    for role in &state.accounts.roles {
-        for permission in &role.key_permission {
-            ranges.add(&role.name, permission);
-        }
-    }
+    let mut replay = EtcdReplay::after(state);
     for entry in entries {
         let command = EntryDecoder::default().command(entry);
         let command = command.map_err(|problem| Unfit::Unreadable(entry.index, problem))?;
-        let Some((header, body)) = command.and_then(|command| command.header.zip(command.body))
-        else {
-            continue;
-        };
-        let has_hazard = etcd_hazard(entry).is_some();
-        let differs = match &body {
-            _ if !header.is_etcd_format => true,
-            // The release 931e005 did not mark such transactions.
-            Body::Txn(txn) if !header.is_from_etcd && check_shape(txn, skips_ranges).is_err() => {
-                true
-            }
-            Body::AuthChange(AuthChange {
-                change: Some(AuthChangeKind::RoleGrantPermission(grant)),
-            }) => {
-                let add = |permission| ranges.add(grant.name.as_ref(), permission);
-                grant.perm.as_ref().is_some_and(add) && has_hazard
-            }
-            // stele ignores the changes from before `--force-new-cluster`.
-            Body::MemberChange(_) => entry.term <= state.forced_term,
-            _ => has_hazard,
-        };
-        if differs {
+        if let Some((header, body)) = command.and_then(|command| command.header.zip(command.body))
+            && replay.differs(entry, &header, &body)
+        {
             return Err(Unfit::Entry(entry.index));
         }
     }
     Ok(())
 }
 
-/// The ranges that each role has been granted.
-#[derive(Default)]
-struct GrantedRanges(BTreeMap<Vec<u8>, BTreeSet<(Bytes, Bytes)>>);
-
-impl GrantedRanges {
-    /// Returns whether two of the role's ranges now begin at the same key. Only then can a grant
-    /// have another result on etcd.
-    fn add(&mut self, role: &[u8], permission: &Permission) -> bool {
-        let ranges = self.0.entry(role.to_vec()).or_default();
-        ranges.insert((permission.key.clone(), permission.range_end.clone()));
-        let mut pairs = ranges.iter().zip(ranges.iter().skip(1));
-        pairs.any(|(range, next)| range.0 == next.0)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::formats::entries::{encode, in_first_format};
+    use crate::proto::authpb::Permission;
     use crate::proto::etcdserverpb::request_op::Request as Op;
     use crate::proto::etcdserverpb::{
         AuthRoleGrantPermissionRequest, DeleteRangeRequest, Member, PutRequest, RequestOp,
         TxnRequest,
     };
     use crate::state::auth::table::Accounts;
-    use crate::state::machine::command::{Header, MemberChange, Version};
+    use crate::state::machine::command::{
+        AuthChange, AuthChangeKind, Body, Header, MemberChange, Version,
+    };
 
     fn state(minor: u32) -> Contents {
         Contents {

@@ -204,6 +204,27 @@ impl Body {
         )
     }
 
+    /// etcd's label for a command. etcd does not measure membership changes.
+    pub(crate) fn metric_label(&self) -> Option<&'static str> {
+        Some(match self {
+            Body::Put(_) => "Put",
+            Body::DeleteRange(_) => "DeleteRange",
+            Body::Txn(_) => "Txn",
+            Body::Compaction(_) => "Compaction",
+            Body::LeaseGrant(_) => "LeaseGrant",
+            Body::LeaseRevoke(_) | Body::LeaseExpiry(_) => "LeaseRevoke",
+            Body::LeaseCheckpoint(_) => "LeaseCheckpoint",
+            Body::Alarm(_) => "Alarm",
+            Body::Publish(_) => "ClusterMemberAttrSet",
+            _ => return None,
+        })
+    }
+
+    /// Whether the machine has rows to remove after this command.
+    pub(crate) fn starts_removal(&self) -> bool {
+        matches!(self, Body::Compaction(_))
+    }
+
     /// Some commands may be appended only by the leader of one specific term. Returns that term, or
     /// `None` for all other commands.
     pub fn leader_term(&self) -> Option<u64> {

@@ -31,12 +31,10 @@ use super::replica::{Fitness, Progress, Proposal};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use super::ticket::Ticket;
-use crate::formats::entries;
+use crate::formats::entries::{self, Unproposable};
 use crate::metrics;
-use crate::proto::etcdserverpb::TxnRequest;
-use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::state::machine::Published;
-use crate::state::machine::command::{Body, CommandError, Header, Origin, Request};
+use crate::state::machine::command::{CommandError, Origin, Request};
 use crate::state::machine::txn::TxnReport;
 use batch::Callers;
 pub use batch::{ProposalBatch, timeout_at};
@@ -54,10 +52,6 @@ const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
 
 /// Limit on committed entries that wait to be applied. Above it, proposals are refused (LIM-7).
 const MAX_APPLY_BACKLOG: u64 = 5000;
-
-/// prost decodes at most this many levels of messages inside a command. Earlier releases of stele
-/// cannot decode a deeper command, and would stop on finding it in the log.
-const MAX_MESSAGE_LEVELS: usize = 100;
 
 /// The public handle of consensus. Cheap to clone.
 #[derive(Clone)]
@@ -201,84 +195,41 @@ impl Consensus {
         if priority == Priority::Ordinary && inner.shared.raft.apply_backlog() > MAX_APPLY_BACKLOG {
             return Err(ProposeError::TooManyRequests);
         }
-        let mut header = origin.header(inner.last_id.fetch_add(1, Ordering::Relaxed) + 1);
-        let body = request.into();
-        match self.check(&mut header, &body) {
-            // This member may not have applied an acknowledged change of permissions yet. Catch up,
-            // and check again.
-            Err(ProposeError::Rejected(CommandError::Denied(_))) => {
-                Box::pin(self.read_barrier()).await?;
-                self.check(&mut header, &body)?;
-            }
-            checked => checked?,
+        let id = inner.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let (mut header, body) = (origin.header(id), request.into());
+        let mut checked = entries::check_proposal(&mut header, &body, &inner.published);
+        if let Err(Unproposable::BesideEtcd(CommandError::Denied(_))) = checked {
+            // This member may not have applied an acknowledged change of permissions yet.
+            Box::pin(self.read_barrier()).await?;
+            checked = entries::check_proposal(&mut header, &body, &inner.published);
         }
+        checked.map_err(|reason| match reason {
+            Unproposable::TooDeep => ProposeError::TooLarge,
+            Unproposable::Unknown => ProposeError::NotCapable,
+            Unproposable::BesideEtcd(error) => ProposeError::Rejected(error),
+        })?;
         let (reply, outcome) = oneshot::channel();
-        let mut proposal = self.encode(header, body, reply, until, ticket.clone())?;
+        let mut proposal = Proposal {
+            id,
+            leader_term: body.leader_term(),
+            waiter: Waiter {
+                reply,
+                until,
+                changes_data_only: body.changes_data_only(),
+                permit: None,
+                ticket: ticket.clone(),
+            },
+            entry: entries::encode_proposal(header, body, &inner.published),
+        };
+        let bytes = proposal.entry.data.len();
+        if bytes > inner.max_request_bytes {
+            return Err(ProposeError::TooLarge);
+        }
         if priority == Priority::Ordinary {
-            let bytes = proposal.entry.data.len();
             proposal.waiter.permit = Some(inner.permits.acquire(bytes).await?);
         }
         batch::add(self, |callers| callers.proposals.push(proposal));
         outcome.await.unwrap_or(Err(ProposeError::Stopped))
-    }
-
-    /// Refuses a command that some member could not decode, or that etcd and stele would apply
-    /// differently. If all members run stele, such a command is only marked in its header.
-    fn check(&self, header: &mut Header, body: &Body) -> Result<(), ProposeError> {
-        if matches!(body, Body::Txn(txn) if message_levels(txn) > MAX_MESSAGE_LEVELS) {
-            return Err(ProposeError::TooLarge);
-        }
-        let published = &*self.inner.published;
-        if !published.uses_etcd_format() {
-            return Ok(());
-        }
-        let checked = match body {
-            Body::Txn(txn) => entries::check_beside_etcd(txn, header, published),
-            _ => entries::check_beside_etcd_3_5(body, header, published),
-        };
-        if checked.is_err() && published.is_stele_only() {
-            header.is_refused_beside_etcd = true;
-            return Ok(());
-        }
-        checked.map_err(ProposeError::Rejected)
-    }
-
-    /// Encodes a command in the format that all members can read.
-    fn encode(
-        &self,
-        mut header: Header,
-        body: Body,
-        reply: oneshot::Sender<Outcome>,
-        until: Milestone,
-        ticket: Ticket,
-    ) -> Result<Proposal<Waiter>, ProposeError> {
-        let inner = &*self.inner;
-        if !inner.published.may_propose(&body) {
-            return Err(ProposeError::NotCapable);
-        }
-        let (id, published) = (header.id, &*inner.published);
-        header.is_beside_etcd = matches!(body, Body::AuthChange(_)) && published.has_etcd();
-        let leader_term = body.leader_term();
-        let waiter = Waiter {
-            reply,
-            until,
-            changes_data_only: body.changes_data_only(),
-            permit: None,
-            ticket,
-        };
-        let entry = match published.uses_etcd_format() {
-            true => entries::encode(header, body, || published.stele_members()),
-            false => entries::in_first_format(header, body),
-        };
-        if entry.data.len() > inner.max_request_bytes {
-            return Err(ProposeError::TooLarge);
-        }
-        Ok(Proposal {
-            id,
-            entry,
-            leader_term,
-            waiter,
-        })
     }
 
     /// Queues proposals and reads for the drive loop. If a queue is full or closed, the callers
@@ -513,18 +464,6 @@ fn add_or_fail<T>(
     };
     callers.drain(..).for_each(|caller| fail(caller, error));
     false
-}
-
-/// How deeply messages are nested in a transaction, counting the transaction itself.
-fn message_levels(txn: &TxnRequest) -> usize {
-    let ops = txn.success.iter().chain(&txn.failure);
-    let of_ops = ops.map(|op| match &op.request {
-        Some(Op::RequestTxn(nested)) => 1 + message_levels(nested),
-        Some(_) => 2,
-        None => 1,
-    });
-    let of_compares = usize::from(!txn.compare.is_empty());
-    1 + of_ops.fold(of_compares, usize::max)
 }
 
 /// A guard that counts a proposal in the pending metric until it is dropped.

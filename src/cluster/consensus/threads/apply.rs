@@ -34,7 +34,7 @@ use crate::cluster::consensus::snapshot::SnapshotInstaller;
 use crate::formats::entries::{EntryDecoder, EntryError};
 use crate::metrics;
 use crate::state::log_id::LogId;
-use crate::state::machine::command::{Body, Command};
+use crate::state::machine::command::Command;
 use crate::state::machine::members::FIRST_ENTRY;
 use crate::state::machine::{ApplyFault, Conf, Effects, Machine};
 use crate::state::storage::StorageError;
@@ -279,13 +279,13 @@ impl Applier {
         let spent = self.times.lap();
         if let Some(body) = &command.body {
             self.times.applied(body, outcome.is_ok(), spent);
+            self.has_background_work |= body.starts_removal();
         }
         if spent > self.slow_apply {
             metrics::SERVER_SLOW_APPLY_TOTAL.inc();
             let expected = self.slow_apply;
             tracing::warn!(index, took = ?spent, ?expected, "apply request took too long");
         }
-        self.has_background_work |= matches!(command.body, Some(Body::Compaction(_)));
         if let Some(waiter) = waiter {
             let outcome = outcome.map(|reply| (reply, self.machine.report(command)));
             let outcome = outcome.map_err(ProposeError::Rejected);

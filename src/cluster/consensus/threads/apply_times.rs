@@ -43,7 +43,9 @@ impl ApplyTimes {
 
     /// Records a command that the machine has applied or refused.
     pub(super) fn applied(&mut self, body: &Body, is_success: bool, spent: Duration) {
-        let Some(kind) = kind(body) else { return };
+        let Some(kind) = body.metric_label() else {
+            return;
+        };
         let known = self.kinds.iter().position(|(name, _)| *name == kind);
         let position = known.unwrap_or_else(|| {
             let family = &metrics::SERVER_APPLY_DURATION_SECONDS;
@@ -52,7 +54,7 @@ impl ApplyTimes {
             self.kinds.len() - 1
         });
         self.kinds[position].1[usize::from(is_success)].observe(spent.as_secs_f64());
-        if matches!(body, Body::Compaction(_)) && is_success {
+        if body.starts_removal() && is_success {
             metrics::DEBUGGING_MVCC_INDEX_COMPACTION_PAUSE_DURATION_MILLISECONDS
                 .observe(milliseconds(spent));
             self.compacting_since.get_or_insert_with(Instant::now);
@@ -77,22 +79,6 @@ impl ApplyTimes {
         let now = now.unwrap_or_default().as_secs();
         metrics::DEBUGGING_MVCC_DB_COMPACTION_LAST.set(now.cast_signed());
     }
-}
-
-/// etcd's label for a command. etcd does not measure membership changes.
-fn kind(body: &Body) -> Option<&'static str> {
-    Some(match body {
-        Body::Put(_) => "Put",
-        Body::DeleteRange(_) => "DeleteRange",
-        Body::Txn(_) => "Txn",
-        Body::Compaction(_) => "Compaction",
-        Body::LeaseGrant(_) => "LeaseGrant",
-        Body::LeaseRevoke(_) | Body::LeaseExpiry(_) => "LeaseRevoke",
-        Body::LeaseCheckpoint(_) => "LeaseCheckpoint",
-        Body::Alarm(_) => "Alarm",
-        Body::Publish(_) => "ClusterMemberAttrSet",
-        _ => return None,
-    })
 }
 
 fn milliseconds(duration: Duration) -> f64 {

@@ -1,7 +1,5 @@
-//! Refuses commands that are unsafe in a cluster of both etcd and stele members: they would crash
-//! etcd, or the two programs would apply them differently. The checks run before a command is
-//! proposed. If all members run stele, a command that fails them is proposed with a mark
-//! (`stele_only`).
+//! Finds the commands that would crash etcd, or that it would apply differently, before they are
+//! proposed.
 //!
 //! Permissions can be checked that early. If they change after the check, the user's auth revision
 //! is out of date, and every member refuses the command for that reason.
@@ -37,7 +35,7 @@ pub fn check_beside_etcd(
 /// Before 3.7, etcd `skips_ranges` in a transaction that another member has proposed (etcd issue
 /// 18667). A range that is compacted or not permitted would therefore make the transaction fail on
 /// stele but succeed on etcd.
-pub(crate) fn check_shape(txn: &TxnRequest, skips_ranges: bool) -> Result<(), CommandError> {
+pub(super) fn check_shape(txn: &TxnRequest, skips_ranges: bool) -> Result<(), CommandError> {
     // etcd panics if a put with `ignore_value` or `ignore_lease` finds its key deleted by the same
     // transaction. Return the same error that stele returns when it applies such a put.
     if keeps_deleted_key(txn, &mut Vec::new()) {

@@ -7,11 +7,11 @@
 
 use prost::encoding::{self, MAX_TAG, WireType};
 
-use super::messages::field;
+use crate::formats::entries::messages::field;
 
 /// Copies an `InternalRaftRequest`. In the copy, all names of users and roles are widened, and all
 /// other strings are UTF-8.
-pub(super) fn request(request: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn request(request: &[u8]) -> Option<Vec<u8>> {
     rewrite(request, |kind, content| {
         let (names, secrets): (&[u32], &[u32]) = match kind {
             field::MEMBER_ATTRIBUTES => return member_attributes(content),
