@@ -9,8 +9,8 @@ use std::sync::OnceLock;
 
 use tracing::warn;
 
+use crate::state::storage::DiskBudget;
 use crate::state::storage::data_dir::sync_dir;
-use crate::state::storage::free_bytes;
 
 /// On the member's disk, the archive leaves this much free, or half of a smaller disk.
 const LEFT_BYTES: u64 = 4 << 30;
@@ -95,7 +95,7 @@ impl ArchiveDirectory {
         let disk = rustix::fs::statvfs(&self.path)?;
         let bytes = LEFT_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 2);
         let inodes = LEFT_INODES.min(disk.f_files / 2);
-        if free_bytes(&self.path)? >= bytes && disk.f_favail >= inodes {
+        if DiskBudget::of(&self.path)?.spare_bytes() >= bytes && disk.f_favail >= inodes {
             return Ok(());
         }
         Err(io::Error::other(format!(

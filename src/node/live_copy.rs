@@ -35,9 +35,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use crate::state::storage::{
-    DataDir, Engine, HeldFiles, Hold, MIN_FREE_BYTES, free_bytes, used_bytes,
-};
+use crate::state::storage::{DataDir, DiskBudget, DiskUse, Engine, HeldFiles, Hold, used_bytes};
 
 /// A sign counts for as long as kubeadm retries, plus the time of one copy on a slow disk.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -48,9 +46,6 @@ const SPARED_SEGMENTS: usize = 8;
 
 /// A hold may keep as many bytes as the store has, or this many if the store is smaller.
 const MIN_BOUND_BYTES: u64 = 1 << 30;
-
-/// With less free space nothing is kept, so that a copy never makes the disk count as full.
-const NEEDED_FREE_BYTES: u64 = 4 * MIN_FREE_BYTES;
 
 /// The server deletes a file within this time after it has closed it.
 const DELETION_TIME: Duration = Duration::from_secs(1);
@@ -193,14 +188,17 @@ impl Holder {
         for sign in [&mut self.listed_at, &mut self.read_at] {
             sign.take_if(|seen_at| seen_at.elapsed() > length);
         }
-        let free_bytes = free_bytes(&self.wal_dir)?.min(self.engine.free_bytes()?);
-        let has_room = free_bytes >= NEEDED_FREE_BYTES;
+        let spare_in = |dir| DiskBudget::of(dir).map(DiskBudget::spare_bytes);
+        let files_dir = self.engine.files_dir();
+        let free_bytes = spare_in(&self.wal_dir)?.min(spare_in(&files_dir)?);
+        // A copy must never make the disk count as full.
+        let has_room = free_bytes >= DiskUse::Optional.margin_bytes(free_bytes);
         let spares = self.listed_at.is_some() && has_room;
         self.engine
             .spare_log_segments(if spares { SPARED_SEGMENTS } else { 0 });
 
         if let Some(read_at) = self.read_at {
-            let dir_bytes = used_bytes(&self.wal_dir)? + used_bytes(&self.engine.files_dir())?;
+            let dir_bytes = used_bytes(&self.wal_dir)? + used_bytes(&files_dir)?;
             let kept_bytes = dir_bytes.saturating_sub(store_bytes);
             let bound_bytes = store_bytes.max(self.min_bound_bytes);
             if kept_bytes > bound_bytes || !has_room {

@@ -224,23 +224,47 @@ async fn root_may_use_the_reserved_blocks_of_ext4() {
     }
 }
 
-/// A third of the keys is deleted. That needs more room than there is before a compaction.
+/// Fills a volume with small values. Deleting a third of them then needs a compaction first.
+async fn filled(volume: &Volume) -> Server {
+    let settings = Settings::new(Program::Stele).argument(&volume.flag());
+    let server = Server::start(settings.argument("--quota-backend-bytes=500000000")).await;
+    let (written, status) = server.client().fill(0.., SMALL).await;
+    assert_eq!(status.message(), NO_SPACE);
+    assert!(written > 2000, "{written}");
+    server.client().wait_for_alarm(true).await;
+    server
+}
+
 #[tokio::test]
 #[ignore = "mounts a volume"]
 async fn a_deletion_that_costs_the_history_drops_it_first_to_make_room() {
     let volume = Volume::new(500);
-    let server = Server::start(
-        Settings::new(Program::Stele)
-            .argument(&volume.flag())
-            .argument("--quota-backend-bytes=500000000"),
-    )
-    .await;
+    let server = filled(&volume).await;
     let client = server.client();
-    let (written, status) = client.fill(0.., SMALL).await;
-    assert_eq!(status.message(), NO_SPACE);
-    assert!(written > 2000, "{written}");
-    client.wait_for_alarm(true).await;
     client.delete_prefix("runaway/000").await.unwrap();
     client.wait_for_room().await;
     client.count_at(2).await.unwrap_err();
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_deletion_that_has_cost_the_history_outlives_its_caller() {
+    let volume = Volume::new(500);
+    let server = filled(&volume).await;
+    let client = server.client();
+    let before = client.count_at(0).await.unwrap();
+    let compacting = async {
+        let wait = Wait::until("the history is dropped").every_ms(1);
+        while !server.log_tail().contains("compacting history") {
+            wait.again(server.log_tail()).await;
+        }
+    };
+    tokio::select! {
+        outcome = client.delete_prefix("runaway/000") => assert!(outcome.is_ok(), "{outcome:?}"),
+        () = compacting => {}
+    }
+    let wait = Wait::until("the keys are deleted");
+    while client.count_at(0).await.unwrap() == before {
+        wait.again(before).await;
+    }
 }

@@ -2,7 +2,6 @@
 //! rewrite, space is freed only slowly, and only on a disk with room to spare.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -16,7 +15,7 @@ use crate::proto::etcdserverpb::CompactionRequest;
 use crate::state::machine::CommandError;
 use crate::state::machine::command::Origin;
 use crate::state::mvcc::Store;
-use crate::state::storage::{RewriteError, RewriteScope};
+use crate::state::storage::{DiskUse, RewriteError, RewriteScope};
 
 /// The polling interval while a cleanup waits for a compaction or for running reads to finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -74,7 +73,7 @@ async fn compact(limit: &StoreLimit, revision: i64) -> Result<(), AnyError> {
 
 /// Returns the compacted revision up to which space was freed, or `None` after a failure.
 pub(super) async fn rewrite(limit: Arc<StoreLimit>) -> Option<i64> {
-    let (store, free_bytes) = (&limit.store, || limit.free_bytes.load(Relaxed));
+    let store = &limit.store;
     let revision = store.compaction_finished_revision();
     let rewrite = |store: &Store| store.rewrite_files(RewriteScope::Garbage);
     let Err(error) = after_earlier_reads(store, rewrite).await else {
@@ -84,9 +83,16 @@ pub(super) async fn rewrite(limit: Arc<StoreLimit>) -> Option<i64> {
     };
     warn!(%error, "failed to make room in the store");
     // Another attempt makes sense only with more room, or with less to rewrite.
-    let enough_bytes = free_bytes().saturating_add(free_bytes() / 4);
-    while free_bytes() <= enough_bytes && store.compaction_finished_revision() == revision {
+    let room_bytes = async || limit.disk_budget().await.room_for(DiskUse::Rewrite);
+    let mut enough_bytes = (room_bytes().await / 4).saturating_mul(5);
+    if let Some(RewriteError::NoRoom { needed_bytes, .. }) = error.downcast_ref() {
+        enough_bytes = enough_bytes.min(*needed_bytes);
+    }
+    while store.compaction_finished_revision() == revision {
         tokio::time::sleep(RETRY_PAUSE).await;
+        if room_bytes().await > enough_bytes {
+            break;
+        }
     }
     None
 }

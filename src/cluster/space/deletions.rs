@@ -5,30 +5,31 @@
 //! (or anybody, without auth) deletes much during an alarm, the member also compacts the history.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use thiserror::Error;
+use tokio::sync::mpsc;
 use tokio::task::{JoinError, spawn_blocking};
+use tokio::time::{Instant, sleep};
 
 use super::limit::StoreLimit;
-use super::rules::{WORTHWHILE_PERCENT, percent};
+use super::tally::{AdmittedDeletion, DeletionTally, Ranges};
 use crate::state::mvcc::DeletionSize;
-use crate::state::storage::{MIN_FREE_BYTES, StorageError};
+use crate::state::storage::{DiskUse, MIN_FREE_BYTES, StorageError};
 
-/// A smaller deletion is never refused. It fits into the memtable.
-const SMALL_BYTES: u64 = 1 << 20;
-
-/// How often, and how many times, a deletion checks whether it has room, or has been applied.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const POLLS: u32 = 40;
 
-/// A deletion must leave this much for the raft log.
-const LOG_BYTES: u64 = MIN_FREE_BYTES / 4;
+/// A deletion waits this long for other work to end. etcdctl's deadline is five seconds.
+const SHORT_WAIT: Duration = Duration::from_secs(4);
 
-/// Pairs of key and range end.
-type Ranges = Arc<[(Bytes, Bytes)]>;
+/// Once the history is dropped for a deletion, it waits this long for the files to be rewritten.
+const LONG_WAIT: Duration = Duration::from_secs(60);
+
+/// After so many timeouts, which take minutes, a deletion is taken to be applied or lost.
+const MAX_CATCH_UPS: u32 = 40;
+
+/// More deletions than can be proposed at once. Any beyond these are not counted.
+pub(super) const MAX_ENDED: usize = 1 << 17;
 
 /// Who deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,59 +53,98 @@ pub enum DeletionRefused {
     Stopped(#[from] JoinError),
 }
 
-/// An admitted deletion, which holds its disk space. Drop it when the call ends. The deletion is
-/// then counted in the background, because a large one often outlasts its caller.
+/// An admitted deletion, which holds its disk space. Drop it when the call ends. The keeper then
+/// takes it over, because a large deletion often outlasts its caller.
 pub struct Deleting {
     limit: Arc<StoreLimit>,
-    ranges: Ranges,
-    size: DeletionSize,
-    counts: bool,
+    /// Only `drop` takes it.
+    deletion: Option<AdmittedDeletion>,
 }
 
 impl StoreLimit {
-    /// Whether deletions must go through [`StoreLimit::admit_deletion`]. Usually they need not.
+    /// Whether deletions must be admitted. Usually they need not.
     pub fn watches_deletions(&self, has_range: bool) -> bool {
-        let may_not_fit = || self.store.max_deletion_bytes() + LOG_BYTES > self.disk_free_bytes();
-        self.is_nospace() || has_range && may_not_fit()
+        let room_bytes = || DiskUse::Deletion.room_in(self.outlook.load().spare_bytes);
+        self.is_nospace() || has_range && self.store.max_deletion_bytes() > room_bytes()
     }
 
-    pub async fn admit_deletion(
+    /// Reserves a deletion's room, unless it [`Deleting::must_make_room`]. Drops no history.
+    pub(crate) async fn reserve_deletion(
         self: &Arc<Self>,
         ranges: Ranges,
         deleter: Deleter,
     ) -> Result<Deleting, DeletionRefused> {
         let (size, engine) = (self.measure(&ranges).await?, self.store.engine());
-        let spare_bytes = || engine.spare_bytes().unwrap_or(u64::MAX);
-        let missing_bytes = (size.written_bytes + LOG_BYTES).saturating_sub(spare_bytes());
-        let fits = missing_bytes == 0 || size.written_bytes < SMALL_BYTES;
-        // The history is lost after such a deletion anyway, so dropping it first may make the room.
-        // The file with the latest revision stays.
         let counts = deleter != Deleter::MayNotCompact && self.is_nospace();
+        // The history is lost after such a deletion anyway, so dropping it first may make the room.
         let gives_up = counts && deleter == Deleter::MayCompact && self.costs_history(size.bytes);
-        let kept_bytes = || engine.live_bytes(self.store.revision()) + MIN_FREE_BYTES;
-        if !(fits || gives_up && kept_bytes() + missing_bytes < engine.total_bytes()) {
-            return Err(DeletionRefused::NoRoom(size.written_bytes));
-        }
-        engine.promised_bytes.fetch_add(size.written_bytes, Relaxed);
-        let (limit, live_bytes) = (self.clone(), self.store.key_value_bytes());
-        self.peak_live_bytes.fetch_max(live_bytes, Relaxed);
-        let deleting = Deleting {
-            limit,
+        // This also writes to the store, which makes every running read an earlier one.
+        let gives_up = gives_up && self.catch_up().await;
+        let has_earlier_readers = engine.generation().earlier_readers();
+        let (bytes, began) = (size.written_bytes, Instant::now());
+        let (room, making_room) = loop {
+            let budget = self.disk_budget().await;
+            if let Ok(room) = budget.reserve(DiskUse::Deletion, bytes) {
+                break (Some(room), None);
+            }
+            let fits_after =
+                |freed| bytes <= DiskUse::Deletion.room_in(budget.lasting_bytes() + freed);
+            let needs_history = gives_up && !fits_after(0) && fits_after(self.droppable_bytes());
+            // A running read would keep the dropped history on disk.
+            if needs_history
+                && !has_earlier_readers()
+                && let Ok(turn) = self.making_room.clone().try_acquire_owned()
+            {
+                break (None, Some(turn));
+            }
+            if !(needs_history || fits_after(0)) || began.elapsed() > SHORT_WAIT {
+                return Err(DeletionRefused::NoRoom(bytes));
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        let deletion = Some(AdmittedDeletion {
             ranges,
             size,
-            counts,
-        };
-        if fits {
-            return Ok(deleting);
-        }
-        self.give_up_history(self.store.revision());
-        for _ in 0..POLLS {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if spare_bytes() >= LOG_BYTES {
-                return Ok(deleting);
+            live_bytes: self.store.key_value_bytes(),
+            alarm_number: counts.then(|| self.outlook.load().alarm_number),
+            room,
+            making_room,
+        });
+        Ok(Deleting {
+            limit: self.clone(),
+            deletion,
+        })
+    }
+
+    /// Releases the room of ended deletions once they are applied, and counts them for rule 5.
+    pub(super) async fn settle_deletions(&self, mut ended: mpsc::Receiver<AdmittedDeletion>) {
+        let (mut tally, mut batch) = (DeletionTally::default(), Vec::new());
+        while ended.recv_many(&mut batch, MAX_ENDED).await > 0 {
+            for tries in 0..MAX_CATCH_UPS {
+                if self.catch_up().await {
+                    break;
+                }
+                sleep(POLL_INTERVAL * tries).await;
+            }
+            let revision = self.store.revision();
+            for deletion in batch.drain(..) {
+                let alarm_number = self.outlook.load().alarm_number;
+                if tally.alarm_number != alarm_number {
+                    tally = DeletionTally::new(alarm_number, None);
+                }
+                // The keeper logs a failure to measure the store.
+                if deletion.alarm_number == Some(alarm_number)
+                    && let Ok(left) = self.measure(&deletion.ranges).await
+                    && let bytes @ 1.. = deletion.size.bytes.saturating_sub(left.bytes)
+                    && let live_bytes = self.store.key_value_bytes()
+                    && self.costs_history(tally.add(bytes, deletion.live_bytes, live_bytes))
+                {
+                    tally = DeletionTally::new(alarm_number, Some(live_bytes));
+                    // A compaction keeps the events of its own revision, so one more must follow.
+                    self.give_up_history(revision + 1);
+                }
             }
         }
-        Err(DeletionRefused::NoRoom(size.written_bytes))
     }
 
     async fn measure(&self, ranges: &Ranges) -> Result<DeletionSize, DeletionRefused> {
@@ -112,48 +152,57 @@ impl StoreLimit {
         Ok(spawn_blocking(move || store.deletion_size(&ranges)).await??)
     }
 
-    fn costs_history(&self, deleted_bytes: u64) -> bool {
-        let is_enough = |quota| deleted_bytes >= percent(quota, WORTHWHILE_PERCENT);
-        self.may_discard.load(Relaxed) && self.quota_bytes.is_some_and(is_enough)
+    /// What a full compaction would free at least. The file with the latest revision stays.
+    fn droppable_bytes(&self) -> u64 {
+        let live_bytes = self.store.engine().live_bytes(self.store.revision());
+        self.store
+            .total_bytes()
+            .saturating_sub(live_bytes + MIN_FREE_BYTES)
     }
 
-    pub(super) fn forget_deletions(&self) {
-        self.deleted_bytes.store(0, Relaxed);
-        (self.peak_live_bytes).store(self.store.key_value_bytes(), Relaxed);
+    fn costs_history(&self, deleted_bytes: u64) -> bool {
+        let costly_bytes = self.outlook.load().costly_bytes;
+        costly_bytes.is_some_and(|bytes| deleted_bytes >= bytes)
     }
 
     fn give_up_history(&self, revision: i64) {
-        self.given_up_revision.fetch_max(revision, Relaxed);
-        self.changed.notify_one();
+        self.given_up.send_modify(|it| *it = revision.max(*it));
+    }
+}
+
+impl Deleting {
+    pub(crate) fn must_make_room(&self) -> bool {
+        self.deletion
+            .as_ref()
+            .is_some_and(|it| it.making_room.is_some())
+    }
+
+    /// Drops the history if the deletion has no room yet, and waits for that room. Do not cancel
+    /// this call, or the history is lost in vain.
+    pub(crate) async fn make_room(&mut self) -> Result<(), DeletionRefused> {
+        let Some(deletion) = self.deletion.as_mut().filter(|it| it.room.is_none()) else {
+            return Ok(());
+        };
+        let (bytes, began) = (deletion.size.written_bytes, Instant::now());
+        self.limit.give_up_history(self.limit.store.revision());
+        while deletion.room.is_none() {
+            if began.elapsed() > LONG_WAIT {
+                return Err(DeletionRefused::NoRoom(bytes));
+            }
+            sleep(POLL_INTERVAL).await;
+            let budget = self.limit.disk_budget().await;
+            deletion.room = budget.reserve(DiskUse::Deletion, bytes).ok();
+        }
+        Ok(())
     }
 }
 
 impl Drop for Deleting {
     fn drop(&mut self) {
-        let (limit, ranges) = (self.limit.clone(), self.ranges.clone());
-        let (size, counts) = (self.size, self.counts);
-        tokio::spawn(async move {
-            for tries in 0..POLLS {
-                if size.keys == 0 || limit.catch_up().await {
-                    break;
-                }
-                tokio::time::sleep(POLL_INTERVAL * tries).await;
-            }
-            let (engine, revision) = (limit.store.engine(), limit.store.revision());
-            engine.promised_bytes.fetch_sub(size.written_bytes, Relaxed);
-            // The keeper logs a failure to measure the store.
-            if counts && let Ok(left) = limit.measure(&ranges).await {
-                let bytes = size.bytes.saturating_sub(left.bytes);
-                let total_bytes = limit.deleted_bytes.fetch_add(bytes, Relaxed) + bytes;
-                // Deletions that overlap count the same keys, but the store loses them only once.
-                let peak_bytes = limit.peak_live_bytes.load(Relaxed);
-                let lost_bytes = peak_bytes.saturating_sub(limit.store.key_value_bytes());
-                if bytes > 0 && limit.costs_history(total_bytes.min(lost_bytes)) {
-                    limit.forget_deletions();
-                    // A compaction keeps the events of its own revision, so one more must follow.
-                    limit.give_up_history(revision + 1);
-                }
-            }
-        });
+        let deletion = self.deletion.take().filter(|it| it.size.keys > 0);
+        if let (Some(deletion), Some(ended)) = (deletion, &self.limit.outlook.load().ended) {
+            // If the keeper has stopped or is far behind, the room is released at once.
+            let _ = ended.try_send(deletion);
+        }
     }
 }

@@ -4,18 +4,22 @@
 use std::fmt::Display;
 use std::mem::replace;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 use tracing::{info, warn};
 
 use super::cleanup;
+use super::deletions::MAX_ENDED;
 use super::disk::{DiskReserve, DiskSpace, Disks};
 use super::forecast::Forecast;
-use super::limit::StoreLimit;
-use super::rules::{CompactWhenFull, Decision, Fill, Measured, decide, percent};
+use super::limit::{SpaceOutlook, StoreLimit};
+use super::rules::{
+    CompactWhenFull, Decision, Fill, Measured, WORTHWHILE_PERCENT, decide, percent,
+};
 use crate::metrics;
+use crate::state::storage::DiskBudget;
 
 /// The loop uses the short interval within [`NEAR_BYTES`] of the limit or of a full disk. Even the
 /// fastest clients write only a few tens of MB in one short interval.
@@ -27,6 +31,7 @@ pub struct SpaceKeeper {
     limit: Arc<StoreLimit>,
     disks: Disks,
     last: Measured,
+    outlook: SpaceOutlook,
     /// The room of the store's disk at the last measurement.
     room_bytes: u64,
     has_warned: bool,
@@ -45,9 +50,11 @@ pub struct SpaceKeeper {
 
 impl SpaceKeeper {
     pub(crate) fn of(limit: Arc<StoreLimit>, disks: Disks, mode: CompactWhenFull) -> SpaceKeeper {
-        let may_discard = mode != CompactWhenFull::Never;
-        limit.may_discard.store(may_discard, Relaxed);
+        let mut outlook = SpaceOutlook::clone(&limit.outlook.load());
+        let quota_bytes = limit.quota_bytes.filter(|_| mode != CompactWhenFull::Never);
+        outlook.costly_bytes = quota_bytes.map(|bytes| percent(bytes, WORTHWHILE_PERCENT));
         SpaceKeeper {
+            outlook,
             last: Measured {
                 mode,
                 quota_bytes: limit.quota_bytes.unwrap_or(u64::MAX),
@@ -72,7 +79,17 @@ impl SpaceKeeper {
 
     /// Runs until consensus stops.
     pub async fn run(mut self) {
-        let limit = self.limit.clone();
+        let (limit, (ended, deletions)) = (self.limit.clone(), mpsc::channel(MAX_ENDED));
+        self.outlook.ended = Some(ended);
+        limit.outlook.store(Arc::new(self.outlook.clone()));
+        tokio::select! {
+            () = self.keep(&limit) => {}
+            () = limit.settle_deletions(deletions) => {}
+        }
+    }
+
+    async fn keep(&mut self, limit: &StoreLimit) {
+        let mut given_up = limit.given_up.subscribe();
         loop {
             let measured = self.measure().await;
             let decision = decide(&measured);
@@ -87,7 +104,7 @@ impl SpaceKeeper {
             let is_near = left_bytes.min(free_bytes) < NEAR_BYTES;
             tokio::select! {
                 () = tokio::time::sleep(if is_near { SHORT_INTERVAL } else { LONG_INTERVAL }) => {}
-                () = limit.changed.notified() => {}
+                _ = given_up.changed() => {}
                 Some(ended) = self.discarding.join_next() => {
                     let revision = ended.expect("a compaction does not panic");
                     self.discarded_revision = revision.unwrap_or(self.discarded_revision);
@@ -109,12 +126,13 @@ impl SpaceKeeper {
         let measured = self.logged(measured.expect("measuring does not panic"));
         let [disk, log_disk] = measured.unwrap_or([DiskSpace::UNLIMITED; 2]);
         let store = limit.store.clone();
-        let fit = move || (store.engine().fit_merges(), store.engine().spare_bytes());
-        let (fitted, spare_bytes) = spawn_blocking(fit).await.expect("measuring does not panic");
+        let fit = move || (store.engine().fit_merges(), store.engine().disk_budget());
+        let (fitted, budget) = spawn_blocking(fit).await.expect("measuring does not panic");
         self.logged(fitted);
         self.log_paused_merges(disk.free_bytes);
-        let spare_bytes = self.logged(spare_bytes).unwrap_or(u64::MAX);
-        limit.free_bytes.store(spare_bytes, Relaxed);
+        let budget = self.logged(budget).unwrap_or(DiskBudget::UNLIMITED);
+        self.outlook.free_bytes = budget.lasting_bytes();
+        self.outlook.spare_bytes = budget.spare_bytes();
         // A disk that was full needs more room, so that the answer does not flap. A rewrite may
         // borrow half of the minimum.
         let min_percent = match (self.last.is_disk_full, self.rewriting.is_empty()) {
@@ -122,14 +140,14 @@ impl SpaceKeeper {
             (false, true) => 100,
             (false, false) => 50,
         };
-        let is_full = spare_bytes < percent(disk.min_free_bytes(), min_percent)
+        let is_full = self.outlook.free_bytes < percent(disk.min_free_bytes(), min_percent)
             || log_disk.free_bytes < percent(log_disk.min_free_bytes(), min_percent);
 
         let (store, alarm) = (&limit.store, limit.own_alarm().await);
         let exact = limit.measure_exactly().await;
         let (exact_bytes, history_bytes) = self.logged(exact).unwrap_or((u64::MAX, 0));
         let (file_bytes, compacted) = (store.total_bytes(), store.compacted_revision());
-        let given_up = limit.given_up_revision.load(Relaxed).min(store.revision());
+        let given_up = store.revision().min(*limit.given_up.borrow());
         let (reclaimed, files_then, exact_then) = self.rewritten;
         let is_removed = store.compaction_finished_revision() >= compacted;
         let change = file_bytes.abs_diff(files_then);
@@ -187,15 +205,13 @@ impl SpaceKeeper {
 
     async fn act(&mut self, measured: &Measured, decision: Decision) {
         let limit = self.limit.clone();
-        *limit.fill.lock() = decision.fill;
-        let ceiling_bytes = decision.file_ceiling_bytes;
-        limit.file_ceiling_bytes.store(ceiling_bytes, Relaxed);
-        if !limit.is_nospace() {
-            limit.forget_deletions();
-        }
+        self.outlook.fill = decision.fill;
+        self.outlook.file_ceiling_bytes = decision.file_ceiling_bytes;
+        self.outlook.alarm_number += u64::from(!limit.is_nospace());
         if decision.discard.is_some() || limit.has_peer_alarm() {
-            *limit.compacting_at.lock() = Some(Instant::now());
+            self.outlook.compacting_at = Some(Instant::now());
         }
+        limit.outlook.store(Arc::new(self.outlook.clone()));
         if let Some(discard) = decision.discard.filter(|_| self.discarding.is_empty()) {
             let discarding = cleanup::discard(limit.clone(), discard);
             self.discarding.spawn(discarding);

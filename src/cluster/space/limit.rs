@@ -6,21 +6,23 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use arc_swap::ArcSwap;
+use tokio::sync::{Mutex, Semaphore, mpsc, watch};
 use tracing::{info, warn};
 
 use super::rules::Fill;
+use super::tally::AdmittedDeletion;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::proto::etcdserverpb::alarm_request::AlarmAction::{self, Activate, Deactivate, Get};
 use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use crate::state::machine::Published;
 use crate::state::machine::command::Origin;
 use crate::state::mvcc::Store;
+use crate::state::storage::DiskBudget;
 
 /// For this long after a member has compacted on its own to free space, a client's request to
 /// compact an already compacted revision succeeds. Without this, the compaction step of an
@@ -42,35 +44,44 @@ pub struct StoreLimit {
     pub(super) store: Store,
     pub(super) consensus: Consensus,
     pub(super) published: Arc<Published>,
-    pub(super) fill: Mutex<Fill>,
-    /// The size of the files at which the disk or its reserve refuses writes.
-    pub(super) file_ceiling_bytes: AtomicU64,
+    pub(super) outlook: ArcSwap<SpaceOutlook>,
     /// The exact size at its last measurement, minus the bytes that had been written by then. A
     /// batch is larger than the keys and values in it, so this gives a cheap upper bound.
     exact_offset_bytes: AtomicI64,
-    /// The disk's free space after the pending writes.
-    pub(super) free_bytes: AtomicU64,
-    /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
-    refused_bytes: AtomicU64,
-    /// For rule 5: the bytes deleted during this alarm, the size of the live keys before those
-    /// deletions, and the revision up to which the history must be compacted.
-    pub(super) deleted_bytes: AtomicU64,
-    pub(super) peak_live_bytes: AtomicU64,
-    pub(super) given_up_revision: AtomicI64,
-    pub(super) may_discard: AtomicBool,
-    /// Wakes the `SpaceKeeper`.
-    pub(super) changed: Notify,
-    /// When we last saw a sign that this member or a peer might compact history to free space.
-    pub(super) compacting_at: Mutex<Option<Instant>>,
+    /// Asks the keeper to compact the history up to this revision (rule 5).
+    pub(super) given_up: watch::Sender<i64>,
+    /// Held by a deletion that drops the history to make its room. The alarm stays meanwhile.
+    pub(super) making_room: Arc<Semaphore>,
     alarm: AlarmMember,
     /// This mutex is held during a proposal to raise or clear the alarm.
-    claim: tokio::sync::Mutex<AlarmClaim>,
+    claim: Mutex<AlarmClaim>,
+}
+
+/// What the keeper has last found and decided. Nothing else changes it.
+#[derive(Clone, Default)]
+pub(super) struct SpaceOutlook {
+    pub(super) fill: Fill,
+    /// The size of the files at which the disk or its reserve refuses writes.
+    pub(super) file_ceiling_bytes: u64,
+    /// The disk's free space after the pending writes, and the part of it that is not reserved.
+    pub(super) free_bytes: u64,
+    pub(super) spare_bytes: u64,
+    /// Deleting this much during an alarm costs the history. `None` if nothing does.
+    pub(super) costly_bytes: Option<u64>,
+    /// Stays the same during one alarm, and differs in the next.
+    pub(super) alarm_number: u64,
+    /// When we last saw a sign that this member or a peer might compact history to free space.
+    pub(super) compacting_at: Option<Instant>,
+    /// Takes the deletions whose calls have ended.
+    pub(super) ended: Option<mpsc::Sender<AdmittedDeletion>>,
 }
 
 /// Records whether this member's NOSPACE alarm was raised by the member itself, not by a client.
 struct AlarmClaim {
     is_own: bool,
     file: PathBuf,
+    /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
+    refused_bytes: u64,
 }
 
 impl StoreLimit {
@@ -87,24 +98,23 @@ impl StoreLimit {
             store,
             consensus,
             published,
-            fill: Mutex::default(),
-            file_ceiling_bytes: u64::MAX.into(),
+            outlook: ArcSwap::from_pointee(SpaceOutlook {
+                file_ceiling_bytes: u64::MAX,
+                free_bytes: u64::MAX,
+                spare_bytes: u64::MAX,
+                ..SpaceOutlook::default()
+            }),
             exact_offset_bytes: (i64::MAX / 2).into(),
-            free_bytes: u64::MAX.into(),
-            refused_bytes: 0.into(),
-            deleted_bytes: 0.into(),
-            peak_live_bytes: 0.into(),
-            given_up_revision: 0.into(),
-            may_discard: false.into(),
-            changed: Notify::new(),
-            compacting_at: Mutex::default(),
+            given_up: watch::Sender::default(),
+            making_room: Arc::new(Semaphore::new(1)),
             alarm: AlarmMember {
                 member_id,
                 alarm: AlarmType::Nospace.into(),
             },
-            claim: tokio::sync::Mutex::new(AlarmClaim {
+            claim: Mutex::new(AlarmClaim {
                 is_own: alarm_file.exists(),
                 file: alarm_file,
+                refused_bytes: 0,
             }),
         })
     }
@@ -135,24 +145,25 @@ impl StoreLimit {
         };
         // The keeper logs a failure to measure. Meanwhile the files count.
         let measure = async || self.measure_exactly().await.is_ok() && is_exactly_below();
+        let ceiling_bytes = self.outlook.load().file_ceiling_bytes;
         cost_bytes == 0
-            || file_bytes < self.file_ceiling_bytes.load(Relaxed)
+            || file_bytes < ceiling_bytes
                 && (file_bytes < quota_bytes || is_exactly_below() || Box::pin(measure()).await)
     }
 
     /// How full the store was at the last measurement, which is at most a second old.
     pub fn fill(&self) -> Fill {
-        *self.fill.lock()
+        self.outlook.load().fill
     }
 
     /// The disk's free space after the pending writes. Above `i64::MAX` if it is unknown.
     pub fn disk_free_bytes(&self) -> u64 {
-        self.free_bytes.load(Relaxed)
+        self.outlook.load().free_bytes
     }
 
     /// Whether any member may have recently compacted on its own to free space.
     pub fn may_have_compacted(&self) -> bool {
-        let seen_at = *self.compacting_at.lock();
+        let seen_at = self.outlook.load().compacting_at;
         seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECOVERY_TIME)
     }
 
@@ -171,6 +182,15 @@ impl StoreLimit {
         let offset_bytes = bytes - written_bytes as i64;
         self.exact_offset_bytes.store(offset_bytes, Relaxed);
         Ok((bytes as u64, usage.history_bytes as u64))
+    }
+
+    /// The keeper logs a failure to measure.
+    pub(super) async fn disk_budget(&self) -> DiskBudget {
+        let store = self.store.clone();
+        match tokio::task::spawn_blocking(move || store.engine().disk_budget()).await {
+            Ok(Ok(budget)) => budget,
+            _ => DiskBudget::UNLIMITED,
+        }
     }
 
     pub(super) fn is_sole_voter(&self) -> bool {
@@ -206,7 +226,7 @@ impl StoreLimit {
         if claim.is_own && !self.has_alarm() && self.catch_up().await {
             claim.set(self.has_alarm());
         }
-        (claim.is_own && self.has_alarm()).then(|| self.refused_bytes.load(Relaxed))
+        (claim.is_own && self.has_alarm()).then_some(claim.refused_bytes)
     }
 
     pub(super) async fn raise(&self, refused_bytes: u64) {
@@ -218,9 +238,9 @@ impl StoreLimit {
             return;
         }
         claim.set(true);
-        self.refused_bytes.store(refused_bytes, Relaxed);
+        claim.refused_bytes = refused_bytes;
         let store_bytes = self.store.total_bytes();
-        let cause = match store_bytes + refused_bytes < self.file_ceiling_bytes.load(Relaxed) {
+        let cause = match store_bytes + refused_bytes < self.outlook.load().file_ceiling_bytes {
             true => "has reached its quota",
             false => "has no more room on its disk",
         };
@@ -237,7 +257,7 @@ impl StoreLimit {
 
     pub(super) async fn clear(&self) {
         let mut claim = self.claim.lock().await;
-        if !claim.is_own {
+        if !claim.is_own || self.making_room.available_permits() == 0 {
             return;
         }
         if let Err(error) = self.propose(Deactivate, self.alarm).await {

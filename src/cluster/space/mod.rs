@@ -6,9 +6,9 @@
 //! | file | job |
 //! |---|---|
 //! | `rules` | the decision, as a pure function of measurements |
-//! | `keeper` | the loop that measures, asks `rules`, and acts |
+//! | `keeper` | the loop that measures, asks `rules`, and acts; it alone changes the outlook |
 //! | `limit` | admits writes; raises and clears this member's alarm |
-//! | `deletions` | admits large deletions; counts those that may cost history |
+//! | `deletions`, `tally` | reserve the room of deletions; count those that may cost history |
 //! | `cleanup` | compacts history and rewrites the store's files |
 //! | `garbage` | frees the space of deleted large values in the background |
 //! | `disk`, `forecast` | measure the disk; predict when it and the store are full |
@@ -21,6 +21,7 @@ mod garbage;
 mod keeper;
 mod limit;
 mod rules;
+mod tally;
 
 pub use deletions::{Deleter, Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};

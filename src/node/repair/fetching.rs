@@ -20,7 +20,7 @@ use crate::node::settings;
 use crate::state::machine::adopt;
 use crate::state::machine::members::Identity;
 use crate::state::storage::data_dir::{DataDir, rename_durably};
-use crate::state::storage::{self, Engine, MIN_FREE_BYTES, free_bytes};
+use crate::state::storage::{self, DiskBudget, DiskReservation, DiskUse, Engine};
 
 /// The pause after a failed transfer doubles between these. Otherwise a disk that damages all it
 /// gets would keep the peers busy.
@@ -33,6 +33,14 @@ pub(super) struct Fetcher {
     reminder: Reminder,
     backoff: Duration,
     not_before: Instant,
+}
+
+/// A peer whose store would do. The newest store is the greatest.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct StoreSource {
+    applied_index: u64,
+    url: String,
+    bytes: u64,
 }
 
 #[derive(Clone)]
@@ -64,8 +72,8 @@ impl Fetcher {
         }
     }
 
-    /// The URL of a peer whose store would do. If there is none, the log says why.
-    pub(super) async fn find_source(&mut self, peers: &[Vec<String>]) -> Option<String> {
+    /// Chooses a peer. If there is none, the log says why.
+    pub(super) async fn find_source(&mut self, peers: &[Vec<String>]) -> Option<StoreSource> {
         if Instant::now() < self.not_before {
             return None;
         }
@@ -86,14 +94,16 @@ impl Fetcher {
             MIN_BACKOFF => sources.iter().max(),
             _ => sources.choose(&mut rand::rng()),
         };
-        source.map(|(_, url)| url.clone())
+        source.cloned()
     }
 
     /// Returns whether the store is in place. If not, the log says why.
-    pub(super) async fn fetch(&mut self, url: &str) -> bool {
+    pub(super) async fn fetch(&mut self, source: &StoreSource) -> bool {
+        let url = source.url.as_str();
         info!(from = url, "fetching a sound store");
         let (inquiry, target) = (&self.inquiry, self.target.clone());
         let fetching = async move {
+            let _room = target.reserve(url, source.bytes)?;
             let dir =
                 lending::fetch(inquiry, url, target.identity, target.incoming_dir.clone()).await?;
             blocking(move || {
@@ -113,8 +123,7 @@ impl Fetcher {
 }
 
 impl Target {
-    /// The applied index and the URL of a peer whose store would do.
-    fn judge(&self, heard: Heard) -> Result<(u64, String), String> {
+    fn judge(&self, heard: Heard) -> Result<StoreSource, String> {
         let (url, standing) = heard?;
         let PeerStanding::Member(report) = standing else {
             return Err(format!("{url} has no usable data"));
@@ -124,9 +133,6 @@ impl Target {
             member_id,
         } = self.identity;
         let first = wal::first_index(&self.wal_dir).map_err(|error| error.to_string())?;
-        let free_bytes = free_bytes(&self.snap_dir).map_err(|error| error.to_string())?;
-        // A full disk would raise an alarm that stops the writes of the whole cluster.
-        let needed_bytes = report.state_bytes + 2 * MIN_FREE_BYTES;
         let problem = if report.cluster_id != cluster_id {
             format!("belongs to another cluster, {:x}", report.cluster_id)
         } else if !report.seats.iter().any(|seat| seat.id == member_id) {
@@ -137,15 +143,25 @@ impl Target {
             "is damaged too".to_owned()
         } else if report.applied_index < first.unwrap_or(0).max(1) {
             "is behind this member's raft log".to_owned()
-        } else if free_bytes < needed_bytes {
-            format!(
-                "has a store for which this disk lacks room; make {} free",
-                ByteSize(needed_bytes)
-            )
         } else {
-            return Ok((report.applied_index, url));
+            let (applied_index, bytes) = (report.applied_index, report.state_bytes);
+            // A disk without room is a reason to wait, not a failed transfer.
+            drop(self.reserve(&url, bytes)?);
+            return Ok(StoreSource {
+                applied_index,
+                url,
+                bytes,
+            });
         };
         Err(format!("{url} {problem}"))
+    }
+
+    fn reserve(&self, url: &str, bytes: u64) -> Result<DiskReservation, String> {
+        let budget = DiskBudget::of(&self.snap_dir).map_err(|error| error.to_string())?;
+        budget.reserve(DiskUse::Repair, bytes).map_err(|_| {
+            let needed = ByteSize(bytes + DiskUse::Repair.margin_bytes(0));
+            format!("{url} has a store for which this disk lacks room; make {needed} free")
+        })
     }
 
     fn keep(&self, dir: &Path) -> Result<(), Box<dyn std::error::Error>> {

@@ -13,7 +13,7 @@ use fail::fail_point;
 use parking_lot::Mutex;
 use rocksdb::WriteOptions;
 
-use super::disk::free_bytes;
+use super::disk::{DiskBudget, free_bytes};
 use super::generation::Generation;
 use super::options::Memory;
 use super::rewrite::{Rewrite, RewriteError, RewriteScope};
@@ -40,9 +40,6 @@ pub struct Engine {
     pub(super) value_deletions: Mutex<u64>,
     pub(super) sizes: Sizes,
     unflushed_bytes: AtomicU64,
-    /// Disk space that running merges may still take, and that deletions have been promised.
-    merging_bytes: AtomicU64,
-    pub(crate) promised_bytes: AtomicU64,
     /// See [`Engine::is_log_held`].
     pub(super) log_holds: AtomicU64,
     /// See [`Engine::spare_log_segments`].
@@ -89,8 +86,6 @@ impl Engine {
             value_deletions: Mutex::new(0),
             sizes: Sizes::new(),
             unflushed_bytes: AtomicU64::new(0),
-            merging_bytes: AtomicU64::new(0),
-            promised_bytes: AtomicU64::new(0),
             log_holds: AtomicU64::new(0),
             spared_log_segments: 0.into(),
             is_suspected: false.into(),
@@ -194,17 +189,15 @@ impl Engine {
         free_bytes(self.present().db.path())
     }
 
-    /// The free space that is left after the next flush, the running merges and the promises.
-    pub(crate) fn spare_bytes(&self) -> io::Result<u64> {
-        let merging_bytes = self.merging_bytes.load(Ordering::Relaxed);
-        Ok(self.unpromised_bytes()?.saturating_sub(merging_bytes))
+    /// The budget of the store's disk, after the next flush and RocksDB's running merges.
+    pub(crate) fn disk_budget(&self) -> io::Result<DiskBudget> {
+        Ok(self
+            .budget_for_merges()?
+            .after(self.present().merging_bytes()))
     }
 
-    fn unpromised_bytes(&self) -> io::Result<u64> {
-        let promised_bytes = self.promised_bytes.load(Ordering::Relaxed);
-        Ok(self
-            .free_bytes()?
-            .saturating_sub(self.memtable_bytes() + promised_bytes))
+    fn budget_for_merges(&self) -> io::Result<DiskBudget> {
+        Ok(DiskBudget::of(self.present().db.path())?.after(self.memtable_bytes()))
     }
 
     fn memtable_bytes(&self) -> u64 {
@@ -226,14 +219,12 @@ impl Engine {
 
     /// Adapts RocksDB's own compactions, and its deletion of files, to the free space.
     pub(crate) fn fit_merges(&self) -> Result<(), RewriteError> {
-        let (generation, free_bytes) = (self.generation(), self.unpromised_bytes()?);
+        let (generation, free_bytes) = (self.generation(), self.budget_for_merges()?.spare_bytes());
         // RocksDB cannot pause the deletion of trash, so get it over with before a copy retries.
         generation
             .trash
             .pace(if self.is_log_held() { 0 } else { free_bytes });
-        let merging_bytes = generation.fit_merges(free_bytes)?;
-        self.merging_bytes.store(merging_bytes, Ordering::Relaxed);
-        Ok(())
+        Ok(generation.fit_merges(free_bytes)?)
     }
 
     /// Estimates how much of [`Engine::total_bytes`] is not garbage. `Log` rows with a revision
@@ -337,7 +328,7 @@ impl Engine {
             generation: &self.generation(),
             scope,
             current_bytes,
-            free_bytes: &|| self.unpromised_bytes(),
+            budget: &|| self.disk_budget(),
         };
         let outcome = work(&rewrite);
         self.sizes.forget();
@@ -359,20 +350,22 @@ impl Engine {
         {
             self.flush()?;
         }
-        if paused.is_empty() {
-            return Ok(generation.merge_if_listed(free_bytes)?);
+        if !generation.is_listed.swap(false, Ordering::Relaxed) {
+            return Ok(());
         }
         let rewrite = Rewrite {
             generation: &generation,
             scope: RewriteScope::Garbage,
             current_bytes: u64::MAX,
-            free_bytes: &|| self.spare_bytes(),
+            budget: &|| self.disk_budget(),
         };
-        if generation.is_listed.swap(false, Ordering::Relaxed)
-            && let Err(error) = paused
+        let merged = match paused.is_empty() {
+            true => rewrite.spread_keys(),
+            false => paused
                 .iter()
-                .try_for_each(|it| rewrite.crowded_level_0(*it))
-        {
+                .try_for_each(|it| rewrite.crowded_level_0(*it)),
+        };
+        if let Err(error) = merged {
             tracing::warn!(%error, "cannot merge the store's newest files, so lists may be slower");
         }
         Ok(())

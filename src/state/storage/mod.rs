@@ -36,7 +36,9 @@ pub use columns::Column;
 pub(crate) use copies::damaged::{DamagedStore, Hole, Unreadable};
 pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
-pub(crate) use disk::{MIN_FREE_BYTES, ROOMY_BYTES, free_bytes, used_bytes};
+pub(crate) use disk::{
+    DiskBudget, DiskReservation, DiskUse, MIN_FREE_BYTES, ROOMY_BYTES, free_bytes, used_bytes,
+};
 pub use engine::Engine;
 pub(crate) use engine::NextState;
 pub use error::{OpenError, StorageError};
@@ -46,7 +48,7 @@ pub(crate) use loading::bulk::Bulk;
 pub(crate) use loading::sorter::{RowHead, Sorted, Sorter};
 pub(crate) use loading::write_behind::WriteBehind;
 pub use options::Settings;
-pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value, with_time_asleep};
+pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value, read_on_threads};
 pub use rewrite::{RewriteError, RewriteScope};
 pub use sizes::EngineStats;
 pub(crate) use state_dirs::remove_dir;

@@ -11,7 +11,7 @@ use std::io;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 use thiserror::Error;
 
-use super::disk::{MIN_FREE_BYTES, SPARE_BYTES, working_room};
+use super::disk::{DiskBudget, DiskShortage, DiskUse, SPARE_BYTES};
 use super::{Column, Generation, StorageError, keys};
 
 /// A slice normally takes this fraction of the room, which leaves the rest to concurrent writes.
@@ -25,6 +25,9 @@ const CROWDED_FILES: usize = 8;
 
 /// The raft log is not trimmed during [`Rewrite::crowded_level_0`]. This takes a few seconds.
 const MAX_CROWDED_BYTES: u64 = 256 << 20;
+
+/// [`Rewrite::spread_keys`] merges at most this much, which takes about a second.
+const MAX_SPREAD_BYTES: u64 = 64 << 20;
 
 /// The columns that free the most space for the least work come first.
 const ORDER: [Column; 5] = [
@@ -71,7 +74,7 @@ pub(super) struct Rewrite<'a> {
     /// An upper bound on the size of the live rows of `Current`. It lets the rewrite go ahead on a
     /// full disk after most keys were deleted.
     pub(super) current_bytes: u64,
-    pub(super) free_bytes: &'a dyn Fn() -> io::Result<u64>,
+    pub(super) budget: &'a dyn Fn() -> io::Result<DiskBudget>,
 }
 
 /// A table file.
@@ -92,7 +95,7 @@ impl Rewrite<'_> {
         // those files when the read ends. The option stays on until the next compaction of the
         // history. It needs spare room, because RocksDB then rewrites every file of the last level
         // without a look at the disk.
-        let has_room = (self.free_bytes)()? >= SPARE_BYTES;
+        let has_room = (self.budget)()?.spare_bytes() >= SPARE_BYTES;
         self.generation.set_rewrites_after_reads(has_room)?;
         let mut outcome = Ok(());
         for column in ORDER {
@@ -120,11 +123,34 @@ impl Rewrite<'_> {
         // A narrow range that touches all of these files drags the fewest others along.
         firsts.sort_unstable();
         let (from, to) = (firsts[0], firsts[firsts.len() - 1]);
-        let room_bytes = (self.free_bytes)()?.saturating_sub(MIN_FREE_BYTES / 2 * 3);
-        if output_bytes(&tables, from, to, u64::MAX) > room_bytes.min(MAX_CROWDED_BYTES) {
-            return Ok(());
+        let bytes = output_bytes(&tables, from, to, u64::MAX);
+        if bytes <= MAX_CROWDED_BYTES
+            && let Ok(_room) = (self.budget)()?.reserve(DiskUse::Merge, bytes)
+        {
+            self.compact(column, Some((from, to)))?;
         }
-        self.compact(column, Some((from, to)))
+        Ok(())
+    }
+
+    /// Merges the files of `Current` if at least a quarter of their bytes are on level 0. A list
+    /// must read every file there, and RocksDB by itself merges them only once there are four. The
+    /// merge writes at most four times the bytes that were flushed.
+    pub(super) fn spread_keys(&self) -> Result<(), RewriteError> {
+        let tables = self.list(Column::Current)?;
+        let bytes: u64 = tables.iter().map(|table| table.kept_bytes).sum();
+        let new = tables.iter().filter(|table| table.level == 0);
+        let new_bytes: u64 = new.map(|table| table.kept_bytes).sum();
+        // Lists gain nothing if one file has nearly all rows already.
+        let is_spread = tables.iter().all(|it| it.kept_bytes < bytes - bytes / 16);
+        if tables.len() > 1
+            && is_spread
+            && bytes <= MAX_SPREAD_BYTES.min(4 * new_bytes)
+            && let Ok(_room) = (self.budget)()?.reserve(DiskUse::Optional, bytes)
+        {
+            let (handle, all) = (self.generation.handle(Column::Current), None::<&[u8]>);
+            self.generation.db.compact_range_cf(handle, all, all);
+        }
+        Ok(())
     }
 
     fn tables(&self, column: Column) -> Result<(), RewriteError> {
@@ -145,7 +171,8 @@ impl Rewrite<'_> {
     ) -> Result<(), RewriteError> {
         let mut outcome = Ok(());
         while *from <= *end {
-            let (tables, room_bytes) = (self.list(column)?, self.room()?);
+            let (tables, budget) = (self.list(column)?, (self.budget)()?);
+            let room_bytes = budget.room_for(DiskUse::Rewrite);
             let live_bytes = match column {
                 Column::Current => self.current_bytes,
                 _ => u64::MAX,
@@ -159,9 +186,9 @@ impl Rewrite<'_> {
             ends.push(end);
             let fitting = ends.partition_point(|to| size(to) <= room_bytes / SLICES_PER_ROOM);
             let to = ends[fitting.saturating_sub(1)];
-            match check_room(size(to), room_bytes) {
-                Ok(()) => self.compact(column, Some((&from, to)))?,
-                no_room => outcome = no_room,
+            match budget.reserve(DiskUse::Rewrite, size(to)) {
+                Ok(_room) => self.compact(column, Some((&from, to)))?,
+                Err(shortage) => outcome = Err(no_room(shortage)),
             }
             from = keys::successor(to);
         }
@@ -188,7 +215,8 @@ impl Rewrite<'_> {
             && left > 0
             && blobs.garbage_bytes > tolerated_bytes
         {
-            let room_bytes = self.room()?;
+            let budget = (self.budget)()?;
+            let room_bytes = budget.room_for(DiskUse::Rewrite);
             let live_bytes = blobs.bytes.saturating_sub(blobs.garbage_bytes);
             let (mut files, mut bytes) = (0, 0);
             for file in self.generation.blob_files()?.iter().take(left as usize) {
@@ -199,7 +227,8 @@ impl Rewrite<'_> {
                 (files, bytes) = (files + 1, more);
             }
             let references = self.generation.table_bytes(Column::Values);
-            check_room(bytes + references, room_bytes)?;
+            let reserved = budget.reserve(DiskUse::Rewrite, bytes + references);
+            let _room = reserved.map_err(no_room)?;
             // RocksDB rounds the number of files down.
             let part = (files as f64 + 0.5) / blobs.files as f64;
             self.generation.set_blob_gc_age_cutoff(part.min(1.0))?;
@@ -248,18 +277,13 @@ impl Rewrite<'_> {
         tables.sort_by_key(|table| table.level);
         Ok(tables)
     }
-
-    fn room(&self) -> io::Result<u64> {
-        (self.free_bytes)().map(working_room)
-    }
 }
 
-fn check_room(needed_bytes: u64, room_bytes: u64) -> Result<(), RewriteError> {
-    let error = RewriteError::NoRoom {
-        needed_bytes,
-        room_bytes,
-    };
-    (needed_bytes <= room_bytes).then_some(()).ok_or(error)
+fn no_room(shortage: DiskShortage) -> RewriteError {
+    RewriteError::NoRoom {
+        needed_bytes: shortage.needed_bytes,
+        room_bytes: shortage.room_bytes,
+    }
 }
 
 /// An upper bound on the new files that exist at one time while the keys `from..=to` are compacted.
@@ -357,7 +381,7 @@ mod tests {
             generation: &engine.generation(),
             scope: RewriteScope::All,
             current_bytes: u64::MAX,
-            free_bytes,
+            budget: &|| free_bytes().map(DiskBudget::with_free),
         };
         rewrite.run()
     }

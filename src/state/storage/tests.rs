@@ -444,13 +444,13 @@ fn the_current_keys_are_merged_once_they_are_listed_and_partly_new() {
     assert_eq!(files_after(10_000, true), 2);
 
     assert_eq!(files_after(100_000, false), 3);
-    let generation = engine.generation();
-    drop(
-        generation
-            .snapshot()
-            .rows(Column::Current, Bounds::default()),
-    );
-    generation.merge_if_listed(|_| Ok(0)).unwrap();
+    let without_room = rewrite::Rewrite {
+        generation: &engine.generation(),
+        scope: RewriteScope::Garbage,
+        current_bytes: u64::MAX,
+        budget: &|| Ok(DiskBudget::with_free(0)),
+    };
+    without_room.spread_keys().unwrap();
     assert_eq!(
         files_of(&engine, Column::Current).len(),
         3,

@@ -17,6 +17,7 @@ use super::rule::{ETCD_PACKAGES, FaultAction, LATE_METHODS};
 use super::rules::{DrawnFault, Fault, Opportunity};
 use crate::api::rpc::access::{Call, Caller, visit_keys};
 use crate::api::rpc::grpc::BoxFuture;
+use crate::api::rpc::services::WriteSource;
 use crate::api::rpc::services::contender_error;
 use crate::api::rpc::status::{self, Refusal};
 use crate::api::rpc::validate;
@@ -333,7 +334,8 @@ impl<'a> Trial<'a> {
         for (key, message) in rivals(txn, &drawn.fault, revision) {
             let caller = self.caller.clone();
             // An error needs no report here, because the caller's own transaction runs next.
-            let outcome = kv.own_txn(Call { caller, message }).await;
+            let call = Call { caller, message };
+            let outcome = kv.txn_of(WriteSource::ServerTxn, call).await;
             if outcome.is_ok_and(|response| response.message.succeeded) {
                 return rules.lock().report(&drawn, self.at.method, &key);
             }

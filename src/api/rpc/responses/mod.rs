@@ -1,13 +1,12 @@
 //! Builds large responses without delaying other calls or exhausting the memory.
 //!
-//! `reader` and `disk_reads` choose the thread for a read, `metered` stops a transaction that reads
+//! `reader` chooses the thread for a read, `metered` stops a transaction that reads
 //! too much, and `blocking` runs long work. A `list` is encoded from `fields` as the client reads
 //! it, and `deferred` fetches large values only then. Each response holds a `reservation` of
 //! `memory`.
 
 mod blocking;
 mod deferred;
-mod disk_reads;
 mod fields;
 mod list;
 mod memory;
@@ -18,10 +17,9 @@ mod reservation;
 pub(super) use blocking::{in_turn, run_blocking, spawn_on};
 pub use blocking::{max_readers, max_turns};
 pub(super) use deferred::MAX_VIEW_WAIT;
-pub(super) use disk_reads::DiskReads;
 pub(super) use fields::field_bytes;
 pub(super) use list::{ListResponse, visit_records};
 pub(super) use memory::{HoldError, MemoryBudget};
 pub(super) use metered::stop_if;
-pub(super) use reader::KvReader;
+pub(super) use reader::{KvReader, MAX_DISK_READS};
 pub(super) use reservation::Reservation;

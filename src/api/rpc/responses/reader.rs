@@ -1,8 +1,9 @@
-//! Chooses the thread for a read. A read that proves too expensive is retried in another pool.
+//! Chooses the thread for a read: **a read that is short and cached stays on the serving thread, and
+//! every other read goes to a pool.**
 //!
 //! | attempt | thread | gives up at |
 //! |---|---|---|
-//! | 1, if the request names few keys | the serving thread; [`DiskReads`] if it is not cached | [`IN_PLACE`] |
+//! | 1, if the request names few keys | the serving thread | a cache miss, or [`IN_PLACE`] |
 //! | 2 | the blocking pool | [`IN_POOL`] |
 //! | 3, once its memory is reserved | the low-priority pool for long reads | the largest message |
 //!
@@ -12,12 +13,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::Result;
 
-use super::blocking::{run_blocking, spawn_on};
+use super::blocking::{in_turn, run_blocking, spawn_on};
 use super::deferred::Deferred;
-use super::disk_reads::DiskReads;
 use super::list::ListResponse;
 use super::memory::MemoryBudget;
 use super::metered::{UnreadTxn, Usage, read_txn, stop_if};
@@ -28,6 +29,10 @@ use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 use crate::state::mvcc::{RangeProgress, RangeResult, ReadError, Store};
 use crate::state::storage::if_cached;
+
+/// This many short reads may wait for the disk at once. That keeps a fast disk busy, and leaves
+/// most of the blocking pool's threads to other work.
+pub(crate) const MAX_DISK_READS: usize = 64;
 
 /// Reading this many cached keys takes at most a millisecond.
 const SHORT_RANGE_KEYS: i64 = 1000;
@@ -67,7 +72,8 @@ pub(crate) struct KvReader {
     pub(crate) max_response_bytes: usize,
     /// The pool for long reads. It has few threads, so its jobs must block on nothing but the disk.
     pub(crate) long_reads: Handle,
-    pub(crate) disk_reads: DiskReads,
+    /// Has [`MAX_DISK_READS`] permits.
+    pub(crate) disk_turns: Arc<Semaphore>,
 }
 
 impl KvReader {
@@ -76,8 +82,7 @@ impl KvReader {
         let attempt = match is_short(&request, || self.store.revision()) {
             true => {
                 let read = |reader: &Self, request: &_| reader.try_range(request, IN_PLACE);
-                let is_one_key = request.range_end.is_empty() && request.revision <= 0;
-                self.short_read(&request, is_one_key, read).await?
+                self.short_read(&request, read).await?
             }
             false => Err(0),
         };
@@ -93,7 +98,7 @@ impl KvReader {
 
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
         let attempt = if is_short_txn(&request) {
-            self.short_read(&request, false, Self::try_txn).await?
+            self.short_read(&request, Self::try_txn).await?
         } else {
             let (reader, request) = (self.clone(), request.clone());
             run_blocking(move || reader.try_txn(&request).map_err(log_storage_error)).await?
@@ -112,11 +117,10 @@ impl KvReader {
     }
 
     /// Runs a read of a few rows on the serving thread. If they are not cached, it starts over in
-    /// [`DiskReads`], so that the thread's other connections do not wait.
+    /// the pool, so that the thread's other connections do not wait.
     pub(in crate::api::rpc) async fn short_read<R, T>(
         &self,
         request: &R,
-        is_one_key: bool,
         read: fn(&KvReader, &R) -> Result<T, StoreFailure>,
     ) -> Result<T>
     where
@@ -130,7 +134,7 @@ impl KvReader {
             let (reader, request) = (self.clone(), request.clone());
             let read = move || read(&reader, &request).map_err(log_storage_error);
             // Boxed, to keep the futures of cached reads small.
-            Box::pin(self.disk_reads.run(is_one_key, read))
+            Box::pin(in_turn(&self.disk_turns, read))
         };
         from_disk().await
     }
@@ -415,7 +419,7 @@ mod tests {
             store,
             ..fixture.services.api.kv.reader.clone()
         };
-        let turns = &reader.disk_reads.turns;
+        let turns = &reader.disk_turns;
         turns.forget_permits(usize::MAX);
         reader.store.engine().flush().unwrap();
         let request = Some(Request::RequestRange(filled_range(5)));

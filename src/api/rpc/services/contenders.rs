@@ -21,6 +21,7 @@ use tonic::{Code, Result, Status};
 use super::kv::KvService;
 use super::lease::LeaseService;
 use crate::api::rpc::access::{Call, Caller, Watches};
+use crate::api::rpc::services::WriteSource;
 use crate::api::rpc::status::{self, Refusal};
 use crate::cluster::consensus::Consensus;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -235,7 +236,8 @@ impl Contenders {
 
     pub(crate) async fn txn(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse> {
         let caller = caller.clone();
-        let reply = self.kv.contender_txn(Call { caller, message }).await?;
+        let call = Call { caller, message };
+        let reply = self.kv.txn_of(WriteSource::ContenderTxn, call).await?;
         Ok(reply.message)
     }
 

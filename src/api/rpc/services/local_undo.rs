@@ -6,6 +6,7 @@ use tonic::{Result, Status};
 use super::kv::KvService;
 use crate::api::rpc::access::{Call, Caller};
 use crate::api::rpc::responses::KvReader;
+use crate::api::rpc::services::WriteSource;
 use crate::api::undo::{Repair, Undo, UndoTarget, UndoTotals};
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::state::lease::table;
@@ -32,13 +33,14 @@ impl UndoTarget for LocalUndo<'_> {
 
     async fn txn(&mut self, message: TxnRequest) -> Result<bool> {
         let caller = self.caller.clone();
-        let response = self.kv.own_txn(Call { caller, message }).await?;
+        let call = Call { caller, message };
+        let response = self.kv.txn_of(WriteSource::ServerTxn, call).await?;
         Ok(response.message.succeeded)
     }
 
     /// Does not ask the leader. Short leases would expire during a round trip for each.
     async fn has_lease(&mut self, id: i64) -> Result<bool> {
         let read = |reader: &KvReader, id: &_| Ok(table::is_stored(reader.store.engine(), *id)?);
-        self.kv.reader.short_read(&id, true, read).await
+        self.kv.reader.short_read(&id, read).await
     }
 }

@@ -28,7 +28,7 @@ pub(super) use console::ConsoleService;
 pub(super) use contenders::{Contenders, outer as contender_error, range as contender_range};
 pub(super) use contention::{ContentionRecorder, ContentionService};
 pub(super) use health::HealthService;
-pub(super) use kv::KvService;
+pub(super) use kv::{KvService, WriteSource};
 pub(super) use lease::LeaseService;
 pub use lease::keep_alive::renew_in_order;
 pub use lease::renewal::renew_as_leader;

@@ -23,7 +23,7 @@ async fn a_write_that_waits_for_the_disk_delays_no_other_write() {
     assert_eq!(uncached_keys(&reader.store, &plain), ["cold"]);
     reader.store.previous_wanted().fetch_sub(1, Relaxed);
 
-    let turns = &reader.disk_reads.turns;
+    let turns = &reader.disk_turns;
     let busy_disk = turns.acquire_many(turns.available_permits() as u32).await;
     let request = PutRequest {
         prev_kv: true,

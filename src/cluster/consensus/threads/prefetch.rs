@@ -3,13 +3,12 @@
 //! The member that serves a write has read them before it proposed the write. Other members would
 //! read them one by one while they apply, and would fall behind on a disk with a high latency.
 
-use std::thread;
-
 use bytes::Bytes;
 
 use crate::cluster::consensus::replica::ApplyWork;
 use crate::formats::entries::EntryDecoder;
 use crate::state::machine::{Machine, prefetch};
+use crate::state::storage::read_on_threads;
 
 /// Starting a thread costs about as much as this many reads from the page cache.
 const READS_PER_THREAD: usize = 4;
@@ -24,17 +23,10 @@ pub(super) fn prefetch<W, R>(
     batches: &[ApplyWork<W, R>],
 ) {
     let keys = uncached_keys(machine, decoder, batches);
-    if keys.len() <= READS_PER_THREAD {
-        return;
+    if keys.len() > READS_PER_THREAD {
+        let store = machine.store();
+        read_on_threads(&keys, MAX_THREADS, |keys| prefetch::fetch(store, keys));
     }
-    let store = machine.store();
-    thread::scope(|scope| {
-        for keys in keys.chunks(keys.len().div_ceil(MAX_THREADS).max(READS_PER_THREAD)) {
-            let thread = thread::Builder::new().name("stele-prefetch".into());
-            // Without this thread, the apply thread reads the values itself.
-            let _ = thread.spawn_scoped(scope, move || prefetch::fetch(store, keys));
-        }
-    });
 }
 
 fn uncached_keys<W, R>(

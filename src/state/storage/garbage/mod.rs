@@ -14,7 +14,7 @@ mod tests;
 use std::fs::File;
 use std::sync::Arc;
 
-use super::disk::SPARE_BYTES;
+use super::disk::{DiskBudget, DiskReservation, DiskUse};
 use super::generation::blob_files::BlobFile;
 use super::{Batch, Column, Engine, Generation, RewriteError, RewriteScope, StorageError};
 
@@ -27,7 +27,7 @@ const MIN_GARBAGE_BYTES: u64 = if cfg!(test) { 1 } else { 4 << 20 };
 /// A collection keeps its files open until it ends.
 const MAX_FILES: usize = 32;
 
-/// Moved values are on disk twice until a collection ends. This is a quarter of [`SPARE_BYTES`].
+/// Moved values are on disk twice until a collection ends.
 const MAX_MOVED_BYTES: u64 = 128 << 20;
 
 /// A step writes this much. The apply thread may have to wait for that write.
@@ -39,6 +39,7 @@ const STEP_KEYS: usize = 1024;
 /// The emptying of some blob files.
 pub(crate) struct Collection {
     generation: Arc<Generation>,
+    room: DiskReservation,
     waiting: Vec<BlobFile>,
     /// The keys of the last opened file that are still to be moved.
     keys: Vec<Vec<u8>>,
@@ -56,12 +57,18 @@ impl Collection {
         let generation = engine.generation();
         let blobs = generation.blobs();
         let is_useful = is_too_much(blobs.garbage_bytes, blobs.bytes) && !engine.is_log_held();
-        if !is_useful || engine.spare_bytes()? < SPARE_BYTES {
+        if !is_useful {
             return Ok(None);
         }
         let waiting = choose(generation.blob_files()?);
-        Ok((!waiting.is_empty()).then(|| Collection {
+        let moved_bytes = waiting.iter().map(BlobFile::live_bytes).sum();
+        let room = engine
+            .disk_budget()?
+            .reserve(DiskUse::Optional, moved_bytes);
+        let room = room.ok().filter(|_| !waiting.is_empty());
+        Ok(room.map(|room| Collection {
             generation,
+            room,
             waiting,
             keys: Vec::new(),
             opened: Vec::new(),
@@ -72,7 +79,15 @@ impl Collection {
     /// Opens the next file, or moves a few values. Returns the moved bytes, or `None` at the end.
     /// The collection is abandoned if the disk has filled up since it began.
     pub(crate) fn step(&mut self, engine: &Engine) -> Result<Option<u64>, RewriteError> {
-        if !self.is_current(engine) || engine.spare_bytes()? < SPARE_BYTES.div_ceil(2) {
+        self.step_within(engine, engine.disk_budget()?)
+    }
+
+    fn step_within(
+        &mut self,
+        engine: &Engine,
+        budget: DiskBudget,
+    ) -> Result<Option<u64>, RewriteError> {
+        if !self.is_current(engine) || budget.lasting_bytes() < DiskUse::Optional.margin_bytes(0) {
             self.span = None;
             return Ok(None);
         }
@@ -102,10 +117,13 @@ impl Collection {
         let Some((first, last)) = self.span.clone().filter(|_| self.is_current(engine)) else {
             return Ok(());
         };
+        // The moved values are written, and the rewrite reserves its own room.
+        drop(self.room);
         engine.with_rewrite(RewriteScope::Garbage, u64::MAX, |rewrite| {
             rewrite.tables_in(Column::Values, first, &last)?;
             let is_opened = |blob: &BlobFile| self.opened.iter().any(|it| it.0 == blob.number);
-            match self.is_current(engine) && self.generation.blob_files()?.iter().any(is_opened) {
+            let is_current = Arc::ptr_eq(&self.generation, &engine.present());
+            match is_current && self.generation.blob_files()?.iter().any(is_opened) {
                 true => Err(RewriteError::Failed),
                 false => Ok(()),
             }

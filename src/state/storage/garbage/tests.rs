@@ -1,7 +1,6 @@
 //! Tests of the collection of garbage, against a real RocksDB.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::*;
 use crate::state::storage::rewrite::Rewrite;
@@ -117,8 +116,8 @@ fn a_collection_ends_when_the_disk_fills_up() {
         Collection::begin(&engine).unwrap().unwrap(),
     );
     assert_eq!(collection.step(&engine).unwrap(), Some(0));
-    engine.promised_bytes.store(1 << 60, Relaxed);
-    assert_eq!(collection.step(&engine).unwrap(), None);
+    let full = DiskBudget::with_free(0);
+    assert_eq!(collection.step_within(&engine, full).unwrap(), None);
     collection.finish(&engine).unwrap();
     assert_eq!(numbers(&engine), files);
     assert_has_all_but(&engine, &[8, 9]);

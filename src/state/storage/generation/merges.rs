@@ -7,7 +7,7 @@
 
 use super::Generation;
 use crate::state::storage::Column;
-use crate::state::storage::disk::{SPARE_BYTES, working_room};
+use crate::state::storage::disk::{DiskUse, SPARE_BYTES};
 
 /// `Log` is missing, because its files only move to lower levels. RocksDB rewrites them only if
 /// [`Generation::set_rewrites_after_reads`] is on, so a tight disk turns that off.
@@ -36,15 +36,21 @@ impl Generation {
         self.merges.lock().paused.clone()
     }
 
-    /// Lets a column merge only if the disk has room for twice its largest possible merge. Returns
-    /// how much the running merges may still write.
+    /// How much the running merges may still write.
+    pub(in crate::state::storage) fn merging_bytes(&self) -> u64 {
+        match self.running_compactions() {
+            0 => 0,
+            _ => self.merges.lock().largest_bytes,
+        }
+    }
+
+    /// Lets a column merge only if the disk has room for twice its largest possible merge.
     pub(in crate::state::storage) fn fit_merges(
         &self,
         free_bytes: u64,
-    ) -> Result<u64, rocksdb::Error> {
+    ) -> Result<(), rocksdb::Error> {
         let mut merges = self.merges.lock();
-        let is_merging = self.running_compactions() > 0;
-        if !is_merging {
+        if self.running_compactions() == 0 {
             merges.largest_bytes = 0;
         }
         let mut outcome = match free_bytes < SPARE_BYTES {
@@ -53,7 +59,7 @@ impl Generation {
         };
         for column in PAUSABLE {
             let bytes = self.table_bytes(column).min(MAX_MERGE_BYTES);
-            let fits = bytes < working_room(free_bytes) / 2;
+            let fits = bytes < DiskUse::Rewrite.room_in(free_bytes) / 2;
             if fits {
                 merges.largest_bytes = merges.largest_bytes.max(bytes);
             }
@@ -68,7 +74,7 @@ impl Generation {
                 outcome = outcome.and(self.db.set_options_cf(self.handle(column), &[option]));
             }
         }
-        outcome.map(|()| if is_merging { merges.largest_bytes } else { 0 })
+        outcome
     }
 }
 

@@ -11,7 +11,7 @@ mod merges;
 mod soundness;
 mod trash;
 
-use super::disk::{SPARE_BYTES, free_bytes};
+use super::disk::free_bytes;
 use super::options::{self, Memory};
 use super::{Column, StorageError};
 use damage::DamageMark;
@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, CompactionDecision, DB, FlushOptions, Options,
 };
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,7 +36,7 @@ pub(crate) struct Generation {
     merges: Mutex<Merges>,
     /// Whether [`options::rewrites_after_reads`] is on.
     rewrites_after_reads: AtomicBool,
-    /// Whether a reader has iterated over `Current` since [`Generation::merge_if_listed`] last ran.
+    /// Whether a reader has iterated over `Current` since `Engine::merge_if_listed` last ran.
     pub(super) is_listed: AtomicBool,
     /// The rows of `Current` that long lists have read since the last [`Generation::flush`].
     pub(super) listed_rows: AtomicU64,
@@ -46,10 +45,6 @@ pub(crate) struct Generation {
 /// No reader needs the rows of `Log` up to this key, and a crash cannot change that. A compaction
 /// of their file leaves them out.
 type LastDeadKey = Arc<Mutex<Option<Vec<u8>>>>;
-
-/// [`Generation::merge_if_listed`] does nothing if `Current` is larger than this. Merging this many
-/// bytes takes about a second.
-const MAX_MERGED_BYTES: usize = 64 << 20;
 
 /// Each flush makes a file per column, so lists never start a smaller one. Stepping over this many
 /// dead rows takes half a millisecond.
@@ -216,40 +211,6 @@ impl Generation {
         let (rows, tombstones) = self.memtable_rows(Column::Current);
         (MIN_FLUSHED_ROWS..=self.listed_rows.load(Ordering::Relaxed)).contains(&rows)
             && (tombstones <= rows / 8 || tombstones >= MIN_FLUSHED_TOMBSTONES)
-    }
-
-    /// Merges the files of `Current` if a list (a range read) has read the column since the last
-    /// call, and at least a quarter of the column's bytes are on level 0. This speeds up lists,
-    /// which must read every file on level 0. RocksDB by itself merges those files only once there
-    /// are four. The merge writes at most four times the bytes that were flushed.
-    ///
-    /// Does nothing on a nearly full disk, because RocksDB refuses all writes after a failed merge.
-    pub(super) fn merge_if_listed(
-        &self,
-        free_bytes: impl FnOnce(&Path) -> io::Result<u64>,
-    ) -> Result<(), rocksdb::Error> {
-        if !self.is_listed.swap(false, Ordering::Relaxed) {
-            return Ok(());
-        }
-        let free_bytes = free_bytes(self.db.path()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot measure free disk space, so lists may be slower");
-            0
-        });
-        if free_bytes < SPARE_BYTES {
-            return Ok(());
-        }
-        let mut files = self.db.live_files()?;
-        files.retain(|file| file.column_family_name == Column::Current.name());
-        let bytes: usize = files.iter().map(|file| file.size).sum();
-        let new_files = files.iter().filter(|file| file.level == 0);
-        let new_bytes: usize = new_files.map(|file| file.size).sum();
-        // Lists gain nothing if one file has nearly all rows already.
-        let is_spread = files.iter().all(|file| file.size < bytes - bytes / 16);
-        if files.len() > 1 && is_spread && bytes <= MAX_MERGED_BYTES.min(4 * new_bytes) {
-            let (handle, unbounded) = (self.handle(Column::Current), None::<&[u8]>);
-            self.db.compact_range_cf(handle, unbounded, unbounded);
-        }
-        Ok(())
     }
 
     pub(super) fn set_rewrites_after_reads(&self, is_on: bool) -> Result<(), rocksdb::Error> {

@@ -14,9 +14,9 @@ use std::sync::atomic::Ordering;
 use rocksdb::{DBPinnableSlice, ReadOptions};
 
 use self::parallel::read_in_parts;
+pub(crate) use self::parallel::read_on_threads;
 pub(crate) use self::rows::Rows;
 use self::rows::read_options;
-pub(crate) use self::sleep::with_time_asleep;
 use super::cached::is_cache_only;
 use super::engine::Engine;
 use super::generation::{Generation, LogPin};

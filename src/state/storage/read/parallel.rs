@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
-use super::with_time_asleep;
+use super::sleep::with_time_asleep;
 
 /// A thread takes this many keys at a time.
 const STEP_KEYS: usize = 4;
@@ -41,27 +41,32 @@ pub(super) fn read_in_parts<K: Sync, T: Send, E: Send>(
         found.extend(read(rest)?);
         return Ok(found);
     }
-    for step in share(&Vec::from_iter(rest.chunks(STEP_KEYS)), read) {
+    let wanted = HELPERS_PER_BATCH.min(rest.len().div_ceil(STEP_KEYS) - 1);
+    let permits = Vec::from_iter(std::iter::from_fn(ThreadPermit::take).take(wanted));
+    for step in read_on_threads(rest, 1 + permits.len(), read) {
         found.extend(step?);
     }
     Ok(found)
 }
 
-/// Reads the steps on this thread and on helpers.
-fn share<K: Sync, R: Send>(steps: &[&[K]], read: impl Fn(&[K]) -> R + Sync) -> Vec<R> {
+/// Reads a few keys at a time on up to `threads` threads, one of which is the caller's.
+pub(crate) fn read_on_threads<K: Sync, R: Send>(
+    keys: &[K],
+    threads: usize,
+    read: impl Fn(&[K]) -> R + Sync,
+) -> Vec<R> {
+    let steps = Vec::from_iter(keys.chunks(STEP_KEYS));
     let next = AtomicUsize::new(0);
     let take = || {
         let position = next.fetch_add(1, Relaxed);
         Some((position, read(steps.get(position)?)))
     };
     let work = || Vec::from_iter(std::iter::from_fn(take));
-    let wanted = HELPERS_PER_BATCH.min(steps.len() - 1);
-    let permits = Vec::from_iter(std::iter::from_fn(ThreadPermit::take).take(wanted));
     let mut done = thread::scope(|scope| {
         let thread = || thread::Builder::new().name("stele-read".into());
         // If a thread cannot be started, the others do its work.
         let start = |_| thread().spawn_scoped(scope, work).ok();
-        let helpers = Vec::from_iter(permits.iter().filter_map(start));
+        let helpers = Vec::from_iter((1..threads.min(steps.len())).filter_map(start));
         let mut done = work();
         for helper in helpers {
             done.extend(helper.join().unwrap_or_else(|panic| resume_unwind(panic)));

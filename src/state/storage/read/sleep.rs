@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// Runs `read`, and returns how long it took if the thread slept meanwhile, or else zero.
 ///
 /// A read that was only preempted does not count, because a busy machine is no slow disk.
-pub(crate) fn with_time_asleep<T>(read: impl FnOnce() -> T) -> (T, Duration) {
+pub(super) fn with_time_asleep<T>(read: impl FnOnce() -> T) -> (T, Duration) {
     let (began, sleeps_before) = (Instant::now(), sleeps());
     let outcome = read();
     let elapsed = began.elapsed();

@@ -1,79 +1,148 @@
-//! The steps before a write is proposed: the store's limit, the quotas and rates of prefixes, and
-//! reading the old values. Each keeps one write from delaying or endangering the others.
+//! The one way in for a write: [`KvService::admit`], and then [`KvService::propose`].
+//!
+//! Each step of the admission keeps one write from delaying or endangering the others. A write that
+//! is too large or not permitted uses up nothing and raises no alarm. It gets its error later.
 
-use prost::Message;
-use tonic::Result;
+use prost::Message as _;
+use tonic::{Result, Status};
 
 use super::KvService;
 use super::write_limiter::WriteCharges;
-use crate::api::rpc::access::{Caller, guarded_read};
-use crate::api::rpc::responses::KvReader;
-use crate::api::rpc::status::{self, log_storage_error};
+use crate::api::rpc::access::{Caller, Principal, WriteRefusal, guarded_read};
+use crate::api::rpc::quota;
+use crate::api::rpc::responses::{KvReader, in_turn};
+use crate::api::rpc::status::{self, Refusal, log_storage_error};
+use crate::api::rpc::timing::RequestKind;
+use crate::cluster::consensus::ProposeError;
 use crate::cluster::space::{Deleter, Deleting, NoSpace};
 use crate::metrics;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
-use crate::state::auth::{Access, Check, Denied};
-use crate::state::machine::prefetch::{self, Write};
-use crate::state::machine::txn;
+use crate::proto::etcdserverpb::TxnRequest;
+use crate::state::machine::command::Request;
+use crate::state::machine::txn::{self, TxnReport};
+use crate::state::machine::{CommandError, prefetch};
 use crate::state::mvcc::QuotaError;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteSource {
+    /// A client's put or deletion.
+    Plain,
+    /// Only the compares of these transactions are counted.
+    ClientTxn,
+    /// The server, for a client's lock or election.
+    ContenderTxn,
+    /// The server, for an undo or an injected rival. No write rate applies, because a refusal would
+    /// leave an undo half done.
+    ServerTxn,
+}
+
+/// What a write has taken from the limits.
+#[derive(Default)]
+pub(super) struct AdmittedWrite {
+    charged: WriteCharges,
+    deleting: Option<Box<Deleting>>,
+}
+
 impl KvService {
-    /// Decides on a valid write for which the store had no room. It raises the alarm only if
-    /// nothing else would have refused it. Its error is the same either way (GEN-24).
+    /// Checks a valid write against every limit. The rare steps are boxed, to keep its future small.
     pub(super) async fn admit(
         &self,
         caller: &Caller,
-        write: TxnRequest,
+        write: &TxnRequest,
+        source: WriteSource,
+    ) -> Result<AdmittedWrite> {
+        let (store, mut admitted) = (&self.reader.store, AdmittedWrite::default());
+        let cost = quota::txn_cost(write);
+        if !self.limit.has_room(cost).await {
+            Box::pin(self.check_store_limit(caller, write, cost)).await?;
+        }
+        if txn::may_exceed_quota(store, write) {
+            Box::pin(self.check_prefix_quotas(caller, write.clone())).await?;
+        }
+        if source != WriteSource::ServerTxn && store.has_write_rates() {
+            admitted.charged = Box::pin(self.charge_rates(caller, write)).await?;
+        }
+        let deletes = quota::deletes(write);
+        let has_range = deletes.iter().any(|delete| !delete.range_end.is_empty());
+        if !deletes.is_empty() && self.limit.watches_deletions(has_range) {
+            admitted.deleting = Box::pin(self.reserve_disk(caller, write, source)).await?;
+        }
+        // Otherwise all later writes would wait while the apply thread reads the old values.
+        let keys = prefetch::uncached_keys(store, write);
+        if !keys.is_empty() && matches!(Box::pin(self.writer(caller, write)).await, Ok(Some(_))) {
+            let store = store.clone();
+            let fetch = move || {
+                prefetch::fetch(&store, &keys);
+                Ok(())
+            };
+            Box::pin(in_turn(&self.reader.disk_turns, fetch)).await?;
+        }
+        Ok(admitted)
+    }
+
+    pub(super) async fn propose<R: Request + 'static>(
+        &self,
+        caller: &Caller,
+        kind: RequestKind,
+        write: R,
+        mut admitted: AdmittedWrite,
+    ) -> Result<(R::Reply, Option<Box<TxnReport>>)> {
+        if let Some(mut deleting) = admitted.deleting.take_if(|it| it.must_make_room()) {
+            // This deletion costs the history first, so it must not end with its call.
+            let (authorizer, caller) = (self.authorizer.clone(), caller.clone());
+            let task = tokio::spawn(async move {
+                deleting.make_room().await.map_err(log_storage_error)?;
+                Ok(authorizer.propose_reported(&caller, kind, write).await?)
+            });
+            return task.await.map_err(|_| status::STOPPED)?;
+        }
+        let outcome = self.authorizer.propose_reported(caller, kind, write).await;
+        if let Err(WriteRefusal::Proposal(error)) = &outcome {
+            match error {
+                ProposeError::NoLeader => self.write_limiter.refund(&admitted.charged),
+                // The machine cannot count this, because every member would count the same request.
+                ProposeError::Rejected(CommandError::Quota(_)) => {
+                    metrics::STELE_QUOTA_REFUSALS_TOTAL.inc();
+                }
+                _ => {}
+            }
+        }
+        Ok(outcome?)
+    }
+
+    /// A full store's error comes before that of validation (GEN-24).
+    pub(super) async fn refuse_invalid(&self, refusal: Refusal, cost: u64) -> Status {
+        match self.limit.has_room(cost).await {
+            true => refusal.into(),
+            false => NoSpace.into(),
+        }
+    }
+
+    /// The caller, unless the write is too large or not permitted.
+    async fn writer(&self, caller: &Caller, write: &TxnRequest) -> Result<Option<Principal>> {
+        let principal = self.authorizer.recognise(caller).await?;
+        let is_permitted = principal.check(|check| check.txn(write)).is_ok();
+        Ok((is_permitted && write.encoded_len() <= self.max_request_bytes).then_some(principal))
+    }
+
+    /// Raises the alarm only if nothing else would refuse the write. The error is the same either
+    /// way (GEN-24).
+    async fn check_store_limit(
+        &self,
+        caller: &Caller,
+        write: &TxnRequest,
         cost: u64,
     ) -> Result<(), NoSpace> {
-        let principal = self.authorizer.recognise(caller).await;
-        let is_permitted = principal.is_ok_and(|it| it.check(|check| check.txn(&write)).is_ok());
-        let exceeded = self.exceeded_quota(&write).await;
-        if !is_permitted
-            || write.encoded_len() > self.max_request_bytes
-            || matches!(exceeded, Ok(Some(_)))
-        {
+        let may_write = matches!(self.writer(caller, write).await, Ok(Some(_)));
+        if !may_write || matches!(self.exceeded_quota(write).await, Ok(Some(_))) {
             return Err(NoSpace);
         }
         self.limit.admit(cost).await
     }
 
-    /// If space is short, measures a request's deletions, and refuses them if they would fill the
-    /// disk. `if_root` applies if the caller is root, or if auth is off.
-    pub(super) async fn watch_deletion(
-        &self,
-        caller: &Caller,
-        deletes: &[&DeleteRangeRequest],
-        if_root: Deleter,
-    ) -> Result<Option<Deleting>> {
-        let has_range = deletes.iter().any(|delete| !delete.range_end.is_empty());
-        if deletes.is_empty() || !self.limit.watches_deletions(has_range) {
-            return Ok(None);
-        }
-        let principal = self.authorizer.recognise(caller).await?;
-        let is_permitted =
-            |check: &Check<'_>| deletes.iter().try_for_each(|it| check.delete_range(it));
-        let deleter = match principal.is_unrestricted() {
-            true => if_root,
-            // The machine refuses the request. Its size is none of the caller's business.
-            false if principal.check(is_permitted).is_err() => return Ok(None),
-            false => Deleter::MayNotCompact,
-        };
-        let ranges = deletes
-            .iter()
-            .map(|it| (it.key.clone(), it.range_end.clone()));
-        let admitting = self.limit.admit_deletion(ranges.collect(), deleter);
-        Ok(Some(Box::pin(admitting).await.map_err(log_storage_error)?))
-    }
-
     /// Refuses a write that is certain to exceed the quota of a prefix. The state machine would
     /// refuse it too, but only after every member has synced it to disk, which delays other
     /// clients.
-    pub(super) async fn check_prefix_quotas(
-        &self,
-        caller: &Caller,
-        write: TxnRequest,
-    ) -> Result<()> {
+    async fn check_prefix_quotas(&self, caller: &Caller, write: TxnRequest) -> Result<()> {
         if self.exceeded_quota(&write).await?.is_none() {
             return Ok(());
         }
@@ -91,56 +160,38 @@ impl KvService {
 
     async fn exceeded_quota(&self, write: &TxnRequest) -> Result<Option<QuotaError>> {
         let read = |reader: &KvReader, write: &_| Ok(txn::exceeded_quota(&reader.store, write)?);
-        self.reader.short_read(write, false, read).await
+        self.reader.short_read(write, read).await
     }
 
-    /// Brings the values that a write will need into the cache. Otherwise all later writes would
-    /// wait while the apply thread reads them from disk.
-    pub(super) async fn prefetch(&self, caller: &Caller, write: &impl Write) -> Result<()> {
-        let keys = prefetch::uncached_keys(&self.reader.store, write);
-        if keys.is_empty() {
-            return Ok(());
-        }
-        let fetch = async {
-            let may_write = |check: &Check<'_>| {
-                let mut keys = keys.iter();
-                keys.try_for_each(|key| check.keys(Access::Write, key, b""))
-            };
-            // The machine refuses such a caller, who must not keep the disk busy meanwhile.
-            let principal = self.authorizer.recognise(caller).await;
-            if !principal.is_ok_and(|principal| principal.check(may_write).is_ok()) {
-                return Ok(());
-            }
-            let (store, is_one_key) = (self.reader.store.clone(), keys.len() == 1);
-            let fetch = move || {
-                prefetch::fetch(&store, &keys);
-                Ok(())
-            };
-            self.reader.disk_reads.run(is_one_key, fetch).await
-        };
-        Box::pin(fetch).await
-    }
-
-    /// Charges a write to the rates of its prefixes, or refuses it. A write that is too large or
-    /// not permitted costs nothing, and gets its usual error later.
-    ///
-    /// Returns what was charged.
-    pub(super) async fn check_write_rates(
-        &self,
-        caller: &Caller,
-        write: &impl Message,
-        charges: WriteCharges,
-        permit: impl FnOnce(&Check<'_>) -> Result<(), Denied>,
-    ) -> Result<WriteCharges> {
-        if charges.is_empty() || write.encoded_len() > self.max_request_bytes {
-            return Ok(WriteCharges::default());
-        }
-        let principal = self.authorizer.recognise(caller).await?;
-        if principal.check(permit).is_err() {
+    /// Charges a write to the rates of its prefixes, or refuses it.
+    async fn charge_rates(&self, caller: &Caller, write: &TxnRequest) -> Result<WriteCharges> {
+        let charges = WriteCharges::of_txn(&self.reader.store, write);
+        if charges.is_empty() || self.writer(caller, write).await?.is_none() {
             return Ok(WriteCharges::default());
         }
         let is_admitted = self.write_limiter.admit(&self.reader.store, &charges);
         status::refuse_if(!is_admitted, status::TOO_MANY_REQUESTS)?;
         Ok(charges)
+    }
+
+    /// Refuses a write whose deletions would fill the disk.
+    async fn reserve_disk(
+        &self,
+        caller: &Caller,
+        write: &TxnRequest,
+        source: WriteSource,
+    ) -> Result<Option<Box<Deleting>>> {
+        let deleter = match self.writer(caller, write).await? {
+            None => return Ok(None),
+            Some(writer) if !writer.is_unrestricted() => Deleter::MayNotCompact,
+            Some(_) if source == WriteSource::Plain => Deleter::MayCompact,
+            Some(_) => Deleter::MayCompactInTxn,
+        };
+        let deletes = quota::deletes(write).into_iter();
+        let ranges = deletes
+            .map(|it| (it.key.clone(), it.range_end.clone()))
+            .collect();
+        let reserved = self.limit.reserve_deletion(ranges, deleter).await;
+        Ok(Some(Box::new(reserved.map_err(log_storage_error)?)))
     }
 }

@@ -1,5 +1,5 @@
-//! The KV service. Writes go through the raft log. Reads go to the store, after the *read barrier*:
-//! the wait that makes a read linearizable.
+//! The KV service. A write is validated, admitted, proposed to the raft log, and answered. A read
+//! goes to the store after the *read barrier*: the wait that makes a read linearizable.
 
 mod admission;
 mod range_stream;
@@ -13,36 +13,25 @@ use tonic::Result;
 
 use super::contention::ContentionRecorder;
 use super::once_a_minute::OnceAMinute;
-use crate::api::rpc::access::{Authorizer, Call, Caller, WriteRefusal, guarded_read};
+use crate::api::rpc::access::{Authorizer, Call, Caller, guarded_read};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::quota;
 use crate::api::rpc::responses::{KvReader, ListResponse, run_blocking};
 use crate::api::rpc::status;
 use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::api::rpc::validate;
-use crate::cluster::consensus::{Consensus, ProposeError};
-use crate::cluster::space::{Deleter, NoSpace, StoreLimit};
-use crate::metrics;
+use crate::cluster::consensus::Consensus;
+use crate::cluster::space::StoreLimit;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::state::auth::Check;
 use crate::state::machine::{CommandError, txn};
-use write_limiter::{WriteCharges, WriteLimiter};
+pub(crate) use admission::WriteSource;
+use write_limiter::WriteLimiter;
 
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
-
-/// The source of a transaction. It decides whether compares are counted and write rates apply.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TxnAuthor {
-    Client,
-    /// The server, for a client's lock or election.
-    Contender,
-    /// The server, for an undo or an injected rival.
-    Server,
-}
 
 pub(crate) struct KvService {
     pub(crate) consensus: Consensus,
@@ -93,37 +82,19 @@ impl KvService {
 
     pub(crate) async fn put(&self, call: Call<PutRequest>) -> Result<ListResponse<PutResponse>> {
         let Call { caller, message } = call;
-        let (cost, valid) = (quota::put_cost(&message), validate::put(&message));
-        if !self.limit.has_room(cost).await {
-            valid.map_err(|_| NoSpace)?;
-            Box::pin(self.admit(&caller, as_txn(message.clone()), cost)).await?;
+        if let Err(refusal) = validate::put(&message) {
+            return Err(self
+                .refuse_invalid(refusal, quota::put_cost(&message))
+                .await);
         }
-        valid?;
-        if self.reader.store.may_exceed_quota(&[&message]) {
-            Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
-        }
-        let mut charged = WriteCharges::default();
-        if self.reader.store.has_write_rates() {
-            let charges = WriteCharges::of_put(&self.reader.store, &message);
-            let permit = |check: &Check<'_>| check.put(&message);
-            charged = Box::pin(self.check_write_rates(&caller, &message, charges, permit)).await?;
-        }
-        self.prefetch(&caller, &message).await?;
         let (key, value_bytes) = (message.key.clone(), message.value.len());
-        let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
-        let mut reply = proposal
-            .await
-            .inspect_err(|refusal| self.note_refusal(refusal, &charged))?;
+        let write = as_txn(Op::RequestPut(message.clone()));
+        let admitted = self.admit(&caller, &write, WriteSource::Plain).await?;
+        let proposal = self.propose(&caller, RequestKind::Put, message, admitted);
+        let (mut reply, _) = proposal.await?;
         self.contention.write(&key, value_bytes);
         self.reader.header.fill(&mut reply.header);
         Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
-    }
-
-    fn note_refusal(&self, refusal: &WriteRefusal, charged: &WriteCharges) {
-        match refusal {
-            WriteRefusal::Proposal(ProposeError::NoLeader) => self.write_limiter.refund(charged),
-            _ => count_quota_refusal(refusal),
-        }
     }
 
     pub(crate) async fn delete_range(
@@ -132,15 +103,10 @@ impl KvService {
     ) -> Result<ListResponse<DeleteRangeResponse>> {
         let Call { caller, message } = call;
         validate::delete_range(&message)?;
-        let kind = RequestKind::DeleteRange;
-        let _deleting = self
-            .watch_deletion(&caller, &[&message], Deleter::MayCompact)
-            .await?;
-        self.prefetch(&caller, &message).await?;
-        let deletion = self
-            .authorizer
-            .propose(&caller, kind, message.clone())
-            .await?;
+        let write = as_txn(Op::RequestDeleteRange(message.clone()));
+        let admitted = self.admit(&caller, &write, WriteSource::Plain).await?;
+        let proposal = self.propose(&caller, RequestKind::DeleteRange, message.clone(), admitted);
+        let (deletion, _) = proposal.await?;
         let mut reply = deletion.response;
         self.contention.deletion(&message, reply.deleted);
         self.reader.header.fill(&mut reply.header);
@@ -158,43 +124,21 @@ impl KvService {
     }
 
     pub(crate) async fn txn(&self, call: Call<TxnRequest>) -> Result<ListResponse<TxnResponse>> {
-        self.run_txn(call, TxnAuthor::Client).await
+        self.txn_of(WriteSource::ClientTxn, call).await
     }
 
-    /// Runs the transaction of a lock or an election. Its compares are not counted, because no
-    /// client has sent them.
-    pub(crate) async fn contender_txn(
+    pub(crate) async fn txn_of(
         &self,
+        source: WriteSource,
         call: Call<TxnRequest>,
-    ) -> Result<ListResponse<TxnResponse>> {
-        self.run_txn(call, TxnAuthor::Contender).await
-    }
-
-    /// Runs the transaction of an undo or of an injected rival. Its compares are not counted, and
-    /// no write rate applies, because a refusal would leave an undo half done.
-    pub(crate) async fn own_txn(
-        &self,
-        call: Call<TxnRequest>,
-    ) -> Result<ListResponse<TxnResponse>> {
-        self.run_txn(call, TxnAuthor::Server).await
-    }
-
-    async fn run_txn(
-        &self,
-        call: Call<TxnRequest>,
-        author: TxnAuthor,
     ) -> Result<ListResponse<TxnResponse>> {
         let Call { caller, message } = call;
         if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
-            // Quota errors come before validation errors (GEN-24). An invalid transaction may have
-            // a million operations, so another thread computes its cost and frees its memory.
+            // It may have a million operations, so another thread counts them and frees them.
             let measure = move || Ok((quota::txn_cost(&message), validate::txn_ops(&message)));
             let (cost, operations) = run_blocking(measure).await?;
             self.warn_if_too_many(&caller, operations);
-            return Err(match self.limit.has_room(cost).await {
-                true => refusal.into(),
-                false => NoSpace.into(),
-            });
+            return Err(self.refuse_invalid(refusal, cost).await);
         }
         if txn::is_read_only(&message) {
             let timer = Timer::request(RequestKind::ReadonlyTxn);
@@ -203,33 +147,12 @@ impl KvService {
                 guarded_read(&self.consensus, &self.authorizer, &caller, message, read).await?;
             return outcome.inspect(|_| timer.succeed());
         }
-        let cost = quota::txn_cost(&message);
-        if !self.limit.has_room(cost).await {
-            Box::pin(self.admit(&caller, message.clone(), cost)).await?;
-        }
-        if txn::may_exceed_quota(&self.reader.store, &message) {
-            Box::pin(self.check_prefix_quotas(&caller, message.clone())).await?;
-        }
-        let mut charged = WriteCharges::default();
-        if author != TxnAuthor::Server && self.reader.store.has_write_rates() {
-            let charges = WriteCharges::of_txn(&self.reader.store, &message);
-            let permit = |check: &Check<'_>| check.txn(&message);
-            charged = Box::pin(self.check_write_rates(&caller, &message, charges, permit)).await?;
-        }
-        let deletes = quota::deletes(&message);
-        let _deleting = self
-            .watch_deletion(&caller, &deletes, Deleter::MayCompactInTxn)
-            .await?;
-        self.prefetch(&caller, &message).await?;
-        let proposal = self
-            .authorizer
-            .propose_reported(&caller, RequestKind::Txn, message);
-        let (mut reply, report) = proposal
-            .await
-            .inspect_err(|refusal| self.note_refusal(refusal, &charged))?;
+        let admitted = self.admit(&caller, &message, source).await?;
+        let proposal = self.propose(&caller, RequestKind::Txn, message, admitted);
+        let (mut reply, report) = proposal.await?;
         let report = report.expect("the machine reports on each transaction");
         self.contention.branch(&report.request, &reply);
-        if author == TxnAuthor::Client {
+        if source == WriteSource::ClientTxn {
             self.contention.compares(&self.authorizer, &caller, &report);
         }
         drop(report);
@@ -285,16 +208,9 @@ impl KvService {
     }
 }
 
-/// Counts a put or transaction that the state machine has refused for the quota of a prefix. The
-/// machine cannot do that itself, because every member would count the same request.
-fn count_quota_refusal(refusal: &WriteRefusal) {
-    if let Some(CommandError::Quota(_)) = refusal.rejection() {
-        metrics::STELE_QUOTA_REFUSALS_TOTAL.inc();
-    }
-}
-
-fn as_txn(put: PutRequest) -> TxnRequest {
-    let request = Some(Op::RequestPut(put));
+/// Admission sees every write as a transaction. This copies no keys or values.
+fn as_txn(op: Op) -> TxnRequest {
+    let request = Some(op);
     TxnRequest {
         success: vec![RequestOp { request }],
         ..TxnRequest::default()

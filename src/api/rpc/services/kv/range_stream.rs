@@ -43,7 +43,7 @@ pub(crate) async fn start(
         let send = |pipe| send_sorted(whole.message, principal, target_bytes, pipe);
         return Ok(Streaming::new(send).holding(whole.memory));
     }
-    let view = reader.short_read(&(), false, |reader, ()| Ok(reader.store.view()?));
+    let view = reader.short_read(&(), |reader, ()| Ok(reader.store.view()?));
     let view = view.await?;
     let cursor = RangeCursor {
         reader,

@@ -33,12 +33,6 @@ struct WriteCharge {
 }
 
 impl WriteCharges {
-    pub(super) fn of_put(store: &Store, put: &PutRequest) -> WriteCharges {
-        let mut charges = WriteCharges::default();
-        charges.add_put(store, put);
-        charges
-    }
-
     /// Counts the compared values and the puts of both branches, because all of them are written to
     /// the raft log. Compared values are charged to the prefixes that the transaction writes.
     /// Otherwise a user who may only read a prefix could use up its rate.
@@ -342,7 +336,8 @@ mod tests {
                 ..RangeRequest::default()
             })
             .unwrap();
-        assert!(WriteCharges::of_put(&store, &again).0[&b"d"[..]].bytes > 500);
+        let again = super::super::as_txn(Op::RequestPut(again));
+        assert!(WriteCharges::of_txn(&store, &again).0[&b"d"[..]].bytes > 500);
 
         // The bucket of a removed rate is dropped when the next bucket is created.
         let limiter = WriteLimiter::default();

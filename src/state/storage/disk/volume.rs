@@ -1,21 +1,10 @@
-//! Used and free disk space, and how much of it background work may use.
+//! Asks the file system for used and free space.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::{fs, io};
-
-/// Optional files are written only while the volume has this much free space, because a full disk
-/// would fail a log write or a flush and stop the member.
-pub(super) const SPARE_BYTES: u64 = if cfg!(test) { 1 } else { 512 << 20 };
-
-/// With this much free space, obsolete files may stay for a while, to be deleted slowly or reused.
-pub(crate) const ROOMY_BYTES: u64 = 2 << 30;
-
-/// A disk with less free space counts as full. The rest is for the raft log, for deletions, and for
-/// the writes that arrive before the member notices.
-pub(crate) const MIN_FREE_BYTES: u64 = 64 << 20;
 
 /// The types of ext4 and overlayfs, as `statfs` reports them. On these, root may use the reserved
 /// blocks. On others, such as btrfs, the difference between free and available blocks is unusable.
@@ -50,12 +39,6 @@ pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     } else {
         for_anybody
     })
-}
-
-/// How much of the free space may hold the second copy of files that are being rewritten. On a
-/// nearly full disk that is half, because only a rewrite can make room there.
-pub(super) fn working_room(free_bytes: u64) -> u64 {
-    free_bytes - MIN_FREE_BYTES.min(free_bytes / 2)
 }
 
 /// The space that the files below `dir` occupy. Hard links, as in a checkpoint, count once.
