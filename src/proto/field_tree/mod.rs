@@ -1,9 +1,10 @@
-//! Shows a protobuf value without its schema, as an indented tree with one field a line.
+//! Shows a protobuf value as an indented tree with one field a line. The fields of Kubernetes'
+//! common kinds have names, and all others have numbers.
 //!
-//! The encoding does not tell text from a nested message, so **bytes are a message if they parse as
-//! one and do not look like text.** The guess can be wrong. Only empty strings of the known fields
-//! are left out, so that a diff shows every change. The output has no control or direction
-//! characters.
+//! The encoding does not tell text from a nested message, so **an unknown field's bytes are a
+//! message if they parse as one and do not look like text.** The guess can be wrong. Only unset
+//! strings of the known fields are left out, so that a diff shows every change. The output has no
+//! control or direction characters.
 
 mod names;
 
@@ -25,10 +26,15 @@ const MAX_TEXT_BYTES: usize = 4 << 20;
 pub(crate) fn field_tree(value: &[u8]) -> Option<String> {
     let mut tree = TreeWriter::default();
     if let Some(envelope) = value.strip_prefix(KUBERNETES_MAGIC) {
+        let mut object = OBJECT;
         for field in parse(envelope)? {
             match field {
-                (1, FieldValue::Bytes(bytes)) => tree.message(&parse(bytes)?, TYPE, 0),
-                (2, FieldValue::Bytes(bytes)) => tree.message(&parse(bytes)?, OBJECT, 0),
+                (1, FieldValue::Bytes(bytes)) => {
+                    let fields = parse(bytes)?;
+                    object = schema_of_kind(&fields).unwrap_or(OBJECT);
+                    tree.message(&fields, TYPE, 0);
+                }
+                (2, FieldValue::Bytes(bytes)) => tree.message(&parse(bytes)?, object, 0),
                 (_, FieldValue::Bytes([])) => {}
                 (number, value) => {
                     tree.field(&format!("envelope.{number}"), Shape::Unknown, value, 0);
@@ -78,6 +84,37 @@ fn parse(mut rest: &[u8]) -> Option<Vec<NumberedField<'_>>> {
     Some(fields)
 }
 
+fn schema_of_kind(type_fields: &[NumberedField<'_>]) -> Option<Schema> {
+    let [
+        (1, FieldValue::Bytes(version)),
+        (2, FieldValue::Bytes(kind)),
+    ] = type_fields
+    else {
+        return None;
+    };
+    names::schema(&format!("{}/{}", as_text(version)?, as_text(kind)?))
+}
+
+/// The value of a message that Kubernetes' YAML shows as a scalar. Returns `None` for unexpected
+/// fields, which the scalar would hide.
+fn scalar(shape: Shape, fields: &[NumberedField<'_>]) -> Option<String> {
+    use FieldValue::{Bytes, Integer};
+    let time = |seconds: u64, nanoseconds: u64| {
+        let time = DateTime::from_timestamp(seconds.cast_signed(), nanoseconds.try_into().ok()?)?;
+        Some(time.to_rfc3339_opts(SecondsFormat::AutoSi, true))
+    };
+    match (shape, fields) {
+        (Shape::Time, &[(1, Integer(seconds))]) => time(seconds, 0),
+        (Shape::Time, &[(1, Integer(seconds)), (2, Integer(nanos))]) => time(seconds, nanos),
+        (Shape::IntegerOrText, &[(1, Integer(0)), (2, Integer(number)), (3, Bytes([]))]) => {
+            Some(number.cast_signed().to_string())
+        }
+        (Shape::IntegerOrText, &[(1, Integer(1)), (2, Integer(0)), (3, Bytes(text))])
+        | (Shape::Quantity, &[(1, Bytes(text))]) => Some(format!("\"{}\"", escaped(text))),
+        _ => None,
+    }
+}
+
 /// The bytes as text, if they have no control characters but tabs and line ends.
 fn as_text(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok();
@@ -108,33 +145,38 @@ impl<'a> TreeWriter<'a> {
     fn message(&mut self, fields: &[NumberedField<'a>], schema: Schema, depth: usize) {
         let mut previous = 0;
         for &(number, value) in fields {
-            match schema.iter().find(|(known, ..)| *known == number) {
-                Some(&(_, MANAGED_FIELDS, shape)) => self.managers.push((shape, value)),
-                Some(&(_, name, Shape::MapEntry)) => {
-                    if number != previous {
-                        self.line(depth, &format!("{name}:"));
-                    }
-                    self.map_entry(value, depth + 1);
+            match schema.iter().find(|known| known.number == number) {
+                // A template's metadata is deeper, and stays together.
+                Some(known) if known.name == MANAGED_FIELDS && depth == 1 => {
+                    self.managers.push((known.shape, value));
                 }
-                Some(&(_, name, shape)) => self.field(name, shape, value, depth),
+                Some(known) if known.is_map => {
+                    if number != previous {
+                        self.line(depth, &format!("{}:", known.name));
+                    }
+                    self.map_entry(known.shape, value, depth + 1);
+                }
+                Some(known) => self.field(known.name, known.shape, value, depth),
                 None => self.field(&number.to_string(), Shape::Unknown, value, depth),
             }
             previous = number;
         }
     }
 
-    fn map_entry(&mut self, entry: FieldValue<'a>, depth: usize) {
+    fn map_entry(&mut self, shape: Shape, entry: FieldValue<'a>, depth: usize) {
         if let FieldValue::Bytes(bytes) = entry
-            && let Some([(1, FieldValue::Bytes(key)), (2, FieldValue::Bytes(value))]) =
-                parse(bytes).as_deref()
+            && let Some([(1, FieldValue::Bytes(key)), (2, value)]) = parse(bytes).as_deref()
         {
-            return self.bytes(&escaped(key), value, depth);
+            return self.field(&escaped(key), shape, *value, depth);
         }
         self.field("entry", Shape::Unknown, entry, depth);
     }
 
     fn field(&mut self, name: &str, shape: Shape, value: FieldValue<'a>, depth: usize) {
         let bytes = match value {
+            FieldValue::Integer(number @ (0 | 1)) if matches!(shape, Shape::Bool) => {
+                return self.line(depth, &format!("{name}: {}", number == 1));
+            }
             FieldValue::Integer(number) => {
                 return self.line(depth, &format!("{name}: {}", number.cast_signed()));
             }
@@ -145,22 +187,17 @@ impl<'a> TreeWriter<'a> {
             FieldValue::Bytes(bytes) => bytes,
         };
         let schema = match shape {
-            // Kubernetes encodes every unset string, as an empty one.
-            Shape::Text if bytes.is_empty() => return,
-            Shape::Text => return self.bytes(name, bytes, depth),
-            Shape::Message(schema) => schema,
+            Shape::TextOrUnset if bytes.is_empty() => return,
+            Shape::Text | Shape::TextOrUnset => return self.bytes(name, bytes, depth),
+            Shape::Message(message) => names::schema(message).unwrap_or_default(),
             _ if looks_like_text(bytes) => return self.bytes(name, bytes, depth),
             _ => &[],
         };
         let Some(fields) = parse(bytes).filter(|_| depth < MAX_DEPTH) else {
             return self.bytes(name, bytes, depth);
         };
-        if let (Shape::Time, [(1, FieldValue::Integer(seconds)), rest @ ..]) = (shape, &fields[..])
-            && matches!(rest, [] | [(2, FieldValue::Integer(0))])
-            && let Some(time) = DateTime::from_timestamp(seconds.cast_signed(), 0)
-        {
-            let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
-            return self.line(depth, &format!("{name}: {time}"));
+        if let Some(scalar) = scalar(shape, &fields) {
+            return self.line(depth, &format!("{name}: {scalar}"));
         }
         self.line(depth, &format!("{name}:"));
         self.message(&fields, schema, depth + 1);
@@ -200,9 +237,70 @@ mod tests {
         field
     }
 
+    fn text(number: u32, text: &str) -> Vec<u8> {
+        nested(number, &[text.as_bytes()])
+    }
+
+    /// The tree of an object, after the two lines of its type.
+    fn tree_of(version: &str, kind: &str, fields: &[u8]) -> String {
+        let kind = nested(1, &[&text(1, version), &text(2, kind)]);
+        let tree = field_tree(&[KUBERNETES_MAGIC, &kind, &nested(2, &[fields])].concat());
+        tree.unwrap().split_inclusive('\n').skip(2).collect()
+    }
+
     #[test]
-    fn a_kubernetes_object_has_names_for_its_metadata() {
-        let text = |number, text: &str| nested(number, &[text.as_bytes()]);
+    fn a_common_kind_has_names_and_a_newer_field_its_number() {
+        let limit = nested(1, &[&text(1, "cpu"), &nested(2, &[&text(1, "100m")])]);
+        let container = nested(2, &[&text(1, "web"), &text(5, ""), &nested(8, &[&limit])]);
+        let spec = nested(
+            2,
+            &[&container, &text(6, "None"), b"\x58\x01", &text(999, "new")],
+        );
+        let expected = r#"spec:
+  containers:
+    name: "web"
+    resources:
+      limits:
+        cpu: "100m"
+  dnsPolicy: "None"
+  hostNetwork: true
+  999: "new"
+"#;
+        assert_eq!(tree_of("v1", "Pod", &spec), expected);
+        assert!(tree_of("example.com/v1", "Pod", &spec).starts_with("2:\n"));
+    }
+
+    #[test]
+    fn an_empty_string_with_a_meaning_is_shown() {
+        let claim = tree_of("v1", "PersistentVolumeClaim", &nested(2, &[&text(5, "")]));
+        assert_eq!(claim, "spec:\n  storageClassName: \"\"\n");
+        let role = tree_of(
+            "rbac.authorization.k8s.io/v1",
+            "Role",
+            &nested(2, &[&text(2, "")]),
+        );
+        assert_eq!(role, "rules:\n  apiGroups: \"\"\n");
+    }
+
+    #[test]
+    fn a_scalar_takes_one_line_unless_that_hides_a_field() {
+        let budget = |value: &[u8]| {
+            tree_of(
+                "policy/v1",
+                "PodDisruptionBudget",
+                &nested(2, &[&nested(1, &[value])]),
+            )
+        };
+        assert!(budget(b"\x08\0\x10\x02\x1a\0").ends_with("minAvailable: 2\n"));
+        assert!(budget(b"\x08\x01\x10\0\x1a\x025%").ends_with("minAvailable: \"5%\"\n"));
+        assert!(budget(b"\x08\0\x10\x02\x1a\x01x").ends_with("2: 2\n    3: \"x\"\n"));
+        let spec = nested(2, &[&nested(4, &[b"\x08\x3c\x10\xe8\x07"])]);
+        let lease = tree_of("coordination.k8s.io/v1", "Lease", &spec);
+        assert_eq!(lease, "spec:\n  renewTime: 1970-01-01T00:01:00.000001Z\n");
+    }
+
+    #[test]
+    fn any_other_kind_has_names_for_its_metadata() {
         let label = |key, value| nested(11, &[&text(1, key), &text(2, value)]);
         let metadata: [&[u8]; 6] = [
             &text(1, "web"),
@@ -218,11 +316,11 @@ mod tests {
         );
         let value = [
             KUBERNETES_MAGIC,
-            &nested(1, &[&text(1, "v1"), &text(2, "ConfigMap")]),
+            &nested(1, &[&text(1, "v1"), &text(2, "Rare")]),
             &nested(2, &[&nested(1, &metadata), &data]),
         ];
         let expected = r#"apiVersion: "v1"
-kind: "ConfigMap"
+kind: "Rare"
 metadata:
   name: "web"
   creationTimestamp: 1970-01-01T00:01:00Z
@@ -273,7 +371,8 @@ metadata.managedFields:
         fn any_bytes_give_plain_text(path in prop::collection::vec(1..18_u32, 0..4), inner: Vec<u8>) {
             let object = path.iter().fold(inner, |inner, &number| nested(number, &[&inner]));
             let value = [KUBERNETES_MAGIC, &nested(2, &[&nested(1, &[&object])])].concat();
-            let tree = field_tree(&value).unwrap_or_default();
+            let pod = tree_of("v1", "Pod", &nested(2, &[&object]));
+            let tree = field_tree(&value).unwrap_or_default() + &pod;
             prop_assert!(!tree.contains(|it: char| it.is_control() && it != '\n'));
         }
 

@@ -6,7 +6,7 @@ import { kubernetesObjects } from "./server.js";
 
 const bytes = (value) => Buffer.from(value, "latin1");
 
-scenario("each kind is a tree of fields with named metadata", {}, async ({ tab, page, server }) => {
+scenario("each kind is a tree of named fields", {}, async ({ tab, page, server }) => {
   for (const kind of ["Pod", "Event", "Node", "Lease"]) {
     const [value] = kubernetesObjects(kind.toLowerCase());
     await server.put(kind, bytes(value));
@@ -16,6 +16,7 @@ scenario("each kind is a tree of fields with named metadata", {}, async ({ tab, 
     assert.match(tree, /^apiVersion: "[\w./]+"\nkind: "\w+"\nmetadata:\n {2}name: "[\w.-]+"\n/);
     assert.match(tree, /\n {2}uid: "[\da-f-]{36}"\n/);
     assert.match(tree, /\n {2}creationTimestamp: 20\d\d-\d\d-\d\dT[\d:]{8}Z\n/);
+    assert.doesNotMatch(tree, /^ *\d+:/m, "a field has no name");
     assert.doesNotMatch(tree, /\\(x|u\{)/, "a field is shown as raw bytes");
     assert.equal(await page.getByRole("button", { name: "Edit" }).count(), 0);
   }
@@ -28,7 +29,7 @@ scenario("a changed field of a pod is one line of its diff", {}, async ({ tab, s
   await server.put("pod", bytes(pod.replace("ClusterFirst", "ClusterOther")));
   await tab.open("history");
   await tab.sees("ClusterOther", "ins");
-  assert.deepEqual(await tab.texts("del, ins"), ['-   6: "ClusterFirst"\n', '+   6: "ClusterOther"\n']);
+  assert.deepEqual(await tab.texts("del, ins"), ['-   dnsPolicy: "ClusterFirst"\n', '+   dnsPolicy: "ClusterOther"\n']);
   await tab.checkAccessibility();
 });
 
