@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Packs a built server for a release: a tar archive, a .deb, an SBOM and their checksums.
+# Both packages also carry etcd's own etcdctl, which this script builds. It installs Go if needed.
 #
 #   scripts/dist.sh BINARY FOLDER
 set -euo pipefail
@@ -26,6 +27,7 @@ umask 022
 # stage FOLDER PREFIX: installs the release's files into FOLDER, under PREFIX.
 stage() {
     DESTDIR=$1 PREFIX=$2 "$here/install.sh" "$binary"
+    install etcdctl "$1$2/lib/stele/bin"
     cp NOTICES "$1$2/share/doc/stele"
 }
 
@@ -34,6 +36,9 @@ make_archive() {
     mv archive/usr/local "$name"
     ln -s stele "$name/bin/etcd"
     ln -s stele "$name/bin/etcdutl"
+    # The file itself is in bin, for those who unpack only that folder.
+    mv "$name/lib/stele/bin/etcdctl" "$name/bin"
+    ln -s ../../../bin/etcdctl "$name/lib/stele/bin"
     tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$name" |
         gzip --no-name >"$out/$name.tar.gz"
 }
@@ -46,6 +51,8 @@ make_deb() {
     mv deb/usr/share/doc/stele/{LICENSE,copyright}
     install -D -m 0644 "$here/deb/default" deb/etc/default/stele
     install -D -t deb/DEBIAN "$here"/deb/{postinst,prerm,postrm}
+    # Runs postinst when etcd-client is removed, so that it links our etcdctl in its place.
+    echo 'interest-noawait /usr/bin/etcdctl' >deb/DEBIAN/triggers
     echo /etc/default/stele >deb/DEBIAN/conffiles
     # dpkg-shlibdeps requires a source package, so fake one with an empty debian/control.
     install -D /dev/null debian/control
@@ -63,8 +70,10 @@ make_deb() {
 
 mkdir -p "$out"
 cd "$work"
-"$here/notices.py" >NOTICES
-"$here/notices.py" --sbom >"$out/$name.cdx.json"
+# Without symbols, as in the image.
+GOFLAGS="${GOFLAGS:-} -ldflags=-s" "$here/build-reference.sh" . etcdctl >&2
+"$here/notices.py" --etcdctl >NOTICES
+"$here/notices.py" --etcdctl --sbom >"$out/$name.cdx.json"
 make_archive
 make_deb
 cd "$out"

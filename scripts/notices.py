@@ -2,10 +2,12 @@
 """Prints the licences of all code that is linked into the server, or its SBOM (CycloneDX).
 
 Both cover the C and C++ libraries that crates bundle, which Cargo's metadata does not list.
+With --etcdctl they also cover the etcdctl of the packages.
 """
 
 import argparse
 import json
+import os
 import re
 import subprocess
 from dataclasses import dataclass
@@ -24,6 +26,13 @@ BUNDLED = {
     "zstd-sys": ("zstd", "BSD-3-Clause", "zstd/LICENSE"),
 }
 
+# Go modules do not declare their licences, so a phrase of the text identifies each.
+LICENCE_PHRASES = {
+    "Apache-2.0": "Apache License",
+    "BSD-3-Clause": "endorse or promote products",
+    "MIT": "Permission is hereby granted, free of charge",
+}
+
 
 @dataclass
 class Component:
@@ -37,6 +46,10 @@ class Component:
 
 def run(command: str) -> str:
     return subprocess.check_output(command.split(), cwd=ROOT, encoding="utf-8")
+
+
+def licence_files(folder: Path) -> list[Path]:
+    return [f for f in sorted(folder.iterdir()) if f.is_file() and LICENCE_FILE.match(f.name)]
 
 
 def bundled_library(crate: Component, folder: Path) -> Component:
@@ -61,7 +74,7 @@ def linked_components() -> list[Component]:
         if (name, f"v{version}") not in linked:
             continue
         folder = Path(package["manifest_path"]).parent
-        files = [f for f in sorted(folder.iterdir()) if f.is_file() and LICENCE_FILE.match(f.name)]
+        files = licence_files(folder)
         # Older crates write MIT/Apache-2.0.
         licence = re.sub(r"\s*/\s*", " OR ", package["license"])
         crate = Component("cargo", name, version, licence, package["authors"], files)
@@ -71,8 +84,46 @@ def linked_components() -> list[Component]:
     return sorted(components, key=lambda each: (each.name != "stele", each.name))
 
 
-def notices(libraries: list[Component]) -> str:
-    lines = ["stele contains these libraries. Their licence texts follow the list.", ""]
+def kubernetes_names() -> list[Component]:
+    """Returns the sources of the table of field names, whose head names them."""
+    table = ROOT / "src/proto/field_tree/kubernetes.txt"
+    source = re.search(r"Derived from (\S+) and (\S+) (\S+)\.", table.read_text(encoding="utf-8"))
+    if not source:
+        raise SystemExit(f"{table} does not name its source")
+    *modules, version = source.groups()
+    authors = ["field names only; copyright The Kubernetes Authors"]
+    files = [ROOT / "LICENSE"]
+    return [Component("generic", name, version, "Apache-2.0", authors, files) for name in modules]
+
+
+def go_module(name: str, version: str, folder: str) -> Component:
+    files = licence_files(Path(folder))
+    text = " ".join(word for file in files for word in file.read_text(encoding="utf-8").split())
+    licences = [licence for licence, phrase in LICENCE_PHRASES.items() if phrase in text]
+    if not licences:
+        raise SystemExit(f"{folder}: no known licence; read it, and update LICENCE_PHRASES")
+    return Component("golang", name, version, " AND ".join(licences), [], files)
+
+
+def etcdctl_components() -> list[Component]:
+    """Returns the modules that build-reference.sh links into etcdctl, and Go's own library."""
+    program = Path(run("scripts/install-go.sh").strip()) / "go"
+
+    def go(*words: str) -> str:
+        command = [str(program), "-C", str(ROOT / "tests/reference"), *words]
+        return subprocess.check_output(command, env=os.environ | {"CGO_ENABLED": "0"}, text=True)
+
+    form = "{{with .Module}}{{.Path}} {{.Version}} {{.Dir}}{{end}}"
+    listed = go("list", "-mod=readonly", "-deps", "-f", form, "go.etcd.io/etcd/etcdctl/v3")
+    modules = [go_module(*line.split(" ", 2)) for line in sorted(set(listed.splitlines()))]
+    # A distribution's Go may lack its licence file. golang.org/x/sys has the same one.
+    twin = next(each for each in modules if each.name == "golang.org/x/sys")
+    version = go("env", "GOVERSION").split()[0].removeprefix("go")
+    return [*modules, Component("golang", "stdlib", version, twin.licence, [], twin.licence_files)]
+
+
+def notices(program: str, libraries: list[Component]) -> str:
+    lines = [f"{program} contains these libraries. Their licence texts follow the list.", ""]
     users_by_text: dict[str, list[str]] = {}
     for each in libraries:
         authors = f" ({', '.join(each.authors)})" if each.authors else ""
@@ -109,9 +160,16 @@ def sbom(stele: Component, libraries: list[Component]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sbom", action="store_true", help="print the SBOM, not the licences")
-    wants_sbom = parser.parse_args().sbom
-    stele, *libraries = linked_components()
-    print(sbom(stele, libraries) if wants_sbom else notices(libraries))
+    parser.add_argument("--etcdctl", action="store_true", help="add etcdctl; installs Go if needed")
+    options = parser.parse_args()
+    stele, *libraries = linked_components() + kubernetes_names()
+    etcdctl = etcdctl_components() if options.etcdctl else []
+    if options.sbom:
+        print(sbom(stele, libraries + etcdctl))
+        return
+    print(notices("stele", libraries))
+    if etcdctl:
+        print("\n\n" + notices("etcdctl, by the etcd Authors,", etcdctl))
 
 
 if __name__ == "__main__":

@@ -15,6 +15,8 @@ pass "checksums"
 tar -xf ./*.tar.gz -C "$scratch" --strip-components 1
 [[ $("$scratch/bin/etcd" --version) == "etcd Version: 3.7."* ]]
 [[ $("$scratch/bin/etcdutl" version) == "etcdutl version: 3.7."* ]]
+[[ $("$scratch/bin/etcdctl" version) == "etcdctl version: 3.7."* ]]
+[[ -x $scratch/lib/stele/bin/etcdctl ]]
 for file in lib/systemd/system/stele.service share/{doc/stele/LICENSE,zsh/site-functions/_stele} \
     share/doc/stele/{docs/README.md,docs/operate/tls.md,proto/etcdserverpb/rpc.proto} \
     share/bash-completion/completions/stele share/man/man1/stele{,-snapshot-restore}.1; do
@@ -35,13 +37,52 @@ for library in rocksdb jemalloc lz4 zstd aws-lc-sys tokio; do
     grep -qE "^$library [0-9.]+\$" "$scratch/share/doc/stele/NOTICES"
     grep -q "\"pkg:[a-z]*/$library@" ./*.cdx.json
 done
+for module in go.etcd.io/etcd/etcdctl/v3 google.golang.org/grpc stdlib k8s.io/api; do
+    grep -qE "^$module v?[0-9.]+\$" "$scratch/share/doc/stele/NOTICES"
+    grep -q "\"pkg:[a-z]*/$module@" ./*.cdx.json
+done
 equals "build and test tools in the SBOM" "" "$(sed -En '/"(bindgen|proptest)"/p' ./*.cdx.json)"
 pass "notices and SBOM"
 
 [[ $(dpkg-deb --field ./*.deb Depends) == *libstdc++6* ]]
 dpkg-deb --extract ./*.deb "$scratch/deb"
 grep -qx ExecStart=/usr/bin/stele "$scratch/deb/usr/lib/systemd/system/stele.service"
+[[ -s $scratch/deb/usr/share/doc/stele/docs/operate/backup.md ]]
 pass "the .deb"
+
+# Install into an empty root, before and after a package that has the path of Debian's etcdctl.
+root=$scratch/root
+mkdir -p "$root"/var/lib/dpkg/{info,updates} "$scratch"/client/{DEBIAN,usr/bin}
+stand_in() {
+    printf '%s\n' "$@" 'Version: 1' 'Architecture: all' 'Maintainer: nobody' 'Description: a stand-in'
+}
+# dpkg runs the triggers of a package only if its dependencies are met.
+stand_in 'Package: libraries' 'Status: install ok installed' \
+    "Provides: $(dpkg-deb --field ./*.deb Depends | tr -d '>')" >"$root/var/lib/dpkg/status"
+stand_in 'Package: etcd-client' >"$scratch/client/DEBIAN/control"
+echo theirs >"$scratch/client/usr/bin/etcdctl"
+dpkg-deb --root-owner-group --build "$scratch/client" >/dev/null
+in_root() {
+    dpkg --root "$root" --log /dev/null --force-script-chrootless,not-root,bad-path "$@" \
+        >"$scratch/log" 2>&1 || { cat "$scratch/log" >&2 && return 1; }
+}
+has_ours() { cmp "$root/usr/bin/etcdctl" "$scratch/bin/etcdctl"; }
+has_theirs() { cmp "$root/usr/bin/etcdctl" "$scratch/client/usr/bin/etcdctl"; }
+in_root --install ./*.deb
+has_ours
+in_root --install "$scratch/client.deb"
+has_theirs
+in_root --purge stele
+has_theirs
+in_root --install ./*.deb
+has_theirs
+in_root --purge etcd-client
+has_ours
+in_root --install ./*.deb
+has_ours
+in_root --purge stele
+[[ ! -L $root/usr/bin/etcdctl ]]
+pass "etcdctl, with and without etcd-client"
 
 make -s -C "$repository" install server="$scratch/bin/stele" DESTDIR="$scratch/a b" PREFIX=/opt/s
 equals "installed programs" stele "$(ls "$scratch/a b/opt/s/bin")"

@@ -14,6 +14,7 @@ dpkg --install stele.deb
 source ./page.sh
 program_of_etcd_unit() { readlink "/proc/$(systemctl show etcd --value --property MainPID)/exe"; }
 systemctl start etcd
+etcdctl endpoint health
 stele check move
 bash -ec "$(code_block moving.md systemd 1)"
 [[ $(program_of_etcd_unit) == /usr/bin/stele ]]
