@@ -2,6 +2,7 @@
 //! exit codes are theirs.
 
 use std::ffi::OsString;
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -54,7 +55,8 @@ enum Tool {
     Watch(WatchOptions),
     /// Lists the last revisions that changed a prefix, to find the one before a mistake
     History(HistoryOptions),
-    /// Prints the status of each endpoint, as `etcdctl endpoint status` does
+    /// Shows each endpoint's role, lag, space and trouble; in a pipe or with -w, prints what
+    /// `etcdctl endpoint status` does
     Status(StatusOptions),
     /// Starts a throwaway server or cluster for development and tests
     Dev(DevOptions),
@@ -194,7 +196,8 @@ impl Tools {
         );
         let variable = std::env::var("ETCDCTL_WRITE_OUT").ok();
         let variable = variable.filter(|name| is_like_etcdctl && !name.is_empty());
-        let form = Form::parse(self.write_out.or(variable).as_deref().unwrap_or("simple"))
+        let chosen = self.write_out.or(variable);
+        let form = Form::parse(chosen.as_deref().unwrap_or("simple"))
             .ok_or_else(|| Failure::new(EXIT_BAD_FEATURE, "unsupported output format"));
         match self.tool {
             Tool::Put(options) => options.run(is_json(form?, "put")?),
@@ -204,6 +207,9 @@ impl Tools {
             Tool::Del(options) => options.run(is_json(form?, "del")?),
             Tool::Watch(options) => options.run(is_json(form?, "watch")?),
             Tool::History(options) => options.run(is_json(form?, "history")?),
+            Tool::Status(options) if chosen.is_none() && std::io::stdout().is_terminal() => {
+                options.run_on_terminal()
+            }
             Tool::Status(options) => {
                 options.run(supported(form?, "status", &["simple", "table", "json"])?)
             }

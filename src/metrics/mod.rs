@@ -547,6 +547,10 @@ metrics! {
         "stele_scrub_bytes_total",
         "Bytes of the store that the scrub has verified file by file.",
     );
+    STELE_VERSION: IntGaugeVec = metric(
+        "stele_version",
+        "Always 1; the label is stele's own version.",
+    ).by(&["version"]);
 }
 
 /// The names of all metrics except `process_*`.
@@ -564,9 +568,11 @@ pub(crate) fn descriptions()
     })
 }
 
-/// Sets the metrics that identify this member: its API version and its id.
+/// Sets the metrics that identify this member: its versions and its id.
 pub fn set_identity(server_version: &str, member_id: u64) {
     SERVER_VERSION.with_label_values(&[server_version]).set(1);
+    let own_version = env!("CARGO_PKG_VERSION");
+    STELE_VERSION.with_label_values(&[own_version]).set(1);
     let id = format!("{member_id:x}");
     SERVER_ID.with_label_values(&[id.as_str()]).set(1);
     NETWORK_KNOWN_PEERS

@@ -4,7 +4,7 @@
 #
 #   tests/clients/run.sh go|go35|streams|python|targets|etcd3gw|patroni|browser|rust|java|
 #                        javascript|protoloader|examples|coredns|etcdctl|grpcurl|tours|pages|
-#                        generated|cluster|alerts|chart|explore
+#                        generated|cluster|status|alerts|chart|explore
 #   tests/clients/run.sh console|console-scale
 #   tests/clients/run.sh secure-go|secure-python|secure-java|secure-etcdctl|secure-etcd3gw|
 #                        secure-patroni|secure-browser
@@ -167,7 +167,7 @@ run_client() {
         CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --example client \
             --manifest-path "$here/rust/Cargo.toml"
         ;;
-    etcdctl | grpcurl | generated | tours | pages | cluster | alerts)
+    etcdctl | grpcurl | generated | tours | pages | cluster | status | alerts)
         "$here/$client/main.sh"
         ;;
     *)

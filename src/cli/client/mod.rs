@@ -108,6 +108,7 @@ pub(super) struct ClientOptions {
 type Link = dial::Link<tonic::body::Body>;
 
 /// Opens connections that carry the user's token, if there is one.
+#[derive(Clone)]
 struct Connector {
     dialer: Dialer,
     headers: HeaderMap,

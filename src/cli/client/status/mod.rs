@@ -1,15 +1,18 @@
-//! `status`: prints what `etcdctl endpoint status` prints.
+//! `status`: prints what `etcdctl endpoint status` prints, or on a terminal a narrow table.
+
+mod survey;
+mod table;
 
 use clap::Args;
 
-use super::ClientOptions;
+use self::survey::Reading;
 use super::go_json::go_json;
+use super::{ClientOptions, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::print;
 use crate::cli::print::{Form, printable, rounded_bytes};
-use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::proto::client::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
+use crate::proto::client::etcdserverpb::{StatusRequest, StatusResponse};
 
 const HEADERS: [&str; 16] = [
     "ENDPOINT",
@@ -73,14 +76,33 @@ impl StatusOptions {
         Err(Failure::new(EXIT_ERROR, failures.join("\n")))
     }
 
+    /// Prints the table for a terminal, and then fails if any endpoint gave no status.
+    pub(in crate::cli) fn run_on_terminal(&self) -> Result<String, Failure> {
+        let sightings = match self.cluster {
+            true => runtime()?
+                .block_on(survey::of_cluster(&self.client))
+                .map_err(|error| Failure::new(EXIT_ERROR, error))?,
+            false => runtime()?.block_on(survey::of_endpoints(&self.client)),
+        };
+        let text = table::render(&sightings);
+        if sightings
+            .iter()
+            .any(|it| matches!(it.reading, Reading::Failed(_)))
+        {
+            print(&text);
+            return Err(Failure::new(
+                EXIT_ERROR,
+                "not every endpoint gave its status",
+            ));
+        }
+        Ok(text)
+    }
+
     fn endpoints(&self) -> Result<Vec<String>, Failure> {
         if !self.cluster {
             return Ok(self.client.named_endpoints().cloned().collect());
         }
-        // This list needs no quorum, because it is not linearizable.
-        let request = MemberListRequest::default();
-        let list = async |link| Ok(ClusterClient::new(link).member_list(request).await?);
-        let members = self.client.call(list)?.into_inner().members;
+        let members = self.client.call(survey::members)?;
         Ok(members.into_iter().flat_map(|it| it.client_ur_ls).collect())
     }
 }
