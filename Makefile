@@ -9,7 +9,7 @@ endif
 target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 # Real etcd and its tools.
 reference := $(target)/reference
-clients := etcdctl grpcurl tours pages cluster alerts go go35 streams python targets etcd3gw patroni \
+clients := etcdctl grpcurl tours pages cluster status alerts go go35 streams python targets etcd3gw patroni \
     browser console rust java javascript protoloader generated examples explore coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
@@ -277,7 +277,7 @@ bench-scale: server etcd ## memory, lists and restarts with ten million keys
 	$(load) -- --scale
 
 .PHONY: bench-cluster
-bench-cluster: server etcd ## three members of etcd and of stele: puts, gets, failover time
+bench-cluster: server etcd ## three members of etcd and of stele: puts, gets, a new member
 	$(load) -- --cluster
 
 .PHONY: bench-etcd
