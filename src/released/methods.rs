@@ -19,7 +19,7 @@ use crate::state::machine::command::Origin;
 use crate::state::machine::{Body, Command, Machine};
 use crate::state::mvcc::Writer;
 use crate::state::storage::data_dir::DirContent;
-use crate::state::storage::{DataDir, Engine, EngineStats, NewDataDir, StorageError};
+use crate::state::storage::{DataDir, Engine, EngineStats, NewDataDir, RewriteScope, StorageError};
 
 #[doc(hidden)]
 impl AuditClass {
@@ -64,6 +64,13 @@ impl DataDir {
 
 #[doc(hidden)]
 impl Engine {
+    /// [`Engine::rewrite`] for all files, which logs a failure instead of returning it.
+    pub fn compact_all(&self) {
+        if let Err(error) = self.rewrite(RewriteScope::All, u64::MAX) {
+            tracing::warn!(%error, "not all files of the store were rewritten");
+        }
+    }
+
     pub fn figures(&self) -> EngineStats {
         self.stats()
     }

@@ -286,13 +286,6 @@ impl Engine {
         Ok(())
     }
 
-    /// [`Engine::rewrite`] for all files, which logs a failure instead of returning it.
-    pub fn compact_all(&self) {
-        if let Err(error) = self.rewrite(RewriteScope::All, u64::MAX) {
-            tracing::warn!(%error, "not all files of the store were rewritten");
-        }
-    }
-
     /// Rewrites files without their dead rows, on the caller's thread, while reads and writes
     /// continue. `current_bytes` is an upper bound on the size of the live rows of `Current`.
     ///
