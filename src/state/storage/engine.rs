@@ -13,12 +13,12 @@ use fail::fail_point;
 use parking_lot::Mutex;
 use rocksdb::WriteOptions;
 
+use super::data_dir::{StateDirs, remove_dir};
 use super::disk::{DiskBudget, free_bytes};
 use super::generation::Generation;
 use super::options::Memory;
 use super::rewrite::{Rewrite, RewriteError, RewriteScope};
 use super::sizes::{EngineStats, Sizes};
-use super::state_dirs::{self, StateDirs};
 use super::{Batch, Column, OpenError, Settings, StorageError};
 
 /// The state of a member. Any thread may read it, and the apply thread writes it.
@@ -416,7 +416,7 @@ fn retire(generation: Arc<Generation>, dir: PathBuf, running: Arc<()>) {
         }
         drop(generation);
         // If the removal fails, the files are removed when the member next starts.
-        let _ = state_dirs::remove_dir(&dir);
+        let _ = remove_dir(&dir);
         drop(running);
     };
     // If the thread cannot be spawned, the next start removes the files.

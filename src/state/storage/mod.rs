@@ -24,7 +24,6 @@ mod options;
 mod read;
 mod rewrite;
 mod sizes;
-mod state_dirs;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -35,6 +34,7 @@ pub(crate) use cached::if_cached;
 pub use columns::Column;
 pub(crate) use copies::damaged::{DamagedStore, Hole, Unreadable};
 pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
+pub(crate) use data_dir::remove_dir;
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
 pub(crate) use disk::{
     DiskBudget, DiskReservation, DiskUse, MIN_FREE_BYTES, ROOMY_BYTES, free_bytes, used_bytes,
@@ -51,7 +51,6 @@ pub use options::Settings;
 pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value, read_on_threads};
 pub use rewrite::{RewriteError, RewriteScope};
 pub use sizes::EngineStats;
-pub(crate) use state_dirs::remove_dir;
 #[cfg(test)]
 pub(crate) use {
     tests::{MemoryRows, copy_dir},

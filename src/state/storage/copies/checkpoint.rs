@@ -4,9 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use crate::state::storage::data_dir::{create_dir_durably, sync_dir};
+use crate::state::storage::data_dir::{create_dir_durably, remove_dir, sync_dir};
 use crate::state::storage::generation::Generation;
-use crate::state::storage::state_dirs::remove_dir;
 use crate::state::storage::{Engine, StorageError};
 
 /// The RocksDB file that contains the name of the current manifest.

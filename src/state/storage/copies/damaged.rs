@@ -16,8 +16,8 @@ use prost::encoding::encode_varint;
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, LiveFile, Options};
 
 use super::manifest::{BLOCK_BYTES, masked_crc, read_record};
+use crate::state::storage::data_dir::remove_dir;
 use crate::state::storage::options::{self, Memory};
-use crate::state::storage::state_dirs::remove_dir;
 use crate::state::storage::{Column, IncompleteState, Settings, StorageError, keys};
 
 const MANIFEST: &str = "MANIFEST-000001";

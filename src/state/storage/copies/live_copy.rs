@@ -14,8 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::manifest::{self, Verdict};
-use crate::state::storage::data_dir::{create_dir_durably, refused};
-use crate::state::storage::state_dirs::{StateDirs, remove_dir};
+use crate::state::storage::data_dir::{StateDirs, create_dir_durably, refused, remove_dir};
 use crate::state::storage::{Engine, Generation, OpenError, Settings, StorageError};
 
 const WAY_OUT: &str = "restore a snapshot, or remove this member and add it again";

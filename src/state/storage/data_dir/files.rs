@@ -25,7 +25,7 @@ pub(in crate::state::storage) fn refused(path: &Path, problem: impl Into<String>
 }
 
 /// Adds the path to an I/O error.
-pub(in crate::state::storage) fn at(path: &Path) -> impl Fn(io::Error) -> OpenError {
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> OpenError {
     |source| OpenError::Io {
         path: path.to_path_buf(),
         source,
@@ -93,12 +93,16 @@ pub(super) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
 /// Writes and syncs the file that is to replace `path`, and returns its path.
 pub(super) fn write_beside(path: &Path, text: &str) -> io::Result<PathBuf> {
     let new = path.with_extension("new");
+    write_synced(&new, text)?;
+    Ok(new)
+}
+
+pub(super) fn write_synced(path: &Path, text: &str) -> io::Result<()> {
     let mut options = File::options();
     options.create(true).truncate(true).write(true).mode(0o600);
-    let mut file = options.open(&new)?;
+    let mut file = options.open(path)?;
     file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    Ok(new)
+    file.sync_all()
 }
 
 /// Every step of a restore, an import, an upgrade or a conversion for etcd ends with a rename or a
@@ -193,6 +197,14 @@ pub(super) fn remove_durably(path: &Path) -> Result<(), OpenError> {
         .map_err(at(path))?;
     fail_point!("data_dir_step", |_| std::process::abort());
     Ok(())
+}
+
+/// Removes a directory if it exists.
+pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 /// Creates a directory and its missing parents. The parent of each new directory is synced, so that

@@ -21,6 +21,7 @@ mod notes;
 mod repairs;
 mod replacement;
 mod restoring;
+mod state_dirs;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -33,13 +34,14 @@ use super::OpenError;
 use crate::pinned;
 pub use conversion::Conversion;
 pub(crate) use damaged::DamagedDir;
-pub(super) use files::{at, refused};
-pub(crate) use files::{create_dir_durably, parent_of, rename_durably, sync_dir};
-use files::{exists, has_entries, lock, lock_file, names_in, write_durably};
+pub(super) use files::refused;
+use files::{at, exists, has_entries, lock, lock_file, names_in, write_durably};
+pub(crate) use files::{create_dir_durably, parent_of, remove_dir, rename_durably, sync_dir};
 use kept::KeptLock;
 pub(crate) use notes::{Note, Notes};
 pub use replacement::Replacement;
 pub use restoring::NewDataDir;
+pub(super) use state_dirs::StateDirs;
 
 /// The format that this program writes. It also opens every earlier one.
 pub const FORMAT_VERSION: u32 = 3;

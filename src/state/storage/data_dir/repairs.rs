@@ -5,9 +5,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::files::{at, exists, move_entries, names_in, remove_durably};
+use super::state_dirs::StateDirs;
 use super::{ALARM, DataDir, SNAP, is_state_file};
 use crate::state::storage::OpenError;
-use crate::state::storage::state_dirs::StateDirs;
 
 pub(super) const REPAIRED: &str = "repaired";
 const SET_ASIDE: &str = "set-aside";

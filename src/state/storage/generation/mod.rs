@@ -2,7 +2,7 @@
 //!
 //! A new generation is opened at startup and for each installed raft snapshot. The engine writes
 //! only to the current one. An older one stays open until its last reader is done.
-//! [`super::state_dirs`] manages their directories.
+//! [`super::data_dir::StateDirs`] manages their directories.
 
 pub(super) mod blob_files;
 pub(super) mod damage;

@@ -13,20 +13,20 @@
 //! the old state if the rename had not happened, and the new state otherwise. Startup removes all
 //! other state directories.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use fail::fail_point;
 
-use super::data_dir::{at, create_dir_durably, parent_of, refused, sync_dir};
-use super::{OpenError, StorageError};
+use super::files::{
+    at, create_dir_durably, parent_of, refused, remove_dir, sync_dir, write_synced,
+};
+use crate::state::storage::{OpenError, StorageError};
 
 /// The number of the first directory, the one without a number in its name.
 const FIRST: u64 = 1;
 
-pub(super) struct StateDirs {
+pub(crate) struct StateDirs {
     /// The first directory; the others are named after it.
     first: PathBuf,
     current: u64,
@@ -34,7 +34,7 @@ pub(super) struct StateDirs {
 
 impl StateDirs {
     /// Finds the current directory, or creates the first one, and removes the others.
-    pub(super) fn open(first: &Path) -> Result<StateDirs, OpenError> {
+    pub(crate) fn open(first: &Path) -> Result<StateDirs, OpenError> {
         let dirs = StateDirs::find(first)?;
         if dirs.current == FIRST {
             create_dir_durably(first).map_err(at(first))?;
@@ -45,7 +45,7 @@ impl StateDirs {
 
     /// Finds the current directory without changing anything on disk. If that is the first
     /// directory, it need not exist yet.
-    pub(super) fn find(first: &Path) -> Result<StateDirs, OpenError> {
+    pub(crate) fn find(first: &Path) -> Result<StateDirs, OpenError> {
         let mut dirs = StateDirs {
             first: first.to_path_buf(),
             current: FIRST,
@@ -76,17 +76,17 @@ impl StateDirs {
         Err(refused(&marker, problem))
     }
 
-    pub(super) fn current(&self) -> PathBuf {
+    pub(crate) fn current(&self) -> PathBuf {
         self.path(self.current)
     }
 
     /// The directory that must hold the next state before [`StateDirs::switch`] is called.
-    pub(super) fn next(&self) -> PathBuf {
+    pub(crate) fn next(&self) -> PathBuf {
         self.path(self.current + 1)
     }
 
     /// Moves `dir`, which must be durable, to [`StateDirs::next`]. Replaces any leftovers there.
-    pub(super) fn move_to_next(&self, dir: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn move_to_next(&self, dir: &Path) -> io::Result<PathBuf> {
         let next = self.next();
         remove_dir(&next)?;
         fs::rename(dir, &next)?;
@@ -96,19 +96,12 @@ impl StateDirs {
     }
 
     /// Makes the next directory the current one. Its files must be durable.
-    pub(super) fn switch(&mut self) -> io::Result<()> {
+    pub(crate) fn switch(&mut self) -> io::Result<()> {
         let next = self.next();
         let name = next.file_name().expect("a directory of ours has a name");
         let marker = self.marker();
         let new = self.sibling(".current.new");
-        let mut file = OpenOptions::new()
-            .create(true)
-            .truncate(true)
-            .write(true)
-            .mode(0o600)
-            .open(&new)?;
-        writeln!(file, "{}", name.display())?;
-        file.sync_all()?;
+        write_synced(&new, &format!("{}\n", name.display()))?;
         fail_point!("install_before_switch", |_| std::process::abort());
         fs::rename(&new, &marker)?;
         sync_dir(parent_of(&marker))?;
@@ -141,7 +134,7 @@ impl StateDirs {
     }
 
     /// Makes `dir` the current state of a closed engine, whatever the marker says.
-    pub(super) fn replace(first: &Path, dir: &Path) -> io::Result<()> {
+    pub(crate) fn replace(first: &Path, dir: &Path) -> io::Result<()> {
         let mut dirs = StateDirs {
             first: first.to_path_buf(),
             current: FIRST,
@@ -152,7 +145,7 @@ impl StateDirs {
     }
 
     /// Fails if the next start would not find the current directory.
-    pub(super) fn verify(&self) -> Result<(), StorageError> {
+    pub(crate) fn verify(&self) -> Result<(), StorageError> {
         match StateDirs::find(&self.first) {
             Ok(found) if found.current == self.current => Ok(()),
             Err(OpenError::Io { path, source }) => Err(StorageError::files(&path, &source)),
@@ -191,14 +184,6 @@ impl StateDirs {
         let mut path = self.first.clone().into_os_string();
         path.push(suffix);
         path.into()
-    }
-}
-
-/// Removes a directory if it exists.
-pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
     }
 }
 
