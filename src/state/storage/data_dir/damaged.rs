@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::files::{at, lock, names_in, refused};
 use super::notes::{NOTES, Note};
-use super::{DIVERGED, DirContent, FORMAT, FORMAT_PREFIX, FORMAT_VERSION, MEMBER, SNAP, WAL};
-use super::{etcd_database, has_state, is_state_file};
+use super::{DIVERGED, DirContent, FORMAT, FORMAT_VERSION, MEMBER, SNAP, WAL};
+use super::{etcd_database, format_in, has_state, is_state_file};
 use crate::state::storage::OpenError;
 
 /// A data directory that is only read. No server can start on it until this is dropped.
@@ -56,9 +56,7 @@ impl DamagedDir {
 }
 
 fn check_kind(path: &Path) -> Result<(), OpenError> {
-    let format = fs::read_to_string(path.join(MEMBER).join(FORMAT)).unwrap_or_default();
-    let version = format.trim_end().strip_prefix(FORMAT_PREFIX);
-    let version = version.and_then(|version| version.parse().ok());
+    let version = format_in(&path.join(MEMBER).join(FORMAT)).unwrap_or_default();
     if version <= Some(FORMAT_VERSION) && (version.is_some() || has_state(path)?) {
         return Ok(());
     }
