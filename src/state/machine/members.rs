@@ -17,7 +17,9 @@ use super::{CommandError, Machine, is_etcd_format, rows};
 use crate::proto::etcdserverpb::Member;
 use crate::state::log_id::LogId;
 use crate::state::mvcc::Writer;
-use crate::state::storage::{Batch, Column, Engine, Lookup, MetaRows as _, StorageError};
+use crate::state::storage::{
+    Batch, Column, Engine, Lookup, MetaRows as _, StorageError, decode_meta,
+};
 
 /// Each `Member` is stored in `Meta` under this prefix plus its id (big-endian).
 const PREFIX: &[u8] = b"member/";
@@ -114,7 +116,7 @@ impl Members {
     pub(super) fn open(state: &impl Lookup) -> Result<Members, StorageError> {
         let mut by_id = BTreeMap::new();
         for (key, value) in state.scan_prefix(Column::Meta, PREFIX)? {
-            let member: Member = rows::message(&key, &value)?;
+            let member: Member = decode_meta(&key, &value)?;
             by_id.insert(member.id, member);
         }
         let mut removed = BTreeSet::new();

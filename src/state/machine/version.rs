@@ -25,7 +25,7 @@ use super::rows;
 use crate::metrics;
 pub use crate::proto::command::Version;
 use crate::state::mvcc::Writer;
-use crate::state::storage::{Column, Lookup, MetaRows as _, StorageError};
+use crate::state::storage::{Column, Lookup, MetaRows as _, StorageError, decode_meta};
 
 /// Each member's `Version` is stored in `Meta` under this prefix plus its id (big-endian).
 const PREFIX: &[u8] = b"version/";
@@ -208,12 +208,11 @@ impl Versions {
         let mut by_member = BTreeMap::new();
         for (key, value) in state.scan_prefix(Column::Meta, PREFIX)? {
             let id = rows::number(&key, &key[PREFIX.len()..], "not a member id")?;
-            by_member.insert(id, rows::message(&key, &value)?);
+            by_member.insert(id, decode_meta(&key, &value)?);
         }
         let read = |key| {
             let row = state.get(Column::Meta, key)?;
-            row.map(|row| rows::message::<Version>(key, &row))
-                .transpose()
+            row.map(|row| decode_meta::<Version>(key, &row)).transpose()
         };
         let (cluster, downgrade) = (read(CLUSTER)?, read(DOWNGRADE)?);
         cluster.map_or(Ok(()), Version::check_supported)?;

@@ -31,7 +31,7 @@ use super::go_sort;
 use super::permission::{Permissions, ROOT, UserPermissions};
 use crate::proto::authpb::{Permission, Role, UserAddOptions};
 use crate::proto::etcdserverpb::AuthUserAddRequest;
-use crate::state::storage::{Column, Engine, Lookup, MetaRows, StorageError};
+use crate::state::storage::{Column, Engine, Lookup, MetaRows, StorageError, decode_meta};
 
 const ROOT_NAME: &[u8] = ROOT.as_bytes();
 const STATE_ROW: &[u8] = b"auth/state";
@@ -139,7 +139,9 @@ impl AuthTable {
         let mut permissions = Permissions::default();
         if let Some(value) = state.get(Column::Meta, STATE_ROW)? {
             (permissions.is_enabled, permissions.revision) =
-                decode_state(&value).ok_or_else(|| corrupt(STATE_ROW, "invalid auth state"))?;
+                decode_state(&value).ok_or_else(|| {
+                    StorageError::corrupt(Column::Meta, STATE_ROW, "invalid auth state")
+                })?;
         }
         let mut table = AuthTable {
             users: read_named(state, USER_PREFIX)?,
@@ -493,7 +495,7 @@ fn read<T: prost::Message + Default>(
 ) -> Result<Option<T>, StorageError> {
     let row = row(prefix, name.as_bytes());
     let found = engine.get(Column::Meta, &row)?;
-    found.map(|value| decode(&row, &value)).transpose()
+    found.map(|value| decode_meta(&row, &value)).transpose()
 }
 
 fn names(engine: &Engine, prefix: &[u8]) -> Result<Vec<String>, StorageError> {
@@ -509,16 +511,8 @@ fn read_named<T: prost::Message + Default>(
     let rows = state.scan_prefix(Column::Meta, prefix)?;
     let name = |row: &[u8]| Bytes::copy_from_slice(&row[prefix.len()..]);
     rows.iter()
-        .map(|(row, value)| Ok((name(row), decode(row, value)?)))
+        .map(|(row, value)| Ok((name(row), decode_meta(row, value)?)))
         .collect()
-}
-
-fn decode<T: prost::Message + Default>(row: &[u8], value: &[u8]) -> Result<T, StorageError> {
-    T::decode(value).map_err(|error| corrupt(row, error))
-}
-
-fn corrupt(row: &[u8], problem: impl std::fmt::Display) -> StorageError {
-    StorageError::corrupt(Column::Meta, row, problem.to_string())
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::proto::space::{Quota, QuotaStatus, WriteRate};
 use crate::state::mvcc::indexes::counts::Counts;
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::{KeyRange, prefix_range};
-use crate::state::storage::{Column, Generation, Lookup, MetaRows, StorageError};
+use crate::state::storage::{Column, Generation, Lookup, MetaRows, StorageError, decode_meta};
 
 /// Each `Quota` is stored in `Meta` under this prefix plus the key prefix that it limits.
 const ROW_PREFIX: &[u8] = b"quota/";
@@ -222,12 +222,10 @@ pub(crate) fn measure(
 
 /// The quotas of a state, sorted by prefix.
 pub(crate) fn quotas_in(state: &impl Lookup) -> Result<Vec<Quota>, StorageError> {
-    let decode = |(key, row): &(Vec<u8>, Vec<u8>)| {
-        Quota::decode(row.as_slice())
-            .map_err(|error| StorageError::corrupt(Column::Meta, key, error.to_string()))
-    };
     let rows = state.scan_prefix(Column::Meta, ROW_PREFIX)?;
-    rows.iter().map(decode).collect()
+    rows.iter()
+        .map(|(key, row)| decode_meta(key, row))
+        .collect()
 }
 
 pub(crate) fn put_quota(rows: &mut impl MetaRows, quota: &Quota) {

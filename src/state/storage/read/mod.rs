@@ -272,3 +272,11 @@ impl Generation {
         }
     }
 }
+
+/// Decodes the value of a `Meta` row. `key` is used only in the error.
+pub(crate) fn decode_meta<M: prost::Message + Default>(
+    key: &[u8],
+    row: &[u8],
+) -> Result<M, StorageError> {
+    M::decode(row).map_err(|error| StorageError::corrupt(Column::Meta, key, error.to_string()))
+}

@@ -32,7 +32,7 @@ use prost::Message;
 use super::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
 use crate::state::mvcc::range::DisjointRanges;
 use crate::state::mvcc::revision::FIRST_MAIN;
-use crate::state::storage::{Batch, Column, Columns, StorageError};
+use crate::state::storage::{Batch, Column, Columns, StorageError, decode_meta};
 use merge::SegmentMerge;
 use segment::{HistorySegment, SegmentBuilder};
 use tail::HistoryTail;
@@ -103,8 +103,7 @@ impl HistoryIndex {
     /// Loads the index as it was last saved.
     pub(crate) fn load(columns: Columns<'_>) -> Result<HistoryIndex, StorageError> {
         let row = columns.get(Column::Meta, ROW)?;
-        let saved = SavedHistory::decode(row.as_deref().unwrap_or_default())
-            .map_err(|error| StorageError::corrupt(Column::Meta, ROW, error.to_string()))?;
+        let saved: SavedHistory = decode_meta(ROW, row.as_deref().unwrap_or_default())?;
         let published = HistorySizes {
             revision: saved.revision.max(FIRST_MAIN),
             segments: Arc::new(saved.segments),
