@@ -11,8 +11,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::scan::read_log;
 use crate::state::mvcc::revision::{FIRST_MAIN, NEVER_COMPACTED, Revision};
-use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
+use crate::state::mvcc::rows::log_row::Predecessor;
 use crate::state::mvcc::rows::meta;
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::mvcc::writing::sweep::SWEEP_AFTER;
@@ -148,7 +149,7 @@ impl Rescue<'_> {
         may_exist: impl Fn(i64, u32) -> bool,
     ) -> Result<Option<i64>, StorageError> {
         let (mut gap, mut last) = (None, Revision::new(first, 0));
-        let mut step = |at: Revision| {
+        let mut step = |at: Revision| -> Result<(), StorageError> {
             if at.sub > 0 && last != Revision::new(at.main, at.sub - 1) {
                 gap = Some(at.main);
             } else if at.sub == 0
@@ -160,7 +161,7 @@ impl Rescue<'_> {
             last = at;
             Ok(())
         };
-        read_log(self.to, first, revision, |at, _| step(at))?;
+        read_log(self.to, first + 1..=revision, |at, _| step(at))?;
         step(Revision::new(revision + 1, 0))?;
         Ok(gap)
     }
@@ -168,7 +169,7 @@ impl Rescue<'_> {
     /// Gives each key its last change. A change before a gap may not really be the last one.
     fn fill_from_history(&mut self, revision: i64) -> Result<(), StorageError> {
         let (from, to, losses) = (self.from, self.to, &mut self.losses);
-        read_log(to, 0, revision, |at, change| {
+        read_log(to, 1..=revision, |at, change| {
             let (key, is_sure) = (change.fields.key, at.main > losses.whole_after);
             if !is_sure {
                 let end = keys::successor(key);
@@ -205,7 +206,7 @@ impl Rescue<'_> {
     /// Copies the large values. Returns the last revision whose event needs a lost one.
     fn copy_values(&mut self, after: i64, revision: i64) -> Result<Option<i64>, StorageError> {
         let (to, mut gap) = (self.to, None);
-        read_log(to, after, revision, |at, change| {
+        read_log::<StorageError>(to, after + 1..=revision, |at, change| {
             let has_previous = match change.predecessor {
                 Predecessor::Inline { stored, .. } => self.copy_value(stored)?,
                 _ => true,
@@ -251,23 +252,6 @@ impl Rescue<'_> {
         }
         Ok(true)
     }
-}
-
-fn read_log(
-    engine: &Engine,
-    after: i64,
-    last: i64,
-    mut visit: impl FnMut(Revision, &LogRow<'_>) -> Result<(), StorageError>,
-) -> Result<(), StorageError> {
-    let generation = engine.generation();
-    let mut rows = generation.rows(Column::Log, Bounds::until(keys::log(last + 1, 0)).bulk());
-    rows.seek(&keys::log(after + 1, 0));
-    while let Some((key, row)) = rows.row()? {
-        let at = Revision::from_log_key(key)?;
-        visit(at, &LogRow::parse(at, row)?)?;
-        rows.step();
-    }
-    Ok(())
 }
 
 fn set(to: &Engine, column: Column, key: &[u8], row: Option<&[u8]>) -> Result<(), StorageError> {

@@ -25,7 +25,7 @@ use crate::state::mvcc::rows::meta;
 use crate::state::mvcc::rows::record;
 use crate::state::mvcc::shared::Shared;
 use crate::state::storage::{
-    Bounds, Column, RowHead, Snapshot, Sorted, Sorter, StorageError, keys,
+    Bounds, Column, Lookup, RowHead, Snapshot, Sorted, Sorter, StorageError, keys,
 };
 
 /// Marks a tombstone in a sorted row's `summary`. The other bits hold the record's length.
@@ -131,7 +131,7 @@ impl Changes {
             visit(key, (summary & !IS_TOMBSTONE) as usize)
         })?;
         let first = self.compacted_revision.max(0) + 1;
-        self.read_log(first..=self.revision, |at, row| {
+        read_log(&self.snapshot, first..=self.revision, |at, row| {
             let key = ChangeKey::new(at.main, at.sub, row.is_tombstone);
             visit(key, record::whole_len(etcd_record(row)))
         })
@@ -170,7 +170,7 @@ impl Changes {
             sorter.push(RowHead { main, sub, summary }, stored);
         };
         self.read_survivors(compacted, pace, |at, stored| push(at, 0, stored))?;
-        self.read_log(compacted..=compacted, |at, row| {
+        read_log(&self.snapshot, compacted..=compacted, |at, row| {
             if row.is_tombstone {
                 push(at, IS_TOMBSTONE, etcd_record(row));
             }
@@ -206,7 +206,7 @@ impl Changes {
             pace()?;
             rows.step();
         }
-        self.read_log(revision + 1..=self.revision, |at, row| {
+        read_log(&self.snapshot, revision + 1..=self.revision, |at, row| {
             if let Predecessor::Inline { sub, stored } = row.predecessor {
                 let fields = record::parse_in(Column::Log, &at.to_bytes(), stored)?;
                 on_put(fields.mod_revision, sub, stored);
@@ -222,7 +222,8 @@ impl Changes {
         last: i64,
         visit: &mut impl FnMut(Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.read_log(self.compacted_revision.max(0) + 1..=last, |at, row| {
+        let first = self.compacted_revision.max(0) + 1;
+        read_log(&self.snapshot, first..=last, |at, row| {
             self.visit_stored(at, row.is_tombstone, etcd_record(row), visit)
         })
     }
@@ -243,17 +244,20 @@ impl Changes {
             record: &Values::of(self.snapshot.columns().bulk()).whole(stored)?,
         })
     }
+}
 
-    fn read_log<E: From<StorageError>>(
-        &self,
-        revisions: RangeInclusive<i64>,
-        mut visit: impl FnMut(Revision, &LogRow<'_>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        if revisions.is_empty() {
-            return Ok(());
-        }
-        let end = keys::log(revisions.end() + 1, 0);
-        let mut rows = self.snapshot.rows(Column::Log, Bounds::until(end).bulk());
+/// Visits the `Log` rows of these revisions, without filling the cache.
+pub(super) fn read_log<E: From<StorageError>>(
+    state: &impl Lookup,
+    revisions: RangeInclusive<i64>,
+    mut visit: impl FnMut(Revision, &LogRow<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    if revisions.is_empty() {
+        return Ok(());
+    }
+    let end = keys::log(revisions.end() + 1, 0);
+    state.with_columns(|columns| {
+        let mut rows = columns.rows(Column::Log, Bounds::until(end).bulk());
         rows.seek(&keys::log(*revisions.start(), 0));
         while let Some((key, value)) = rows.row()? {
             let at = Revision::from_log_key(key)?;
@@ -261,7 +265,7 @@ impl Changes {
             rows.step();
         }
         Ok(())
-    }
+    })
 }
 
 /// The record of a log row, or its stub if the value is large. A tombstone is cut down to its key,
