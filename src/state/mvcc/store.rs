@@ -334,7 +334,7 @@ impl Store {
 /// Initialises an empty engine. A new store is at revision 1 (REV-1).
 fn create_if_empty(engine: &Engine) -> Result<(), StorageError> {
     let generation = engine.generation();
-    let revision = generation.get_pinned(Column::Current, keys::REVISION)?;
+    let revision = generation.columns().get(Column::Current, keys::REVISION)?;
     if revision.is_some() {
         return Ok(());
     }

@@ -34,41 +34,37 @@ const SEED: &[u8] = b"key";
 impl Changes {
     /// Like [`Store::hash_kv`](crate::state::mvcc::Store::hash_kv), for these changes.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
-        hash_kv(self, revision)
-    }
-}
-
-fn hash_kv(changes: &Changes, revision: i64) -> Result<HashKv, ReadError> {
-    let compacted_revision = changes.compacted_revision();
-    if revision > 0 && revision < compacted_revision {
-        return Err(ReadError::Compacted);
-    }
-    if revision > changes.revision() {
-        return Err(ReadError::FutureRevision);
-    }
-    let hash_revision = match revision {
-        0 => changes.revision(),
-        _ => revision,
-    };
-    let mut hash = crc32c::crc32c(SEED);
-    // As in etcd, a negative revision hashes no changes at all.
-    if hash_revision > 0 {
-        // MNT-21: if no key is live at `hash_revision`, etcd hashes the last put of every key that
-        // was live at the compacted revision.
-        if compacted_revision > 0 && !append_survivors(&mut hash, changes, hash_revision)? {
-            append_survivors(&mut hash, changes, compacted_revision)?;
+        let compacted_revision = self.compacted_revision();
+        if revision > 0 && revision < compacted_revision {
+            return Err(ReadError::Compacted);
         }
-        changes.visit_log(hash_revision, &mut |change| {
-            hash = append_change(hash, change);
-            Ok::<(), ReadError>(())
-        })?;
+        if revision > self.revision() {
+            return Err(ReadError::FutureRevision);
+        }
+        let hash_revision = match revision {
+            0 => self.revision(),
+            _ => revision,
+        };
+        let mut hash = crc32c::crc32c(SEED);
+        // As in etcd, a negative revision hashes no changes at all.
+        if hash_revision > 0 {
+            // MNT-21: if no key is live at `hash_revision`, etcd hashes the last put of every key that
+            // was live at the compacted revision.
+            if compacted_revision > 0 && !append_survivors(&mut hash, self, hash_revision)? {
+                append_survivors(&mut hash, self, compacted_revision)?;
+            }
+            self.visit_log(hash_revision, &mut |change| {
+                hash = append_change(hash, change);
+                Ok::<(), ReadError>(())
+            })?;
+        }
+        Ok(HashKv {
+            hash,
+            compact_revision: compacted_revision,
+            hash_revision,
+            revision: self.revision(),
+        })
     }
-    Ok(HashKv {
-        hash,
-        compact_revision: compacted_revision,
-        hash_revision,
-        revision: changes.revision(),
-    })
 }
 
 /// Extends `hash` with the puts that have survived compaction and are still current at `revision`

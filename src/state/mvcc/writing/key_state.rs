@@ -36,7 +36,7 @@ pub(crate) enum Latest {
 impl KeyState {
     /// Reads the committed state of a key.
     pub(crate) fn load(generation: &Generation, key: &[u8]) -> Result<KeyState, StorageError> {
-        if let Some(value) = generation.get_pinned(Column::Current, key)? {
+        if let Some(value) = generation.columns().get(Column::Current, key)? {
             let (at, stored) = current_row::parse_put(key, &value)?;
             return Ok(KeyState::stored_at(at, Bytes::copy_from_slice(stored)));
         }
@@ -181,7 +181,8 @@ impl KeyState {
 }
 
 fn deleted_at(generation: &Generation, key: &[u8]) -> Result<Option<Revision>, StorageError> {
-    let value = generation.get_pinned(Column::Deleted, &keys::deleted_by_key(key))?;
+    let row_key = keys::deleted_by_key(key);
+    let value = generation.columns().get(Column::Deleted, &row_key)?;
     value
         .map(|row| Revision::of_deletion(key, &row))
         .transpose()

@@ -228,10 +228,8 @@ pub(super) fn erase_after(
         let by_key = keys::deleted_by_key(user_key);
         let at = Revision::new(main, sub).to_bytes();
         // An interrupted earlier attempt may have erased the row.
-        if generation
-            .get_pinned(Column::Deleted, &by_key)?
-            .is_some_and(|found| *found == at)
-        {
+        let found = generation.columns().get(Column::Deleted, &by_key)?;
+        if found.is_some_and(|found| *found == at) {
             batch.delete(Column::Deleted, &by_key);
         }
         if batch.byte_size() >= SLICE_BYTES {

@@ -251,15 +251,6 @@ impl Generation {
         Snapshot::new(self, Some(pin))
     }
 
-    /// The latest value of a row.
-    pub(crate) fn get_pinned(
-        &self,
-        column: Column,
-        key: &[u8],
-    ) -> Result<Option<Value<'_>>, StorageError> {
-        self.columns().get(column, key)
-    }
-
     pub(crate) fn rows(&self, column: Column, bounds: Bounds) -> Rows<'_> {
         self.columns().rows(column, bounds)
     }
