@@ -4,7 +4,6 @@
 use super::file::{FileError, RowResult, SnapshotFile, visit_rows};
 use super::schema::{self, CLUSTER, MEMBERS, MEMBERS_REMOVED, META};
 use crate::proto::JsonMember;
-use crate::state::log_id::LogId;
 use crate::state::machine::ImportedCluster;
 use crate::state::machine::version::Version;
 
@@ -43,24 +42,11 @@ impl ClusterRows {
 
     fn add(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> RowResult<()> {
         let cluster = &mut self.cluster;
+        let (index, term) = &mut cluster.applied;
         let number = || value.try_into().map(u64::from_be_bytes);
         match (bucket, key) {
-            (META, schema::APPLIED_INDEX) => {
-                let index = number()?;
-                cluster.applied = LogId {
-                    index,
-                    ..cluster.last_applied()
-                }
-                .into();
-            }
-            (META, schema::APPLIED_TERM) => {
-                let term = number()?;
-                cluster.applied = LogId {
-                    term,
-                    ..cluster.last_applied()
-                }
-                .into();
-            }
+            (META, schema::APPLIED_INDEX) => *index = number()?,
+            (META, schema::APPLIED_TERM) => *term = number()?,
             (META, schema::STORAGE_VERSION_NAME) => {
                 self.storage_version = Some(parse_version(str::from_utf8(value)?)?);
             }
