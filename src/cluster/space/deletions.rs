@@ -10,12 +10,12 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, spawn_blocking};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::limit::StoreLimit;
 use super::tally::{AdmittedDeletion, DeletionTally, Ranges};
 use crate::state::mvcc::DeletionSize;
-use crate::state::storage::{DiskUse, MIN_FREE_BYTES, StorageError};
+use crate::state::storage::{DiskUse, MIN_FREE_BYTES, SMALL_DELETION_BYTES, StorageError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -84,7 +84,10 @@ impl StoreLimit {
         let (bytes, began) = (size.written_bytes, Instant::now());
         let (room, making_room) = loop {
             let budget = self.disk_budget().await;
-            if let Ok(room) = budget.reserve(DiskUse::Deletion, bytes) {
+            // The room for which the history was dropped belongs to that deletion.
+            let must_wait =
+                self.making_room.available_permits() == 0 && bytes >= SMALL_DELETION_BYTES;
+            if !must_wait && let Ok(room) = budget.reserve(DiskUse::Deletion, bytes) {
                 break (Some(room), None);
             }
             let fits_after =
@@ -126,7 +129,9 @@ impl StoreLimit {
                 }
                 sleep(POLL_INTERVAL * tries).await;
             }
-            let revision = self.store.revision();
+            batch.iter_mut().for_each(|deletion| deletion.room = None);
+            // In this order, so that each deletion is either compacted or still counts.
+            let (live_bytes, revision) = (self.store.key_value_bytes(), self.store.revision());
             for deletion in batch.drain(..) {
                 let alarm_number = self.outlook.load().alarm_number;
                 if tally.alarm_number != alarm_number {
@@ -136,7 +141,6 @@ impl StoreLimit {
                 if deletion.alarm_number == Some(alarm_number)
                     && let Ok(left) = self.measure(&deletion.ranges).await
                     && let bytes @ 1.. = deletion.size.bytes.saturating_sub(left.bytes)
-                    && let live_bytes = self.store.key_value_bytes()
                     && self.costs_history(tally.add(bytes, deletion.live_bytes, live_bytes))
                 {
                     tally = DeletionTally::new(alarm_number, Some(live_bytes));
@@ -184,13 +188,20 @@ impl Deleting {
             return Ok(());
         };
         let (bytes, began) = (deletion.size.written_bytes, Instant::now());
-        self.limit.give_up_history(self.limit.store.revision());
+        let (limit, alarm_number) = (&self.limit, deletion.alarm_number);
+        let has_alarm =
+            || limit.is_nospace() && alarm_number == Some(limit.outlook.load().alarm_number);
+        if has_alarm() {
+            limit.give_up_history(limit.store.revision());
+        }
         while deletion.room.is_none() {
-            if began.elapsed() > LONG_WAIT {
+            // Without the alarm clients write again, and a late deletion would take their new keys.
+            let patience = if has_alarm() { LONG_WAIT } else { SHORT_WAIT };
+            let stopped = timeout(POLL_INTERVAL, limit.consensus.stopped()).await;
+            if stopped.is_ok() || began.elapsed() > patience {
                 return Err(DeletionRefused::NoRoom(bytes));
             }
-            sleep(POLL_INTERVAL).await;
-            let budget = self.limit.disk_budget().await;
+            let budget = limit.disk_budget().await;
             deletion.room = budget.reserve(DiskUse::Deletion, bytes).ok();
         }
         Ok(())

@@ -131,7 +131,11 @@ fn limit_sending(
     tokio::spawn(async move {
         let mut rest = Bytes::new();
         loop {
-            let Some(frame) = next_frame(&mut body, &mut rest).await else {
+            let frame = tokio::select! {
+                frame = next_frame(&mut body, &mut rest) => frame,
+                () = sender.closed() => None,
+            };
+            let Some(frame) = frame else {
                 return;
             };
             let stalled = Instant::now() + stall_limit;

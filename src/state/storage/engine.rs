@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rocksdb::WriteOptions;
 
 use super::data_dir::{StateDirs, remove_dir};
-use super::disk::{DiskBudget, free_bytes};
+use super::disk::{DiskBudget, SPARE_BYTES, free_bytes};
 use super::generation::Generation;
 use super::options::Memory;
 use super::rewrite::{Rewrite, RewriteError, RewriteScope};
@@ -219,12 +219,17 @@ impl Engine {
 
     /// Adapts RocksDB's own compactions, and its deletion of files, to the free space.
     pub(crate) fn fit_merges(&self) -> Result<(), RewriteError> {
-        let (generation, free_bytes) = (self.generation(), self.budget_for_merges()?.spare_bytes());
+        let (generation, budget) = (self.generation(), self.budget_for_merges()?);
+        let free_bytes = budget.spare_bytes();
         // RocksDB cannot pause the deletion of trash, so get it over with before a copy retries.
         generation
             .trash
             .pace(if self.is_log_held() { 0 } else { free_bytes });
-        Ok(generation.fit_merges(free_bytes)?)
+        let fitted = generation.fit_merges(free_bytes);
+        if budget.lasting_bytes() < SPARE_BYTES {
+            generation.set_rewrites_after_reads(false)?;
+        }
+        Ok(fitted?)
     }
 
     /// Estimates how much of [`Engine::total_bytes`] is not garbage. `Log` rows with a revision

@@ -29,7 +29,7 @@ pub(crate) const ROOMY_BYTES: u64 = 2 << 30;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 << 20;
 
 /// A smaller deletion is never refused. It fits into the memtable.
-const SMALL_DELETION_BYTES: u64 = 1 << 20;
+pub(crate) const SMALL_DELETION_BYTES: u64 = 1 << 20;
 
 /// The reserved bytes, by device number and use.
 type DiskLedger = BTreeMap<(u64, DiskUse), u64>;

@@ -7,7 +7,7 @@
 
 use super::Generation;
 use crate::state::storage::Column;
-use crate::state::storage::disk::{DiskUse, SPARE_BYTES};
+use crate::state::storage::disk::DiskUse;
 
 /// `Log` is missing, because its files only move to lower levels. RocksDB rewrites them only if
 /// [`Generation::set_rewrites_after_reads`] is on, so a tight disk turns that off.
@@ -53,10 +53,7 @@ impl Generation {
         if self.running_compactions() == 0 {
             merges.largest_bytes = 0;
         }
-        let mut outcome = match free_bytes < SPARE_BYTES {
-            true => self.set_rewrites_after_reads(false),
-            false => Ok(()),
-        };
+        let mut outcome = Ok(());
         for column in PAUSABLE {
             let bytes = self.table_bytes(column).min(MAX_MERGE_BYTES);
             let fits = bytes < DiskUse::Rewrite.room_in(free_bytes) / 2;
