@@ -16,7 +16,7 @@ use futures_util::future::try_join_all;
 use super::check_move::MoveOptions;
 use super::error::{CallError, CallErrorKind};
 use super::save::{download, private_dir};
-use super::{ClientOptions, Connector, Link, runtime};
+use super::{ClientOptions, Connector, Link, retry_if_lagging, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::formats::snapshot::{
     Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
@@ -195,15 +195,7 @@ async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<MemberSou
         };
         connector.with_link(url, saving).await
     };
-    match attempt().await {
-        // We logged in at another member. etcd rejects the token until it has applied that login,
-        // so wait and retry.
-        Err(error) if error.kind == CallErrorKind::Lagging => {
-            tokio::time::sleep(2 * PAUSE).await;
-            attempt().await
-        }
-        outcome => outcome,
-    }
+    retry_if_lagging(attempt).await
 }
 
 fn name(member: &Member) -> String {

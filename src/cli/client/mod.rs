@@ -55,6 +55,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 
+/// The time for a member that lags a little to apply our login, or a snapshot's revision.
+const LAG: Duration = Duration::from_secs(1);
+
 /// The idle time before a ping, and the time for its answer. Servers allow a ping every 5 s.
 const PING_TIME: Duration = Duration::from_secs(10);
 
@@ -313,6 +316,20 @@ pub(super) fn runtime() -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
+}
+
+/// Runs `attempt`, and once more if the member lags. For example, etcd rejects a token from another
+/// member until it has applied that login.
+async fn retry_if_lagging<T>(
+    attempt: impl AsyncFn() -> Result<T, CallError>,
+) -> Result<T, CallError> {
+    match attempt().await {
+        Err(error) if error.kind == CallErrorKind::Lagging => {
+            tokio::time::sleep(LAG).await;
+            attempt().await
+        }
+        outcome => outcome,
+    }
 }
 
 /// Runs `work` while driving the connection. Fails if the connection ends first.

@@ -8,13 +8,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::facts::{ClusterFacts, MemberFacts, TrialFault, TrialImport, V2Api};
-use crate::cli::client::error::{CallError, CallErrorKind};
+use crate::cli::client::error::CallError;
 use crate::cli::client::save::{download, private_dir};
-use crate::cli::client::{ClientOptions, Connector, Link};
+use crate::cli::client::{ClientOptions, Connector, Link, retry_if_lagging};
 use crate::cli::print::rounded_bytes;
 use crate::formats::snapshot::{self, FileError, RestoreError, SnapshotFile};
 use crate::net::Url;
@@ -36,9 +36,6 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 /// Limit on computing a hash, for which a member reads its whole database.
 const HASH_LIMIT: Duration = Duration::from_secs(300);
-
-/// The time for a member that lags a little to apply our login, or the snapshot's revision.
-const LAG: Duration = Duration::from_secs(1);
 
 /// Limit on an HTTP response. etcd's metrics take about 200 kB.
 const MAX_PAGE_BYTES: usize = 16 << 20;
@@ -257,13 +254,7 @@ impl AskedMember<'_> {
         url: &Url,
         work: impl AsyncFn(Link) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
-        match self.connector.with_link(url, &work).await {
-            Err(error) if error.kind == CallErrorKind::Lagging => {
-                sleep(LAG).await;
-                self.connector.with_link(url, &work).await
-            }
-            outcome => outcome,
-        }
+        retry_if_lagging(async || self.connector.with_link(url, &work).await).await
     }
 
     async fn hash(&self, url: &Url, trial: &TrialImport) -> Result<u32, String> {
