@@ -16,7 +16,7 @@ use futures_util::future::try_join_all;
 use super::check_move::MoveOptions;
 use super::error::{CallError, CallErrorKind};
 use super::save::{download, private_dir};
-use super::{ClientOptions, Connector, Link, retry_if_lagging, runtime};
+use super::{ClientOptions, Connector, Link, convert, retry_if_lagging, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::formats::snapshot::{
     Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
@@ -175,15 +175,8 @@ async fn member_source(link: Link) -> Result<MemberSource, CallError> {
     if status.is_learner {
         return Ok(MemberSource::Unknown);
     }
-    let stored = |member: Member| crate::proto::etcdserverpb::Member {
-        id: member.id,
-        name: member.name,
-        peer_ur_ls: member.peer_ur_ls,
-        client_ur_ls: member.client_ur_ls,
-        is_learner: member.is_learner,
-    };
-    let members = list_members(link).await?.into_iter().map(stored);
-    Ok(MemberSource::Served(members.collect()))
+    let members = list_members(link).await?;
+    Ok(MemberSource::Served(members.iter().map(convert).collect()))
 }
 
 async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<MemberSource, CallError> {

@@ -4,16 +4,12 @@ use std::time::Duration;
 
 use http::HeaderMap;
 
-use super::{CallError, Connector};
+use super::{CallError, Connector, TXN_BYTES, TXN_OPS};
 use crate::net::Url;
 use crate::net::dial::{DialSettings, Dialer};
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::request_op::Request::RequestPut;
 use crate::proto::client::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-
-/// Limits for one transaction. They are below the server's defaults of 128 operations and 1.5 MB.
-const TXN_OPS: usize = 100;
-const TXN_BYTES: usize = 500_000;
 
 /// The member is on this machine, so this only keeps a failure from hanging.
 const TIME_LIMIT: Duration = Duration::from_secs(30);

@@ -19,8 +19,10 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{ArgAction, Args};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use prost::Message;
 use tokio::runtime::Runtime;
 
 pub(super) use self::check::CheckTool;
@@ -60,6 +62,10 @@ const LAG: Duration = Duration::from_secs(1);
 
 /// The idle time before a ping, and the time for its answer. Servers allow a ping every 5 s.
 const PING_TIME: Duration = Duration::from_secs(10);
+
+/// Limits for one transaction. They are below etcd's defaults of 128 operations and 1.5 MB.
+const TXN_OPS: usize = 100;
+const TXN_BYTES: usize = 500_000;
 
 const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 
@@ -346,4 +352,9 @@ async fn while_connected<T>(
             Err(error) => CallError::broken(&error),
         }),
     }
+}
+
+/// Converts a message between its server-side and client-side generated types.
+fn convert<M: Message + Default>(message: &impl Message) -> M {
+    M::decode(Bytes::from(message.encode_to_vec())).expect("both types have the same encoding")
 }

@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgAction, Args};
-use prost::Message;
 
 use super::keys::{kv_client, prefix_bounds};
-use super::{CallError, ClientOptions, Link};
+use super::{CallError, ClientOptions, Link, TXN_BYTES, TXN_OPS, convert};
 use crate::api::undo::{Repair, RepairOutcome, Undo, UndoTarget, UndoTotals};
 use crate::cli::failure::{EXIT_ERROR, Failure, check_exists};
 use crate::cli::print;
@@ -26,13 +25,10 @@ use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::client::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, TxnRequest};
 use crate::proto::etcdserverpb as server;
 use crate::proto::mvccpb::KeyValue;
+use crate::state::storage::keys::successor;
 
 /// Keys per page. This is low because a value can exceed a megabyte.
 const PAGE_KEYS: i64 = 200;
-
-/// Limits for one transaction. They are below etcd's defaults of 128 operations and 1.5 MB.
-const TXN_OPS: usize = 100;
-const TXN_BYTES: usize = 500_000;
 
 /// A transaction that is refused with this error has had no effect. It is sent again for a minute,
 /// which lets a restore finish under a write rate of 10 kB per second or more.
@@ -212,11 +208,6 @@ impl UndoTarget for RemoteTarget<'_> {
     }
 }
 
-/// Converts a message between its server-side and client-side generated types.
-fn convert<M: Message + Default>(message: &impl Message) -> M {
-    M::decode(Bytes::from(message.encode_to_vec())).expect("both types have the same encoding")
-}
-
 /// The keys below a prefix as of one revision, page by page.
 struct Pages {
     /// The first key of the next page, or `None` after the last page.
@@ -255,10 +246,8 @@ impl Pages {
             self.revision = answer.header.map_or(0, |header| header.revision);
         }
         self.page = answer.kvs.iter().map(convert).collect();
-        self.next = self.page.back().filter(|_| answer.more).map(|last| {
-            let after = [&last.key[..], &[0]].concat();
-            after.into()
-        });
+        let last = self.page.back().filter(|_| answer.more);
+        self.next = last.map(|last| successor(&last.key).into());
         Ok(())
     }
 }

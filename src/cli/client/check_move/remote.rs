@@ -14,7 +14,7 @@ use tonic::body::Body;
 use super::facts::{ClusterFacts, MemberFacts, TrialFault, TrialImport, V2Api};
 use crate::cli::client::error::CallError;
 use crate::cli::client::save::{download, private_dir};
-use crate::cli::client::{ClientOptions, Connector, Link, retry_if_lagging};
+use crate::cli::client::{ClientOptions, Connector, Link, convert, retry_if_lagging};
 use crate::cli::print::rounded_bytes;
 use crate::formats::snapshot::{self, FileError, RestoreError, SnapshotFile};
 use crate::net::Url;
@@ -26,7 +26,6 @@ use crate::proto::client::etcdserverpb::{
     AlarmRequest, HashKvRequest, Member, MemberListRequest, RangeRequest, StatusRequest,
     StatusResponse,
 };
-use crate::proto::etcdserverpb::{HashKvResponse, ResponseHeader};
 use crate::state::machine::release::Release;
 use crate::state::mvcc::Store;
 use crate::state::storage::{Engine, MIN_FREE_BYTES, Settings, free_bytes};
@@ -263,16 +262,7 @@ impl AskedMember<'_> {
                 let mut maintenance = MaintenanceClient::new(link);
                 answer(HASH_LIMIT, maintenance.hash_kv(HashKvRequest { revision })).await
             };
-            let answer = self.call(url, call).await?;
-            Ok(HashKvResponse {
-                header: answer.header.map(|header| ResponseHeader {
-                    revision: header.revision,
-                    ..ResponseHeader::default()
-                }),
-                hash: answer.hash,
-                compact_revision: answer.compact_revision,
-                hash_revision: answer.hash_revision,
-            })
+            Ok(convert(&self.call(url, call).await?))
         };
         comparable_hash((trial.revision, trial.compacted_revision), ask).await
     }
