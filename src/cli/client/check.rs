@@ -5,12 +5,11 @@
 //! can still be compared at a common revision. A difference in other data is reported only if the
 //! next round of snapshots shows it again. A member that is starting gets a short time to come up.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use futures_util::future::try_join_all;
 
 use super::check_move::MoveOptions;
@@ -44,7 +43,7 @@ pub(in crate::cli) enum CheckTool {
     /// Compares the keys, leases, users, alarms and member lists of all members
     ///
     /// Downloads a snapshot from each member into TMPDIR. Exits with 1 if the members differ.
-    Cluster(CheckOptions),
+    Cluster(ClientOptions),
     /// Checks whether a running cluster of etcd can move to stele; changes nothing
     ///
     /// Prints one line of pass, warn or fail for each check, with the remedy. Exits with 1 if a
@@ -53,17 +52,11 @@ pub(in crate::cli) enum CheckTool {
     Move(MoveOptions),
 }
 
-#[derive(Debug, Args)]
-pub(in crate::cli) struct CheckOptions {
-    #[command(flatten)]
-    client: ClientOptions,
-}
-
 impl CheckTool {
     /// Returns the text to print if the members have the same data.
     pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
         let client = match self {
-            CheckTool::Cluster(CheckOptions { client }) => client,
+            CheckTool::Cluster(client) => client,
             CheckTool::Move(options) => return options.run(),
         };
         let limit = client.command_timeout.unwrap_or(START_LIMIT);
@@ -210,18 +203,14 @@ fn agreement(members: usize, revision: i64, salted: &[String]) -> String {
 fn report(members: &[Member], differences: &[DifferingItem]) -> String {
     let mut text = "the members' data differ".to_owned();
     for difference in differences.iter().take(MAX_SHOWN) {
-        write!(text, "\n{}", difference.item).expect("a string grows");
+        text += &format!("\n{}", difference.item);
         for (member, value) in members.iter().zip(&difference.values) {
             let value = value.as_deref().unwrap_or("missing");
-            write!(text, "\n  {}: {value}", name(member)).expect("a string grows");
+            text += &format!("\n  {}: {value}", name(member));
         }
     }
-    if let Some(more) = differences
-        .len()
-        .checked_sub(MAX_SHOWN)
-        .filter(|more| *more > 0)
-    {
-        write!(text, "\nand {more} more").expect("a string grows");
+    if differences.len() > MAX_SHOWN {
+        text += &format!("\nand {} more", differences.len() - MAX_SHOWN);
     }
     text
 }

@@ -138,15 +138,8 @@ impl Connector {
 impl ClientOptions {
     /// Connects and runs `work`, within the command timeout.
     fn run<T>(&self, work: impl AsyncFnOnce(Link) -> Result<T, CallError>) -> Result<T, Failure> {
-        self.run_with_connector(async |link, _| work(link).await)
-    }
-
-    /// Like [`ClientOptions::run`], for work that connects to further members.
-    fn run_with_connector<T>(
-        &self,
-        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, CallError>,
-    ) -> Result<T, Failure> {
-        Ok(runtime()?.block_on(self.within_timeout(work))?)
+        let working = self.within_timeout(async |link, _| work(link).await);
+        Ok(runtime()?.block_on(working)?)
     }
 
     /// Runs a command of one call, with etcdctl's default timeout and exit code.

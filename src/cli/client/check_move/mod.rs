@@ -15,7 +15,7 @@ use clap::Args;
 
 use self::facts::MoveFacts;
 use self::verdict::Grade;
-use super::ClientOptions;
+use super::{ClientOptions, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::print::printable;
 
@@ -33,9 +33,8 @@ impl MoveOptions {
     /// Returns the list of results. If a check has failed, prints the list and fails.
     pub(super) fn run(&self) -> Result<String, Failure> {
         let client = &self.client;
-        let cluster = client.run_with_connector(async |link, connector| {
-            remote::examine(client, connector, link).await
-        })?;
+        let examine = async |link, connector: &_| remote::examine(client, connector, link).await;
+        let cluster = runtime()?.block_on(client.within_timeout(examine))?;
         // This comes last: it changes the working directory, and the snapshot is gone from the
         // disk.
         let local = match self.flags.is_empty() {
