@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::error::CallError;
 use super::{ClientOptions, Link};
@@ -23,6 +23,8 @@ use crate::proto::client::faults::faults_client::FaultsClient;
 use crate::proto::client::faults::{
     ClearRulesRequest, ListRulesRequest, MarkRequest, ResetRequest, Rule, RuleStatus,
 };
+
+type Faults = FaultsClient<Link>;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum FaultTool {
@@ -71,29 +73,22 @@ impl FaultTool {
         match self {
             FaultTool::Add(options) => options.add().map(|()| ok.to_owned()),
             FaultTool::List(client) => {
-                let list = async |link| {
-                    FaultsClient::new(link)
-                        .list_rules(ListRulesRequest {})
-                        .await
-                };
+                let list = async |mut faults: Faults| faults.list_rules(ListRulesRequest {}).await;
                 let mut text = match is_json {
                     true => String::new(),
                     false => line(["ENDPOINT", "ACTION", "INJECTED", "OPTIONS"].map(String::from)),
                 };
                 let (responses, outcome) = at_each(client, list, |_| false);
                 for (endpoint, response) in responses {
-                    let rules = response.into_inner().rules.into_iter();
+                    let rules = response.rules.into_iter();
                     text.extend(rules.map(|rule| describe(&endpoint, rule, is_json)));
                 }
                 print(&text);
                 outcome.map(|()| String::new())
             }
             FaultTool::Clear(client) => {
-                let clear = async |link| {
-                    FaultsClient::new(link)
-                        .clear_rules(ClearRulesRequest {})
-                        .await
-                };
+                let clear =
+                    async |mut faults: Faults| faults.clear_rules(ClearRulesRequest {}).await;
                 at_each(client, clear, |_| false).1.map(|()| ok.to_owned())
             }
         }
@@ -111,24 +106,17 @@ impl RuleOptions {
             milliseconds: self.duration.unwrap_or(0),
             error: self.error.unwrap_or_default(),
         };
-        let add = async |link| {
-            let added = FaultsClient::new(link).add_rule(rule.clone()).await?;
-            Ok(added.into_inner().rule.unwrap_or_default())
-        };
+        let add = async |mut faults: Faults| faults.add_rule(rule.clone()).await;
         // A lease ends on all members, so only one of them needs that rule. The response has the
         // action's usual spelling.
-        at_each(self.client, add, |added: &Rule| {
-            added.action == "expire-lease"
-        })
-        .1
+        let ends_lease = |rule: &Rule| rule.action == "expire-lease";
+        let is_enough = |added: &RuleStatus| added.rule.as_ref().is_some_and(ends_lease);
+        at_each(self.client, add, is_enough).1
     }
 }
 
 pub(in crate::cli) fn mark(client: &ClientOptions, is_json: bool) -> Result<String, Failure> {
-    let mark = call(client, async |link| {
-        FaultsClient::new(link).mark(MarkRequest {}).await
-    })?;
-    let mark = mark.into_inner();
+    let mark = call(client, async |mut faults| faults.mark(MarkRequest {}).await)?;
     let (revision, keys, leases) = (mark.revision, mark.keys, mark.leases);
     Ok(match is_json {
         true => format!(
@@ -140,10 +128,9 @@ pub(in crate::cli) fn mark(client: &ClientOptions, is_json: bool) -> Result<Stri
 }
 
 pub(in crate::cli) fn reset(client: &ClientOptions, is_json: bool) -> Result<String, Failure> {
-    let reset = call(client, async |link| {
-        FaultsClient::new(link).reset(ResetRequest {}).await
+    let reset = call(client, async |mut faults| {
+        faults.reset(ResetRequest {}).await
     })?;
-    let reset = reset.into_inner();
     let (put, deleted) = (reset.keys_put, reset.keys_deleted);
     let (granted, revoked) = (reset.leases_granted, reset.leases_revoked);
     Ok(match is_json {
@@ -165,7 +152,7 @@ pub(in crate::cli) fn reset(client: &ClientOptions, is_json: bool) -> Result<Str
 /// Runs `work`, and explains gRPC's error about an unknown service.
 fn call<T>(
     client: &ClientOptions,
-    work: impl AsyncFn(Link) -> Result<T, Status>,
+    work: impl AsyncFn(Faults) -> Result<Response<T>, Status>,
 ) -> Result<T, Failure> {
     let explain = |status: Status| match status.message().starts_with("unknown service") {
         true => CallError::other(
@@ -174,7 +161,8 @@ fn call<T>(
         ),
         false => status.into(),
     };
-    client.run(async |link| work(link).await.map_err(explain))
+    let response = client.run(async |link| work(Faults::new(link)).await.map_err(explain))?;
+    Ok(response.into_inner())
 }
 
 /// Runs `work` at each endpoint in turn, also after a failure, because tests kill members. Returns
@@ -182,7 +170,7 @@ fn call<T>(
 /// `is_enough` ends the calls with success.
 fn at_each<T>(
     mut client: ClientOptions,
-    work: impl AsyncFn(Link) -> Result<T, Status>,
+    work: impl AsyncFn(Faults) -> Result<Response<T>, Status>,
     is_enough: impl Fn(&T) -> bool,
 ) -> (Vec<(String, T)>, Result<(), Failure>) {
     let (mut results, mut failures) = (Vec::new(), Vec::new());
