@@ -19,6 +19,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
+use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use self::contention::{ContentionTable, explain};
@@ -85,27 +86,12 @@ enum TopOrder {
     Growth,
 }
 
-#[derive(Serialize)]
 struct Table {
     /// False if the limit on children or requests was reached before all children were listed.
     is_complete: bool,
     prefixes: Vec<Line>,
     /// `None` if the server is too old to tell.
-    store: Option<Capacity>,
-}
-
-#[derive(Serialize)]
-struct Capacity {
-    used_bytes: i64,
-    limit_bytes: Option<i64>,
-    disk_free_bytes: Option<i64>,
-    alarms: Vec<ActiveAlarm>,
-}
-
-#[derive(Serialize)]
-struct ActiveAlarm {
-    alarm: &'static str,
-    member_id: u64,
+    store: Option<CapacityResponse>,
 }
 
 #[derive(Serialize)]
@@ -155,7 +141,7 @@ impl TopOptions {
             (table.text, table.json)
         } else {
             let table = self.measure(&mut SpaceClient::new(link)).await?;
-            (table.text(), serde_json::json!(table))
+            (table.text(), table.json())
         };
         Ok(if is_json { format!("{json}\n") } else { text })
     }
@@ -237,7 +223,7 @@ impl TopOptions {
         lines.truncate(self.limit);
         let store = match client.capacity(CapacityRequest {}).await {
             Err(status) if status.code() == Code::Unimplemented => None,
-            response => Some(Capacity::new(&response?.into_inner())),
+            response => Some(response?.into_inner()),
         };
         Ok(Table {
             store,
@@ -248,12 +234,17 @@ impl TopOptions {
 }
 
 impl Table {
+    fn json(&self) -> Value {
+        let store = self.store.as_ref().map(capacity_json);
+        json!({"is_complete": self.is_complete, "prefixes": self.prefixes, "store": store})
+    }
+
     fn text(&self) -> String {
         let row = |[keys, bytes, history, growth, name]: [String; 5]| {
             format!("{keys:>10} {bytes:>9} {history:>9} {growth:>11}  {name}\n")
         };
         let size = |bytes: i64| rounded_bytes(bytes.unsigned_abs());
-        let mut text = self.store.as_ref().map(Capacity::text).unwrap_or_default();
+        let mut text = self.store.as_ref().map(capacity_text).unwrap_or_default();
         text += &row(["KEYS", "BYTES", "HISTORY", "GROWTH", "PREFIX"].map(String::from));
         for line in &self.prefixes {
             let growth = match line.bytes_per_second {
@@ -274,39 +265,36 @@ impl Table {
     }
 }
 
-impl Capacity {
-    fn new(response: &CapacityResponse) -> Capacity {
-        let alarm = |each: &AlarmMember| ActiveAlarm {
-            alarm: each.alarm().as_str_name(),
-            member_id: each.member_id,
-        };
-        Capacity {
-            used_bytes: response.used_bytes,
-            limit_bytes: response.limit_bytes,
-            disk_free_bytes: response.disk_free_bytes,
-            alarms: response.alarms.iter().map(alarm).collect(),
-        }
-    }
+fn capacity_json(store: &CapacityResponse) -> Value {
+    let alarm =
+        |it: &AlarmMember| json!({"alarm": it.alarm().as_str_name(), "member_id": it.member_id});
+    json!({
+        "used_bytes": store.used_bytes,
+        "limit_bytes": store.limit_bytes,
+        "disk_free_bytes": store.disk_free_bytes,
+        "alarms": Vec::from_iter(store.alarms.iter().map(alarm)),
+    })
+}
 
-    fn text(&self) -> String {
-        let size = |bytes: i64| rounded_bytes(bytes.unsigned_abs());
-        let mut text = format!("Store: {}", size(self.used_bytes));
-        text += &match self.limit_bytes {
-            None => ", no limit".to_owned(),
-            Some(0) => " of 0 B".to_owned(),
-            Some(bytes) => {
-                let percent = self.used_bytes.saturating_mul(100) / bytes;
-                format!(" of {} ({percent} %)", size(bytes))
-            }
-        };
-        if let Some(bytes) = self.disk_free_bytes {
-            text += &format!("; disk: {} free", size(bytes));
+fn capacity_text(store: &CapacityResponse) -> String {
+    let size = |bytes: i64| rounded_bytes(bytes.unsigned_abs());
+    let mut text = format!("Store: {}", size(store.used_bytes));
+    text += &match store.limit_bytes {
+        None => ", no limit".to_owned(),
+        Some(0) => " of 0 B".to_owned(),
+        Some(bytes) => {
+            let percent = store.used_bytes.saturating_mul(100) / bytes;
+            format!(" of {} ({percent} %)", size(bytes))
         }
-        for ActiveAlarm { alarm, member_id } in &self.alarms {
-            text += &format!("\nAlarm: {alarm} on member {member_id:x}");
-        }
-        text + "\n"
+    };
+    if let Some(bytes) = store.disk_free_bytes {
+        text += &format!("; disk: {} free", size(bytes));
     }
+    for each in &store.alarms {
+        let (alarm, member_id) = (each.alarm().as_str_name(), each.member_id);
+        text += &format!("\nAlarm: {alarm} on member {member_id:x}");
+    }
+    text + "\n"
 }
 
 impl Line {
