@@ -189,11 +189,9 @@ struct State<'a> {
     /// 0 for a deletion.
     version: i64,
     value_bytes: usize,
-    #[serde(
-        serialize_with = "as_base64_if_any",
-        skip_serializing_if = "Option::is_none"
-    )]
-    value: Option<&'a [u8]>,
+    /// In base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
     #[serde(skip_serializing_if = "is_zero")]
     lease: i64,
 }
@@ -421,7 +419,7 @@ impl<W: Write> Printer<W> {
                 mod_revision: found.mod_revision,
                 version: found.version,
                 value_bytes: found.value_bytes,
-                value,
+                value: value.map(|value| BASE64_STANDARD.encode(value)),
                 lease: found.lease,
             });
         }
@@ -441,13 +439,6 @@ impl<W: Write> Printer<W> {
 
 fn as_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&BASE64_STANDARD.encode(bytes))
-}
-
-fn as_base64_if_any<S: Serializer>(
-    bytes: &Option<&[u8]>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    as_base64(bytes.unwrap_or_default(), serializer)
 }
 
 fn is_zero(number: &i64) -> bool {
