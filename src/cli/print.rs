@@ -1,11 +1,13 @@
 //! Prints the tools' results in etcdutl's output formats.
 
+use clap::ValueEnum;
+
 use crate::formats::snapshot::SnapshotStatus;
 use crate::logging::{escape_controls, is_control_or_direction};
 use crate::state::mvcc::HashKv;
 
 /// The output format that `--write-out` selects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Form {
     Simple,
     Table,
@@ -15,13 +17,7 @@ pub(super) enum Form {
 
 impl Form {
     pub(super) fn parse(name: &str) -> Option<Form> {
-        Some(match name {
-            "simple" => Form::Simple,
-            "table" => Form::Table,
-            "fields" => Form::Fields,
-            "json" => Form::Json,
-            _ => return None,
-        })
+        Form::from_str(name, false).ok()
     }
 
     pub(super) fn status(self, status: &SnapshotStatus) -> String {
