@@ -17,14 +17,15 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::TrySendError;
 use std::time::{Duration, Instant};
 
 use futures_util::TryFutureExt as _;
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
-use super::queues::callers::{CallerQueue, CallerQueues, Refused};
-use super::queues::channel::{Sender, TrySendError};
+use super::queues::callers::{CallerQueue, CallerQueues};
+use super::queues::channel::Sender;
 use super::queues::inbox::DriveEvent;
 use super::queues::waiter::{Milestone, Outcome, Reader, Waiter};
 use super::replica::{Fitness, Progress, Proposal};
@@ -457,13 +458,10 @@ fn add_or_fail<T>(
     callers: &mut Vec<T>,
     fail: impl Fn(T, ProposeError),
 ) -> bool {
-    let error = match queue.add_all(callers) {
-        Ok(must_wake) => return must_wake,
-        Err(Refused::Full) => ProposeError::TooManyRequests,
-        Err(Refused::Closed) => ProposeError::Stopped,
-    };
-    callers.drain(..).for_each(|caller| fail(caller, error));
-    false
+    queue.add_all(callers).unwrap_or_else(|error| {
+        callers.drain(..).for_each(|caller| fail(caller, error));
+        false
+    })
 }
 
 /// A guard that counts a proposal in the pending metric until it is dropped.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::waiter::{Reader, Waiter};
+use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::replica::Proposal;
 
 pub(in crate::cluster::consensus) struct CallerQueues {
@@ -56,13 +57,6 @@ struct QueueState<T> {
     is_closed: bool,
 }
 
-/// Why the queue refused an item.
-#[derive(Debug, PartialEq, Eq)]
-pub(in crate::cluster::consensus) enum Refused {
-    Full,
-    Closed,
-}
-
 impl<T> CallerQueue<T> {
     fn new(capacity: usize) -> CallerQueue<T> {
         CallerQueue {
@@ -79,16 +73,16 @@ impl<T> CallerQueue<T> {
     pub(in crate::cluster::consensus) fn add_all(
         &self,
         items: &mut Vec<T>,
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, ProposeError> {
         if items.is_empty() {
             return Ok(false);
         }
         let mut state = self.state.lock();
         if state.is_closed {
-            return Err(Refused::Closed);
+            return Err(ProposeError::Stopped);
         }
         if state.items.len() + items.len() > self.capacity {
-            return Err(Refused::Full);
+            return Err(ProposeError::TooManyRequests);
         }
         let must_wake = !state.is_muted && state.items.is_empty();
         state.items.append(items);
@@ -127,7 +121,7 @@ mod tests {
     use super::*;
 
     impl<T> CallerQueue<T> {
-        fn add(&self, item: T) -> Result<bool, Refused> {
+        fn add(&self, item: T) -> Result<bool, ProposeError> {
             self.add_all(&mut vec![item])
         }
     }
@@ -162,9 +156,15 @@ mod tests {
             assert!(waiting.add(reply).is_ok());
             outcomes.push(outcome);
         }
-        assert_eq!(waiting.add(oneshot::channel().0), Err(Refused::Full));
+        assert_eq!(
+            waiting.add(oneshot::channel().0),
+            Err(ProposeError::TooManyRequests)
+        );
         waiting.close();
-        assert_eq!(waiting.add(oneshot::channel().0), Err(Refused::Closed));
+        assert_eq!(
+            waiting.add(oneshot::channel().0),
+            Err(ProposeError::Stopped)
+        );
         for mut outcome in outcomes {
             let ended = outcome.try_recv();
             assert!(matches!(ended, Err(oneshot::error::TryRecvError::Closed)));

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, TryRecvError, TrySendError};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
@@ -59,25 +60,6 @@ impl<T> Queue<T> {
 /// The other end of the channel has been dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cluster::consensus) struct Disconnected;
-
-/// Why `try_send` failed. Contains the item that was not sent.
-#[derive(Debug, PartialEq, Eq)]
-pub(in crate::cluster::consensus) enum TrySendError<T> {
-    Full(T),
-    Disconnected(T),
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cluster::consensus) enum TryRecvError {
-    Empty,
-    Disconnected,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cluster::consensus) enum RecvTimeoutError {
-    Timeout,
-    Disconnected,
-}
 
 pub(in crate::cluster::consensus) struct Sender<T>(Arc<Queue<T>>);
 

@@ -7,12 +7,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::TryRecvError;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use super::apply::{Applier, ApplyBatch, ApplyFailure};
-use crate::cluster::consensus::queues::channel::{Receiver, Sender, TryRecvError, bounded};
+use crate::cluster::consensus::queues::channel::{Receiver, Sender, bounded};
 use crate::state::machine::Machine;
 
 /// Limit on the memory of the queued entries. Further committed entries wait in the raft log, and

@@ -9,12 +9,13 @@
 //! A flush writes some tens of megabytes. It blocks neither the apply thread nor log writes.
 
 use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use crate::cluster::consensus::queues::channel::{Receiver, RecvTimeoutError, Sender};
+use crate::cluster::consensus::queues::channel::{Receiver, Sender};
 use crate::cluster::consensus::queues::inbox::DriveEvent;
 use crate::cluster::consensus::shared::SharedState;
 use crate::formats::wal::{Wal, WalError};
