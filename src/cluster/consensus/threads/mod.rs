@@ -146,21 +146,6 @@ impl Threads {
         drop(self);
     }
 
-    fn join_all(&mut self) {
-        self.shared.lifecycle.begin_stop();
-        // Sending fails only if the drive loop has already ended.
-        let _ = self.drive_inbox.send(DriveEvent::Stop);
-        // Each thread exits once the thread that feeds its queue has exited.
-        join(self.drive.take());
-        let applied = join(self.apply.take());
-        join(self.trim.take());
-        join(self.log_writer.take());
-        if let Err(failure) = self.flush(applied) {
-            // The next startup applies the entries from the log again.
-            tracing::warn!(%failure, "cannot flush the store at shutdown; the next start replays the raft log");
-        }
-    }
-
     /// Flushes the store, so that the next startup has no entries to apply again. Does so even
     /// after a failure: if the log's disk is broken, the store has the only copy of recent writes.
     fn flush(&self, applied: Option<u64>) -> Result<(), Box<dyn std::error::Error>> {
@@ -181,7 +166,18 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        self.join_all();
+        self.shared.lifecycle.begin_stop();
+        // Sending fails only if the drive loop has already ended.
+        let _ = self.drive_inbox.send(DriveEvent::Stop);
+        // Each thread exits once the thread that feeds its queue has exited.
+        join(self.drive.take());
+        let applied = join(self.apply.take());
+        join(self.trim.take());
+        join(self.log_writer.take());
+        if let Err(failure) = self.flush(applied) {
+            // The next startup applies the entries from the log again.
+            tracing::warn!(%failure, "cannot flush the store at shutdown; the next start replays the raft log");
+        }
     }
 }
 
