@@ -5,6 +5,7 @@
 
 use protobuf::ProtobufEnum as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
+use raft::raw_node::is_local_msg;
 use thiserror::Error;
 
 use crate::proto::peer::{
@@ -81,7 +82,7 @@ fn snapshot_out(mut snapshot: Snapshot) -> RaftSnapshot {
 /// Fails if no correct member could have sent the message.
 pub fn from_wire(wire: RaftMessage) -> Result<Message, InvalidMessage> {
     let msg_type = MessageType::from_i32(wire.msg_type)
-        .filter(|kind| !is_local(*kind))
+        .filter(|kind| !is_local_msg(*kind))
         .ok_or(InvalidMessage::Kind(wire.msg_type))?;
     let entries = wire.entries.into_iter().map(entry_in);
     let entries = entries.collect::<Result<Vec<_>, _>>()?;
@@ -111,18 +112,6 @@ pub fn from_wire(wire: RaftMessage) -> Result<Message, InvalidMessage> {
         priority: wire.priority,
         ..Message::default()
     })
-}
-
-/// Whether raft uses this message type only locally.
-fn is_local(kind: MessageType) -> bool {
-    matches!(
-        kind,
-        MessageType::MsgHup
-            | MessageType::MsgBeat
-            | MessageType::MsgUnreachable
-            | MessageType::MsgSnapStatus
-            | MessageType::MsgCheckQuorum
-    )
 }
 
 fn check_order(before_first: u64, entries: &[Entry]) -> Result<(), InvalidMessage> {
