@@ -18,7 +18,7 @@
 //! `is_membership_intact` in Bitnami's image).
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use tokio::sync::watch;
 use tonic::{Code, Status};
@@ -54,11 +54,6 @@ const PING_PERIOD: Duration = Duration::from_secs(3);
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 
 /// A connection on which the peer has accepted our handshake.
-pub(super) struct Dialed {
-    pub(super) url: Url,
-    pub(super) connection: PeerConnection,
-}
-
 pub(super) enum PeerConnection {
     Stele(PeerLink, LinkDriver),
     Etcd(EtcdSession),
@@ -97,7 +92,7 @@ impl Dialing {
     }
 
     /// Dials until a connection is established. Cancel safe.
-    pub(super) async fn connect(&mut self) -> Dialed {
+    pub(super) async fn connect(&mut self) -> (Url, PeerConnection) {
         loop {
             tokio::select! {
                 () = tokio::time::sleep(self.delay) => {}
@@ -110,7 +105,7 @@ impl Dialing {
             self.lengthen_pause();
             for url in urls {
                 match self.dial(&url).await {
-                    Ok(connection) => return self.established(url, connection),
+                    Ok(connection) => return (url, connection),
                     Err(ended) => {
                         if matches!(ended, Disconnect::Refused(_)) && self.suggests_crash(&url) {
                             self.local.inbox.gone(self.remote.id);
@@ -234,13 +229,12 @@ impl Dialing {
     }
 
     /// Records and logs a new connection.
-    pub(super) fn established(&mut self, url: Url, connection: PeerConnection) -> Dialed {
+    pub(super) fn established(&mut self, url: &Url, connection: &PeerConnection) {
         let member = format!("{:x}", self.remote.id);
         self.was_http1 = matches!(connection, PeerConnection::Etcd(_));
         let protocol = if self.was_http1 { "etcd" } else { "stele" };
         info!(member, %url, protocol, "established TCP streaming connection with remote peer");
         self.last_error.clear();
-        Dialed { url, connection }
     }
 
     async fn dial_grpc(&self, url: &Url) -> Result<PeerConnection, DialFailure> {
@@ -330,9 +324,7 @@ impl Dialing {
         let spent = began.elapsed();
         self.remote.set_round_trip(spent);
         let theirs = Duration::from_nanos(unix_nanos.try_into().unwrap_or(0));
-        let ours = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
+        let ours = UNIX_EPOCH.elapsed().unwrap_or_default();
         let difference = ours.abs_diff(theirs);
         if difference > MAX_CLOCK_DIFFERENCE + spent {
             let member = format!("{:x}", self.remote.id);

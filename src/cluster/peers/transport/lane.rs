@@ -15,7 +15,6 @@ use futures_util::{Stream, StreamExt as _, stream};
 use parking_lot::Mutex;
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
@@ -195,23 +194,6 @@ fn pieces(message: &RaftMessage) -> Vec<RaftFrame> {
     frames
 }
 
-/// Why a message could not be reassembled.
-#[derive(Debug, Error)]
-pub(super) enum BadPieces {
-    #[error("a raft message of {0} bytes exceeds the limit of {MAX_MESSAGE_BYTES} bytes")]
-    TooLarge(u64),
-    #[error("the pieces of a split raft message do not fit together")]
-    Mixed,
-    #[error(transparent)]
-    Decode(#[from] prost::DecodeError),
-}
-
-impl From<BadPieces> for Status {
-    fn from(bad: BadPieces) -> Status {
-        Status::invalid_argument(bad.to_string())
-    }
-}
-
 /// Reassembles split messages on the receiving side.
 #[derive(Default)]
 pub(super) struct Reassembler {
@@ -222,25 +204,30 @@ pub(super) struct Reassembler {
 
 impl Reassembler {
     /// Consumes a frame and returns the messages that are complete.
-    pub(super) fn take(&mut self, frame: RaftFrame) -> Result<Vec<RaftMessage>, BadPieces> {
+    pub(super) fn take(&mut self, frame: RaftFrame) -> Result<Vec<RaftMessage>, Status> {
+        let mixed =
+            || Status::invalid_argument("the pieces of a split raft message do not fit together");
         let mut messages = frame.messages;
         let is_within = !self.start.is_empty();
         if frame.piece.is_empty() {
-            return (!is_within).then_some(messages).ok_or(BadPieces::Mixed);
+            return (!is_within).then_some(messages).ok_or_else(mixed);
         }
         let length = frame.piece.len() as u64;
         let total = length.saturating_add(frame.piece_rest);
         if is_within && total != self.rest {
-            return Err(BadPieces::Mixed);
+            return Err(mixed());
         }
         if !is_within && total > MAX_MESSAGE_BYTES as u64 {
-            return Err(BadPieces::TooLarge(total));
+            return Err(Status::invalid_argument(format!(
+                "a raft message of {total} bytes exceeds the limit of {MAX_MESSAGE_BYTES} bytes"
+            )));
         }
         // Do not preallocate: the announced size is untrusted.
         self.start.extend_from_slice(&frame.piece);
         self.rest = frame.piece_rest;
         if self.rest == 0 {
-            messages.push(RaftMessage::decode(self.start.split().freeze())?);
+            let decoded = RaftMessage::decode(self.start.split().freeze());
+            messages.push(decoded.map_err(|error| Status::invalid_argument(error.to_string()))?);
         }
         Ok(messages)
     }

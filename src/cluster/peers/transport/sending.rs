@@ -19,7 +19,7 @@ use prost::Message as _;
 use tonic::{Request, Status};
 
 use super::delivery::take_all;
-use super::dialing::{Dialed, Dialing, PeerConnection, drive};
+use super::dialing::{Dialing, PeerConnection, drive};
 use super::lane::{LaneKind, LaneReceiver, MAX_FRAME_BYTES, lane};
 use super::remote::{OwnLink, PeerLink, Remote};
 use super::{PeerGroup, handshake};
@@ -52,13 +52,14 @@ async fn keep_sending(
 ) -> Infallible {
     let mut replacement = None;
     loop {
-        let Dialed { url, connection } = match replacement.take() {
-            Some((url, connection)) => dialing.established(url, connection),
+        let (url, connection) = match replacement.take() {
+            Some(better) => better,
             None => tokio::select! {
                 dialed = dialing.connect() => dialed,
                 never = send_back(remote, lanes) => match never {},
             },
         };
+        dialing.established(&url, &connection);
         let began = Instant::now();
         let own = match &connection {
             PeerConnection::Stele(link, _) => OwnLink::Stele(link.clone()),
