@@ -33,13 +33,11 @@ impl Disconnect {
 
 impl From<Status> for Disconnect {
     fn from(status: Status) -> Disconnect {
-        if handshake::is_removal(&status) {
-            return Disconnect::Removed;
+        match handshake::refusal_of(&status) {
+            Some(handshake::REMOVED) => Disconnect::Removed,
+            Some(handshake::OTHER_CLUSTER) => Disconnect::Failed("cluster ID mismatch".to_owned()),
+            _ => Disconnect::Failed(format!("{:?}: {}", status.code(), status.message())),
         }
-        if handshake::is_of_other_cluster(&status) {
-            return Disconnect::Failed("cluster ID mismatch".to_owned());
-        }
-        Disconnect::Failed(format!("{:?}: {}", status.code(), status.message()))
     }
 }
 

@@ -35,8 +35,8 @@ pub(super) const PEER_URLS: &str = "stele-peer-urls";
 const LANE: &str = "stele-lane";
 const BULK: &str = "bulk";
 const REFUSAL: &str = "stele-refusal";
-const REMOVED: &str = "removed";
-const OTHER_CLUSTER: &str = "other-cluster";
+pub(super) const REMOVED: &str = "removed";
+pub(super) const OTHER_CLUSTER: &str = "other-cluster";
 
 /// Limit on the number of URLs that are accepted from an unknown peer.
 const MAX_URLS: usize = 8;
@@ -82,19 +82,9 @@ impl From<HandshakeRefusal> for Status {
     }
 }
 
-/// Whether a call was refused because its caller has been removed.
-pub(super) fn is_removal(status: &Status) -> bool {
-    is_refusal(status, REMOVED)
-}
-
-/// Whether a call was refused because its caller belongs to another cluster.
-pub(super) fn is_of_other_cluster(status: &Status) -> bool {
-    is_refusal(status, OTHER_CLUSTER)
-}
-
-fn is_refusal(status: &Status, kind: &str) -> bool {
-    let refusal = status.metadata().get(REFUSAL);
-    refusal.is_some_and(|value| value.as_bytes() == kind.as_bytes())
+/// [`REMOVED`] or [`OTHER_CLUSTER`], if a call was refused for one of these reasons.
+pub(super) fn refusal_of(status: &Status) -> Option<&str> {
+    text(status.metadata(), REFUSAL).ok()
 }
 
 /// The headers for every call to the member with id `to`.
