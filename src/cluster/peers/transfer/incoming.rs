@@ -264,7 +264,7 @@ fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveEr
         wire::from_wire(message).map_err(|_| ReceiveError::Header("invalid raft message"))?;
     let snapshot = message.get_snapshot();
     require(is_snapshot(&message), NO_SNAPSHOT)?;
-    let has_key = message.from == key.from && TransferKey::from_bytes(&snapshot.data) == Some(key);
+    let has_key = message.from == key.from && snapshot.data == key.to_bytes();
     require(has_key, "the raft message belongs to another transfer")?;
     check_files(header)?;
     Ok(message)

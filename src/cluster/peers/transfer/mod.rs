@@ -103,14 +103,6 @@ impl TransferKey {
     fn to_bytes(self) -> Vec<u8> {
         [self.from.to_be_bytes(), self.number.to_be_bytes()].concat()
     }
-
-    fn from_bytes(bytes: &[u8]) -> Option<TransferKey> {
-        let (from, number) = bytes.split_at_checked(8)?;
-        Some(TransferKey {
-            from: u64::from_be_bytes(from.try_into().ok()?),
-            number: u64::from_be_bytes(number.try_into().ok()?),
-        })
-    }
 }
 
 /// A snapshot that its receiver has confirmed.
