@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 
-use super::StartError;
+use super::{StartError, settings};
 use crate::cluster::peers::PeerInquiry;
 use crate::config::Config;
 use crate::formats::import::ImportError;
@@ -83,7 +83,7 @@ pub(super) struct Admission {
 impl Admission {
     pub(super) fn new(config: &Config) -> Admission {
         Admission {
-            inquiry: PeerInquiry::new(config.peer_tls.dial.as_ref(), config.peer_local_address),
+            inquiry: settings::inquiry(config),
             allows_old_etcd: config.private().allows_old_etcd,
         }
     }

@@ -45,6 +45,7 @@ pub(super) fn bind(config: &Config, urls: &[Url]) -> Result<Vec<Listener>, BindE
 }
 
 /// Listeners that stop together.
+#[derive(Default)]
 pub(super) struct Listeners {
     /// The tasks that serve the ports. Each ends once `shutdown` is cancelled and its running calls
     /// have finished.
@@ -53,13 +54,6 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    pub(super) fn new() -> Listeners {
-        Listeners {
-            serving: JoinSet::new(),
-            shutdown: CancellationToken::new(),
-        }
-    }
-
     /// Serves metrics and health checks. The store need not be open yet.
     pub(super) fn serve_probes(
         &mut self,

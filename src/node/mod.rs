@@ -203,7 +203,7 @@ impl Node {
             drop(bind(&config, &config.listen.peer)?);
         }
         let client_addrs = ports.client_addrs();
-        let (mut listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
+        let (mut listeners, mut peer_listeners) = (Listeners::default(), Listeners::default());
         let mut probes = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
         probes.waiting = waiting.clone();
         listeners.serve_probes(ports.metrics, probes.clone(), &config);

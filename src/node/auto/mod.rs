@@ -64,7 +64,7 @@ pub(super) async fn enter(
     let service = questions::waiting_service(shown, move |urls| called.lock().hear_of(&urls));
     let state = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
     let router = web::peer_router(state, service);
-    let (mut listeners, ports) = (Listeners::new(), bind(config, &config.listen.peer)?);
+    let (mut listeners, ports) = (Listeners::default(), bind(config, &config.listen.peer)?);
     listeners.serve_peers(
         ports,
         PortServices::from_router(router),

@@ -1,6 +1,6 @@
 //! What a member records for its repairs: who its peers are, and when it has repaired itself.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -124,7 +124,5 @@ fn recent(notes: &Notes) -> Vec<u64> {
 }
 
 pub(super) fn unix_time() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
+    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
