@@ -1,6 +1,6 @@
 //! Metrics for how long each kind of command takes to apply, and how long compactions take.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use prometheus::local::LocalHistogram;
 
@@ -75,8 +75,7 @@ impl ApplyTimes {
         self.compacting_since = None;
         metrics::DEBUGGING_MVCC_DB_COMPACTION_TOTAL_DURATION_MILLISECONDS
             .observe(milliseconds(since.elapsed()));
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now = now.unwrap_or_default().as_secs();
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         metrics::DEBUGGING_MVCC_DB_COMPACTION_LAST.set(now.cast_signed());
     }
 }

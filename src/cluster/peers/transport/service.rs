@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use futures_util::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
@@ -230,8 +230,7 @@ impl Peer for PeerService {
 
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingResponse>, Status> {
         self.admit(request.metadata())?;
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-        let nanos = since_epoch.map_or(0, |time| time.as_nanos());
+        let nanos = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         Ok(Response::new(PingResponse {
             unix_nanos: i64::try_from(nanos).unwrap_or(i64::MAX),
         }))
