@@ -28,7 +28,7 @@ use super::Rounds;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::peers::Peers;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::{AlarmRequest, AlarmType};
+use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use crate::state::machine::Published;
 use crate::state::mvcc::{ReadError, Store};
 
@@ -254,12 +254,9 @@ pub(super) async fn ask_others(subject: &Subject, own: OwnHash) -> BTreeMap<u64,
 }
 
 async fn raise(consensus: &Consensus, published: &Published, member_id: u64) {
-    let kind = AlarmType::Corrupt as i32;
-    let alarms = published.alarms();
-    if alarms
-        .iter()
-        .any(|up| up.member_id == member_id && up.alarm == kind)
-    {
+    let alarm = AlarmType::Corrupt as i32;
+    let raised = published.alarms();
+    if raised.contains(&AlarmMember { member_id, alarm }) {
         return;
     }
     let member = format_args!("{member_id:x}").to_string();
@@ -270,7 +267,7 @@ async fn raise(consensus: &Consensus, published: &Published, member_id: u64) {
     let request = AlarmRequest {
         action: AlarmAction::Activate as i32,
         member_id,
-        alarm: kind,
+        alarm,
     };
     match consensus.propose_first(request).await {
         Ok(_) | Err(ProposeError::Stopped) => {}
