@@ -41,14 +41,14 @@ impl PeerCalls for LocalPeerCalls {
     }
 
     async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>> {
-        Ok(self.times.renew_as_leader(ids).await?)
+        self.times.renew_as_leader(ids).await
     }
 
     async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse> {
-        Ok(self.times.time_to_live_as_leader(request).await?)
+        self.times.time_to_live_as_leader(request).await
     }
 
     async fn member_promote(&self, id: u64) -> Result<Vec<Member>> {

@@ -11,7 +11,7 @@ use tonic::{Code, Result, Status};
 
 use super::renewal::{confirm_term, leading_term, renew_as_leader};
 use crate::api::rpc::responses::in_turn;
-use crate::api::rpc::status::{self, log_storage_error};
+use crate::api::rpc::status::{self, Refusal, log_storage_error};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::peers::Peers;
 use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
@@ -33,22 +33,6 @@ pub(crate) struct LeaseTimes {
     pub(crate) request_timeout: Duration,
     /// Limits how many calls read all keys of a lease at the same time.
     pub(crate) key_turns: Arc<Semaphore>,
-}
-
-/// Why this member has not answered as the leader.
-pub(crate) enum LeaderError {
-    /// It could not confirm its leadership.
-    NotLeader,
-    Read(Status),
-}
-
-impl From<LeaderError> for Status {
-    fn from(error: LeaderError) -> Status {
-        match error {
-            LeaderError::NotLeader => status::NOT_LEADER.into(),
-            LeaderError::Read(status) => status,
-        }
-    }
 }
 
 impl LeaseTimes {
@@ -81,7 +65,7 @@ impl LeaseTimes {
         there: impl Fn(u64) -> There,
     ) -> Result<T>
     where
-        Here: Future<Output = Result<T, LeaderError>>,
+        Here: Future<Output = Result<T>>,
         There: Future<Output = Result<T>>,
     {
         let deadline = Instant::now() + self.request_timeout;
@@ -91,8 +75,8 @@ impl LeaseTimes {
                 // The attempt evaluates to `None` if the request should be retried.
                 if consensus.is_leader {
                     return match here().await {
-                        Err(LeaderError::NotLeader) => None,
-                        outcome => Some(outcome.map_err(Status::from)),
+                        Err(error) if Refusal::behind(&error) == Some(status::NOT_LEADER) => None,
+                        outcome => Some(outcome),
                     };
                 }
                 match there(NonZero::new(consensus.leader)?.get()).await {
@@ -129,7 +113,7 @@ impl LeaseTimes {
 
     /// Renews leases for a local or forwarded request. Fails unless this member is the leader for
     /// the whole call.
-    pub(crate) async fn renew_as_leader(&self, ids: &[i64]) -> Result<Vec<i64>, LeaderError> {
+    pub(crate) async fn renew_as_leader(&self, ids: &[i64]) -> Result<Vec<i64>> {
         let now = std::time::Instant::now;
         let patience = || tokio::time::sleep(APPLY_PATIENCE);
         let renewing = renew_as_leader(&self.consensus, &self.lessor, now, patience, ids);
@@ -140,7 +124,7 @@ impl LeaseTimes {
     pub(crate) async fn time_to_live_as_leader(
         &self,
         request: LeaseTimeToLiveRequest,
-    ) -> Result<LeaseTimeToLiveResponse, LeaderError> {
+    ) -> Result<LeaseTimeToLiveResponse> {
         let LeaseTimeToLiveRequest { id, keys } = request;
         let consensus = &self.consensus;
         let term = leading_term(consensus).map_err(not_leader)?;
@@ -160,8 +144,7 @@ impl LeaseTimes {
             if keys {
                 let engine = self.engine.clone();
                 let read = move || table::attached_keys(&engine, id).map_err(log_storage_error);
-                let reading = in_turn(&self.key_turns, read);
-                response.keys = reading.await.map_err(LeaderError::Read)?;
+                response.keys = in_turn(&self.key_turns, read).await?;
             }
         }
         Ok(response)
@@ -169,8 +152,8 @@ impl LeaseTimes {
 }
 
 /// Any failure to confirm this member's leadership counts as its loss.
-fn not_leader(_: ProposeError) -> LeaderError {
-    LeaderError::NotLeader
+fn not_leader(_: ProposeError) -> Status {
+    status::NOT_LEADER.into()
 }
 
 /// Whether the call failed because the response exceeds the receiver's or the sender's size limit.
