@@ -69,6 +69,7 @@ use services::{
     MaintenanceService, ReflectionService, Snapshots, SpaceService, WatchService,
 };
 pub use services::{LocalPeerCalls, renew_as_leader, renew_in_order};
+use slow_calls::SlowCalls;
 
 /// The etcd version that we report. Clients enable features based on it (CLI-5, CLI-18).
 pub const SERVER_VERSION: &str = "3.7.4";
@@ -228,14 +229,15 @@ impl Handles {
                 faults: faults.clone(),
                 shutdown: self.shutdown.clone(),
             },
-            console: ConsoleService::new(
-                contenders.kv.clone(),
-                contenders.lease.clone(),
-                cluster.clone(),
-                turns,
+            console: ConsoleService {
+                kv: contenders.kv.clone(),
+                lease: contenders.lease.clone(),
+                cluster: cluster.clone(),
+                turns: Arc::new(Semaphore::new(turns)),
+                slow_calls: SlowCalls::new(settings.slow_request),
                 has_faults,
                 archive_age,
-            ),
+            },
             cluster,
             maintenance: self.maintenance(),
             auth: AuthService {

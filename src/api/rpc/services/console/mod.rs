@@ -42,35 +42,16 @@ const PAGE_BYTES: usize = 64 << 10;
 const READ_BYTES: usize = 16 << 20;
 
 pub(crate) struct ConsoleService {
-    kv: Arc<KvService>,
-    lease: Arc<LeaseService>,
-    cluster: Arc<ClusterService>,
-    turns: Arc<Semaphore>,
+    pub(crate) kv: Arc<KvService>,
+    pub(crate) lease: Arc<LeaseService>,
+    pub(crate) cluster: Arc<ClusterService>,
+    pub(crate) turns: Arc<Semaphore>,
     pub(crate) slow_calls: SlowCalls,
-    has_faults: bool,
-    archive_age: Option<watch::Receiver<Duration>>,
+    pub(crate) has_faults: bool,
+    pub(crate) archive_age: Option<watch::Receiver<Duration>>,
 }
 
 impl ConsoleService {
-    pub(crate) fn new(
-        kv: Arc<KvService>,
-        lease: Arc<LeaseService>,
-        cluster: Arc<ClusterService>,
-        turns: usize,
-        has_faults: bool,
-        archive_age: Option<watch::Receiver<Duration>>,
-    ) -> ConsoleService {
-        ConsoleService {
-            slow_calls: SlowCalls::new(cluster.settings.slow_request),
-            turns: Arc::new(Semaphore::new(turns)),
-            kv,
-            lease,
-            cluster,
-            has_faults,
-            archive_age,
-        }
-    }
-
     pub(crate) async fn session(&self, call: Call<SessionRequest>) -> Result<SessionResponse> {
         let principal = self.require(Right::User, &call.caller).await?;
         let store = &self.kv.reader.store;
