@@ -18,7 +18,7 @@ macro_rules! match_type {
     )*};
 }
 
-pub(super) use match_type;
+pub(crate) use match_type;
 
 /// Calls `visit` with each `key` and `range_end`, in the order of the request.
 pub(crate) fn visit_keys(request: &dyn Any, visit: &mut dyn FnMut(Access, &Bytes, &Bytes)) {

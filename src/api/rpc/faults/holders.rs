@@ -11,12 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::api::rpc::access::Caller;
+use crate::api::rpc::access::{Caller, match_type};
 use crate::api::rpc::services::LeaseService;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
-use crate::proto::v3electionpb::{CampaignRequest, ResignRequest};
-use crate::proto::v3lockpb::{LockRequest, UnlockRequest};
+use crate::proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use crate::state::mvcc::KeyRange;
 
 /// Every call looks through these. A test holds a few locks at a time.
@@ -36,53 +34,41 @@ pub(super) struct LeaseUse {
 
 impl LeaseUse {
     pub(super) fn all_in(request: &dyn Any) -> Vec<LeaseUse> {
-        let one = |key: &Bytes, lease| {
-            vec![LeaseUse {
-                key: key.clone(),
-                end: Bytes::new(),
-                lease,
-            }]
+        let one = |key: &Bytes, lease| LeaseUse {
+            key: key.clone(),
+            end: Bytes::new(),
+            lease,
         };
         let contender = |name: &Bytes, lease| {
-            one(
-                &[name, format!("/{lease:x}").as_bytes()].concat().into(),
-                lease,
-            )
+            let key = [name, format!("/{lease:x}").as_bytes()].concat();
+            one(&key.into(), lease)
         };
-        if let Some(put) = request
-            .downcast_ref::<PutRequest>()
-            .filter(|it| !it.ignore_lease)
-        {
-            one(&put.key, put.lease)
-        } else if let Some(delete) = request.downcast_ref::<DeleteRangeRequest>() {
-            vec![LeaseUse {
+        let mut uses = Vec::new();
+        match_type! {
+            request;
+            pb::PutRequest(put) => if !put.ignore_lease {
+                uses.push(one(&put.key, put.lease));
+            };
+            pb::DeleteRangeRequest(delete) => uses.push(LeaseUse {
                 key: delete.key.clone(),
                 end: delete.range_end.clone(),
                 lease: 0,
-            }]
-        } else if let Some(txn) = request.downcast_ref::<TxnRequest>() {
-            let in_op = |op: &Op| match op {
-                Op::RequestPut(put) => LeaseUse::all_in(put),
-                Op::RequestDeleteRange(delete) => LeaseUse::all_in(delete),
-                _ => Vec::new(),
+            });
+            pb::TxnRequest(txn) => for op in &txn.success {
+                match &op.request {
+                    Some(Op::RequestPut(put)) => uses.extend(LeaseUse::all_in(put)),
+                    Some(Op::RequestDeleteRange(delete)) => uses.extend(LeaseUse::all_in(delete)),
+                    _ => {}
+                }
             };
-            txn.success
-                .iter()
-                .flat_map(|it| &it.request)
-                .flat_map(in_op)
-                .collect()
-        } else if let Some(lock) = request.downcast_ref::<LockRequest>() {
-            contender(&lock.name, lock.lease)
-        } else if let Some(campaign) = request.downcast_ref::<CampaignRequest>() {
-            contender(&campaign.name, campaign.lease)
-        } else if let Some(unlock) = request.downcast_ref::<UnlockRequest>() {
-            one(&unlock.key, 0)
-        } else {
-            let leader = request
-                .downcast_ref::<ResignRequest>()
-                .and_then(|it| it.leader.as_ref());
-            leader.map_or(Vec::new(), |it| one(&it.key, 0))
+            lock::LockRequest(lock) => uses.push(contender(&lock.name, lock.lease));
+            lock::UnlockRequest(unlock) => uses.push(one(&unlock.key, 0));
+            election::CampaignRequest(call) => uses.push(contender(&call.name, call.lease));
+            election::ResignRequest(call) => if let Some(own) = &call.leader {
+                uses.push(one(&own.key, 0));
+            };
         }
+        uses
     }
 }
 
