@@ -103,6 +103,10 @@ impl Fault {
             },
             ..FaultRule::always(action)
         };
+        Fault::unasked(rule)
+    }
+
+    fn unasked(rule: FaultRule) -> Fault {
         Fault {
             rule,
             is_unasked: true,
@@ -243,14 +247,11 @@ impl FaultRules {
         };
         let mut found = Vec::new();
         for (position, counted) in with(action).filter(|(_, it)| it.is_active()) {
-            found.push((
-                position,
-                (counted.id, 0),
-                Fault {
-                    rule: counted.rule.clone(),
-                    is_unasked: false,
-                },
-            ));
+            let fault = Fault {
+                rule: counted.rule.clone(),
+                is_unasked: false,
+            };
+            found.push((position, (counted.id, 0), fault));
         }
         let is_paused =
             with(FaultAction::PauseChaos).any(|(_, it)| at.key.starts_with(&it.rule.prefix));
@@ -268,14 +269,7 @@ impl FaultRules {
                 error: ("", error),
                 ..chaos.rule.clone()
             };
-            found.push((
-                position,
-                (OPTION_ID, row),
-                Fault {
-                    rule,
-                    is_unasked: true,
-                },
-            ));
+            found.push((position, (OPTION_ID, row), Fault::unasked(rule)));
         }
         found
     }
