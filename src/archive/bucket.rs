@@ -11,17 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
+use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use prost::Message;
 
 use super::ArchiveError;
 use super::directory::ArchiveDirectory;
-use super::format::{ArchiveKey, Opener, RunName, Sealer, pack, unpack};
+use super::format::{ArchiveKey, Opener, RunName, Sealer, SegmentName, pack, unpack};
 use super::store_url::connect;
 
 /// A base is downloaded in ranges of this size, so that no request runs into its timeout.
 const RANGE_BYTES: u64 = 6 << 20;
+
+type Listing<'a, T> = BoxStream<'a, Result<T, ArchiveError>>;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -114,37 +117,23 @@ impl Bucket {
         Ok(runs)
     }
 
-    /// The names and sizes of the objects below `folder` that sort after `offset`, in any order.
-    pub(super) fn list<'a>(
-        &'a self,
-        folder: &'a str,
-        offset: Option<&str>,
-    ) -> BoxStream<'a, Result<(String, u64), ArchiveError>> {
-        self.list_stamped(folder, offset)
-            .map_ok(|(name, bytes, _)| (name, bytes))
-            .boxed()
+    /// The objects below `folder` that sort after `offset`, in any order. Their times are from the
+    /// bucket's clock.
+    pub(super) fn list(&self, folder: String, offset: Option<&str>) -> Listing<'_, ObjectMeta> {
+        let path = folder.as_str().into();
+        let objects = match offset {
+            Some(offset) => self.store.list_with_offset(Some(&path), &offset.into()),
+            None => self.store.list(Some(&path)),
+        };
+        let failed = move |error| self.failed("list", &folder)(error);
+        objects.map_err(failed).boxed()
     }
 
-    /// Also gives the time at which each object was written, in milliseconds on the bucket's clock.
-    pub(super) fn list_stamped<'a>(
-        &'a self,
-        folder: &'a str,
-        offset: Option<&str>,
-    ) -> BoxStream<'a, Result<(String, u64, i64), ArchiveError>> {
-        let objects = match offset {
-            Some(offset) => self
-                .store
-                .list_with_offset(Some(&folder.into()), &offset.into()),
-            None => self.store.list(Some(&folder.into())),
-        };
-        let named = objects.map_ok(|it| {
-            (
-                it.location.into(),
-                it.size,
-                it.last_modified.timestamp_millis(),
-            )
-        });
-        named.map_err(self.failed("list", folder)).boxed()
+    /// The run's segments that end at entry `index` or later, in any order.
+    pub(super) fn list_segments(&self, run: &RunName, index: u64) -> Listing<'_, SegmentName> {
+        self.list(run.log(), Some(&run.segments_from(index)))
+            .try_filter_map(|it| future::ok(SegmentName::parse(it.location.as_ref(), it.size)))
+            .boxed()
     }
 
     /// The size of each object that exists. The names must be sorted, and in one folder.
@@ -160,8 +149,9 @@ impl Bucket {
             };
             return self.in_directory("list", folder, sizes).await;
         }
-        let listing = self.list(folder, Some(&first[..first.len() - 1]));
-        let listed: HashMap<String, u64> = listing.try_collect().await?;
+        let listing = self.list(folder.to_owned(), Some(&first[..first.len() - 1]));
+        let sizes = listing.map_ok(|it| (String::from(it.location), it.size));
+        let listed: HashMap<String, u64> = sizes.try_collect().await?;
         Ok(names.iter().map(|name| listed.get(name).copied()).collect())
     }
 

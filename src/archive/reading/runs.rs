@@ -53,10 +53,11 @@ impl Run {
 
     /// Adds the listed objects that are new, but no segment beyond `last`.
     async fn list(&mut self, bucket: &Bucket, last: u64) -> Result<(), ArchiveError> {
-        let mut objects = bucket.list_stamped(&self.name.text, None);
-        while let Some((object, bytes, stamp)) = objects.try_next().await? {
+        let mut objects = bucket.list(self.name.text.clone(), None);
+        while let Some(listed) = objects.try_next().await? {
+            let (object, bytes) = (String::from(listed.location), listed.size);
             if object.ends_with("/heartbeat") {
-                self.heartbeat_stamp = Some(stamp);
+                self.heartbeat_stamp = Some(listed.last_modified.timestamp_millis());
             }
             let step = ClockStep::parse(&object).filter(|it| !self.steps.contains(it));
             self.steps.extend(step);
@@ -92,13 +93,11 @@ pub(super) async fn get_segment(
         Err(error @ ArchiveError::Object { .. }) => error,
         outcome => return outcome,
     };
-    let (folder, last) = (run.log(), name.end.index);
-    let mut later = bucket.list(&folder, Some(&run.segments_from(last + 1)));
-    while let Some((object, bytes)) = later.try_next().await? {
-        if SegmentName::parse(&object, bytes)
-            .is_some_and(|it| it.first <= name.first && it.end.index > last)
-        {
-            let mut merged: ArchiveSegment = bucket.get(&object).await?;
+    let last = name.end.index;
+    let mut later = bucket.list_segments(run, last + 1);
+    while let Some(segment) = later.try_next().await? {
+        if segment.first <= name.first && segment.end.index > last {
+            let mut merged: ArchiveSegment = bucket.get(&run.segment(&segment)).await?;
             merged
                 .entries
                 .truncate((last + 1).saturating_sub(merged.first) as usize);

@@ -17,7 +17,7 @@ use super::open_run::OpenRun;
 use super::retry::insist;
 use crate::archive::ArchiveError;
 use crate::archive::error::unless_bad_object;
-use crate::archive::format::{ArchiveSegment, BaseName, RunName, RunStart, SegmentName};
+use crate::archive::format::{ArchiveSegment, BaseName, RunName, RunStart};
 use crate::metrics;
 
 /// The run's `start` is checked as often as a heartbeat is written, and the whole chain less often.
@@ -44,11 +44,9 @@ pub(super) async fn inherit(run: &OpenRun<'_>) -> RestoreChain {
 /// Goes back through the run's ancestors to the newest base, and then forward through their segments.
 async fn list_inherited(run: &OpenRun<'_>) -> Result<RestoreChain, ArchiveError> {
     let (bucket, own) = (run.bucket, &run.start.rules);
-    let (mut chain, mut parent, mut parts) = (
-        RestoreChain::default(),
-        run.start.parent.clone(),
-        Vec::new(),
-    );
+    let mut chain = RestoreChain::default();
+    let mut parent = run.start.parent.clone();
+    let mut parts = Vec::new();
     let base = loop {
         let Some((name, last)) =
             parent.and_then(|it| Some((Arc::new(RunName::parse(&it.run)?), it.last)))
@@ -58,10 +56,10 @@ async fn list_inherited(run: &OpenRun<'_>) -> Result<RestoreChain, ArchiveError>
         let start: RunStart = bucket.get(&name.start()).await?;
         chain.has_other_rules |=
             start.rules.release != own.release || start.rules.forced_term != own.forced_term;
-        let listed: Vec<_> = bucket.list(&name.bases(), None).try_collect().await?;
+        let listed: Vec<_> = bucket.list(name.bases(), None).try_collect().await?;
         let bases = listed
             .iter()
-            .filter_map(|(object, bytes)| BaseName::parse(object, *bytes));
+            .filter_map(|it| BaseName::parse(it.location.as_ref(), it.size));
         let bases = bases.filter(|it| it.moment.index <= last);
         parts.push((name.clone(), last));
         if let Some(base) = bases.max_by_key(|it| (it.moment.index, it.moment.time_ms)) {
@@ -71,17 +69,9 @@ async fn list_inherited(run: &OpenRun<'_>) -> Result<RestoreChain, ArchiveError>
         parent = start.parent;
     };
     for (name, last) in parts.into_iter().rev() {
-        let (folder, next) = (name.log(), base.moment.index + 1);
-        let (mut listed, mut segments) = (
-            bucket.list(&folder, Some(&name.segments_from(next))),
-            Vec::new(),
-        );
-        while let Some((object, bytes)) = listed.try_next().await? {
-            segments.extend(
-                SegmentName::parse(&object, bytes)
-                    .filter(|it| (next..=last).contains(&it.end.index)),
-            );
-        }
+        let next = base.moment.index + 1;
+        let mut segments: Vec<_> = bucket.list_segments(&name, next).try_collect().await?;
+        segments.retain(|it| (next..=last).contains(&it.end.index));
         segments.sort_by_key(|it| it.end.index);
         for segment in segments {
             chain.add_segment(&name, segment);

@@ -115,20 +115,16 @@ pub(in crate::archive) async fn last_segment<'a>(
     run: &'a RunName,
     (oldest, applied): (u64, u64),
 ) -> Result<Option<(&'a RunName, SegmentName)>, ArchiveError> {
-    let (folder, offset, mut late) = (run.log(), run.segments_from(oldest), 0);
-    let (mut objects, mut last) = (bucket.list(&folder, Some(&offset)), None::<SegmentName>);
-    while let Some((object, bytes)) = objects.try_next().await? {
-        match SegmentName::parse(&object, bytes) {
-            Some(segment) if segment.end.index > applied => {
-                late += 1;
-                if late > MAX_LATE_SEGMENTS {
-                    return Ok(None);
-                }
+    let (mut last, mut late) = (None::<SegmentName>, 0);
+    let mut segments = bucket.list_segments(run, oldest);
+    while let Some(segment) = segments.try_next().await? {
+        if segment.end.index > applied {
+            late += 1;
+            if late > MAX_LATE_SEGMENTS {
+                return Ok(None);
             }
-            Some(segment) if last.is_none_or(|it| it.end.index < segment.end.index) => {
-                last = Some(segment);
-            }
-            _ => {}
+        } else if last.is_none_or(|it| it.end.index < segment.end.index) {
+            last = Some(segment);
         }
     }
     Ok(last.map(|last| (run, last)))

@@ -102,19 +102,15 @@ async fn last_revision(bucket: &Bucket, run: &RunName) -> Result<i64, ArchiveErr
 
 /// Whether this member is beyond the end of `other`, and its log does not contradict that run.
 async fn may_be_past(run: &OpenRun<'_>, other: &RunName) -> Result<bool, ArchiveError> {
-    let (oldest, applied) = (
-        run.history.oldest_index(),
-        run.history.observed.borrow().index,
-    );
-    let (folder, mut last) = (other.log(), None::<SegmentName>);
-    let mut objects = run.bucket.list(&folder, Some(&other.segments_from(oldest)));
-    while let Some((object, bytes)) = objects.try_next().await? {
-        last = SegmentName::parse(&object, bytes)
-            .into_iter()
-            .chain(last)
-            .max_by_key(|it| it.end.index);
-        if last.is_some_and(|it| it.end.index > applied) {
+    let oldest = run.history.oldest_index();
+    let applied = run.history.observed.borrow().index;
+    let mut last = None::<SegmentName>;
+    let mut segments = run.bucket.list_segments(other, oldest);
+    while let Some(segment) = segments.try_next().await? {
+        if segment.end.index > applied {
             return Ok(false);
+        } else if last.is_none_or(|it| it.end.index < segment.end.index) {
+            last = Some(segment);
         }
     }
     let Some(last) = last.filter(|it| it.end.index >= oldest) else {
