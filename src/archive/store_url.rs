@@ -60,33 +60,26 @@ fn is_name(text: &str) -> bool {
 }
 
 fn s3(bucket: &str, retry: RetryConfig) -> Result<AmazonS3, Box<dyn Error>> {
-    use AmazonS3ConfigKey::{
-        AccessKeyId, DefaultRegion, Endpoint, Region, S3Endpoint, SecretAccessKey, Token,
-    };
     let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-    for key in [
-        AccessKeyId,
-        SecretAccessKey,
-        Token,
-        Region,
-        DefaultRegion,
-        Endpoint,
-        S3Endpoint,
+    for (key, rule) in [
+        (AmazonS3ConfigKey::AccessKeyId, SECRET),
+        (AmazonS3ConfigKey::SecretAccessKey, SECRET),
+        (AmazonS3ConfigKey::Token, SECRET),
+        (AmazonS3ConfigKey::Region, REGION),
+        (AmazonS3ConfigKey::DefaultRegion, REGION),
+        (AmazonS3ConfigKey::Endpoint, ENDPOINT),
+        (AmazonS3ConfigKey::S3Endpoint, ENDPOINT),
     ] {
-        let rule = match key {
-            Region | DefaultRegion => REGION,
-            Endpoint | S3Endpoint => ENDPOINT,
-            _ => SECRET,
-        };
         if let Some(value) = builder.get_config_value(&key) {
             builder = builder.with_config(key, rule.check(key.as_ref(), &value)?);
         }
     }
-    let endpoint = builder.get_config_value(&S3Endpoint);
-    let endpoint = endpoint.or_else(|| builder.get_config_value(&Endpoint));
+    let endpoint = builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint);
+    let endpoint = endpoint.or_else(|| builder.get_config_value(&AmazonS3ConfigKey::Endpoint));
     let is_plain = endpoint.is_some_and(|it| it.starts_with("http://"));
+    let key = builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId);
     // Without a key, the credentials may still come over TLS.
-    if is_plain && builder.get_config_value(&AccessKeyId).is_some() {
+    if is_plain && key.is_some() {
         builder = builder.with_config(AmazonS3ConfigKey::Client(WITHOUT_ROOTS), "true");
     }
     Ok(builder
@@ -96,38 +89,27 @@ fn s3(bucket: &str, retry: RetryConfig) -> Result<AmazonS3, Box<dyn Error>> {
 }
 
 fn azure(container: &str, retry: RetryConfig) -> Result<MicrosoftAzure, Box<dyn Error>> {
-    use AzureConfigKey::{
-        AccessKey, AccountName, AuthorityHost, AuthorityId, ClientId, ClientSecret, Endpoint,
-        SasKey, Token,
-    };
     let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(container);
-    for key in [
-        AccessKey,
-        AccountName,
-        AuthorityHost,
-        AuthorityId,
-        ClientId,
-        ClientSecret,
-        Endpoint,
-        SasKey,
-        Token,
+    for (key, rule) in [
+        (AzureConfigKey::AccessKey, SECRET),
+        (AzureConfigKey::AccountName, NAME),
+        (AzureConfigKey::AuthorityHost, ENDPOINT),
+        (AzureConfigKey::AuthorityId, NAME),
+        (AzureConfigKey::ClientId, SECRET),
+        (AzureConfigKey::ClientSecret, SECRET),
+        (AzureConfigKey::Endpoint, ENDPOINT),
+        (AzureConfigKey::SasKey, SECRET),
+        (AzureConfigKey::Token, SECRET),
     ] {
-        let rule = match key {
-            AccountName | AuthorityId => NAME,
-            AuthorityHost | Endpoint => ENDPOINT,
-            _ => SECRET,
-        };
         if let Some(value) = builder.get_config_value(&key) {
             builder = builder.with_config(key, rule.check(key.as_ref(), &value)?);
         }
     }
-    let has_key = [AccessKey, SasKey]
+    let has_key = [AzureConfigKey::AccessKey, AzureConfigKey::SasKey]
         .iter()
         .any(|key| builder.get_config_value(key).is_some());
-    if builder
-        .get_config_value(&Endpoint)
-        .is_some_and(|it| it.starts_with("http://"))
-    {
+    let endpoint = builder.get_config_value(&AzureConfigKey::Endpoint);
+    if endpoint.is_some_and(|it| it.starts_with("http://")) {
         builder = builder.with_allow_http(true);
         builder = builder.with_config(AzureConfigKey::Client(WITHOUT_ROOTS), has_key.to_string());
     }
