@@ -92,21 +92,18 @@ pub(crate) fn choose<'a>(
     if let (Some(name), []) = (name, &fitting[..]) {
         fitting = those(&|line| line.runs().any(|run| run.name.short() == name));
     }
-    let (question, shown) = match (&fitting[..], name) {
-        ([line], None) if target.is_between(line, lines) => (
-            "that time is between two lines; --line restores the end of the earlier one".to_owned(),
-            those(&|_| true),
-        ),
+    let question = match (&fitting[..], name) {
+        ([line], None) if target.is_between(line, lines) => {
+            "that time is between two lines; --line restores the end of the earlier one".to_owned()
+        }
         ([line], _) => return Ok(line),
-        ([], Some(name)) => (
-            format!("the archive has no line {name:?}"),
-            those(&|_| true),
-        ),
-        ([], None) => (
-            "no line of the archive has that moment".to_owned(),
-            those(&|_| true),
-        ),
-        _ => (SEVERAL_LINES.to_owned(), fitting),
+        ([], Some(name)) => format!("the archive has no line {name:?}"),
+        ([], None) => "no line of the archive has that moment".to_owned(),
+        _ => SEVERAL_LINES.to_owned(),
+    };
+    let shown = match fitting.len() {
+        0 | 1 => Vec::from_iter(lines),
+        _ => fitting,
     };
     let describe = |line: &Line| {
         let (name, id, span) = (line.name(), line.cluster_id(), line.span());

@@ -73,16 +73,9 @@ fn check_listing(
         let (from, to) = (stretch.from, stretch.to);
         tell(format!("found all objects from {from} to {to}"));
         let base = line.bases().find(|(_, it)| it.moment == from);
-        match (
-            Plan::from(
-                bucket,
-                line,
-                base.expect("a stretch begins with one"),
-                |_| false,
-            )
-            .1,
-            stretches.get(number + 1),
-        ) {
+        let base = base.expect("a stretch begins with one");
+        let (_, gap) = Plan::from(bucket, line, base, |_| false);
+        match (gap, stretches.get(number + 1)) {
             // The writer has declared this gap, and no object is lost.
             (Some(ArchiveError::Target(gap)), _) => tell(gap),
             (Some(error), _) => return Err(error),
