@@ -87,7 +87,7 @@ impl StoreLimit {
             // The room for which the history was dropped belongs to that deletion.
             let must_wait =
                 self.making_room.available_permits() == 0 && bytes >= SMALL_DELETION_BYTES;
-            if !must_wait && let Ok(room) = budget.reserve(DiskUse::Deletion, bytes) {
+            if !must_wait && let Some(room) = budget.reserve(DiskUse::Deletion, bytes) {
                 break (Some(room), None);
             }
             let fits_after =
@@ -202,7 +202,7 @@ impl Deleting {
                 return Err(DeletionRefused::NoRoom(bytes));
             }
             let budget = limit.disk_budget().await;
-            deletion.room = budget.reserve(DiskUse::Deletion, bytes).ok();
+            deletion.room = budget.reserve(DiskUse::Deletion, bytes);
         }
         Ok(())
     }

@@ -158,7 +158,7 @@ impl Target {
 
     fn reserve(&self, url: &str, bytes: u64) -> Result<DiskReservation, String> {
         let budget = DiskBudget::of(&self.snap_dir).map_err(|error| error.to_string())?;
-        budget.reserve(DiskUse::Repair, bytes).map_err(|_| {
+        budget.reserve(DiskUse::Repair, bytes).ok_or_else(|| {
             let needed = ByteSize(bytes + DiskUse::Repair.margin_bytes(0));
             format!("{url} has a store for which this disk lacks room; make {needed} free")
         })

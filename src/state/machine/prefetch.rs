@@ -5,23 +5,16 @@
 
 use bytes::Bytes;
 
-use super::Body;
+use crate::proto::etcdserverpb::TxnRequest;
 use crate::proto::etcdserverpb::compare::CompareTarget;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use crate::state::mvcc::Store;
 use crate::state::storage::if_cached;
 
-/// A request that may replace values.
-pub(crate) trait Write {
-    /// Visits the keys whose values it reads. `is_watched` is true if a watcher wants old values.
-    fn visit_needed(&self, is_watched: bool, visit: &mut dyn FnMut(&Bytes));
-}
-
 /// The keys for which applying `write` now would wait for the disk.
-pub(crate) fn uncached_keys(store: &Store, write: &impl Write) -> Vec<Bytes> {
+pub(crate) fn uncached_keys(store: &Store, write: &TxnRequest) -> Vec<Bytes> {
     let mut keys = Vec::new();
-    write.visit_needed(store.is_previous_wanted(), &mut |key| {
+    visit_needed(write, store.is_previous_wanted(), &mut |key| {
         if !key.is_empty() && if_cached(|| store.prefetch(key)).is_none() {
             keys.push(key.clone());
         }
@@ -37,48 +30,21 @@ pub(crate) fn fetch<'a>(store: &Store, keys: impl IntoIterator<Item = &'a Bytes>
     }
 }
 
-impl Write for PutRequest {
-    fn visit_needed(&self, is_watched: bool, visit: &mut dyn FnMut(&Bytes)) {
-        if is_watched || self.prev_kv || self.ignore_value {
-            visit(&self.key);
+/// Visits the keys whose values `write` reads. `is_watched` is true if a watcher wants old values.
+fn visit_needed(write: &TxnRequest, is_watched: bool, visit: &mut dyn FnMut(&Bytes)) {
+    for compare in &write.compare {
+        if compare.target == CompareTarget::Value as i32 && compare.range_end.is_empty() {
+            visit(&compare.key);
         }
     }
-}
-
-impl Write for DeleteRangeRequest {
-    fn visit_needed(&self, is_watched: bool, visit: &mut dyn FnMut(&Bytes)) {
-        if (is_watched || self.prev_kv) && self.range_end.is_empty() {
-            visit(&self.key);
-        }
-    }
-}
-
-impl Write for TxnRequest {
-    fn visit_needed(&self, is_watched: bool, visit: &mut dyn FnMut(&Bytes)) {
-        for compare in &self.compare {
-            if compare.target == CompareTarget::Value as i32 && compare.range_end.is_empty() {
-                visit(&compare.key);
-            }
-        }
-        for op in &self.success {
-            match &op.request {
-                Some(Op::RequestPut(put)) => put.visit_needed(is_watched, visit),
-                Some(Op::RequestDeleteRange(delete)) => delete.visit_needed(is_watched, visit),
-                Some(Op::RequestTxn(txn)) => txn.visit_needed(is_watched, visit),
-                Some(Op::RequestRange(range)) if range.keys_only || range.count_only => {}
-                Some(Op::RequestRange(range)) if range.range_end.is_empty() => visit(&range.key),
-                Some(Op::RequestRange(_)) | None => {}
-            }
-        }
-    }
-}
-
-impl Write for Body {
-    fn visit_needed(&self, is_watched: bool, visit: &mut dyn FnMut(&Bytes)) {
-        match self {
-            Body::Put(put) => put.visit_needed(is_watched, visit),
-            Body::DeleteRange(delete) => delete.visit_needed(is_watched, visit),
-            Body::Txn(txn) => txn.visit_needed(is_watched, visit),
+    for op in write.success.iter().filter_map(|op| op.request.as_ref()) {
+        match op {
+            Op::RequestPut(put) if is_watched || put.prev_kv || put.ignore_value => visit(&put.key),
+            Op::RequestDeleteRange(delete) if !delete.range_end.is_empty() => {}
+            Op::RequestDeleteRange(delete) if is_watched || delete.prev_kv => visit(&delete.key),
+            Op::RequestRange(range) if range.keys_only || range.count_only => {}
+            Op::RequestRange(range) if range.range_end.is_empty() => visit(&range.key),
+            Op::RequestTxn(nested) => visit_needed(nested, is_watched, visit),
             _ => {}
         }
     }

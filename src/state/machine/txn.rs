@@ -76,6 +76,20 @@ impl Machine {
     }
 }
 
+/// A command's changes of keys as a transaction, so that one function can judge every write.
+pub(crate) fn of(command: impl Into<Body>) -> TxnRequest {
+    let request = match command.into() {
+        Body::Txn(txn) => return txn,
+        Body::Put(put) => Some(Op::RequestPut(put)),
+        Body::DeleteRange(delete) => Some(Op::RequestDeleteRange(delete)),
+        _ => None,
+    };
+    TxnRequest {
+        success: vec![RequestOp { request }],
+        ..TxnRequest::default()
+    }
+}
+
 /// Whether both branches contain only ranges (TXN-29). A nested transaction always counts as a
 /// write (TXN-30).
 pub fn is_read_only(request: &TxnRequest) -> bool {

@@ -11,7 +11,7 @@ use std::io;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 use thiserror::Error;
 
-use super::disk::{DiskBudget, DiskShortage, DiskUse, SPARE_BYTES};
+use super::disk::{DiskBudget, DiskUse, SPARE_BYTES};
 use super::{Column, Generation, StorageError, keys};
 
 /// A slice normally takes this fraction of the room, which leaves the rest to concurrent writes.
@@ -125,7 +125,7 @@ impl Rewrite<'_> {
         let (from, to) = (firsts[0], firsts[firsts.len() - 1]);
         let bytes = output_bytes(&tables, from, to, u64::MAX);
         if bytes <= MAX_CROWDED_BYTES
-            && let Ok(_room) = (self.budget)()?.reserve(DiskUse::Merge, bytes)
+            && let Some(_room) = (self.budget)()?.reserve(DiskUse::Merge, bytes)
         {
             self.compact(column, Some((from, to)))?;
         }
@@ -145,7 +145,7 @@ impl Rewrite<'_> {
         if tables.len() > 1
             && is_spread
             && bytes <= MAX_SPREAD_BYTES.min(4 * new_bytes)
-            && let Ok(_room) = (self.budget)()?.reserve(DiskUse::Optional, bytes)
+            && let Some(_room) = (self.budget)()?.reserve(DiskUse::Optional, bytes)
         {
             let (handle, all) = (self.generation.handle(Column::Current), None::<&[u8]>);
             self.generation.db.compact_range_cf(handle, all, all);
@@ -187,8 +187,8 @@ impl Rewrite<'_> {
             let fitting = ends.partition_point(|to| size(to) <= room_bytes / SLICES_PER_ROOM);
             let to = ends[fitting.saturating_sub(1)];
             match budget.reserve(DiskUse::Rewrite, size(to)) {
-                Ok(_room) => self.compact(column, Some((&from, to)))?,
-                Err(shortage) => outcome = Err(no_room(shortage)),
+                Some(_room) => self.compact(column, Some((&from, to)))?,
+                None => outcome = Err(no_room(size(to), room_bytes)),
             }
             from = keys::successor(to);
         }
@@ -228,7 +228,7 @@ impl Rewrite<'_> {
             }
             let references = self.generation.table_bytes(Column::Values);
             let reserved = budget.reserve(DiskUse::Rewrite, bytes + references);
-            let _room = reserved.map_err(no_room)?;
+            let _room = reserved.ok_or(no_room(bytes + references, room_bytes))?;
             // RocksDB rounds the number of files down.
             let part = (files as f64 + 0.5) / blobs.files as f64;
             self.generation.set_blob_gc_age_cutoff(part.min(1.0))?;
@@ -279,10 +279,10 @@ impl Rewrite<'_> {
     }
 }
 
-fn no_room(shortage: DiskShortage) -> RewriteError {
+fn no_room(needed_bytes: u64, room_bytes: u64) -> RewriteError {
     RewriteError::NoRoom {
-        needed_bytes: shortage.needed_bytes,
-        room_bytes: shortage.room_bytes,
+        needed_bytes,
+        room_bytes,
     }
 }
 

@@ -14,10 +14,10 @@ async fn a_write_that_waits_for_the_disk_delays_no_other_write() {
     let (mut kv, mut other_kv) = (fixture.kv(), fixture.kv());
     kv.put(put("cold", vec![7; 2000])).await.unwrap();
     reader.store.engine().flush().unwrap();
-    let plain = server::PutRequest {
+    let plain = crate::state::machine::txn::of(server::PutRequest {
         key: "cold".into(),
         ..Default::default()
-    };
+    });
     assert_eq!(uncached_keys(&reader.store, &plain).len(), 0);
     reader.store.previous_wanted().fetch_add(1, Relaxed);
     assert_eq!(uncached_keys(&reader.store, &plain), ["cold"]);

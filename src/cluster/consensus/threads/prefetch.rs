@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::cluster::consensus::replica::ApplyWork;
 use crate::formats::entries::EntryDecoder;
-use crate::state::machine::{Machine, prefetch};
+use crate::state::machine::{Machine, prefetch, txn};
 use crate::state::storage::read_on_threads;
 
 /// Starting a thread costs about as much as this many reads from the page cache.
@@ -42,7 +42,7 @@ fn uncached_keys<W, R>(
     }
     // An entry that cannot be decoded is reported when it is applied.
     let bodies = of_others.filter_map(|(entry, _)| decoder.command(entry).ok()??.body);
-    let keys = bodies.flat_map(|body| prefetch::uncached_keys(machine.store(), &body));
+    let keys = bodies.flat_map(|body| prefetch::uncached_keys(machine.store(), &txn::of(body)));
     keys.collect()
 }
 

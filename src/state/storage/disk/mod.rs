@@ -76,13 +76,6 @@ pub(crate) struct DiskBudget {
     free_bytes: u64,
 }
 
-/// A reservation was refused.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct DiskShortage {
-    pub(crate) needed_bytes: u64,
-    pub(crate) room_bytes: u64,
-}
-
 /// Holds reserved space until it is dropped.
 #[derive(Debug)]
 #[must_use]
@@ -112,23 +105,16 @@ impl DiskBudget {
         self
     }
 
-    pub(crate) fn reserve(
-        self,
-        purpose: DiskUse,
-        bytes: u64,
-    ) -> Result<DiskReservation, DiskShortage> {
+    pub(crate) fn reserve(self, purpose: DiskUse, bytes: u64) -> Option<DiskReservation> {
         let mut ledger = RESERVED.lock();
         let room_bytes = purpose.room_in(self.less(&ledger, DiskUse::Optional));
         let is_small = purpose == DiskUse::Deletion && bytes < SMALL_DELETION_BYTES;
         if bytes > room_bytes && !is_small {
-            return Err(DiskShortage {
-                needed_bytes: bytes,
-                room_bytes,
-            });
+            return None;
         }
         let account = (self.device, purpose);
         *ledger.entry(account).or_default() += bytes;
-        Ok(DiskReservation { account, bytes })
+        Some(DiskReservation { account, bytes })
     }
 
     /// The most that [`DiskBudget::reserve`] would grant now.
@@ -179,8 +165,8 @@ mod tests {
     fn room_is_never_promised_twice() {
         let budget = DiskBudget::with_free(200 * MIB);
         let rewriting = budget.reserve(DiskUse::Rewrite, 136 * MIB).unwrap();
-        let shortage = budget.reserve(DiskUse::Deletion, 100 * MIB).unwrap_err();
-        assert_eq!(shortage.room_bytes, 48 * MIB);
+        assert!(budget.reserve(DiskUse::Deletion, 49 * MIB).is_none());
+        assert_eq!(budget.room_for(DiskUse::Deletion), 48 * MIB);
         assert_eq!(budget.lasting_bytes(), 200 * MIB);
         assert_eq!(DiskBudget::with_free(MIB).spare_bytes(), MIB);
 
@@ -193,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_admits_only_small_deletions_and_work_that_writes_nothing() {
-        let fits = |purpose, bytes| DiskBudget::with_free(0).reserve(purpose, bytes).is_ok();
+        let fits = |purpose, bytes| DiskBudget::with_free(0).reserve(purpose, bytes).is_some();
         assert!(fits(DiskUse::Deletion, MIB - 1) && fits(DiskUse::Rewrite, 0));
         assert!(!fits(DiskUse::Deletion, MIB) && !fits(DiskUse::Rewrite, 1));
     }

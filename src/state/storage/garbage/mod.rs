@@ -65,7 +65,7 @@ impl Collection {
         let room = engine
             .disk_budget()?
             .reserve(DiskUse::Optional, moved_bytes);
-        let room = room.ok().filter(|_| !waiting.is_empty());
+        let room = room.filter(|_| !waiting.is_empty());
         Ok(room.map(|room| Collection {
             generation,
             room,

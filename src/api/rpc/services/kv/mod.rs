@@ -22,10 +22,9 @@ use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::api::rpc::validate;
 use crate::cluster::consensus::Consensus;
 use crate::cluster::space::StoreLimit;
-use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use crate::state::machine::{CommandError, txn};
 pub(crate) use admission::WriteSource;
@@ -88,7 +87,7 @@ impl KvService {
                 .await);
         }
         let (key, value_bytes) = (message.key.clone(), message.value.len());
-        let write = as_txn(Op::RequestPut(message.clone()));
+        let write = txn::of(message.clone());
         let admitted = self.admit(&caller, &write, WriteSource::Plain).await?;
         let proposal = self.propose(&caller, RequestKind::Put, message, admitted);
         let (mut reply, _) = proposal.await?;
@@ -103,7 +102,7 @@ impl KvService {
     ) -> Result<ListResponse<DeleteRangeResponse>> {
         let Call { caller, message } = call;
         validate::delete_range(&message)?;
-        let write = as_txn(Op::RequestDeleteRange(message.clone()));
+        let write = txn::of(message.clone());
         let admitted = self.admit(&caller, &write, WriteSource::Plain).await?;
         let proposal = self.propose(&caller, RequestKind::DeleteRange, message.clone(), admitted);
         let (deletion, _) = proposal.await?;
@@ -205,14 +204,5 @@ impl KvService {
         }
         self.reader.header.fill(&mut reply.header);
         Ok(reply)
-    }
-}
-
-/// Admission sees every write as a transaction. This copies no keys or values.
-fn as_txn(op: Op) -> TxnRequest {
-    let request = Some(op);
-    TxnRequest {
-        success: vec![RequestOp { request }],
-        ..TxnRequest::default()
     }
 }

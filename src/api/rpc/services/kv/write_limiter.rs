@@ -336,7 +336,7 @@ mod tests {
                 ..RangeRequest::default()
             })
             .unwrap();
-        let again = super::super::as_txn(Op::RequestPut(again));
+        let again = crate::state::machine::txn::of(again);
         assert!(WriteCharges::of_txn(&store, &again).0[&b"d"[..]].bytes > 500);
 
         // The bucket of a removed rate is dropped when the next bucket is created.
