@@ -8,6 +8,7 @@
 //! `etcd_server_has_leader`. The statics are global, so members in one test process share them.
 
 mod process;
+mod scrape;
 mod spec;
 
 use std::sync::LazyLock;
@@ -15,9 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use prometheus::{
     Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
-    TextEncoder,
 };
 
+pub use scrape::render;
 use spec::{Spec, metric, register};
 
 /// The content type of [`render`]'s text.
@@ -589,27 +590,6 @@ pub fn set_extensive(is_extensive: bool) {
 /// Whether to record `grpc_server_handling_seconds`.
 pub fn is_extensive() -> bool {
     IS_EXTENSIVE.load(Ordering::Relaxed)
-}
-
-/// All metrics in Prometheus's text format (see [`CONTENT_TYPE`]).
-pub fn render() -> String {
-    register_all();
-    // As in etcd, these series exist from the start.
-    for code in ["200", "500", "503"] {
-        PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL.with_label_values(&[code]);
-    }
-    if let Ok(entries) = std::fs::read_dir("/proc/self/fd") {
-        OS_FD_USED.set(entries.count() as i64);
-    }
-    let mut families = REGISTRY.gather();
-    families.extend(process::collect());
-    families.sort_by(|one, other| one.name().cmp(other.name()));
-    let mut text = String::with_capacity(64 << 10);
-    // Encoding fails only if a family has no name or no samples. The registry omits empty families.
-    if let Err(error) = TextEncoder::new().encode_utf8(&families, &mut text) {
-        tracing::error!(%error, "failed to encode the metrics");
-    }
-    text
 }
 
 #[cfg(test)]

@@ -170,6 +170,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "h2",
             "net::CallTimeout",
             "net::ClientInfo",
+            "net::NativeCall",
             "net::ResponseMemory",
             "net::Url",
             "lease::Lessor",

@@ -13,7 +13,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::limit::StoreLimit;
-use super::tally::{AdmittedDeletion, DeletionTally, Ranges};
+use super::tally::{AdmittedDeletion, DeletedRanges, DeletionTally};
 use crate::state::mvcc::DeletionSize;
 use crate::state::storage::{DiskUse, MIN_FREE_BYTES, SMALL_DELETION_BYTES, StorageError};
 
@@ -71,7 +71,7 @@ impl StoreLimit {
     /// Reserves a deletion's room, unless it [`Deleting::must_make_room`]. Drops no history.
     pub(crate) async fn reserve_deletion(
         self: &Arc<Self>,
-        ranges: Ranges,
+        ranges: DeletedRanges,
         deleter: Deleter,
     ) -> Result<Deleting, DeletionRefused> {
         let (size, engine) = (self.measure(&ranges).await?, self.store.engine());
@@ -151,7 +151,7 @@ impl StoreLimit {
         }
     }
 
-    async fn measure(&self, ranges: &Ranges) -> Result<DeletionSize, DeletionRefused> {
+    async fn measure(&self, ranges: &DeletedRanges) -> Result<DeletionSize, DeletionRefused> {
         let (store, ranges) = (self.store.clone(), ranges.clone());
         Ok(spawn_blocking(move || store.deletion_size(&ranges)).await??)
     }

@@ -9,10 +9,10 @@ use crate::state::mvcc::DeletionSize;
 use crate::state::storage::DiskReservation;
 
 /// Pairs of key and range end.
-pub(super) type Ranges = Arc<[(Bytes, Bytes)]>;
+pub(super) type DeletedRanges = Arc<[(Bytes, Bytes)]>;
 
 pub(super) struct AdmittedDeletion {
-    pub(super) ranges: Ranges,
+    pub(super) ranges: DeletedRanges,
     pub(super) size: DeletionSize,
     /// The size of all live keys before it.
     pub(super) live_bytes: u64,
