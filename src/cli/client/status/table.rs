@@ -27,7 +27,7 @@ const KNOWN_ERRORS: [(&str, &str, &str); 3] = [
     (
         "alarm:NOSPACE",
         "no space",
-        "The alarm NOSPACE is raised: puts fail until space is freed. See `etcdctl alarm list`.",
+        "The alarm NOSPACE is raised: puts fail. See `stele top`, and the manual's runbooks.md.",
     ),
     (
         "alarm:CORRUPT",
@@ -265,7 +265,7 @@ a          1   leader    etcd 3.7.4   1    1.2 MB of 2.1 GB  no space
 c\\x1b[J    3   -         -            -    -                 no status
 (no name)  4   -         -            -    -                 not started
 
-The alarm NOSPACE is raised: puts fail until space is freed. See `etcdctl alarm list`.
+The alarm NOSPACE is raised: puts fail. See `stele top`, and the manual's runbooks.md.
 東京: this member is damaged
 c\\x1b[J: timeout
 (no name): it was added, but has not joined yet

@@ -28,8 +28,11 @@ pub(crate) const ROOMY_BYTES: u64 = 2 << 30;
 /// the writes that arrive before the member notices.
 pub(crate) const MIN_FREE_BYTES: u64 = 64 << 20;
 
-/// A smaller deletion is never refused. It fits into the memtable.
+/// A smaller deletion may use the margin, except for [`FLUSH_BYTES`].
 pub(crate) const SMALL_DELETION_BYTES: u64 = 1 << 20;
+
+/// No space can be freed without a flush, so its room is never given away.
+const FLUSH_BYTES: u64 = 4 << 20;
 
 /// The reserved bytes, by device number and use.
 type DiskLedger = BTreeMap<(u64, DiskUse), u64>;
@@ -107,9 +110,12 @@ impl DiskBudget {
 
     pub(crate) fn reserve(self, purpose: DiskUse, bytes: u64) -> Option<DiskReservation> {
         let mut ledger = RESERVED.lock();
-        let room_bytes = purpose.room_in(self.less(&ledger, DiskUse::Optional));
-        let is_small = purpose == DiskUse::Deletion && bytes < SMALL_DELETION_BYTES;
-        if bytes > room_bytes && !is_small {
+        let spare_bytes = self.less(&ledger, DiskUse::Optional);
+        let room_bytes = match (purpose, bytes) {
+            (DiskUse::Deletion, ..SMALL_DELETION_BYTES) => spare_bytes.saturating_sub(FLUSH_BYTES),
+            _ => purpose.room_in(spare_bytes),
+        };
+        if bytes > room_bytes {
             return None;
         }
         let account = (self.device, purpose);
@@ -178,9 +184,15 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_admits_only_small_deletions_and_work_that_writes_nothing() {
-        let fits = |purpose, bytes| DiskBudget::with_free(0).reserve(purpose, bytes).is_some();
-        assert!(fits(DiskUse::Deletion, MIB - 1) && fits(DiskUse::Rewrite, 0));
-        assert!(!fits(DiskUse::Deletion, MIB) && !fits(DiskUse::Rewrite, 1));
+    fn small_deletions_use_the_margin_but_leave_room_for_a_flush() {
+        let budget = DiskBudget::with_free(8 * MIB);
+        assert!(budget.reserve(DiskUse::Deletion, MIB).is_none());
+        let small = (0..28).filter_map(|_| budget.reserve(DiskUse::Deletion, MIB / 2));
+        assert_eq!(Vec::from_iter(small).len(), 8);
+        assert!(
+            DiskBudget::with_free(0)
+                .reserve(DiskUse::Rewrite, 0)
+                .is_some()
+        );
     }
 }
