@@ -90,8 +90,7 @@ impl StoreLimit {
             if !must_wait && let Some(room) = budget.reserve(DiskUse::Deletion, bytes) {
                 break (Some(room), None);
             }
-            let fits_after =
-                |freed| bytes <= DiskUse::Deletion.room_in(budget.lasting_bytes() + freed);
+            let fits_after = |freed| DiskUse::Deletion.fits(bytes, budget.lasting_bytes() + freed);
             let needs_history = gives_up && !fits_after(0) && fits_after(self.droppable_bytes());
             // A running read would keep the dropped history on disk.
             if needs_history
@@ -191,9 +190,10 @@ impl Deleting {
         let (limit, alarm_number) = (&self.limit, deletion.alarm_number);
         let has_alarm =
             || limit.is_nospace() && alarm_number == Some(limit.outlook.load().alarm_number);
-        if has_alarm() {
-            limit.give_up_history(limit.store.revision());
+        if !has_alarm() {
+            return Err(DeletionRefused::NoRoom(bytes));
         }
+        limit.give_up_history(limit.store.revision());
         while deletion.room.is_none() {
             // Without the alarm clients write again, and a late deletion would take their new keys.
             let patience = if has_alarm() { LONG_WAIT } else { SHORT_WAIT };

@@ -67,6 +67,13 @@ impl DiskUse {
         }
     }
 
+    pub(crate) fn fits(self, bytes: u64, spare_bytes: u64) -> bool {
+        match self == DiskUse::Deletion && bytes < SMALL_DELETION_BYTES {
+            true => bytes <= spare_bytes.saturating_sub(FLUSH_BYTES),
+            false => bytes <= self.room_in(spare_bytes),
+        }
+    }
+
     pub(crate) fn room_in(self, spare_bytes: u64) -> u64 {
         spare_bytes.saturating_sub(self.margin_bytes(spare_bytes))
     }
@@ -110,12 +117,7 @@ impl DiskBudget {
 
     pub(crate) fn reserve(self, purpose: DiskUse, bytes: u64) -> Option<DiskReservation> {
         let mut ledger = RESERVED.lock();
-        let spare_bytes = self.less(&ledger, DiskUse::Optional);
-        let room_bytes = match (purpose, bytes) {
-            (DiskUse::Deletion, ..SMALL_DELETION_BYTES) => spare_bytes.saturating_sub(FLUSH_BYTES),
-            _ => purpose.room_in(spare_bytes),
-        };
-        if bytes > room_bytes {
+        if !purpose.fits(bytes, self.less(&ledger, DiskUse::Optional)) {
             return None;
         }
         let account = (self.device, purpose);
