@@ -94,7 +94,10 @@ func (m *Member) Launch() error {
 	m.relay(peer, m.PeerListeners...)
 	select {
 	case <-p.exited:
-		return fmt.Errorf("member %s did not start: %s", m.Name, p.lastLine)
+		// A removed member starts, and then stops without an error.
+		if !p.command.ProcessState.Success() {
+			return fmt.Errorf("member %s did not start: %s", m.Name, p.lastLine)
+		}
 	case <-p.ready:
 	case <-time.After(readyWait):
 	}

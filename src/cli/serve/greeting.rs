@@ -1,6 +1,7 @@
 //! Tells a person at a terminal where the server listens, and what to try.
 
 use std::io::IsTerminal as _;
+use std::path::Path;
 
 use tracing::Level;
 
@@ -15,13 +16,15 @@ const DEFAULT_URLS: [&str; 3] = [
     "http://0.0.0.0:2379",
 ];
 
-/// `None` if stderr is no terminal, or if the log level asks for less.
+/// `None` if stderr is no terminal, or if the log level asks for less. Also `None` under the name
+/// `etcd`, because programs that run etcd on a terminal expect only log lines.
 pub(super) fn greeting(config: &Config) -> Option<String> {
     if !std::io::stderr().is_terminal() || config.log.level < Level::INFO {
         return None;
     }
     let url = config.listen.client.first()?;
-    let program = std::env::args_os().next()?;
+    let program = std::env::args_os().next();
+    let program = program.filter(|path| !Path::new(path).ends_with("etcd"))?;
     let (program, dir) = (program.display(), config.data_dir.display());
     let options = match DEFAULT_URLS.contains(&url.as_str()) {
         true => String::new(),
