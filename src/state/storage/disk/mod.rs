@@ -1,4 +1,4 @@
-//! The disk budget, from which all work gets the space that it writes to.
+//! The disk budget, from which work gets the space that it writes to.
 //!
 //! A full disk fails a write of the raft log or a flush, and that stops the member. So these two
 //! never ask, and **other work reserves the bytes that it may write. It gets them only if the free
@@ -7,6 +7,9 @@
 //!
 //! Reservations belong to a volume, so a store, a raft log and an archive that share one see each
 //! other's.
+//!
+//! What the cluster has decided cannot be refused, so it reserves nothing: a snapshot from the
+//! leader, the end of a lease, or a deletion that another member has admitted.
 
 mod volume;
 
