@@ -103,7 +103,7 @@ etcd: ## like `reference`, plus real etcd, etcdutl and etcd's load generator (te
 	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: server etcd h2spec differential mixed older-etcd ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
+compat: server etcd h2spec differential mixed older-etcd clients ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
 	$(real_servers) $(cargo_test) --test it -- --ignored --test-threads 1 --skip scripts_against_a_cluster_of_etcd
 	STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
 	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
@@ -112,11 +112,15 @@ compat: server etcd h2spec differential mixed older-etcd ## the scripts against 
 	$(real_servers) $(cargo_test) --test snapshots --test process --test formats -- --ignored \
 	    --skip upgrade:: --skip a_million_keys
 	$(real_servers) $(cargo_test) --test robustness -- --ignored crash::
+
+# `timeout` leaves the process group of make, so `setpriv` stops it when make is stopped.
+.PHONY: clients
+clients: server etcd ## real clients in many languages, the console and the manual's pages; clients='go java' for some
 	go=$$(scripts/install-compat.sh); \
 	for client in $(clients); do \
 	    echo "-- $$client"; begun=$$SECONDS; \
 	    CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" \
-	        timeout --kill-after 30 900 tests/clients/run.sh $$client; \
+	        setpriv --pdeathsig TERM timeout --kill-after 30 900 tests/clients/run.sh $$client; \
 	    echo "-- $$client: $$((SECONDS - begun)) s"; \
 	done
 
