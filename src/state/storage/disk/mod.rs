@@ -120,7 +120,10 @@ impl DiskBudget {
 
     pub(crate) fn reserve(self, purpose: DiskUse, bytes: u64) -> Option<DiskReservation> {
         let mut ledger = RESERVED.lock();
-        if !purpose.fits(bytes, self.less(&ledger, DiskUse::Optional)) {
+        // Like a put, a small deletion waits for no other work unless the disk is full.
+        let is_small = purpose == DiskUse::Deletion && bytes < SMALL_DELETION_BYTES;
+        let is_exempt = is_small && self.less(&ledger, DiskUse::Deletion) >= MIN_FREE_BYTES;
+        if !is_exempt && !purpose.fits(bytes, self.less(&ledger, DiskUse::Optional)) {
             return None;
         }
         let account = (self.device, purpose);
@@ -186,6 +189,19 @@ mod tests {
         assert_eq!(budget.lasting_bytes(), 100 * MIB);
         assert_eq!(budget.room_for(DiskUse::Rewrite), 50 * MIB);
         assert_eq!(budget.room_for(DiskUse::Repair), 0);
+    }
+
+    #[test]
+    fn a_rewrite_delays_small_deletions_only_on_a_full_disk() {
+        let budget = DiskBudget::with_free(1000 * MIB);
+        let _rewriting = budget.reserve(DiskUse::Rewrite, 936 * MIB).unwrap();
+        let fits = |written_mib: u64, bytes| {
+            let budget = budget.after(written_mib * MIB);
+            budget.reserve(DiskUse::Deletion, bytes).is_some()
+        };
+        assert!(fits(300, 100));
+        assert!(!fits(300, MIB));
+        assert!(!fits(950, 100));
     }
 
     #[test]
