@@ -74,13 +74,12 @@ impl StoreLimit {
         ranges: DeletedRanges,
         deleter: Deleter,
     ) -> Result<Deleting, DeletionRefused> {
-        let (size, engine) = (self.measure(&ranges).await?, self.store.engine());
-        let counts = deleter != Deleter::MayNotCompact && self.is_nospace();
+        let size = self.measure(&ranges).await?;
+        let may_compact = deleter != Deleter::MayNotCompact;
+        let alarm_number = self.alarm_number().filter(|_| may_compact);
         // The history is lost after such a deletion anyway, so dropping it first may make the room.
-        let gives_up = counts && deleter == Deleter::MayCompact && self.costs_history(size.bytes);
-        // This also writes to the store, which makes every running read an earlier one.
-        let gives_up = gives_up && self.catch_up().await;
-        let has_earlier_readers = engine.generation().earlier_readers();
+        let is_costly = alarm_number.is_some() && self.costs_history(size.bytes);
+        let gives_up = is_costly && deleter == Deleter::MayCompact;
         let (bytes, began) = (size.written_bytes, Instant::now());
         let (room, making_room) = loop {
             let budget = self.disk_budget().await;
@@ -92,11 +91,7 @@ impl StoreLimit {
             }
             let fits_after = |freed| DiskUse::Deletion.fits(bytes, budget.lasting_bytes() + freed);
             let needs_history = gives_up && !fits_after(0) && fits_after(self.droppable_bytes());
-            // A running read would keep the dropped history on disk.
-            if needs_history
-                && !has_earlier_readers()
-                && let Ok(turn) = self.making_room.clone().try_acquire_owned()
-            {
+            if needs_history && let Ok(turn) = self.making_room.clone().try_acquire_owned() {
                 break (None, Some(turn));
             }
             if !(needs_history || fits_after(0)) || began.elapsed() > SHORT_WAIT {
@@ -108,7 +103,7 @@ impl StoreLimit {
             ranges,
             size,
             live_bytes: self.store.key_value_bytes(),
-            alarm_number: counts.then(|| self.outlook.load().alarm_number),
+            alarm_number,
             room,
             making_room,
         });
@@ -123,7 +118,7 @@ impl StoreLimit {
         let (mut tally, mut batch) = (DeletionTally::default(), Vec::new());
         while ended.recv_many(&mut batch, MAX_ENDED).await > 0 {
             for tries in 0..MAX_CATCH_UPS {
-                if self.catch_up().await {
+                if self.catch_up().await.is_ok() {
                     break;
                 }
                 sleep(POLL_INTERVAL * tries).await;
@@ -132,7 +127,9 @@ impl StoreLimit {
             // In this order, so that each deletion is either compacted or still counts.
             let (live_bytes, revision) = (self.store.key_value_bytes(), self.store.revision());
             for deletion in batch.drain(..) {
-                let alarm_number = self.outlook.load().alarm_number;
+                let Some(alarm_number) = self.alarm_number() else {
+                    break;
+                };
                 if tally.alarm_number != alarm_number {
                     tally = DeletionTally::new(alarm_number, None);
                 }
@@ -150,9 +147,24 @@ impl StoreLimit {
         }
     }
 
+    /// Identifies the current NOSPACE alarm, if there is one.
+    fn alarm_number(&self) -> Option<u64> {
+        self.is_nospace().then(|| self.outlook.load().alarm_number)
+    }
+
     async fn measure(&self, ranges: &DeletedRanges) -> Result<DeletionSize, DeletionRefused> {
         let (store, ranges) = (self.store.clone(), ranges.clone());
         Ok(spawn_blocking(move || store.deletion_size(&ranges)).await??)
+    }
+
+    /// Waits briefly for the running reads, which would keep a dropped history on disk.
+    async fn has_lasting_readers(&self) -> bool {
+        let has_readers = self.store.engine().generation().earlier_readers();
+        let began = Instant::now();
+        while has_readers() && began.elapsed() < SHORT_WAIT {
+            sleep(POLL_INTERVAL).await;
+        }
+        has_readers()
     }
 
     /// What a full compaction would free at least. The file with the latest revision stays.
@@ -186,14 +198,13 @@ impl Deleting {
         let Some(deletion) = self.deletion.as_mut().filter(|it| it.room.is_none()) else {
             return Ok(());
         };
-        let (bytes, began) = (deletion.size.written_bytes, Instant::now());
-        let (limit, alarm_number) = (&self.limit, deletion.alarm_number);
-        let has_alarm =
-            || limit.is_nospace() && alarm_number == Some(limit.outlook.load().alarm_number);
-        if !has_alarm() {
+        let (limit, bytes) = (&self.limit, deletion.size.written_bytes);
+        let has_alarm = || limit.alarm_number() == deletion.alarm_number;
+        if limit.has_lasting_readers().await || !has_alarm() {
             return Err(DeletionRefused::NoRoom(bytes));
         }
         limit.give_up_history(limit.store.revision());
+        let began = Instant::now();
         while deletion.room.is_none() {
             // Without the alarm clients write again, and a late deletion would take their new keys.
             let patience = if has_alarm() { LONG_WAIT } else { SHORT_WAIT };

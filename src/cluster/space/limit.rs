@@ -223,7 +223,7 @@ impl StoreLimit {
         let mut claim = self.claim.lock().await;
         // If this member has restarted or its proposal has timed out, the alarm may be in the raft
         // log but not applied yet.
-        if claim.is_own && !self.has_alarm() && self.catch_up().await {
+        if claim.is_own && !self.has_alarm() && self.catch_up().await.is_ok() {
             claim.set(self.has_alarm());
         }
         (claim.is_own && self.has_alarm()).then_some(claim.refused_bytes)
@@ -278,9 +278,9 @@ impl StoreLimit {
         }
     }
 
-    /// Waits until this member has applied all earlier entries. Returns false after a timeout.
-    pub(super) async fn catch_up(&self) -> bool {
-        self.propose(Get, self.alarm).await.is_ok()
+    /// Waits until this member has applied all earlier entries.
+    pub(crate) async fn catch_up(&self) -> Result<(), ProposeError> {
+        self.propose(Get, self.alarm).await
     }
 
     async fn propose(&self, action: AlarmAction, alarm: AlarmMember) -> Result<(), ProposeError> {

@@ -87,6 +87,9 @@ impl KvService {
         mut admitted: AdmittedWrite,
     ) -> Result<(R::Reply, Option<Box<TxnReport>>)> {
         if let Some(mut deleting) = admitted.deleting.take_if(|it| it.must_make_room()) {
+            // Fails without a leader. As a write, it also makes every running read an earlier one.
+            let caught_up = Box::pin(self.limit.catch_up()).await;
+            caught_up.map_err(status::of_request)?;
             // This deletion costs the history first, so it must not end with its call.
             let (authorizer, caller) = (self.authorizer.clone(), caller.clone());
             let task = tokio::spawn(async move {
