@@ -58,9 +58,12 @@ help: ## list the targets
 	list '[a-z0-9-]*' | grep -vE $(patsubst %,-e '^  % ',$(everyday) help)
 
 .PHONY: run
-run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd; OPTIONS for flags
-	$(git_sha) $(cargo) build $(cargo_flags) --bin stele
+run: quick-server ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd; OPTIONS for flags
 	'$(target)/quick/stele' $(OPTIONS)
+
+.PHONY: quick-server
+quick-server: prerequisites
+	$(git_sha) $(cargo) build $(cargo_flags) --bin stele
 
 .PHONY: server
 server: prerequisites ## build the server as users get it: release/stele in the target directory
@@ -73,9 +76,9 @@ install: ## install the server below DESTDIR and PREFIX (/usr/local)
 	scripts/install.sh '$(server)'
 
 .PHONY: dist
-dist: server ## a tar archive, a .deb, an SBOM and checksums, in dist/ of the target directory
+dist: $(chosen_server) ## a tar archive, a .deb, an SBOM and checksums, in dist/ of the target directory
 	rm -rf '$(target)/dist'
-	scripts/dist.sh '$(server)' '$(target)/dist'
+	scripts/dist.sh "$${STELE_BINARY:-$(server)}" '$(target)/dist'
 
 .PHONY: dist-test
 dist-test: dist ## check the output of `make dist` and `make install`
@@ -103,7 +106,7 @@ etcd: ## like `reference`, plus real etcd, etcdutl and etcd's load generator (te
 	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: server etcd h2spec differential mixed older-etcd clients ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
+compat: $(chosen_server) etcd h2spec differential mixed older-etcd clients ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
 	$(real_servers) $(cargo_test) --test it -- --ignored --test-threads 1 --skip scripts_against_a_cluster_of_etcd
 	STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
 	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
@@ -115,26 +118,27 @@ compat: server etcd h2spec differential mixed older-etcd clients ## the scripts 
 
 # `timeout` leaves the process group of make, so `setpriv` stops it when make is stopped.
 .PHONY: clients
-clients: server etcd ## real clients in many languages, the console and the manual's pages; clients='go java' for some
+clients: $(chosen_server) etcd ## real clients in many languages, the console and the manual's pages; clients='go java' for some
 	go=$$(scripts/install-compat.sh); \
 	for client in $(clients); do \
 	    echo "-- $$client"; begun=$$SECONDS; \
-	    CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" \
+	    STELE_SERVER=$${STELE_SERVER:-$${STELE_BINARY:-$(server)}} \
+	        CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" \
 	        setpriv --pdeathsig TERM timeout --kill-after 30 900 tests/clients/run.sh $$client; \
 	    echo "-- $$client: $$((SECONDS - begun)) s"; \
 	done
 
 .PHONY: differential
-differential: server etcd ## the same random requests to stele and real etcd; STELE_DIFF_REQUESTS=1000000 for more
+differential: $(chosen_server) etcd ## the same random requests to stele and real etcd; STELE_DIFF_REQUESTS=1000000 for more
 	$(real_servers) $(cargo_test) --test differential -- --ignored --nocapture $(OPTIONS)
 
 .PHONY: mixed
-mixed: server etcd ## stele and real etcd in one cluster; tests/mixed/main.rs lists the settings for longer runs
+mixed: $(chosen_server) etcd ## stele and real etcd in one cluster; tests/mixed/main.rs lists the settings for longer runs
 	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
 	    $(cargo_test) --test mixed -- --ignored --nocapture $(OPTIONS)
 
 .PHONY: older-etcd
-older-etcd: server etcd ## moves in place and random requests, beside the oldest supported etcd 3.5 and 3.6
+older-etcd: $(chosen_server) etcd ## moves in place and random requests, beside the oldest supported etcd 3.5 and 3.6
 	scripts/fetch-etcd.sh $(reference) 3.5 3.6
 	for release in 3.5 3.6; do \
 	    STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd-$$release \
@@ -143,7 +147,7 @@ older-etcd: server etcd ## moves in place and random requests, beside the oldest
 	done
 
 .PHONY: crash
-crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 for more
+crash: $(chosen_server) ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 for more
 	$(real_servers) $(cargo_test) --test robustness nothing_acknowledged_is_lost
 
 .PHONY: power-loss
@@ -153,12 +157,12 @@ power-loss: $(chosen_server) ## as root: cut the power under a real file system;
 	$(real_servers) $(own_mounts) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 power::$(OPTIONS)
 
 .PHONY: space
-space: server etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
+space: $(chosen_server) etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
 	skip=; (: </dev/loop-control) || { skip='--skip blocks_of_ext4'; echo "NOT RUN without root and a loop device: $$skip"; }; \
 	$(real_servers) $(own_mounts) $(cargo_test) --test space -- --ignored --nocapture $$skip $(OPTIONS)
 
 .PHONY: archive
-archive: server ## the continuous backup with a real S3 server, Azurite and faults; tests/archive/main.rs lists the settings
+archive: $(chosen_server) ## the continuous backup with a real S3 server, Azurite and faults; tests/archive/main.rs lists the settings
 	STELE_MINIO=$$(CARGO_TARGET_DIR=$(target) scripts/install-s3.sh) STELE_BINARY=$${STELE_BINARY:-$(server)} \
 	    STELE_AZURITE=$$(CARGO_TARGET_DIR=$(target) scripts/install-azurite.sh) \
 	    $(cargo_test) --test archive -- --ignored --nocapture --test-threads 1 --skip upgrade:: $(OPTIONS)

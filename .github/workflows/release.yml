@@ -38,7 +38,8 @@ jobs:
       - uses: actions/checkout@v5
       - name: The tag is the version in Cargo.toml
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: make dist-test etcd
+      # CI tests a quicker build, so the main checks run again on the one that users get.
+      - run: make crash differential dist-test etcd
       - run: sudo STELE_REFERENCE_ETCD=target/reference/etcd tests/package/debian.sh target/dist/*.deb
       - uses: actions/upload-artifact@v4
         with:
