@@ -4,7 +4,7 @@ use std::iter::repeat;
 
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 
-use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
+use crate::requests::{LARGE, NO_SPACE, WRITE_BYTES};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::volume::Volume;
@@ -187,27 +187,6 @@ async fn a_store_that_takes_most_of_its_disk_is_rewritten_in_slices() {
     assert_eq!(client.count_at(0).await.unwrap(), GROUPS / 2);
 }
 
-/// The history gets a copy of each small value when its key is deleted.
-#[tokio::test]
-#[ignore = "mounts a volume"]
-async fn a_deletion_that_would_fill_the_disk_is_refused() {
-    let volume = Volume::new(400);
-    let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
-    let client = server.client();
-    for number in 0..(50 << 20) / WRITE_BYTES {
-        client.write(number, SMALL).await.unwrap();
-    }
-    server.stop().await;
-    volume.fill(40);
-    server.restart().await;
-    let client = server.client();
-    client.wait_for_alarm(true).await;
-    let refusal = client.delete_prefix("runaway/").await.unwrap_err();
-    assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
-    client.delete_prefix("runaway/0001").await.unwrap();
-    assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
-}
-
 #[tokio::test]
 #[ignore = "mounts a volume"]
 async fn root_may_use_the_reserved_blocks_of_ext4() {
@@ -221,50 +200,5 @@ async fn root_may_use_the_reserved_blocks_of_ext4() {
     let client = server.client();
     for number in 0..(40 << 20) / WRITE_BYTES {
         client.write(number, LARGE).await.unwrap();
-    }
-}
-
-/// Fills a volume with small values. Deleting a third of them then needs a compaction first.
-async fn filled(volume: &Volume) -> Server {
-    let settings = Settings::new(Program::Stele).argument(&volume.flag());
-    let server = Server::start(settings.argument("--quota-backend-bytes=500000000")).await;
-    let (written, status) = server.client().fill(0.., SMALL).await;
-    assert_eq!(status.message(), NO_SPACE);
-    assert!(written > 2000, "{written}");
-    server.client().wait_for_alarm(true).await;
-    server
-}
-
-#[tokio::test]
-#[ignore = "mounts a volume"]
-async fn a_deletion_that_costs_the_history_drops_it_first_to_make_room() {
-    let volume = Volume::new(500);
-    let server = filled(&volume).await;
-    let client = server.client();
-    client.delete_prefix("runaway/000").await.unwrap();
-    client.wait_for_room().await;
-    client.count_at(2).await.unwrap_err();
-}
-
-#[tokio::test]
-#[ignore = "mounts a volume"]
-async fn a_deletion_that_has_cost_the_history_outlives_its_caller() {
-    let volume = Volume::new(500);
-    let server = filled(&volume).await;
-    let client = server.client();
-    let before = client.count_at(0).await.unwrap();
-    let compacting = async {
-        let wait = Wait::until("the history is dropped").every_ms(1);
-        while !server.log_tail().contains("compacting history") {
-            wait.again(server.log_tail()).await;
-        }
-    };
-    tokio::select! {
-        outcome = client.delete_prefix("runaway/000") => assert!(outcome.is_ok(), "{outcome:?}"),
-        () = compacting => {}
-    }
-    let wait = Wait::until("the keys are deleted");
-    while client.count_at(0).await.unwrap() == before {
-        wait.again(before).await;
     }
 }

@@ -17,6 +17,7 @@
 
 mod alarms;
 mod callers;
+mod deletions;
 mod full_disk;
 mod memory;
 mod random;

@@ -34,7 +34,7 @@ pub(super) async fn discard(limit: Arc<StoreLimit>, discard: Discard) -> Option<
     Some(limit.store.compacted_revision())
 }
 
-async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), AnyError> {
+pub(super) async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), AnyError> {
     let store = &limit.store;
     let advice = "--stele-compact-when-full=never keeps the history";
     metrics::STELE_SPACE_COMPACTIONS_TOTAL.inc();
@@ -103,13 +103,8 @@ pub(super) async fn after_earlier_reads<T: Send + 'static>(
     store: &Store,
     rewrite: impl FnOnce(&Store) -> Result<T, RewriteError> + Send + 'static,
 ) -> Result<T, AnyError> {
-    let has_earlier_readers = store.engine().generation().earlier_readers();
-    let ended = async || {
-        while has_earlier_readers() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    while tokio::time::timeout(LONG_READ, ended()).await.is_err() {
+    let mut ended = std::pin::pin!(earlier_reads(store));
+    while tokio::time::timeout(LONG_READ, &mut ended).await.is_err() {
         warn!(
             "the space of deleted data cannot be freed until a long read ends; look for a client \
              that has stopped reading a snapshot or a large list"
@@ -120,4 +115,12 @@ pub(super) async fn after_earlier_reads<T: Send + 'static>(
     let thread = std::thread::Builder::new().name("stele-cleanup".into());
     thread.spawn(move || done.send(rewrite(&store)))?;
     Ok(finished.await??)
+}
+
+/// Waits until all reads that are running now have ended.
+pub(super) async fn earlier_reads(store: &Store) {
+    let has_earlier_readers = store.engine().generation().earlier_readers();
+    while has_earlier_readers() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

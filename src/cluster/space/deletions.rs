@@ -11,11 +11,16 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
 
+use super::cleanup::{earlier_reads, try_discard};
 use super::limit::StoreLimit;
+use super::rules::Discard;
 use super::tally::{AdmittedDeletion, DeletedRanges, DeletionTally};
 use crate::state::mvcc::DeletionSize;
-use crate::state::storage::{DiskUse, MIN_FREE_BYTES, SMALL_DELETION_BYTES, StorageError};
+use crate::state::storage::{
+    DiskReservation, DiskUse, MIN_FREE_BYTES, SMALL_DELETION_BYTES, StorageError,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -44,7 +49,7 @@ pub enum Deleter {
 pub enum DeletionRefused {
     #[error(
         "recording this deletion takes about {0} bytes, which the member's disk does not have; \
-         compact first, and then delete fewer keys at a time"
+         compact first, and then delete fewer keys at a time, or make room on the disk"
     )]
     NoRoom(u64),
     #[error(transparent)]
@@ -80,7 +85,9 @@ impl StoreLimit {
         // The history is lost after such a deletion anyway, so dropping it first may make the room.
         let is_costly = alarm_number.is_some() && self.costs_history(size.bytes);
         let gives_up = is_costly && deleter == Deleter::MayCompact;
-        let (bytes, began) = (size.written_bytes, Instant::now());
+        // While puts reserve nothing, refusing a small deletion would protect nothing.
+        let is_free = size.written_bytes < SMALL_DELETION_BYTES && !self.is_nospace();
+        let (bytes, began) = (if is_free { 0 } else { size.written_bytes }, Instant::now());
         let (room, making_room) = loop {
             let budget = self.disk_budget().await;
             // The room for which the history was dropped belongs to that deletion.
@@ -157,14 +164,27 @@ impl StoreLimit {
         Ok(spawn_blocking(move || store.deletion_size(&ranges)).await??)
     }
 
-    /// Waits briefly for the running reads, which would keep a dropped history on disk.
-    async fn has_lasting_readers(&self) -> bool {
-        let has_readers = self.store.engine().generation().earlier_readers();
-        let began = Instant::now();
-        while has_readers() && began.elapsed() < SHORT_WAIT {
-            sleep(POLL_INTERVAL).await;
+    /// Proposes the compaction only once. A retry could take the history after the deletion has failed.
+    async fn trade_history_for_room(&self, deletion: &AdmittedDeletion) -> Option<DiskReservation> {
+        // A running read would keep the dropped history on disk.
+        timeout(SHORT_WAIT, earlier_reads(&self.store)).await.ok()?;
+        let has_alarm = || self.alarm_number() == deletion.alarm_number;
+        let revision = has_alarm().then(|| self.store.revision())?;
+        let (bytes, began) = (deletion.size.written_bytes, Instant::now());
+        if let Err(error) = try_discard(self, Discard::UpTo(revision)).await {
+            warn!(%error, "failed to compact the history for a deletion");
+            return None;
         }
-        has_readers()
+        // Makes the keeper rewrite the files.
+        self.give_up_history(revision);
+        // Without the alarm clients write again, and a late deletion would take their new keys.
+        while began.elapsed() < if has_alarm() { LONG_WAIT } else { SHORT_WAIT } {
+            match self.disk_budget().await.reserve(DiskUse::Deletion, bytes) {
+                None => sleep(POLL_INTERVAL).await,
+                room => return room,
+            }
+        }
+        None
     }
 
     /// What a full compaction would free at least. The file with the latest revision stays.
@@ -198,30 +218,20 @@ impl Deleting {
         let Some(deletion) = self.deletion.as_mut().filter(|it| it.room.is_none()) else {
             return Ok(());
         };
-        let (limit, bytes) = (&self.limit, deletion.size.written_bytes);
-        let has_alarm = || limit.alarm_number() == deletion.alarm_number;
-        if limit.has_lasting_readers().await || !has_alarm() {
-            return Err(DeletionRefused::NoRoom(bytes));
-        }
-        limit.give_up_history(limit.store.revision());
-        let began = Instant::now();
-        while deletion.room.is_none() {
-            // Without the alarm clients write again, and a late deletion would take their new keys.
-            let patience = if has_alarm() { LONG_WAIT } else { SHORT_WAIT };
-            let stopped = timeout(POLL_INTERVAL, limit.consensus.stopped()).await;
-            if stopped.is_ok() || began.elapsed() > patience {
-                return Err(DeletionRefused::NoRoom(bytes));
-            }
-            let budget = limit.disk_budget().await;
-            deletion.room = budget.reserve(DiskUse::Deletion, bytes);
-        }
-        Ok(())
+        deletion.room = tokio::select! {
+            room = self.limit.trade_history_for_room(deletion) => room,
+            () = self.limit.consensus.stopped() => None,
+        };
+        let refusal = DeletionRefused::NoRoom(deletion.size.written_bytes);
+        deletion.room.as_ref().map(drop).ok_or(refusal)
     }
 }
 
 impl Drop for Deleting {
     fn drop(&mut self) {
-        let deletion = self.deletion.take().filter(|it| it.size.keys > 0);
+        // A deletion without room was never proposed.
+        let may_apply = |it: &AdmittedDeletion| it.size.keys > 0 && it.room.is_some();
+        let deletion = self.deletion.take().filter(may_apply);
         if let (Some(deletion), Some(ended)) = (deletion, &self.limit.outlook.load().ended) {
             // If the keeper has stopped or is far behind, the room is released at once.
             let _ = ended.try_send(deletion);

@@ -164,7 +164,7 @@ impl SpaceKeeper {
             alarm,
             given_up_revision: Some(given_up).filter(|revision| *revision > compacted.max(0)),
             unreclaimed_bytes: (reclaimed < compacted && is_removed).then_some(change),
-            has_discarded: reclaimed < self.discarded_revision,
+            has_discarded: reclaimed < self.discarded_revision.max(given_up.min(compacted)),
             ..self.last
         }
     }
@@ -208,7 +208,8 @@ impl SpaceKeeper {
         self.outlook.fill = decision.fill;
         self.outlook.file_ceiling_bytes = decision.file_ceiling_bytes;
         self.outlook.alarm_number += u64::from(!limit.is_nospace());
-        if decision.discard.is_some() || limit.has_peer_alarm() {
+        let is_making_room = limit.making_room.available_permits() == 0;
+        if decision.discard.is_some() || is_making_room || limit.has_peer_alarm() {
             self.outlook.compacting_at = Some(Instant::now());
         }
         limit.outlook.store(Arc::new(self.outlook.clone()));

@@ -13,8 +13,8 @@ use crate::api::rpc::quota;
 use crate::api::rpc::responses::{KvReader, in_turn};
 use crate::api::rpc::status::{self, Refusal, log_storage_error};
 use crate::api::rpc::timing::RequestKind;
-use crate::cluster::consensus::ProposeError;
-use crate::cluster::space::{Deleter, Deleting, NoSpace};
+use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::cluster::space::{Deleter, Deleting, DeletionRefused, NoSpace};
 use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::state::machine::command::Request;
@@ -92,8 +92,9 @@ impl KvService {
             caught_up.map_err(status::of_request)?;
             // This deletion costs the history first, so it must not end with its call.
             let (authorizer, caller) = (self.authorizer.clone(), caller.clone());
+            let consensus = self.consensus.clone();
             let task = tokio::spawn(async move {
-                deleting.make_room().await.map_err(log_storage_error)?;
+                unless_cut_off(&consensus, deleting.make_room().await).await?;
                 Ok(authorizer.propose_reported(&caller, kind, write).await?)
             });
             return task.await.map_err(|_| status::STOPPED)?;
@@ -195,6 +196,16 @@ impl KvService {
             .map(|it| (it.key.clone(), it.range_end.clone()))
             .collect();
         let reserved = self.limit.reserve_deletion(ranges, deleter).await;
-        Ok(Some(Box::new(reserved.map_err(log_storage_error)?)))
+        let deleting = unless_cut_off(&self.consensus, reserved).await?;
+        Ok(Some(Box::new(deleting)))
     }
+}
+
+/// A member without a leader must not blame its disk, or the client would not try another member.
+async fn unless_cut_off<T>(consensus: &Consensus, room: Result<T, DeletionRefused>) -> Result<T> {
+    if matches!(room, Err(DeletionRefused::NoRoom(_))) {
+        let confirmed = consensus.client_read_barrier().await;
+        confirmed.map_err(status::of_request)?;
+    }
+    room.map_err(log_storage_error)
 }

@@ -1,0 +1,190 @@
+//! Tests deletions on a full disk: which are refused, and which cost the history.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stele::proto::client::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use tokio::time::sleep;
+use tonic::{Code, Streaming};
+
+use crate::requests::{NO_SPACE, SMALL, WRITE_BYTES};
+use crate::support::cluster::Cluster;
+use crate::support::process::{Program, Server, Settings};
+use crate::support::volume::Volume;
+use crate::support::wait::Wait;
+
+/// Time for the member to measure its disk several times, or to repeat a compaction.
+const SETTLING: Duration = Duration::from_secs(2);
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_member_that_takes_puts_also_takes_small_deletions() {
+    let volume = Volume::new(100);
+    let settings = Settings::new(Program::Stele).argument(&volume.flag());
+    let server = Server::start(settings.argument("--stele-disk-reserve-bytes=-1")).await;
+    let client = server.client();
+    client.write(0, SMALL).await.unwrap();
+    volume.fill(3);
+    sleep(SETTLING).await;
+    client.put_bystander().await.unwrap();
+    client.delete_runaway().await;
+    assert_eq!(client.count_at(0).await.unwrap(), 0);
+}
+
+/// Stores 50 MiB and leaves 40. The history gets a copy of each small value when its key is deleted.
+async fn too_full_to_delete_all(volume: &Volume) -> Server {
+    let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
+    let client = server.client();
+    for number in 0..(50 << 20) / WRITE_BYTES {
+        client.write(number, SMALL).await.unwrap();
+    }
+    server.stop().await;
+    volume.fill(40);
+    server.restart().await;
+    server.client().wait_for_alarm(true).await;
+    server
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn concurrent_deletions_do_not_count_on_the_same_room() {
+    let volume = Volume::new(400);
+    let mut server = too_full_to_delete_all(&volume).await;
+    let client = server.client();
+    let before = client.count_at(0).await.unwrap();
+    let delete = async |eighth| client.delete_prefix(&format!("runaway/000{eighth}")).await;
+    let outcomes = join_all((0..8).map(delete)).await;
+    let refused = outcomes.iter().filter(|it| it.is_err()).count();
+    assert!((4..8).contains(&refused), "{outcomes:?}");
+    assert_eq!(client.count_at(0).await.unwrap(), before / 8 * refused);
+    server.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_compaction_frees_a_disk_that_small_deletions_have_filled() {
+    let volume = Volume::new(400);
+    let server = too_full_to_delete_all(&volume).await;
+    let client = server.client();
+    let mut revision = 0;
+    for number in 0..(50 << 20) / WRITE_BYTES {
+        match client.delete_prefix(&format!("runaway/{number:06}/")).await {
+            Ok(deleted_at) => revision = deleted_at,
+            Err(refusal) if refusal.message().contains("compact first") => break,
+            Err(status) => panic!("{status}"),
+        }
+    }
+    client.compact(revision).await;
+    client.wait_for_room().await;
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_deletion_that_would_fill_the_disk_is_refused() {
+    let volume = Volume::new(400);
+    let server = too_full_to_delete_all(&volume).await;
+    let client = server.client();
+    let refusal = client.delete_prefix("runaway/").await.unwrap_err();
+    assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
+    client.delete_prefix("runaway/0001").await.unwrap();
+    assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
+}
+
+/// A download keeps the history on disk, so a deletion waits for it before dropping the history.
+async fn start_download(server: &Server) -> Streaming<SnapshotResponse> {
+    let mut maintenance = server.client().maintenance();
+    let response = maintenance.snapshot(SnapshotRequest {}).await;
+    let mut download = response.unwrap().into_inner();
+    download.message().await.unwrap();
+    download
+}
+
+/// Fills a volume with small values. Deleting a third of them then needs a compaction first.
+async fn filled(volume: &Volume) -> Server {
+    let settings = Settings::new(Program::Stele).argument(&volume.flag());
+    let server = Server::start(settings.argument("--quota-backend-bytes=500000000")).await;
+    let (written, status) = server.client().fill(0.., SMALL).await;
+    assert_eq!(status.message(), NO_SPACE);
+    assert!(written > 2000, "{written}");
+    server.client().wait_for_alarm(true).await;
+    server
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_deletion_that_costs_the_history_drops_it_first_to_make_room() {
+    let volume = Volume::new(500);
+    let server = filled(&volume).await;
+    let client = server.client();
+
+    let download = start_download(&server).await;
+    let refusal = client.delete_prefix("runaway/000").await.unwrap_err();
+    assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
+    assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
+    drop(download);
+
+    client.delete_prefix("runaway/000").await.unwrap();
+    client.wait_for_room().await;
+    client.count_at(2).await.unwrap_err();
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_deletion_that_has_cost_the_history_outlives_its_caller() {
+    let volume = Volume::new(500);
+    let server = filled(&volume).await;
+    let client = server.client();
+    let before = client.count_at(0).await.unwrap();
+    let compacting = async {
+        let wait = Wait::until("the history is dropped").every_ms(1);
+        while !server.log_tail().contains("compacting history") {
+            wait.again(server.log_tail()).await;
+        }
+    };
+    tokio::select! {
+        outcome = client.delete_prefix("runaway/000") => assert!(outcome.is_ok(), "{outcome:?}"),
+        () = compacting => {}
+    }
+    let wait = Wait::until("the keys are deleted");
+    while client.count_at(0).await.unwrap() == before {
+        wait.again(before).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_deletion_that_loses_its_leader_costs_no_history_later() {
+    let volume = Volume::new(500);
+    let place = |number: usize, member: &mut Server| {
+        let flag = (number == 0).then(|| volume.flag());
+        member.settings_mut().arguments.extend(flag);
+    };
+    let settings = Settings::new(Program::Stele).argument("--quota-backend-bytes=110000000");
+    let mut cluster = Cluster::start_with(&[Program::Stele; 2], settings, place).await;
+    let [short, leader] = &mut cluster.servers[..] else {
+        panic!("the cluster has two members");
+    };
+    let (_, status) = short.client().fill((0..200).cycle(), SMALL).await;
+    assert_eq!(status.message(), NO_SPACE);
+    short.stop().await;
+    short.restart().await;
+    sleep(SETTLING).await;
+    volume.fill(20);
+    let wait = Wait::until("the other member leads");
+    while !leader.client().is_leader().await {
+        wait.again(short.log_tail()).await;
+    }
+
+    let (client, download) = (short.client(), start_download(short).await);
+    let crash = async {
+        sleep(SETTLING).await;
+        leader.kill();
+        drop(download);
+    };
+    let (outcome, ()) = tokio::join!(client.delete_prefix("runaway/"), crash);
+    assert_ne!(outcome.unwrap_err().code(), Code::ResourceExhausted);
+
+    leader.restart().await;
+    sleep(SETTLING).await;
+    assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
+}
