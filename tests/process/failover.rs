@@ -3,7 +3,9 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use stele::proto::client::etcdserverpb::{LeaseKeepAliveRequest, PutRequest, RangeRequest};
+use stele::proto::client::etcdserverpb::{
+    DeleteRangeRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest,
+};
 use tokio_stream::StreamExt as _;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request};
@@ -128,6 +130,35 @@ async fn calls_that_raft_never_had_can_be_repeated() {
     cluster.servers[1].restart().await;
     plain.insist(put("b")).await.unwrap();
     assert_eq!(plain.count("a", 0).await + plain.count("c", 0).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_deletion_on_a_full_store_is_sent_away_too() {
+    let settings = Settings::new(Program::Stele).argument("--quota-backend-bytes=100000");
+    let mut cluster = Cluster::start(&[Program::Stele; 2], settings).await;
+    let (plain, go) = (cluster.servers[0].client(), go_client(&cluster.servers[0]));
+    let large = PutRequest {
+        value: Vec::from_iter(rand::random_iter::<u8>().take(60_000)).into(),
+        ..put("a/")
+    };
+    plain.insist(large.clone()).await.unwrap();
+    let refusal = plain.call(large).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::ResourceExhausted);
+    cluster.servers[1].kill();
+
+    let mut kv = go.kv();
+    kv.range(with_version(get(false))).await.unwrap_err();
+    let deletion = DeleteRangeRequest {
+        key: "a/".into(),
+        ..DeleteRangeRequest::default()
+    };
+    tokio::select! {
+        biased;
+        _ = plain.call(get(false)) => panic!("the deletion has waited for a leader"),
+        sent_away = kv.delete_range(with_version(deletion)) => {
+            assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

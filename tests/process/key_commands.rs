@@ -298,3 +298,23 @@ async fn a_start_on_a_terminal_says_what_to_try() {
     let text = wait_for_text(&output, &format!("The console is at {url}/console/")).await;
     assert!(text.contains(&format!(" put greeting hello --endpoints {url}\r\n")));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn under_the_name_etcd_a_terminal_gets_only_log_lines() {
+    let server = Server::create(Settings::new(Program::Stele));
+    let dir = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(Program::Stele.path(), dir.path().join("etcd")).unwrap();
+    let (url, peer_url, data) = (server.url(), server.peer_url(), dir.path().display());
+    let line = format!(
+        r#"script -qec 'echo $$ >{data}/pid; exec {data}/etcd --data-dir {data}/data \
+            --listen-client-urls {url} --advertise-client-urls {url} \
+            --listen-peer-urls {peer_url}' /dev/null"#
+    );
+    let output = dir.path().join("terminal");
+    let _server = Running::start(&server, &line, &output);
+    wait_for_text(&output, "ready to serve client requests").await;
+    let stop = format!("stele put a 1 && kill $(cat {data}/pid)");
+    check(&server, &[(&stop, 0, "OK\n")]);
+    let text = wait_for_text(&output, "stopping").await;
+    assert!(text.lines().all(|line| line.starts_with('{')), "{text}");
+}
