@@ -50,7 +50,11 @@ pub(super) async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<
     let (goal_bytes, last) = (history_bytes().await? / 2, store.revision());
     while store.compacted_revision() < last && history_bytes().await? > goal_bytes {
         let first = store.compacted_revision().max(0);
-        compact(limit, last - (last - first) / 2).await?;
+        let revision = last - (last - first) / 2;
+        compact(limit, revision).await?;
+        while store.compaction_finished_revision() < revision {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
     Ok(())
 }
@@ -62,13 +66,9 @@ async fn compact(limit: &StoreLimit, revision: i64) -> Result<(), AnyError> {
     };
     match limit.consensus.propose(Origin::Member, request).await {
         // A client or another member may already have compacted this revision.
-        Ok(_) | Err(ProposeError::Rejected(CommandError::Compacted)) => {}
-        Err(error) => return Err(error.into()),
+        Ok(_) | Err(ProposeError::Rejected(CommandError::Compacted)) => Ok(()),
+        Err(error) => Err(error.into()),
     }
-    while limit.store.compaction_finished_revision() < revision {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }
 
 /// Returns the compacted revision up to which space was freed, or `None` after a failure.

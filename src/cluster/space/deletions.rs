@@ -170,13 +170,16 @@ impl StoreLimit {
         timeout(SHORT_WAIT, earlier_reads(&self.store)).await.ok()?;
         let has_alarm = || self.alarm_number() == deletion.alarm_number;
         let revision = has_alarm().then(|| self.store.revision())?;
-        let (bytes, began) = (deletion.size.written_bytes, Instant::now());
-        if let Err(error) = try_discard(self, Discard::UpTo(revision)).await {
+        // A proposal that has timed out may have been applied all the same.
+        if let Err(error) = try_discard(self, Discard::UpTo(revision)).await
+            && (self.catch_up().await.is_err() || self.store.compacted_revision() < revision)
+        {
             warn!(%error, "failed to compact the history for a deletion");
             return None;
         }
         // Makes the keeper rewrite the files.
         self.give_up_history(revision);
+        let (bytes, began) = (deletion.size.written_bytes, Instant::now());
         // Without the alarm clients write again, and a late deletion would take their new keys.
         while began.elapsed() < if has_alarm() { LONG_WAIT } else { SHORT_WAIT } {
             match self.disk_budget().await.reserve(DiskUse::Deletion, bytes) {
