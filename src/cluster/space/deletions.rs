@@ -91,8 +91,7 @@ impl StoreLimit {
         let (room, making_room) = loop {
             let budget = self.disk_budget().await;
             // The room for which the history was dropped belongs to that deletion.
-            let must_wait =
-                self.making_room.available_permits() == 0 && bytes >= SMALL_DELETION_BYTES;
+            let must_wait = self.is_making_room() && bytes >= SMALL_DELETION_BYTES;
             if !must_wait && let Some(room) = budget.reserve(DiskUse::Deletion, bytes) {
                 break (Some(room), None);
             }

@@ -208,8 +208,7 @@ impl SpaceKeeper {
         self.outlook.fill = decision.fill;
         self.outlook.file_ceiling_bytes = decision.file_ceiling_bytes;
         self.outlook.alarm_number += u64::from(!limit.is_nospace());
-        let is_making_room = limit.making_room.available_permits() == 0;
-        if decision.discard.is_some() || is_making_room || limit.has_peer_alarm() {
+        if decision.discard.is_some() || limit.is_making_room() || limit.has_peer_alarm() {
             self.outlook.compacting_at = Some(Instant::now());
         }
         limit.outlook.store(Arc::new(self.outlook.clone()));

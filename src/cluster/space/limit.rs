@@ -193,6 +193,10 @@ impl StoreLimit {
         }
     }
 
+    pub(super) fn is_making_room(&self) -> bool {
+        self.making_room.available_permits() == 0
+    }
+
     pub(super) fn is_sole_voter(&self) -> bool {
         let members = self.published.members();
         let voters = members.iter().filter(|member| !member.is_learner);
@@ -257,7 +261,7 @@ impl StoreLimit {
 
     pub(super) async fn clear(&self) {
         let mut claim = self.claim.lock().await;
-        if !claim.is_own || self.making_room.available_permits() == 0 {
+        if !claim.is_own || self.is_making_room() {
             return;
         }
         if let Err(error) = self.propose(Deactivate, self.alarm).await {
