@@ -241,8 +241,6 @@ impl CommitListeners {
             self.lessor.apply(change, Instant::now());
         }
         self.tokens.follow(&effects.tokens, effects.applied_index);
-        if !effects.events.is_empty() {
-            self.hub.publish(&effects.events);
-        }
+        self.hub.publish(&effects.events);
     }
 }

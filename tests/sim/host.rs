@@ -375,9 +375,7 @@ impl Followers {
             self.lessor.apply(change, clock.instant());
         }
         self.tokens.follow(&effects.tokens, effects.applied_index);
-        if !effects.events.is_empty() {
-            self.hub.publish(&effects.events);
-        }
+        self.hub.publish(&effects.events);
     }
 }
 

@@ -183,6 +183,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::Published",
             "machine::command",
             "machine::prefetch",
+            "machine::reply",
+            "machine::report",
             "machine::txn",
             "mvcc",
             "peers",

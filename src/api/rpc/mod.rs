@@ -217,6 +217,7 @@ impl Handles {
             watch: Arc::new(WatchService {
                 watches: contenders.watches.clone(),
                 header: self.header(),
+                disk_turns: contenders.kv.reader.disk_turns.clone(),
                 auditor: auditor.clone(),
                 faults: faults.clone(),
                 fragment_bytes: max_message_bytes,
@@ -289,6 +290,7 @@ impl Handles {
                 long_reads: self.long_reads.clone(),
                 disk_turns: Arc::new(Semaphore::new(responses::MAX_DISK_READS)),
             },
+            published: self.published.clone(),
             limit: self.limit.clone(),
             authorizer: self.authorizer(),
             contention: Arc::new(ContentionRecorder::new()),

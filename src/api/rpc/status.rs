@@ -420,6 +420,17 @@ pub fn exceeds_memory(max_bytes: usize) -> Status {
     ))
 }
 
+/// The error for a write that was applied, but whose reply could not be read. Clients do not retry
+/// this code.
+pub(super) fn took_effect(revision: i64, cause: &Status) -> Status {
+    let cause = cause.message();
+    let cause = cause.strip_prefix("stele: ").unwrap_or(cause);
+    Status::failed_precondition(format!(
+        "stele: the write took effect at revision {revision}, so do not repeat it; only its reply \
+         failed: {cause}"
+    ))
+}
+
 /// The code's name as Go's gRPC library spells it; dashboards and alerts filter by this name.
 pub fn code_name(code: Code) -> String {
     match code {

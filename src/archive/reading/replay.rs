@@ -20,6 +20,7 @@ use crate::archive::{ArchiveError, Bucket};
 use crate::formats::entries::EntryDecoder;
 use crate::formats::snapshot::{self, ClusterRows, RestoreError, SnapshotFile};
 use crate::formats::wal::Entry;
+use crate::state::machine::reply::Audience;
 use crate::state::machine::{ApplyFault, Body, Machine};
 use crate::state::mvcc::{Changes, Store};
 use crate::state::storage::{Engine, Settings};
@@ -198,7 +199,10 @@ impl Replay {
             self.machine.skip(index, term);
             return Ok(());
         };
-        match self.machine.apply(index, term, &command) {
+        match self
+            .machine
+            .apply_for(Audience::Nobody, index, term, &command)
+        {
             // The cluster has rejected the same commands.
             Ok(_reply_or_rejection) => {}
             Err(ApplyFault::Storage(error)) => return Err(error.into()),

@@ -37,6 +37,7 @@ use crate::formats::wal::{self, Entry, EntryType, WalError};
 use crate::proto::etcdserverpb::Member;
 use crate::state::log_id::LogId;
 use crate::state::machine::members::Identity;
+use crate::state::machine::reply::Audience;
 use crate::state::machine::{ApplyFault, Body, Command, Machine};
 use crate::state::storage::data_dir::{LockedDir, Replacement};
 use crate::state::storage::{self, Engine, OpenError, StorageError};
@@ -231,7 +232,14 @@ impl<'d> Import<'d> {
             for entry in source.member_changes.iter().chain(entries) {
                 match command_of(entry, &self.settings.decoder)? {
                     // Ignore a rejection: etcd rejects the same commands, and no client is waiting.
-                    Some(command) => _ = machine.apply(entry.index, entry.term, &command)?,
+                    Some(command) => {
+                        _ = machine.apply_for(
+                            Audience::Nobody,
+                            entry.index,
+                            entry.term,
+                            &command,
+                        )?;
+                    }
                     None => machine.skip(entry.index, entry.term),
                 }
             }

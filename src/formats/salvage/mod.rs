@@ -27,6 +27,7 @@ use crate::formats::wal::{LogRemains, WalError};
 use crate::proto::etcdserverpb::AlarmType;
 use crate::state::auth::table::AuthTable;
 use crate::state::machine::members::Identity;
+use crate::state::machine::reply::Audience;
 use crate::state::machine::{ApplyFault, Machine};
 use crate::state::mvcc::{self, ReadError, Store, StoreLosses, applied_in};
 use crate::state::storage::data_dir::{DamagedDir, parent_of};
@@ -160,7 +161,7 @@ fn replay(
             Some(command) if is_stopped => losses.doubts.skipped(&command),
             Some(command) => {
                 let reply = machine
-                    .apply(index, term, &command)
+                    .apply_for(Audience::Nobody, index, term, &command)
                     .map_err(|fault| match fault {
                         ApplyFault::Storage(error) => error.into(),
                         ApplyFault::Unknown(error) => SalvageError::Entry(index, error.to_string()),

@@ -6,12 +6,13 @@
 
 use bytes::Bytes;
 
-use super::{ApplyError, CommandError, Deletion, LeaseTable, Machine, header};
+use super::reply::{Audience, ReplyDraft};
+use super::{ApplyError, CommandError, LeaseTable, Machine, header};
 use crate::metrics;
 use crate::proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
-use crate::state::mvcc::{Reads as _, Staged};
+use crate::state::mvcc::{CommandPosition, Previous, Reads as _, Staged};
 
 /// A running command that may change keys.
 pub(super) struct KvCommand<'a> {
@@ -19,34 +20,48 @@ pub(super) struct KvCommand<'a> {
     leases: &'a LeaseTable,
     /// Each key whose lease changes, with its new and its old lease. 0 means no lease.
     attachments: Vec<(Bytes, i64, i64)>,
+    /// `None` if nobody gets the reply.
+    reply: Option<ReplyDraft>,
 }
 
-/// If a command deletes more pairs than this, their large values are read later, and only on the
-/// member that responds to the client. Reading them during apply would delay other commands on
-/// every member.
-const MAX_READ_PAIRS: usize = if cfg!(test) { 2 } else { 128 };
+/// The pairs that one operation replaces or deletes, for its `prev_kv`.
+struct PreviousPairs {
+    /// The state before the operation.
+    position: CommandPosition,
+    /// `None` once they exceed the reply's budget.
+    stored: Option<Vec<Bytes>>,
+    bytes: usize,
+}
 
 impl Machine {
     /// Runs a command that may change keys. If it fails or exceeds a quota, nothing changes.
     pub(super) fn change_keys<T>(
         &mut self,
+        audience: Audience,
         run: impl FnOnce(&mut KvCommand<'_>) -> Result<T, ApplyError>,
     ) -> Result<T, ApplyError> {
         let mut command = KvCommand {
             staged: self.writer.begin(),
             leases: &self.leases,
             attachments: Vec::new(),
+            reply: (audience == Audience::Client).then(ReplyDraft::default),
         };
         let reply = run(&mut command)?;
+        let draft = command.reply.take();
         for (key, new_lease, old_lease) in command.finish()? {
             self.leases
                 .attach(&mut self.writer, key, new_lease, old_lease);
         }
+        self.report.reads = draft.and_then(|draft| draft.finish(&mut self.reply_view));
         Ok(reply)
     }
 
-    pub(super) fn put(&mut self, request: &PutRequest) -> Result<PutResponse, ApplyError> {
-        self.change_keys(|command| {
+    pub(super) fn put(
+        &mut self,
+        audience: Audience,
+        request: &PutRequest,
+    ) -> Result<PutResponse, ApplyError> {
+        self.change_keys(audience, |command| {
             command.check_put(request)?;
             command.put(request)
         })
@@ -54,9 +69,10 @@ impl Machine {
 
     pub(super) fn delete_range(
         &mut self,
+        audience: Audience,
         request: &DeleteRangeRequest,
-    ) -> Result<Deletion, ApplyError> {
-        self.change_keys(|command| command.delete_range(request, MAX_READ_PAIRS))
+    ) -> Result<DeleteRangeResponse, ApplyError> {
+        self.change_keys(audience, |command| command.delete_range(request))
     }
 }
 
@@ -87,7 +103,8 @@ impl KvCommand<'_> {
         if request.ignore_value || request.ignore_lease {
             // An earlier operation of the transaction may have deleted the key after `check_put`
             // found it. etcd 3.5 crashes in that case; we refuse the command.
-            let kept = staged.get(&request.key)?.ok_or(CommandError::KeyNotFound)?;
+            let kept = staged.pair(&request.key, request.ignore_value)?;
+            let kept = kept.ok_or(CommandError::KeyNotFound)?;
             if request.ignore_value {
                 value = kept.value;
             }
@@ -96,6 +113,7 @@ impl KvCommand<'_> {
             }
         }
         let put_bytes = request.key.len() + value.len();
+        let mut pairs = PreviousPairs::new(staged.position());
         let previous = staged.put(request.key.clone(), value, lease)?;
         let old_lease = previous.as_ref().map_or(0, |previous| previous.lease);
         if old_lease != lease {
@@ -104,42 +122,98 @@ impl KvCommand<'_> {
         }
         metrics::MVCC_PUT_TOTAL.inc();
         metrics::DEBUGGING_MVCC_TOTAL_PUT_SIZE_IN_BYTES.add(put_bytes as i64);
-        let prev_kv = match previous.filter(|_| request.prev_kv) {
-            Some(previous) => staged.encoded(&previous)?,
-            None => Bytes::new(),
-        };
+        let mut prev_kvs = Vec::new();
+        if let Some(reply) = &mut self.reply {
+            if let Some(previous) = previous.filter(|_| request.prev_kv) {
+                pairs.add(previous, reply);
+            }
+            prev_kvs = pairs.finish(reply, &request.key, &Bytes::new());
+        }
         Ok(PutResponse {
             header: header(staged.revision()),
-            prev_kv,
+            prev_kv: prev_kvs.pop().unwrap_or_default(),
         })
     }
 
-    /// If more than `max_read_pairs` pairs are deleted, reading their large values is deferred.
     pub(super) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
-        max_read_pairs: usize,
-    ) -> Result<Deletion, ApplyError> {
-        let (staged, mut removed) = (&mut self.staged, Vec::new());
+    ) -> Result<DeleteRangeResponse, ApplyError> {
+        let staged = &mut self.staged;
+        let mut pairs = PreviousPairs::new(staged.position());
         let deleted = staged.delete_range(&request.key, &request.range_end, |previous| {
             if previous.lease != 0 {
                 let key = Bytes::copy_from_slice(&previous.key);
                 self.attachments.push((key, 0, previous.lease));
             }
-            if request.prev_kv {
-                removed.push(previous);
+            if let Some(reply) = self.reply.as_mut().filter(|_| request.prev_kv) {
+                pairs.add(previous, reply);
             }
         })?;
         metrics::MVCC_DELETE_TOTAL.inc();
-        let (prev_kvs, previous) = match removed.len() > max_read_pairs {
-            true => (Vec::new(), Some(staged.unread(removed)?)),
-            false => (staged.all_encoded(removed)?, None),
+        let prev_kvs = match &mut self.reply {
+            Some(reply) => pairs.finish(reply, &request.key, &request.range_end),
+            None => Vec::new(),
         };
-        let response = DeleteRangeResponse {
+        Ok(DeleteRangeResponse {
             header: header(staged.revision()),
             deleted,
             prev_kvs,
+        })
+    }
+
+    pub(super) fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, ApplyError> {
+        let mut response = RangeResponse {
+            header: header(self.staged.revision()),
+            ..RangeResponse::default()
         };
-        Ok(Deletion { response, previous })
+        let Some(reply) = &mut self.reply else {
+            return Ok(response);
+        };
+        metrics::MVCC_RANGE_TOTAL.inc();
+        match self.staged.range_within(request, &mut reply.budget)? {
+            Some(result) => {
+                reply.add(&result.kvs);
+                response.kvs = result.kvs;
+                response.more = result.more;
+                response.count = result.count;
+            }
+            None => reply.add_later(self.staged.position(), request.clone(), None),
+        }
+        Ok(response)
+    }
+}
+
+impl PreviousPairs {
+    fn new(position: CommandPosition) -> PreviousPairs {
+        PreviousPairs {
+            position,
+            stored: Some(Vec::new()),
+            bytes: 0,
+        }
+    }
+
+    fn add(&mut self, previous: Previous, reply: &mut ReplyDraft) {
+        self.bytes += previous.whole_len();
+        match (&mut self.stored, reply.budget.keep(previous)) {
+            (Some(stored), Some(kept)) => stored.push(kept),
+            _ => self.stored = None,
+        }
+    }
+
+    /// Adds the pairs to the reply as one list, and returns what the response has of it so far.
+    fn finish(self, reply: &mut ReplyDraft, key: &Bytes, range_end: &Bytes) -> Vec<Bytes> {
+        if let Some(stored) = self.stored {
+            reply.add(&stored);
+            return stored;
+        }
+        // The pairs are what a read of the same keys returns just before the operation.
+        let request = RangeRequest {
+            key: key.clone(),
+            range_end: range_end.clone(),
+            ..RangeRequest::default()
+        };
+        reply.add_later(self.position, request, Some(self.bytes));
+        Vec::new()
     }
 }

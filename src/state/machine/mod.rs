@@ -21,6 +21,8 @@ pub(crate) mod prefetch;
 mod published;
 mod quotas;
 pub mod release;
+pub(crate) mod reply;
+pub(crate) mod report;
 mod rights;
 mod rows;
 pub mod txn;
@@ -57,6 +59,8 @@ use crate::state::mvcc::{self, Reads as _, RevisionEvents};
 use crate::state::storage::{Engine, StorageError};
 use alarms::Alarms;
 use members::Members;
+use reply::{Audience, CommittedView};
+use report::CommandReport;
 use version::{UnknownCommand, Versions};
 
 /// The changes that [`Machine::commit`] made visible, in order.
@@ -106,6 +110,14 @@ fn header(revision: i64) -> Option<ResponseHeader> {
     })
 }
 
+/// For a read of a state that the machine has just committed.
+fn storage_error(error: mvcc::ReadError) -> StorageError {
+    match error {
+        mvcc::ReadError::Storage(error) => error,
+        other => unreachable!("the machine has checked the revision: {other}"),
+    }
+}
+
 fn is_etcd_format(header: Option<&Header>) -> bool {
     header.is_some_and(|header| header.is_etcd_format)
 }
@@ -114,7 +126,7 @@ fn is_etcd_format(header: Option<&Header>) -> bool {
 pub struct Machine {
     engine: Arc<Engine>,
     writer: mvcc::Writer,
-    /// Only for [`prefetch`]. Commands read through `writer`.
+    /// Only for the views of replies. Commands read through `writer`.
     store: mvcc::Store,
     leases: LeaseTable,
     auth: AuthTable,
@@ -126,8 +138,10 @@ pub struct Machine {
     effects: Effects,
     /// The last applied entry, even if its changes are still staged.
     applied: LogId,
-    /// Of the last transaction, for [`Machine::report`]. It is not part of the state.
-    failed_compare: Option<txn::FailedCompare>,
+    /// On the last command.
+    report: CommandReport,
+    /// Set if a reply needs a view of the staged changes, once they are committed.
+    reply_view: Option<CommittedView>,
 }
 
 impl Machine {
@@ -143,7 +157,8 @@ impl Machine {
             applied: writer.last_applied(),
             published: Arc::default(),
             effects: Effects::default(),
-            failed_compare: None,
+            report: CommandReport::default(),
+            reply_view: None,
             store: store.clone(),
             engine,
             writer,
@@ -164,10 +179,6 @@ impl Machine {
     /// The store's revision, including staged changes.
     pub(crate) fn revision(&self) -> i64 {
         self.writer.revision()
-    }
-
-    pub(crate) fn store(&self) -> &mvcc::Store {
-        &self.store
     }
 
     /// Alarms, members and permissions, readable from any thread.
@@ -217,17 +228,43 @@ impl Machine {
         term: u64,
         command: &Command,
     ) -> Result<Result<Reply, CommandError>, ApplyFault> {
+        let mut outcome = self.apply_for(Audience::Client, index, term, command)?;
+        let report = std::mem::take(&mut self.report);
+        if let Ok(reply) = &mut outcome
+            && report.reads.is_some()
+        {
+            self.commit_staged()?;
+            report.complete(reply).map_err(storage_error)?;
+        }
+        Ok(outcome)
+    }
+
+    /// Like [`Machine::apply`], but reads only what the change of the state needs, and what fits
+    /// the [reply]'s budget. [`Machine::report`] has the reads that complete the reply.
+    pub(crate) fn apply_for(
+        &mut self,
+        audience: Audience,
+        index: u64,
+        term: u64,
+        command: &Command,
+    ) -> Result<Result<Reply, CommandError>, ApplyFault> {
+        self.report = CommandReport::default();
         let body = version::read(command)?;
         if let Some(header) = &command.header {
             self.note_etcd_auth(header, body);
         }
-        let outcome = self.dispatch(index, term, command.header.as_ref(), body);
+        let outcome = self.dispatch(audience, index, term, command.header.as_ref(), body);
         self.skip(index, term);
         match outcome {
             Ok(reply) => Ok(Ok(reply)),
             Err(ApplyError::Rejected(error)) => Ok(Err(error)),
             Err(ApplyError::Storage(error)) => Err(error.into()),
         }
+    }
+
+    /// Reports on `command`, which must be the last one that was applied.
+    pub(crate) fn report(&mut self, command: Command) -> Option<Box<CommandReport>> {
+        std::mem::take(&mut self.report).about(command)
     }
 
     /// Writes all staged changes and the applied index in one batch, which makes them visible.
@@ -272,6 +309,7 @@ impl Machine {
     /// Checks alarms and permissions, then runs the command.
     fn dispatch(
         &mut self,
+        audience: Audience,
         index: u64,
         term: u64,
         header: Option<&Header>,
@@ -280,9 +318,12 @@ impl Machine {
         self.alarms.admit(body)?;
         self.check_rights(header, body)?;
         match body {
-            Body::Put(request) => self.put(request).map(Reply::Put),
-            Body::DeleteRange(request) => self.delete_range(request).map(Reply::DeleteRange),
-            Body::Txn(request) => self.txn(request).map(Reply::Txn),
+            Body::Put(request) => self.put(audience, request).map(Reply::Put),
+            Body::DeleteRange(request) => Ok(Reply::DeleteRange(Deletion {
+                response: self.delete_range(audience, request)?,
+                previous: None,
+            })),
+            Body::Txn(request) => self.txn(audience, request).map(Reply::Txn),
             Body::Compaction(request) => self.compact(request).map(Reply::Compaction),
             Body::LeaseGrant(request) => self.grant(term, request).map(Reply::LeaseGrant),
             Body::LeaseRevoke(request) => self.revoke(request.id).map(Reply::LeaseRevoke),
@@ -314,12 +355,16 @@ impl Machine {
         }
     }
 
-    /// Writes the staged changes and keeps their effects for [`Machine::commit`]. Compactions and
-    /// reads at old revisions call this first, because they cannot see staged changes.
+    /// Writes the staged changes and keeps their effects for [`Machine::commit`]. Compactions call
+    /// this first, because they cannot see staged changes.
     fn commit_staged(&mut self) -> Result<(), StorageError> {
         let LogId { index, term } = self.applied;
         let events = self.writer.commit(index, term)?;
         self.effects.events.extend(events);
+        if let Some(reply_view) = self.reply_view.take() {
+            let view = self.store.view_with_history().map_err(storage_error)?;
+            reply_view.get_or_init(|| view);
+        }
         Ok(())
     }
 

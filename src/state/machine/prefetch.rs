@@ -1,7 +1,7 @@
 //! Finds the values that a write will need, so that other threads can read them from disk first.
 //!
-//! A write reads a key's old value only for a watcher, for its response or for a compare. This is
-//! only an optimisation: it ignores ranges of keys, and the branch that runs if a compare fails.
+//! A write reads a key's old value only for a compare or for `ignore_value`. This is only an
+//! optimisation: it ignores ranges of keys, and the branch that runs if a compare fails.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::state::storage::if_cached;
 /// The keys for which applying `write` now would wait for the disk.
 pub(crate) fn uncached_keys(store: &Store, write: &TxnRequest) -> Vec<Bytes> {
     let mut keys = Vec::new();
-    visit_needed(write, store.is_previous_wanted(), &mut |key| {
+    visit_needed(write, &mut |key| {
         if !key.is_empty() && if_cached(|| store.prefetch(key)).is_none() {
             keys.push(key.clone());
         }
@@ -30,8 +30,8 @@ pub(crate) fn fetch<'a>(store: &Store, keys: impl IntoIterator<Item = &'a Bytes>
     }
 }
 
-/// Visits the keys whose values `write` reads. `is_watched` is true if a watcher wants old values.
-fn visit_needed(write: &TxnRequest, is_watched: bool, visit: &mut dyn FnMut(&Bytes)) {
+/// Visits the keys whose values `write` reads.
+fn visit_needed(write: &TxnRequest, visit: &mut dyn FnMut(&Bytes)) {
     for compare in &write.compare {
         if compare.target == CompareTarget::Value as i32 && compare.range_end.is_empty() {
             visit(&compare.key);
@@ -39,12 +39,8 @@ fn visit_needed(write: &TxnRequest, is_watched: bool, visit: &mut dyn FnMut(&Byt
     }
     for op in write.success.iter().filter_map(|op| op.request.as_ref()) {
         match op {
-            Op::RequestPut(put) if is_watched || put.prev_kv || put.ignore_value => visit(&put.key),
-            Op::RequestDeleteRange(delete) if !delete.range_end.is_empty() => {}
-            Op::RequestDeleteRange(delete) if is_watched || delete.prev_kv => visit(&delete.key),
-            Op::RequestRange(range) if range.keys_only || range.count_only => {}
-            Op::RequestRange(range) if range.range_end.is_empty() => visit(&range.key),
-            Op::RequestTxn(nested) => visit_needed(nested, is_watched, visit),
+            Op::RequestPut(put) if put.ignore_value => visit(&put.key),
+            Op::RequestTxn(nested) => visit_needed(nested, visit),
             _ => {}
         }
     }

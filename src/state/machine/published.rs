@@ -9,7 +9,7 @@ use arc_swap::{ArcSwap, Guard};
 
 use super::command::Body;
 use super::version::{Version, Versions, known_since};
-use crate::proto::etcdserverpb::{AlarmMember, Member};
+use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use crate::state::auth::Permissions;
 
 /// The apply thread replaces each field atomically. Readers need no lock.
@@ -42,6 +42,12 @@ impl Published {
     /// The active alarms, sorted by member and type.
     pub fn alarms(&self) -> Arc<Vec<AlarmMember>> {
         self.alarms.load_full()
+    }
+
+    /// Whether any member has the alarm CORRUPT.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        let is_corrupt = |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt;
+        self.alarms.load().iter().any(is_corrupt)
     }
 
     /// The members, ordered by id (CLU-2).

@@ -27,7 +27,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb::KeyValue;
 use crate::proto::space::{Quota, QuotaRemoveRequest};
 use crate::state::mvcc::QuotaError;
-use crate::state::storage::Settings;
+use crate::state::storage::{Settings, rows_touched};
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -545,6 +545,55 @@ fn only_the_terms_own_leader_ends_a_lease() {
     fixture.stage(LeaseExpiry { id: 7, term: 1 }).unwrap();
     let effects = fixture.machine.commit().unwrap();
     assert_eq!(effects.leases, [LeaseChange::Revoked { id: 7 }]);
+}
+
+#[test]
+fn the_apply_thread_reads_little_for_a_reply_and_nothing_without_a_client() {
+    let mut fixture = Fixture::new();
+    for key in 0..500 {
+        let key = format!("k{key}").into();
+        fixture.stage(PutRequest { key, ..put("", "") }).unwrap();
+    }
+    fixture.machine.commit().unwrap();
+    let list = Op::RequestRange(RangeRequest {
+        range_end: "l".into(),
+        ..get("k")
+    });
+    let mut ops = vec![list; 20];
+    ops.insert(10, Op::RequestPut(put("k1", "new")));
+    let command = Command {
+        header: None,
+        body: Some(txn(ops).into()),
+    };
+    let mut apply = |audience, max_rows| {
+        let machine = &mut fixture.machine;
+        let index = machine.last_applied().index + 1;
+        let mut reply = None;
+        let rows = rows_touched(|| reply = machine.apply_for(audience, index, 1, &command).ok());
+        assert!(rows <= max_rows, "{rows} rows were touched");
+        let report = machine.report(command.clone()).unwrap();
+        machine.commit().unwrap();
+        (reply.unwrap().unwrap(), report)
+    };
+    assert!(apply(Audience::Nobody, 2).1.reads.is_none());
+    let (mut reply, report) = apply(Audience::Client, 30);
+
+    // The reply shows the state within the transaction, whatever has happened since.
+    fixture.run(delete("k1")).unwrap();
+    fixture.compact(fixture.store.revision());
+    fixture.engine.compact_all();
+    report.complete(&mut reply).unwrap();
+    let Reply::Txn(reply) = reply else {
+        panic!("{reply:?}");
+    };
+    let versions_of_k1 = reply.responses.iter().filter_map(|op| match &op.response {
+        Some(Response::ResponseRange(range)) => {
+            assert_eq!((range.count, range.kvs.len()), (500, 500));
+            Some(KeyValue::decode(range.kvs[1].clone()).unwrap().version)
+        }
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(versions_of_k1), [[2; 10], [3; 10]].concat());
 }
 
 /// The deleted key-value pairs must still be readable after a compaction.

@@ -15,8 +15,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::kv::KvCommand;
-use super::{ApplyError, Body, Command, CommandError, Machine, header};
+use super::reply::Audience;
+use super::{ApplyError, Body, CommandError, Machine, header};
 use crate::metrics;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -27,14 +27,6 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::{QuotaError, ReadError, Reads, Store};
-
-/// What the member that serves a transaction learns beside its response.
-#[derive(Debug)]
-pub(crate) struct TxnReport {
-    /// The applied request. The caller gave its own away when it proposed it.
-    pub(crate) request: TxnRequest,
-    pub(crate) failed: Option<FailedCompare>,
-}
 
 /// The first compare of a transaction that did not hold.
 #[derive(Debug)]
@@ -48,28 +40,35 @@ pub(crate) struct FailedCompare {
 }
 
 impl Machine {
-    /// Reports on `command`, if it is a transaction. It must be the last one that was applied.
-    pub(crate) fn report(&mut self, command: Command) -> Option<Box<TxnReport>> {
-        let Some(Body::Txn(request)) = command.body else {
-            return None;
-        };
-        let failed = self.failed_compare.take();
-        Some(Box::new(TxnReport { request, failed }))
-    }
-
-    pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
-        let is_historical = |op: &Op| matches!(op, Op::RequestRange(range) if range.revision > 0);
-        if any_op(request, &is_historical) {
-            // Commit the earlier commands first, because a read at an old revision does not see
-            // staged changes.
-            self.commit_staged()?;
+    pub(super) fn txn(
+        &mut self,
+        audience: Audience,
+        request: &TxnRequest,
+    ) -> Result<TxnResponse, ApplyError> {
+        if audience == Audience::Nobody && !has_write(request) {
+            // Even its compares only shape the reply.
+            return Ok(TxnResponse::default());
         }
-        let (mut response, failed) = self.change_keys(|command| {
+        let (mut response, failed) = self.change_keys(audience, |command| {
             let path = Path::choose(&command.staged, request)?;
-            path.check(command)?;
-            Ok((path.execute(command)?, path.failed))
+            path.check(&|op| match op {
+                Op::RequestRange(range) => check_range(&command.staged, range),
+                Op::RequestPut(put) => command.check_put(put),
+                _ => Ok(()),
+            })?;
+            let response = path.execute(&mut |op| {
+                Ok(match op {
+                    Op::RequestRange(range) => Some(Response::ResponseRange(command.range(range)?)),
+                    Op::RequestPut(put) => Some(Response::ResponsePut(command.put(put)?)),
+                    Op::RequestDeleteRange(range) => {
+                        Some(Response::ResponseDeleteRange(command.delete_range(range)?))
+                    }
+                    Op::RequestTxn(_) => None,
+                })
+            })?;
+            Ok((response, path.failed))
         })?;
-        self.failed_compare = failed;
+        self.report.failed_compare = failed;
         response.header = header(self.writer.revision());
         metrics::MVCC_TXN_TOTAL.inc();
         Ok(response)
@@ -90,8 +89,7 @@ pub(crate) fn of(command: impl Into<Body>) -> TxnRequest {
     }
 }
 
-/// Whether both branches contain only ranges (TXN-29). A nested transaction always counts as a
-/// write (TXN-30).
+/// Whether both branches contain only ranges (TXN-29). A nested transaction is no range (TXN-30).
 pub fn is_read_only(request: &TxnRequest) -> bool {
     let ops = || request.success.iter().chain(&request.failure);
     ops().all(|op| matches!(op.request, Some(Op::RequestRange(_))))
@@ -109,27 +107,27 @@ pub fn has_put(request: &TxnRequest) -> bool {
     any_op(request, &|op| matches!(op, Op::RequestPut(_)))
 }
 
-/// Answers a read-only transaction from one consistent view.
+/// Whether the transaction contains a put or a deletion at any depth.
+pub(crate) fn has_write(request: &TxnRequest) -> bool {
+    any_op(request, &|op| !matches!(op, Op::RequestRange(_)))
+}
+
+/// Answers a transaction without writes from one consistent view.
 ///
 /// # Errors
 /// `Rejected` when a range asks for a compacted or future revision.
 pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
-    let Path { failed, ops, .. } = Path::choose(view, request)?;
-    for range in ops.iter().filter_map(RequestOp::as_range) {
-        check_range(view, range)?;
-    }
-    let mut responses = Vec::with_capacity(ops.len());
-    for range in ops.iter().filter_map(RequestOp::as_range) {
-        let response = execute_range(view, range)?;
-        responses.push(ResponseOp {
-            response: Some(Response::ResponseRange(response)),
-        });
-    }
-    Ok(TxnResponse {
-        header: header(view.revision()),
-        succeeded: failed.is_none(),
-        responses,
-    })
+    let path = Path::choose(view, request)?;
+    path.check(&|op| match op {
+        Op::RequestRange(range) => check_range(view, range),
+        _ => Ok(()),
+    })?;
+    let mut response = path.execute(&mut |op| match op {
+        Op::RequestRange(range) => Ok(Some(Response::ResponseRange(execute_range(view, range)?))),
+        _ => Ok(None),
+    })?;
+    response.header = header(view.revision());
+    Ok(response)
 }
 
 /// Whether [`exceeded_quota`] could find a quota that the transaction exceeds. Reads no keys.
@@ -205,36 +203,32 @@ impl<'a> Path<'a> {
         })
     }
 
-    fn check(&self, command: &KvCommand<'_>) -> Result<(), ApplyError> {
+    /// Calls `check` for each operation on the path, except for nested transactions themselves.
+    fn check(&self, check: &dyn Fn(&Op) -> Result<(), ApplyError>) -> Result<(), ApplyError> {
         let mut nested = self.nested.iter();
         self.ops.iter().try_for_each(|op| match &op.request {
-            Some(Op::RequestRange(range)) => check_range(&command.staged, range),
-            Some(Op::RequestPut(put)) => command.check_put(put),
-            Some(Op::RequestDeleteRange(_)) | None => Ok(()),
-            Some(Op::RequestTxn(_)) => nested.next().expect("it has a path").check(command),
+            Some(Op::RequestTxn(_)) => nested.next().expect("it has a path").check(check),
+            Some(op) => check(op),
+            None => Ok(()),
         })
     }
 
-    fn execute(&self, command: &mut KvCommand<'_>) -> Result<TxnResponse, ApplyError> {
+    /// Calls `run` for the same operations, and collects their responses.
+    fn execute(
+        &self,
+        run: &mut dyn FnMut(&Op) -> Result<Option<Response>, ApplyError>,
+    ) -> Result<TxnResponse, ApplyError> {
         let mut nested = self.nested.iter();
-        let mut run = |op: &Op| match op {
-            Op::RequestRange(range) => {
-                metrics::MVCC_RANGE_TOTAL.inc();
-                execute_range(&command.staged, range).map(Response::ResponseRange)
-            }
-            Op::RequestPut(put) => command.put(put).map(Response::ResponsePut),
-            Op::RequestDeleteRange(range) => {
-                let deletion = command.delete_range(range, usize::MAX)?;
-                Ok(Response::ResponseDeleteRange(deletion.response))
-            }
-            Op::RequestTxn(_) => {
-                let path = nested.next().expect("it has a path");
-                path.execute(command).map(Response::ResponseTxn)
-            }
-        };
         let mut responses = Vec::with_capacity(self.ops.len());
         for op in self.ops {
-            let response = op.request.as_ref().map(&mut run).transpose()?;
+            let response = match &op.request {
+                Some(Op::RequestTxn(_)) => {
+                    let path = nested.next().expect("it has a path");
+                    Some(Response::ResponseTxn(path.execute(run)?))
+                }
+                Some(op) => run(op)?,
+                None => None,
+            };
             responses.push(ResponseOp { response });
         }
         Ok(TxnResponse {

@@ -77,6 +77,7 @@ impl Compaction {
         if self.finished_revision >= self.scheduled_revision {
             return Ok(false);
         }
+        shared.raise_removed_revision(self.scheduled_revision);
         let engine = &shared.engine;
         let mut batch = Batch::new();
         if self.clear_deleted(generation, max_rows, &mut batch)?

@@ -14,6 +14,12 @@ pub(super) struct Revision {
     pub(super) sub: u32,
 }
 
+/// The state that a running command sees: the one just before its next change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommandPosition {
+    pub(super) next: Revision,
+}
+
 /// Bytes of an encoded revision.
 pub(super) const ENCODED_LEN: usize = keys::REVISION_LEN;
 
@@ -26,6 +32,15 @@ pub(super) const NEVER_COMPACTED: i64 = -1;
 impl Revision {
     pub(super) fn new(main: i64, sub: u32) -> Revision {
         Revision { main, sub }
+    }
+
+    /// A revision after all changes of `main`, and before those of the next main revision.
+    pub(super) fn end_of(main: i64) -> Revision {
+        Revision::new(main, u32::MAX)
+    }
+
+    pub(super) fn is_end(self) -> bool {
+        self.sub == u32::MAX
     }
 
     /// The encoding for keys of `Log` and `Values`, and for revisions inside rows.

@@ -14,6 +14,7 @@ use super::indexes::counted_ranges::CountedRanges;
 use super::indexes::counts::Counts;
 use super::indexes::history_sizes::HistorySizes;
 use super::indexes::key_cache::KeyCache;
+use super::indexes::large_events::LargeEvents;
 use super::indexes::past_counts::PastCounts;
 use super::revision::NEVER_COMPACTED;
 use super::writing::quotas::Quotas;
@@ -30,11 +31,12 @@ pub(super) struct Shared {
     /// Write-locked while a sweep is committed. Size queries wait on this lock until the indexes
     /// are updated. Otherwise a query would have to read the whole deletion from the log.
     pub(super) sweep_commit: RwLock<()>,
+    pub(super) large_events: LargeEvents,
+    removed_revision: AtomicI64,
     finished_revision: AtomicI64,
     /// The highest revision that a view has seen in RocksDB before the writer published it.
     viewed_revision: AtomicI64,
-    /// The number of watchers that want previous values. While it is 0, the writer does not
-    /// read large previous values for events.
+    /// See [`Store::previous_wanted`](super::Store::previous_wanted).
     previous_wanted: Arc<AtomicUsize>,
 }
 
@@ -58,6 +60,8 @@ impl Shared {
     pub(super) fn new(engine: Arc<Engine>, committed: Committed) -> Shared {
         Shared {
             engine,
+            removed_revision: AtomicI64::new(committed.compacted_revision),
+            large_events: LargeEvents::default(),
             committed: ArcSwap::from_pointee(committed),
             past_counts: PastCounts::default(),
             counted_ranges: CountedRanges::default(),
@@ -90,8 +94,14 @@ impl Shared {
         Arc::clone(&self.previous_wanted)
     }
 
-    pub(super) fn is_previous_wanted(&self) -> bool {
-        self.previous_wanted.load(Ordering::Relaxed) > 0
+    /// The revision of the last compaction that has begun to remove rows.
+    pub(super) fn removed_revision(&self) -> i64 {
+        self.removed_revision.load(Ordering::Acquire)
+    }
+
+    /// Must be called before readers can miss any row below `revision`.
+    pub(super) fn raise_removed_revision(&self, revision: i64) {
+        self.removed_revision.fetch_max(revision, Ordering::AcqRel);
     }
 
     /// The revision of the last compaction whose rows have been removed.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::indexes::size::Size;
 use super::indexes::usage::UsageReader;
-use super::reading::events;
+use super::reading::events::{self, RevisionLimit};
 use super::reading::select::{self, OnProgress};
 use super::reading::values::Values;
 use super::revision::FIRST_MAIN;
@@ -262,7 +262,15 @@ impl Store {
             // The key may have been deleted after `revision`.
             return Ok(None);
         };
-        match select::select_one(stored, Values::of(columns), request, revision) {
+        let values = Values::of(columns);
+        let read = || {
+            let mut result = select::select_one(stored, values, request, revision)?;
+            for kv in &mut result.kvs {
+                *kv = values.resolve(std::mem::take(kv))?;
+            }
+            Ok(result)
+        };
+        match read() {
             // The large value may have been replaced and compacted during this read. The caller
             // retries with a view, which reports any real corruption.
             Err(ReadError::Storage(StorageError::Corrupt { .. })) => Ok(None),
@@ -291,24 +299,28 @@ impl Store {
         Some(record::whole_len(&stored))
     }
 
-    /// Whether a watcher has asked for previous values.
-    pub(crate) fn is_previous_wanted(&self) -> bool {
-        self.shared.is_previous_wanted()
-    }
-
     /// Pins the current state for several reads.
     pub fn view(&self) -> Result<View, ReadError> {
         View::new(&self.shared)
     }
 
+    /// Like [`Store::view`], but later compactions cannot take the view's history away. It even has
+    /// the history of a committed compaction that has not begun to remove rows.
+    pub(crate) fn view_with_history(&self) -> Result<View, ReadError> {
+        View::with_history(&self.shared)
+    }
+
     /// Reads a page of events from the log. A page contains only whole revisions, and at least one
     /// if any is available.
     pub fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
-        events::read(&self.shared, request)
+        let view = self.view_with_history()?;
+        let mut rows = view.event_rows();
+        rows.compacted_revision = rows.compacted_revision.max(self.compacted_revision());
+        events::read(rows, request, RevisionLimit::NONE)
     }
 
-    /// The number of watchers that want previous values. The watch hub maintains this counter,
-    /// which affects performance but not correctness; see [`Event::lacks_prev`](super::Event).
+    /// The number of watchers that want previous values, as counted by the watch hub. The store
+    /// does not use it.
     pub fn previous_wanted(&self) -> Arc<AtomicUsize> {
         self.shared.previous_wanted()
     }

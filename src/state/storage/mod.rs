@@ -49,9 +49,7 @@ pub(crate) use loading::bulk::Bulk;
 pub(crate) use loading::sorter::{RowHead, Sorted, Sorter};
 pub(crate) use loading::write_behind::WriteBehind;
 pub use options::Settings;
-pub(crate) use read::{
-    Bounds, Columns, Lookup, Rows, Snapshot, Value, decode_meta, read_on_threads,
-};
+pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value, decode_meta};
 pub use rewrite::{RewriteError, RewriteScope};
 pub use sizes::EngineStats;
 #[cfg(test)]

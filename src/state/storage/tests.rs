@@ -606,8 +606,8 @@ fn only_an_earlier_reader_keeps_compacted_history_from_a_rewrite() {
     engine.compact_all();
     assert!(earlier.get(Column::Log, &key).unwrap().is_some());
 
-    drop(earlier);
     let _later = generation.snapshot_with_log();
+    drop(earlier);
     engine.compact_all();
     assert!(engine.get(Column::Log, &key).unwrap().is_none());
 }

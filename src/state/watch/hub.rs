@@ -38,7 +38,7 @@ impl Default for HubSettings {
     /// a queue, so such a reader can usually catch up from memory.
     fn default() -> HubSettings {
         HubSettings {
-            queue_responses: 1024,
+            queue_responses: 8192,
             queue_bytes: 2 << 20,
             ring_revisions: 16 << 10,
             ring_bytes: 8 << 20,
@@ -76,7 +76,7 @@ impl Hub {
     pub fn stepped(history: impl History, settings: HubSettings) -> Hub {
         let ring = Ring::new(settings.ring_revisions, settings.ring_bytes);
         Hub {
-            shared: Arc::new(HubShared::new(history, ring)),
+            shared: Arc::new(HubShared::new(history, ring, settings.queue_bytes)),
             settings,
             catch_up: None,
             broken: CancellationToken::new(),
@@ -86,16 +86,21 @@ impl Hub {
     /// Runs one catch-up turn. Returns false if no watcher was queued.
     #[doc(hidden)]
     pub fn catch_up(&self, scheduler: &mut CatchUpScheduler) -> bool {
-        let is_due = self.shared.state.lock().has_queued();
+        let state = self.shared.state.lock();
+        self.shared.release_unneeded(&state);
+        let is_due = state.has_queued();
+        drop(state);
         is_due && scheduler.turn(&self.shared)
     }
 
     /// Delivers committed revisions to their watchers. The apply thread calls this in revision
-    /// order, after each commit and before it replies to the writers.
+    /// order, after each commit and before it replies to the writers. That includes the commit of a
+    /// compaction, which may have no revisions.
     pub fn publish(&self, revisions: &[RevisionEvents]) {
         for revision in revisions {
             self.shared.update(|state| state.publish(revision));
         }
+        self.shared.retain_if_compacted();
     }
 
     /// Checks each watcher with `may_watch`, and suspends or resumes it accordingly. The apply

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::state::mvcc::{Event, EventKind};
+use super::batch::EVENT_OVERHEAD_BYTES;
+use crate::state::mvcc::EventKind;
 
 /// Decides whether a user may watch the given key and range end. The error is sent to the client.
 pub type MayWatch<'a> = dyn Fn(Option<&str>, &[u8], &[u8]) -> Result<(), Arc<str>> + 'a;
@@ -21,13 +22,10 @@ pub struct Filters {
 }
 
 impl Filters {
-    /// Returns the encoded event, or `None` if it is filtered out.
-    pub(super) fn select(self, event: &Event, with_prev: bool) -> Option<Bytes> {
-        match event.kind {
-            EventKind::Put if self.no_put => None,
-            EventKind::Delete if self.no_delete => None,
-            _ if with_prev => Some(event.with_prev()),
-            _ => Some(event.without_prev()),
+    pub(super) fn passes(self, kind: EventKind) -> bool {
+        match kind {
+            EventKind::Put => !self.no_put,
+            EventKind::Delete => !self.no_delete,
         }
     }
 }
@@ -119,8 +117,10 @@ impl Response {
     /// even if other queues share them.
     pub(super) fn queued_bytes(&self) -> usize {
         const PER_RESPONSE: usize = 64;
-        const PER_EVENT: usize = 32;
-        let events = self.events().iter().map(|event| PER_EVENT + event.len());
+        let events = self
+            .events()
+            .iter()
+            .map(|event| EVENT_OVERHEAD_BYTES + event.len());
         PER_RESPONSE + events.sum::<usize>()
     }
 

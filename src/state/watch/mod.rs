@@ -22,20 +22,27 @@
 //! - A stream's memory is bounded by its queue.
 //! - The writer never waits for a reader, and readers do not wait for each other.
 //!
-//! Events arrive here already encoded, and all watchers share the bytes. `rpc::watch` handles
-//! response headers, fragments and timers.
+//! Events arrive here already encoded, and all watchers share the bytes. Large previous values and
+//! very large revisions stay `unread` until they are sent, and `past` keeps them readable across a
+//! compaction. `rpc::watch` handles response headers, fragments and timers.
 
+mod batch;
 mod catch_up;
 mod history;
 mod hub;
 mod messages;
+mod past;
 mod queue;
 mod ranges;
+#[path = "../../released/watch.rs"]
+mod released;
 mod ring;
 mod shared;
 mod spans;
 mod state;
 mod stream;
+mod turn;
+mod unread;
 mod watcher;
 
 #[cfg(test)]
@@ -49,3 +56,4 @@ pub use messages::{
     Body, CreateError, CreateRequest, Filters, MayWatch, NO_WATCHER, Response, StreamEnd,
 };
 pub use stream::{Responses, StreamHandle};
+pub(crate) use unread::UnreadEvents;

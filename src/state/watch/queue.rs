@@ -15,7 +15,9 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 
 use super::messages::{Body, Response, StreamEnd};
+use super::unread::EventGaps;
 use crate::metrics;
+use crate::state::mvcc::EventRun;
 
 /// With this many control responses queued, no further requests are read. A higher limit would not
 /// help a client that is not reading.
@@ -27,9 +29,15 @@ pub(super) struct ResponseQueue {
     queue: Mutex<QueueState>,
 }
 
+pub(super) struct QueuedResponse {
+    pub(super) response: Response,
+    /// Set if some of its events must be read from the store.
+    pub(super) gaps: Option<Box<EventGaps>>,
+}
+
 #[derive(Default)]
 struct QueueState {
-    responses: VecDeque<Response>,
+    responses: VecDeque<QueuedResponse>,
     /// Number of control responses in `responses`.
     control: usize,
     /// Total size of the other responses.
@@ -44,7 +52,7 @@ struct QueueState {
 }
 
 impl QueueState {
-    fn push(&mut self, response: Response) {
+    fn push(&mut self, response: Response, gaps: Option<Box<EventGaps>>) {
         if self.end.is_some() {
             return;
         }
@@ -57,14 +65,15 @@ impl QueueState {
         if events > 0 {
             metrics::DEBUGGING_MVCC_PENDING_EVENTS_TOTAL.add(events as i64);
         }
-        self.responses.push_back(response);
+        self.responses.push_back(QueuedResponse { response, gaps });
         if let Some(sender) = self.sender.take() {
             sender.wake();
         }
     }
 
-    fn pop(&mut self) -> Option<Response> {
-        let response = self.responses.pop_front()?;
+    fn pop(&mut self) -> Option<QueuedResponse> {
+        let queued = self.responses.pop_front()?;
+        let response = &queued.response;
         if response.is_control() {
             self.control -= 1;
             if let Some(reader) = self.reader.take() {
@@ -77,7 +86,7 @@ impl QueueState {
         if events > 0 {
             metrics::DEBUGGING_MVCC_PENDING_EVENTS_TOTAL.sub(events as i64);
         }
-        Some(response)
+        Some(queued)
     }
 }
 
@@ -95,10 +104,15 @@ impl ResponseQueue {
     /// park the watcher while still holding the hub's lock. Unparking needs the same lock, so it
     /// cannot run too early and miss the watcher.
     pub(super) fn offer(&self, response: Response) -> bool {
+        self.offer_with_gaps(response, None)
+    }
+
+    /// Like [`Self::offer`], for events that may have to be read from the store.
+    pub(super) fn offer_with_gaps(&self, response: Response, gaps: Option<Box<EventGaps>>) -> bool {
         let mut queue = self.queue.lock();
         let fits = response.is_control() || self.has_room(&queue, 1);
         if fits {
-            queue.push(response);
+            queue.push(response, gaps);
         } else if response.body != Body::Progress {
             queue.has_parked = true;
         }
@@ -109,12 +123,27 @@ impl ResponseQueue {
     /// of the queue, to leave room for events. After a result of zero, [`Self::poll_pop`] reports
     /// when there is room again.
     pub(super) fn room_for_progress(&self) -> usize {
-        let mut queue = self.queue.lock();
-        if self.has_room(&queue, 2) {
-            return self.limit_responses.div_ceil(4);
+        match self.is_half_empty() {
+            true => self.limit_responses.div_ceil(4),
+            false => 0,
         }
-        queue.has_parked = true;
-        0
+    }
+
+    /// After a result of false, [`Self::poll_pop`] reports when it would be true.
+    pub(super) fn is_half_empty(&self) -> bool {
+        let mut queue = self.queue.lock();
+        let is_half_empty = self.has_room(&queue, 2);
+        queue.has_parked |= !is_half_empty;
+        is_half_empty
+    }
+
+    /// The first events that the queued responses must read from the store.
+    pub(super) fn upcoming_runs(&self, max_runs: usize) -> Vec<EventRun> {
+        let queue = self.queue.lock();
+        let responses = queue.responses.iter().take(max_runs);
+        let gaps = responses.filter_map(|queued| queued.gaps.as_ref());
+        let runs = gaps.flat_map(|gaps| &gaps.gaps).map(|gap| gap.run.clone());
+        runs.take(max_runs).collect()
     }
 
     /// Ends the stream and drops the queued responses.
@@ -140,7 +169,7 @@ impl ResponseQueue {
     pub(super) fn poll_pop(
         &self,
         context: &Context<'_>,
-    ) -> Poll<Result<(Response, bool), StreamEnd>> {
+    ) -> Poll<Result<(QueuedResponse, bool), StreamEnd>> {
         let mut queue = self.queue.lock();
         if let Some(end) = queue.end {
             return Poll::Ready(Err(end));

@@ -54,22 +54,13 @@ impl Ring {
         self.bytes = 0;
     }
 
-    /// Returns up to `max_revisions` revisions, starting at `from`. With `needs_prev`, stops before
-    /// a revision that lacks previous values. Returns `None` instead of an empty page.
-    pub(super) fn page(
-        &self,
-        from: i64,
-        max_revisions: usize,
-        needs_prev: bool,
-    ) -> Option<Vec<Arc<RevisionEvents>>> {
+    /// Returns up to `max_revisions` revisions, starting at `from`. Returns `None` instead of an
+    /// empty page.
+    pub(super) fn page(&self, from: i64, max_revisions: usize) -> Option<Vec<Arc<RevisionEvents>>> {
         let first = self.revisions.front()?.revision;
         let offset = usize::try_from(from.checked_sub(first)?).ok()?;
         let rest = self.revisions.range(offset.min(self.revisions.len())..);
-        let page: Vec<_> = rest
-            .take(max_revisions)
-            .take_while(|revision| !needs_prev || !revision.lacks_prev())
-            .cloned()
-            .collect();
+        let page: Vec<_> = rest.take(max_revisions).cloned().collect();
         (!page.is_empty()).then_some(page)
     }
 }
@@ -97,7 +88,7 @@ mod tests {
     }
 
     fn held(ring: &Ring, from: i64) -> Option<Vec<i64>> {
-        let page = ring.page(from, 100, false)?;
+        let page = ring.page(from, 100)?;
         Some(page.iter().map(|entry| entry.revision).collect())
     }
 

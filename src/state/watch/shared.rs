@@ -1,21 +1,32 @@
 //! The hub's lock, shared by the hub, its streams and the catch-up thread. The *hub* delivers
 //! events to all watchers, and the catch-up thread serves those that are behind.
 //!
-//! The lock is never held during I/O. Lock order: first the hub, then a stream's queue.
+//! The lock is never held during I/O. Lock order: first the hub, then a stream's queue or the
+//! views of [`PastEvents`].
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 use super::history::History;
+use super::past::PastEvents;
+use super::released::log_opener;
 use super::ring::Ring;
 use super::state::HubState;
 
 /// Bulk operations release the hub's lock after this many watchers, which take about 0.1 ms.
 pub(super) const WATCHERS_PER_LOCK: usize = 512;
 
+/// While a compaction has left a view, the catch-up thread checks this often whether it can go.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
+
 pub(super) struct HubShared {
-    pub(super) history: Box<dyn History>,
+    pub(super) history: Arc<dyn History>,
+    pub(super) past: Arc<PastEvents>,
+    /// The limit of a stream's queue.
+    pub(super) queue_bytes: usize,
     pub(super) state: Mutex<HubState>,
     /// Wakes the catch-up thread when a watcher needs to catch up, or when the thread must stop.
     work: Condvar,
@@ -23,10 +34,15 @@ pub(super) struct HubShared {
 }
 
 impl HubShared {
-    pub(super) fn new(history: impl History, ring: Ring) -> HubShared {
-        let state = HubState::new(history.revision(), history.previous_wanted(), ring);
+    pub(super) fn new(history: impl History, ring: Ring, queue_bytes: usize) -> HubShared {
+        let history = Arc::new(history);
+        let open_log = log_opener(Arc::clone(&history));
+        let past = Arc::new(PastEvents::new(open_log, history.compacted_revision()));
+        let state = HubState::new(&*history, Arc::clone(&past), ring);
         HubShared {
-            history: Box::new(history),
+            history,
+            past,
+            queue_bytes,
             state: Mutex::new(state),
             work: Condvar::new(),
             is_stopping: false.into(),
@@ -43,11 +59,41 @@ impl HubShared {
         result
     }
 
+    /// If the store has committed a compaction, keeps its history for the watchers that are reading.
+    pub(super) fn retain_if_compacted(&self) {
+        let compacted = self.history.compacted_revision();
+        if !self.past.compacted(compacted) || !self.state.lock().is_reading_past() {
+            return;
+        }
+        if let Err(error) = self.past.retain(compacted) {
+            tracing::error!(%error, "failed to keep the compacted history for watchers");
+        }
+        let _state = self.state.lock();
+        self.work.notify_one();
+    }
+
+    /// Drops the views that compactions have left, if no watcher has anything to read.
+    pub(super) fn release_unneeded(&self, state: &HubState) {
+        if !state.is_reading_past() {
+            self.past.release_all();
+        }
+    }
+
     /// Sleeps until a watcher needs to catch up. Returns false if the thread must stop.
     pub(super) fn wait_for_work(&self) -> bool {
-        let is_idle = |state: &mut HubState| !state.has_queued() && !self.is_stopping();
-        self.work.wait_while(&mut self.state.lock(), is_idle);
-        !self.is_stopping()
+        loop {
+            self.past.release_expired(Instant::now());
+            let mut state = self.state.lock();
+            self.release_unneeded(&state);
+            if state.has_queued() || self.is_stopping() {
+                return !self.is_stopping();
+            }
+            if self.past.has_retained() {
+                self.work.wait_for(&mut state, RELEASE_INTERVAL);
+            } else {
+                self.work.wait(&mut state);
+            }
+        }
     }
 
     pub(super) fn is_stopping(&self) -> bool {

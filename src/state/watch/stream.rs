@@ -8,6 +8,8 @@ use super::messages::{Body, CreateRequest, NO_WATCHER, Response, StreamEnd};
 use super::queue::ResponseQueue;
 use super::shared::{HubShared, WATCHERS_PER_LOCK};
 use super::state::HubState;
+use super::unread::UnreadEvents;
+use crate::state::mvcc::{EventRun, ReadError};
 
 pub(super) fn open(
     shared: &Arc<HubShared>,
@@ -33,7 +35,9 @@ pub struct StreamHandle {
 impl StreamHandle {
     /// Creates a watcher and responds with `Created` or `Refused`.
     pub fn create(&self, request: CreateRequest) {
-        self.update(|state, current| state.create(self.stream, request, current));
+        if let Some(shared) = self.shared.upgrade() {
+            shared.update(|state| state.create(self.stream, request, &*shared.history));
+        }
     }
 
     /// Responds with `Denied` to a create request that is not authorized.
@@ -84,12 +88,12 @@ impl StreamHandle {
 pub struct Responses(StreamHandle);
 
 impl Responses {
-    /// Returns the next response, or the reason why the stream has ended.
+    /// Returns the next response, or the reason why the stream has ended. This may read events from
+    /// the store, on the caller's thread.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Response, StreamEnd>> {
-        let (response, unparks) = ready!(self.0.queue.poll_pop(context))?;
-        if unparks {
-            self.0.update(|state, _| state.unpark(self.0.stream));
-            self.0.continue_tick();
+        let (mut response, unread) = ready!(self.poll_recv_unread(context))?;
+        if let (Body::Events { events, .. }, Some(unread)) = (&mut response.body, unread) {
+            *events = unread.peek(usize::MAX).map_err(|error| self.fail(&error))?;
         }
         Poll::Ready(Ok(response))
     }
@@ -97,6 +101,47 @@ impl Responses {
     /// [`Responses::poll_recv`] as a future.
     pub async fn recv(&mut self) -> Result<Response, StreamEnd> {
         poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    /// Like [`Responses::recv`], but reads nothing. If any of a response's events must be read from
+    /// the store, all of them are returned separately.
+    pub(crate) async fn recv_unread(
+        &mut self,
+    ) -> Result<(Response, Option<UnreadEvents>), StreamEnd> {
+        poll_fn(|context| self.poll_recv_unread(context)).await
+    }
+
+    /// For [`UnreadEvents::prefetch`].
+    pub(crate) fn upcoming_runs(&self, max_runs: usize) -> Vec<EventRun> {
+        self.0.queue.upcoming_runs(max_runs)
+    }
+
+    /// Ends the stream, because the events of a response could not be read.
+    pub(crate) fn fail(&self, error: &ReadError) -> StreamEnd {
+        if let ReadError::Storage(error) = error {
+            tracing::error!(%error, "failed to read events for a watcher; its stream ends");
+        }
+        self.0.queue.end(StreamEnd::HistoryFailed);
+        StreamEnd::HistoryFailed
+    }
+
+    fn poll_recv_unread(
+        &mut self,
+        context: &Context<'_>,
+    ) -> Poll<Result<(Response, Option<UnreadEvents>), StreamEnd>> {
+        let (queued, unparks) = ready!(self.0.queue.poll_pop(context))?;
+        if unparks {
+            self.0.update(|state, _| state.unpark(self.0.stream));
+            self.0.continue_tick();
+        }
+        let mut response = queued.response;
+        let unread = match (&mut response.body, queued.gaps) {
+            (Body::Events { events, .. }, Some(gaps)) => {
+                Some(UnreadEvents::new(std::mem::take(events), *gaps))
+            }
+            _ => None,
+        };
+        Poll::Ready(Ok((response, unread)))
     }
 }
 

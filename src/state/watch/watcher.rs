@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
+use super::batch::EventBatch;
 use super::messages::{Body, Filters, Response};
+use super::past::{PastEvents, PastReader};
 use super::queue::ResponseQueue;
 use super::ranges::WatchRange;
+use super::unread::EventGaps;
 
 /// A watcher's delivery state. Every phase except `Synced` counts as behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,8 +18,8 @@ pub(super) enum Phase {
     Queued,
     /// Claimed by the catch-up thread.
     Reading,
-    /// Waits for room in its stream's queue.
-    Parked,
+    /// Waits for room in its stream's queue or window. The number is its place in that line.
+    Parked(u64),
     /// Gets no events until its owner regains read permission (`state/denials.rs`).
     Suspended,
 }
@@ -34,6 +35,8 @@ pub(super) struct Watcher {
     pub(super) filters: Filters,
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
+    /// The compacted revision when the watcher was created. It gets nothing that was gone by then.
+    pub(super) compacted_revision: i64,
     /// Whether events were sent since the last progress tick. If so, the next tick skips this
     /// watcher (WAT-37).
     pub(super) has_had_events: bool,
@@ -49,6 +52,8 @@ pub(super) struct Watcher {
 pub(super) struct Claim {
     pub(super) slot: u32,
     pub(super) serial: u64,
+    pub(super) stream: u64,
+    pub(super) compacted_revision: i64,
     pub(super) next: i64,
     pub(super) range: WatchRange,
     pub(super) filters: Filters,
@@ -58,10 +63,25 @@ pub(super) struct Claim {
 impl Watcher {
     /// Queues events as one response. Returns false if the caller must park the watcher instead.
     #[must_use]
-    pub(super) fn offer_events(&mut self, events: Vec<Bytes>, revision: i64) -> bool {
-        let fragment = self.fragment;
-        let body = Body::Events { events, fragment };
-        let is_queued = self.queue.offer(Response::new(self.id, revision, body));
+    pub(super) fn offer_events(
+        &mut self,
+        batch: EventBatch,
+        revision: i64,
+        past: &Arc<PastEvents>,
+    ) -> bool {
+        let body = Body::Events {
+            events: batch.events,
+            fragment: self.fragment,
+        };
+        let gaps = (!batch.gaps.is_empty()).then(|| {
+            Box::new(EventGaps {
+                gaps: batch.gaps,
+                with_prev: self.prev_kv,
+                reader: PastReader::new(past),
+            })
+        });
+        let response = Response::new(self.id, revision, body);
+        let is_queued = self.queue.offer_with_gaps(response, gaps);
         self.has_had_events |= is_queued;
         is_queued
     }

@@ -18,7 +18,7 @@ use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::state::auth::{AuthInfo, Check, Denied, Permissions, Tokens, no_leases};
 use crate::state::machine::command::{Origin, Request};
-use crate::state::machine::txn::TxnReport;
+use crate::state::machine::report::CommandReport;
 use crate::state::machine::{CommandError, Published};
 
 /// The permission that a method needs while authentication is on. `Anybody`, `User` and `Root` are
@@ -132,13 +132,14 @@ impl Authorizer {
             .map_ok(|(reply, _)| reply)
     }
 
-    /// Like [`Authorizer::propose`], and also returns the machine's report on a transaction.
+    /// Like [`Authorizer::propose`], and also returns the machine's report, with which the caller
+    /// must complete the reply.
     pub(in crate::api::rpc) async fn propose_reported<R: Request>(
         &self,
         caller: &Caller,
         kind: RequestKind,
         request: R,
-    ) -> Result<(R::Reply, Option<Box<TxnReport>>), WriteRefusal> {
+    ) -> Result<(R::Reply, Option<Box<CommandReport>>), WriteRefusal> {
         let timer = Timer::request(kind);
         if caller.token.is_some() && self.consensus.sends_away() {
             // The token may be newer than this member's state. Wait where the call can be sent away.

@@ -51,14 +51,14 @@ impl Deferred {
         }
     }
 
-    /// The encoded size of each list.
-    pub(crate) fn sizes(&self) -> impl Iterator<Item = usize> {
-        self.lists.iter().map(|(_, bytes)| *bytes)
+    /// The encoded size of each list, from the one at position `first` on.
+    pub(super) fn sizes_from(&self, first: usize) -> impl Iterator<Item = usize> {
+        self.lists.range(first..).map(|(_, bytes)| *bytes)
     }
 
     /// Whether deferring is worthwhile: there are large values, and at least `min_bytes` in total.
     pub(super) fn is_large(&self, min_bytes: usize) -> bool {
-        self.sizes().sum::<usize>() >= min_bytes
+        self.sizes_from(0).sum::<usize>() >= min_bytes
             && self.lists.iter().any(|(unread, _)| unread.has_large())
     }
 

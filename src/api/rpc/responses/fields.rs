@@ -8,7 +8,7 @@ pub(crate) fn field_bytes(len: usize) -> usize {
 }
 
 /// Appends the tag and the length that precede a record.
-pub(super) fn put_field_head(buffer: &mut Vec<u8>, field: u32, len: usize) {
+pub(crate) fn put_field_head(buffer: &mut Vec<u8>, field: u32, len: usize) {
     encode_key(field, WireType::LengthDelimited, buffer);
     encode_varint(len as u64, buffer);
 }

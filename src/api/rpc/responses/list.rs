@@ -10,7 +10,6 @@ use std::mem::take;
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::runtime::Handle;
 use tonic::Result;
 
 use super::blocking::run_blocking;
@@ -18,13 +17,13 @@ use super::deferred::Deferred;
 use super::fields::{field_bytes, put_field_head};
 use super::reservation::{LARGE_BYTES, Reservation};
 use crate::api::rpc::grpc::{self, CallReply, IntoReply, Pipe, Streaming};
-use crate::api::rpc::status::log_storage_error;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::proto::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
     RangeStreamResponse, ResponseOp, TxnResponse, WatchResponse,
 };
-use crate::state::mvcc::{ReadError, Unread};
+use crate::state::machine::reply::HasLists;
+use crate::state::mvcc::ReadError;
 
 /// Records are copied into slices of this size, to avoid small frames. If a large record overflows
 /// its slice, the remainder is sent without copying.
@@ -51,53 +50,31 @@ impl<M: Message> ListResponse<M> {
             deferred: None,
         }
     }
-
-    /// Builds a response whose only list is filled from `unread`. Blocks while it sums the record
-    /// sizes.
-    pub(crate) fn with_unread(
-        mut message: M,
-        list: fn(&mut M) -> &mut Vec<Bytes>,
-        unread: Unread,
-        long_reads: Handle,
-    ) -> Result<ListResponse<M>> {
-        let mut deferred = Deferred::new([unread], long_reads);
-        if !deferred.is_large(LARGE_BYTES) {
-            *list(&mut message) = deferred.read_next().map_err(log_storage_error)?;
-            return Ok(ListResponse::new(message));
-        }
-        let mut response = ListResponse::new(message);
-        response.bytes += deferred.sizes().sum::<usize>();
-        response.deferred = Some(Box::new(deferred));
-        Ok(response)
-    }
 }
 
-impl ListResponse<TxnResponse> {
-    /// Builds the response to a read-only transaction. `lists` has the records of each range. They
-    /// are read at once if they total less than `min_deferred_bytes`.
-    pub(super) fn of_ranges(
-        mut message: TxnResponse,
+impl<M: Split + HasLists> ListResponse<M> {
+    /// Builds a response whose lists are empty in `message`, and have their records in `lists`. They
+    /// are read at once if they total less than `min_deferred_bytes`. Blocks meanwhile.
+    pub(super) fn with_lists(
+        mut message: M,
         mut lists: Deferred,
         min_deferred_bytes: usize,
     ) -> Result<Self, ReadError> {
         if !lists.is_large(min_deferred_bytes.max(LARGE_BYTES)) {
-            for op in &mut message.responses {
-                if let Some(OpResponse::ResponseRange(range)) = &mut op.response {
-                    range.kvs = lists.read_next()?;
-                }
+            for mut list in message.lists() {
+                list.set(lists.read_next()?);
             }
             return Ok(ListResponse::new(message));
         }
-        let mut response = ListResponse::new(message);
-        for (op, list_bytes) in response.message.responses.iter().zip(lists.sizes()) {
-            response.bytes += field_bytes(op_bytes(op, list_bytes)) - field_bytes(op.encoded_len());
-        }
-        response.deferred = Some(Box::new(lists));
-        Ok(response)
+        let bytes = message.len_with(&mut lists.sizes_from(0));
+        Ok(ListResponse {
+            message,
+            bytes,
+            memory: Reservation::default(),
+            deferred: Some(Box::new(lists)),
+        })
     }
-}
 
-impl ListResponse<RangeResponse> {
     /// Limits buffering. For a slow client, the remaining records are normally read into memory to
     /// release the view. A response larger than `max_bytes` keeps its view open instead.
     pub(super) fn holding_at_most(mut self, max_bytes: usize) -> Self {
@@ -110,7 +87,9 @@ impl ListResponse<RangeResponse> {
     /// Reads the deferred records into the message.
     pub(crate) async fn whole(mut self) -> Result<Self> {
         if let Some(mut deferred) = self.deferred.take() {
-            self.message.kvs = deferred.read_next_in_pool().await?;
+            for mut list in self.message.lists() {
+                list.set(deferred.read_next_in_pool().await?);
+            }
         }
         Ok(self)
     }
@@ -213,18 +192,16 @@ impl Parts {
         });
     }
 
-    /// Appends a nested message. If its list is deferred, that must be its only list.
     fn nested(&mut self, field: u32, message: impl Split) {
-        let bytes = message.encoded_len() + self.deferred_bytes();
+        let bytes = message.len_with(&mut self.deferred_sizes());
         put_field_head(&mut self.fields, field, bytes);
         message.split(self);
     }
 
-    /// The encoded size of the next list's deferred records.
-    fn deferred_bytes(&self) -> usize {
-        let deferred = self.deferred.as_ref();
-        let bytes = deferred.and_then(|deferred| deferred.sizes().nth(self.lists.len()));
-        bytes.unwrap_or(0)
+    /// The encoded size of the deferred records of each list that is not appended yet.
+    fn deferred_sizes(&self) -> impl Iterator<Item = usize> {
+        let deferred = self.deferred.iter();
+        deferred.flat_map(|deferred| deferred.sizes_from(self.lists.len()))
     }
 
     async fn send(mut self, pipe: &Pipe) -> Result<()> {
@@ -257,11 +234,16 @@ impl Parts {
     }
 }
 
-/// The encoded size of a transaction's operation, once `list_bytes` of records are added to it.
-fn op_bytes(op: &ResponseOp, list_bytes: usize) -> usize {
+/// Like [`Split::len_with`], for a transaction's operation.
+fn op_bytes(op: &ResponseOp, list_sizes: &mut dyn Iterator<Item = usize>) -> usize {
     match &op.response {
-        Some(OpResponse::ResponseRange(range)) => field_bytes(range.encoded_len() + list_bytes),
-        _ => op.encoded_len(),
+        Some(OpResponse::ResponseRange(range)) => field_bytes(range.len_with(list_sizes)),
+        Some(OpResponse::ResponsePut(put)) => field_bytes(put.len_with(list_sizes)),
+        Some(OpResponse::ResponseDeleteRange(deletion)) => {
+            field_bytes(deletion.len_with(list_sizes))
+        }
+        Some(OpResponse::ResponseTxn(txn)) => field_bytes(txn.len_with(list_sizes)),
+        None => 0,
     }
 }
 
@@ -269,6 +251,11 @@ fn op_bytes(op: &ResponseOp, list_bytes: usize) -> usize {
 pub(crate) trait Split: Message + 'static {
     /// Appends the message's fields to `parts`, in field number order.
     fn split(self, parts: &mut Parts);
+
+    /// The encoded size, once each of the message's lists has grown by the next of `list_sizes`.
+    fn len_with(&self, list_sizes: &mut dyn Iterator<Item = usize>) -> usize {
+        self.encoded_len() + list_sizes.next().unwrap_or(0)
+    }
 
     /// The number of records. If there are many, the message's size is computed in the blocking
     /// pool. Returns 0 for message types whose size is computed while reading from the store.
@@ -332,6 +319,17 @@ impl Split for LeaseLeasesResponse {
 }
 
 impl Split for TxnResponse {
+    fn len_with(&self, list_sizes: &mut dyn Iterator<Item = usize>) -> usize {
+        let without_ops = TxnResponse {
+            header: self.header,
+            succeeded: self.succeeded,
+            responses: Vec::new(),
+        };
+        let ops = self.responses.iter();
+        let ops_bytes: usize = ops.map(|op| field_bytes(op_bytes(op, list_sizes))).sum();
+        without_ops.encoded_len() + ops_bytes
+    }
+
     fn records(&self) -> usize {
         let counts = self.responses.iter().map(|op| match &op.response {
             Some(OpResponse::ResponseRange(range)) => range.kvs.len(),
@@ -346,7 +344,7 @@ impl Split for TxnResponse {
         let ops = take(&mut self.responses);
         self.encode_raw(&mut parts.fields);
         for op in ops {
-            let bytes = op_bytes(&op, parts.deferred_bytes());
+            let bytes = op_bytes(&op, &mut parts.deferred_sizes());
             put_field_head(&mut parts.fields, 3, bytes);
             match op.response {
                 Some(OpResponse::ResponseRange(range)) => parts.nested(1, range),
@@ -361,6 +359,8 @@ impl Split for TxnResponse {
 
 #[cfg(test)]
 mod tests {
+    use tokio::runtime::Handle;
+
     use super::*;
     use crate::api::rpc::responses::metered::{read_txn, stop_if};
     use crate::api::rpc::tests::{filled_range, filled_store};
@@ -440,8 +440,8 @@ mod tests {
         let read = || {
             let (view, go_on) = (store.view().unwrap(), &mut |_| stop_if(false));
             let (_, unread) = view.range_unread(&request, go_on).unwrap();
-            let (range, runtime) = (respond(Vec::new(), 7), Handle::current());
-            ListResponse::with_unread(range, |range| &mut range.kvs, unread, runtime).unwrap()
+            let lists = Deferred::new([unread], Handle::current());
+            ListResponse::with_lists(respond(Vec::new(), 7), lists, 0).unwrap()
         };
         let whole = respond(store.range(&request).unwrap().kvs, 7);
         assert_sends(read(), &whole).await;
@@ -470,7 +470,15 @@ mod tests {
                 with(|range| range.count_only = true),
                 with(|_| {}),
                 with(|range| range.keys_only = true),
-                with(|range| range.limit = 700),
+                RequestOp {
+                    request: Some(Request::RequestTxn(TxnRequest {
+                        success: vec![
+                            with(|range| range.limit = 600),
+                            with(|range| range.limit = 100),
+                        ],
+                        ..TxnRequest::default()
+                    })),
+                },
                 with(|range| range.revision = 1),
             ],
             ..TxnRequest::default()
@@ -478,7 +486,7 @@ mod tests {
         let read = |min_deferred_bytes| {
             let (reply, lists) = read_txn(&store, &request, |_| false).unwrap().unwrap();
             let lists = Deferred::new(lists, Handle::current());
-            ListResponse::of_ranges(reply, lists, min_deferred_bytes).unwrap()
+            ListResponse::with_lists(reply, lists, min_deferred_bytes).unwrap()
         };
         let whole = txn::read_only(&store.view().unwrap(), &request).unwrap();
         assert!(read(6 << 20).message == whole);

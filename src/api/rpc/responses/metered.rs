@@ -12,26 +12,24 @@ use crate::metrics;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::machine::txn;
-use crate::state::mvcc::{RangeResult, ReadError, Reads, Store, Unread, View};
+use crate::state::mvcc::{RangeProgress, RangeResult, ReadError, Reads, Store, Unread, View};
 
 /// Finding a record takes about as long as copying this many bytes.
 const RECORD_COST_BYTES: usize = 256;
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
-    /// The total size of the records returned so far. They may all be in memory at once.
-    pub(super) held_bytes: usize,
-    /// A measure of the time spent: `held_bytes`, plus the values read for compares, plus a
-    /// fixed cost per record.
-    pub(super) work_bytes: usize,
+    /// The records that the response has so far.
+    pub(super) returned: RangeProgress,
+    /// A measure of the time spent on other things: the values read for compares, plus a fixed cost
+    /// for each key that was examined.
+    examined_bytes: usize,
 }
 
 impl Usage {
-    fn plus(self, records: usize, bytes: usize) -> Usage {
-        Usage {
-            held_bytes: self.held_bytes + bytes,
-            work_bytes: self.work_bytes + bytes + records * RECORD_COST_BYTES,
-        }
+    /// A measure of the time spent.
+    pub(super) fn work_bytes(self) -> usize {
+        self.returned.bytes + self.examined_bytes
     }
 }
 
@@ -47,7 +45,10 @@ pub(super) fn read_txn(
     let view = MeteredView {
         view: store.view()?,
         is_too_much,
-        usage: Cell::default(),
+        usage: Cell::new(Usage {
+            returned: RangeProgress::NONE,
+            examined_bytes: 0,
+        }),
         stopped_at: Cell::default(),
         lists: RefCell::default(),
     };
@@ -90,15 +91,20 @@ impl<F: Fn(Usage) -> bool> MeteredView<F> {
 
 impl<F: Fn(Usage) -> bool> Reads for MeteredView<F> {
     fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
-        let before = self.usage.get();
-        if self.check(before).is_break() {
+        let mut usage = self.usage.get();
+        if self.check(usage).is_break() {
             return Ok(RangeResult::default());
         }
+        let before = usage.returned;
         let (result, unread) = self.view.range_unread(request, &mut |so_far| {
-            self.check(before.plus(so_far.records, so_far.bytes))
+            usage.returned = before.plus(so_far);
+            usage.examined_bytes += RECORD_COST_BYTES;
+            self.check(usage)
         })?;
-        let add = |usage: Usage, bytes| usage.plus(1, bytes);
-        self.usage.set(unread.lens().fold(before, add));
+        usage.returned = before.plus(unread.size());
+        // Even a count examines some keys.
+        usage.examined_bytes += RECORD_COST_BYTES;
+        self.usage.set(usage);
         self.lists.borrow_mut().push(unread);
         Ok(result)
     }
@@ -116,7 +122,7 @@ impl<F: Fn(Usage) -> bool> Reads for MeteredView<F> {
         self.view.scan(key, range_end, needs_values, &mut |kv| {
             let mut usage = self.usage.get();
             self.check(usage)?;
-            usage.work_bytes += RECORD_COST_BYTES + kv.value.len();
+            usage.examined_bytes += RECORD_COST_BYTES + kv.value.len();
             self.usage.set(usage);
             visit(kv)
         })

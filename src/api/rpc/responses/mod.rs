@@ -1,23 +1,26 @@
 //! Builds large responses without delaying other calls or exhausting the memory.
 //!
-//! `reader` chooses the thread for a read, `metered` stops a transaction that reads
-//! too much, and `blocking` runs long work. A `list` is encoded from `fields` as the client reads
+//! `reader` chooses the thread for a read from an `estimate`, and `write_reply` completes the reply
+//! to a write with it. `metered` stops a transaction that reads too much, and `blocking` runs long
+//! work. A `list` is encoded from `fields` as the client reads
 //! it, and `deferred` fetches large values only then. Each response holds a `reservation` of
 //! `memory`.
 
 mod blocking;
 mod deferred;
+mod estimate;
 mod fields;
 mod list;
 mod memory;
 mod metered;
 mod reader;
 mod reservation;
+mod write_reply;
 
 pub(super) use blocking::{in_turn, run_blocking, spawn_on};
 pub use blocking::{max_readers, max_turns};
 pub(super) use deferred::MAX_VIEW_WAIT;
-pub(super) use fields::field_bytes;
+pub(super) use fields::{field_bytes, put_field_head};
 pub(super) use list::{ListResponse, visit_records};
 pub(super) use memory::{HoldError, MemoryBudget};
 pub(super) use metered::stop_if;

@@ -7,7 +7,7 @@
 //! | 2 | the blocking pool | [`IN_POOL`] |
 //! | 3, once its memory is reserved | the low-priority pool for long reads | the largest message |
 //!
-//! An attempt that gives up passes its estimate of the response size to the next attempt.
+//! An attempt that gives up passes its [`Estimate`] to the next attempt.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,15 +19,18 @@ use tonic::Result;
 
 use super::blocking::{in_turn, run_blocking, spawn_on};
 use super::deferred::Deferred;
-use super::list::ListResponse;
+use super::estimate::{Estimate, stops_at_limit};
+use super::list::{ListResponse, Split};
 use super::memory::MemoryBudget;
-use super::metered::{UnreadTxn, Usage, read_txn, stop_if};
+use super::metered::{Usage, read_txn, stop_if};
+use super::reservation::LARGE_BYTES;
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::api::rpc::timing::{Timer, read_clock};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
-use crate::state::mvcc::{RangeProgress, RangeResult, ReadError, Store};
+use crate::state::machine::reply::HasLists;
+use crate::state::mvcc::{RangeProgress, RangeResult, ReadError, Store, Unread};
 use crate::state::storage::if_cached;
 
 /// This many short reads may wait for the disk at once. That keeps a fast disk busy, and leaves
@@ -41,28 +44,31 @@ const SHORT_RANGE_KEYS: i64 = 1000;
 /// revision may cost a look-up of a few microseconds.
 const SHORT_HISTORY_REVISIONS: i64 = 200;
 
-/// The response size of a range in a transaction is estimated from this many records.
-const SAMPLE_RECORDS: usize = 64;
+/// Examining this many cached keys takes about ten milliseconds. A longer read gets a low priority.
+const MAX_POOL_KEYS: usize = 32 << 10;
 
-struct ReadLimits {
+pub(super) struct ReadLimits {
     /// An attempt may read this much before it must estimate the response size and reserve memory.
     free_bytes: usize,
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
-const IN_PLACE: ReadLimits = ReadLimits {
+pub(super) const IN_PLACE: ReadLimits = ReadLimits {
     free_bytes: 256 << 10,
     bytes: 1 << 20,
 };
 
 /// A few milliseconds of reading: about a thousand Kubernetes objects.
-const IN_POOL: ReadLimits = ReadLimits {
+pub(super) const IN_POOL: ReadLimits = ReadLimits {
     free_bytes: 1 << 20,
     bytes: 4 << 20,
 };
 
-/// `Ok` is a response with its memory reserved. `Err` is the estimated size, for the next attempt.
-type Attempt<M> = Result<ListResponse<M>, usize>;
+/// `Ok` is a response with its memory reserved. `Err` is for the next attempt.
+type Attempt<M> = Result<ListResponse<M>, Estimate>;
+
+/// Tells a long read to stop, given the records that it has so far.
+pub(super) type IsTooMuch<'a> = dyn Fn(RangeProgress) -> bool + 'a;
 
 #[derive(Clone)]
 pub(crate) struct KvReader {
@@ -84,12 +90,12 @@ impl KvReader {
                 let read = |reader: &Self, request: &_| reader.try_range(request, IN_PLACE);
                 self.short_read(&request, read).await?
             }
-            false => Err(0),
+            false => Err(Estimate::default()),
         };
         let response = match attempt {
             Ok(response) => response,
             // Boxed, to keep the futures of short reads small.
-            Err(bytes) => Box::pin(self.slow_range(request, bytes)).await?,
+            Err(estimate) => Box::pin(self.slow_range(request, estimate)).await?,
         };
         read_clock();
         timer.succeed();
@@ -104,16 +110,10 @@ impl KvReader {
             run_blocking(move || reader.try_txn(&request).map_err(log_storage_error)).await?
         };
         read_clock();
-        let expected_bytes = match attempt {
-            Some(Ok(response)) => return Ok(response),
-            Some(Err(bytes)) => bytes,
-            None => {
-                let (store, request) = (self.store.clone(), request.clone());
-                let estimate = move || expected_txn_bytes(&store, &request);
-                run_blocking(move || estimate().map_err(log_storage_error)).await?
-            }
-        };
-        Box::pin(self.long_txn(request, expected_bytes)).await
+        match attempt {
+            Some(response) => Ok(response),
+            None => Box::pin(self.long_txn(request)).await,
+        }
     }
 
     /// Runs a read of a few rows on the serving thread. If they are not cached, it starts over in
@@ -144,34 +144,42 @@ impl KvReader {
         request: &RangeRequest,
         limits: ReadLimits,
     ) -> Result<Attempt<RangeResponse>, StoreFailure> {
-        let (mut expected, mut memory) = (None, None);
+        let mut estimate = None;
+        let mut memory = None;
+        let mut keys = 0;
         let result = self.store.range_while(request, &mut |so_far| {
-            if so_far.bytes < limits.free_bytes {
+            let examined = keys;
+            keys += 1;
+            if so_far.bytes < limits.free_bytes && keys <= MAX_POOL_KEYS {
                 return ControlFlow::Continue(());
             }
-            let expected =
-                expected.get_or_insert_with(|| expected_bytes(&self.store, request, so_far));
-            if memory.is_none() && matches!(expected, Ok(bytes) if *bytes <= limits.bytes) {
+            let estimate = estimate.get_or_insert_with(|| {
+                Estimate::from_sample(&self.store, request, so_far, examined)
+            });
+            if memory.is_none() && matches!(estimate, Ok(whole) if whole.bytes <= limits.bytes) {
                 memory = self.memory.try_reserve(limits.bytes);
             }
-            stop_if(memory.is_none() || so_far.bytes >= limits.bytes)
+            stop_if(memory.is_none() || so_far.bytes >= limits.bytes || keys > MAX_POOL_KEYS)
         })?;
         if result.is_cut
-            && let Some(bytes) = expected
+            && let Some(estimate) = estimate
         {
-            return Ok(Err(bytes?));
+            let estimate = estimate?;
+            let keys = keys.max(estimate.keys);
+            return Ok(Err(Estimate { keys, ..estimate }));
         }
-        let mut response = ListResponse::new(self.respond(result));
+        let mut response = ListResponse::new(self.range_response(result));
         response.memory = memory.unwrap_or_default();
-        Ok(self.memory.try_hold(response))
+        let held = self.memory.try_hold(response);
+        Ok(held.map_err(|bytes| Estimate { bytes, keys }))
     }
 
     async fn slow_range(
         &self,
         request: RangeRequest,
-        mut expected_bytes: usize,
+        mut estimate: Estimate,
     ) -> Result<ListResponse<RangeResponse>> {
-        if expected_bytes <= IN_POOL.bytes {
+        if !is_long(estimate) {
             let (reader, request) = (self.clone(), request.clone());
             let read = move || {
                 reader
@@ -180,85 +188,134 @@ impl KvReader {
             };
             match run_blocking(read).await? {
                 Ok(response) => return Ok(response),
-                Err(bytes) => expected_bytes = bytes,
+                Err(better) => estimate = better,
             }
         }
-        let reading = self.long_range(request, MAX_MESSAGE_BYTES);
-        Ok(self.memory.hold(expected_bytes, reading).await?)
-    }
-
-    /// Reads a range, but leaves its large values to be read later. Stops at `max_bytes`, or when
-    /// the caller gives up.
-    async fn long_range(
-        &self,
-        request: RangeRequest,
-        max_bytes: usize,
-    ) -> Result<ListResponse<RangeResponse>> {
-        let (reader, given_up) = (self.clone(), CancellationToken::new());
-        let _guard = given_up.clone().drop_guard();
-        let read = move || {
-            let (mut bytes, max_held_bytes) = (0, reader.max_response_bytes);
-            let view = reader.store.view().map_err(log_storage_error)?;
-            let found = view.range_unread(&request, &mut |so_far| {
-                bytes = so_far.bytes;
-                let is_too_much = bytes > max_bytes || so_far.held_bytes > max_held_bytes;
-                stop_if(is_too_much || given_up.is_cancelled())
-            });
-            drop(view);
-            let (result, unread) = found.map_err(log_storage_error)?;
-            if result.is_cut {
-                return Err(reader.refusal(bytes, max_bytes));
-            }
-            let range = reader.respond(result);
-            ListResponse::with_unread(range, |range| &mut range.kvs, unread, reader.long_reads)
-                .map(|response| response.holding_at_most(max_held_bytes))
+        let read = move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
+            reader.read_range(&request, is_too_much)
         };
-        spawn_on(&self.long_reads, read).await
+        self.long_read(estimate, read).await
     }
 
-    /// Returns `None` if the attempt reached its limit before the response size was known.
-    fn try_txn(&self, request: &TxnRequest) -> Result<Option<Attempt<TxnResponse>>, StoreFailure> {
-        let is_too_much = |usage: Usage| usage.work_bytes > IN_PLACE.bytes;
-        let Ok(reply) = read_txn(&self.store, request, is_too_much)? else {
+    /// Reads a range, but leaves its large values to be read later.
+    fn read_range(
+        &self,
+        request: &RangeRequest,
+        is_too_much: &IsTooMuch<'_>,
+    ) -> Result<ListResponse<RangeResponse>> {
+        let mut returned = RangeProgress::NONE;
+        let view = self.store.view().map_err(log_storage_error)?;
+        let found = view.range_unread(request, &mut |so_far| {
+            returned = so_far;
+            stop_if(is_too_much(so_far))
+        });
+        let (result, unread) = found.map_err(log_storage_error)?;
+        if result.is_cut {
+            return Err(self.refusal(returned));
+        }
+        let response = self.respond(self.range_response(result), vec![unread], 0);
+        response.map_err(log_storage_error)
+    }
+
+    /// Returns `None` if the attempt has reached its limit, or found no memory.
+    fn try_txn(
+        &self,
+        request: &TxnRequest,
+    ) -> Result<Option<ListResponse<TxnResponse>>, StoreFailure> {
+        let is_too_much = |usage: Usage| usage.work_bytes() > IN_PLACE.bytes;
+        let Ok((mut reply, lists)) = read_txn(&self.store, request, is_too_much)? else {
             return Ok(None);
         };
-        Ok(Some(self.memory.try_hold(self.respond_txn(reply)?)))
+        self.header.fill(&mut reply.header);
+        let response = self.respond(reply, lists, IN_POOL.bytes)?;
+        Ok(self.memory.try_hold(response).ok())
     }
 
-    async fn long_txn(
+    async fn long_txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
+        let request = Arc::new(request);
+        let sampled = Arc::clone(&request);
+        let estimate = self.estimate(move |store| Estimate::of_txn(store, &sampled));
+        self.long_read(estimate.await?, move |reader, is_too_much| {
+            let outcome = read_txn(&reader.store, &request, |usage| is_too_much(usage.returned));
+            let outcome = outcome.map_err(log_storage_error)?;
+            let (mut reply, lists) = outcome.map_err(|usage| reader.refusal(usage.returned))?;
+            reader.header.fill(&mut reply.header);
+            let response = reader.respond(reply, lists, IN_POOL.bytes);
+            response.map_err(log_storage_error)
+        })
+        .await
+    }
+
+    /// Runs `estimate` in the blocking pool.
+    pub(super) async fn estimate(
         &self,
-        request: TxnRequest,
-        expected_bytes: usize,
-    ) -> Result<ListResponse<TxnResponse>> {
-        let (reader, given_up) = (self.clone(), CancellationToken::new());
-        let _guard = given_up.clone().drop_guard();
-        let read = move || {
-            let max_bytes = reader.max_response_bytes.min(MAX_MESSAGE_BYTES);
-            let is_too_much =
-                |usage: Usage| usage.held_bytes > max_bytes || given_up.is_cancelled();
-            match read_txn(&reader.store, &request, is_too_much).map_err(log_storage_error)? {
-                Ok(reply) => reader.respond_txn(reply).map_err(log_storage_error),
-                Err(usage) => Err(reader.refusal(usage.held_bytes, MAX_MESSAGE_BYTES)),
-            }
-        };
-        let reading = async {
-            match expected_bytes <= IN_POOL.bytes {
-                true => run_blocking(read).await,
-                false => spawn_on(&self.long_reads, read).await,
-            }
-        };
-        Ok(self.memory.hold(expected_bytes, reading).await?)
+        estimate: impl FnOnce(&Store) -> Result<Estimate, ReadError> + Send + 'static,
+    ) -> Result<Estimate> {
+        let store = self.store.clone();
+        run_blocking(move || estimate(&store).map_err(log_storage_error)).await
     }
 
-    /// The error for a read that was aborted as too large. `bytes` is the size it had reached.
-    fn refusal(&self, bytes: usize, max_message_bytes: usize) -> tonic::Status {
-        match bytes > max_message_bytes {
-            true => status::too_large(bytes),
+    /// Runs `read` in a pool, once there is memory for its response. The read is told to stop if the
+    /// response gets too large, or the caller gives up.
+    pub(super) async fn long_read<M, F>(
+        &self,
+        estimate: Estimate,
+        read: F,
+    ) -> Result<ListResponse<M>>
+    where
+        M: Send + 'static,
+        F: Fn(&KvReader, &IsTooMuch<'_>) -> Result<ListResponse<M>> + Send + Sync + 'static,
+    {
+        let given_up = CancellationToken::new();
+        let _guard = given_up.clone().drop_guard();
+        let reader = self.clone();
+        let read = Arc::new(move || {
+            read(&reader, &|so_far| {
+                so_far.bytes > MAX_MESSAGE_BYTES
+                    || so_far.held_bytes > reader.max_response_bytes
+                    || given_up.is_cancelled()
+            })
+        });
+        let pool = match is_long(estimate) {
+            true => self.long_reads.clone(),
+            false => Handle::current(),
+        };
+        let reading = || async {
+            let read = Arc::clone(&read);
+            spawn_on(&pool, move || read()).await
+        };
+        Ok(match estimate.bytes {
+            // However long such a read takes, it must not wait for other responses.
+            ..LARGE_BYTES => self.memory.hold_or_repeat(reading).await?,
+            bytes => self.memory.hold(bytes, reading()).await?,
+        })
+    }
+
+    /// The error for a read that was stopped as too large, when it had these records.
+    pub(super) fn refusal(&self, returned: RangeProgress) -> tonic::Status {
+        match returned.bytes > MAX_MESSAGE_BYTES {
+            true => status::too_large(returned.bytes),
             false => status::exceeds_memory(self.max_response_bytes),
         }
     }
 
-    fn respond(&self, result: RangeResult) -> RangeResponse {
+    /// Blocks while it reads up to `min_deferred_bytes`. A longer response reads its large values
+    /// while it is sent.
+    pub(super) fn respond<M: Split + HasLists>(
+        &self,
+        message: M,
+        lists: Vec<Unread>,
+        min_deferred_bytes: usize,
+    ) -> Result<ListResponse<M>, StoreFailure> {
+        let lists = Deferred::new(lists, self.long_reads.clone());
+        let response = ListResponse::with_lists(message, lists, min_deferred_bytes)?;
+        if response.bytes > MAX_MESSAGE_BYTES {
+            return Err(StoreFailure::Refused(status::too_large(response.bytes)));
+        }
+        Ok(response.holding_at_most(self.max_response_bytes))
+    }
+
+    fn range_response(&self, result: RangeResult) -> RangeResponse {
         RangeResponse {
             header: self.header.at(result.revision),
             kvs: result.kvs,
@@ -266,17 +323,10 @@ impl KvReader {
             count: result.count,
         }
     }
+}
 
-    /// Blocks while it reads up to [`IN_POOL`] bytes. A longer response reads its large values
-    /// while it is sent.
-    fn respond_txn(
-        &self,
-        (mut reply, lists): UnreadTxn,
-    ) -> Result<ListResponse<TxnResponse>, ReadError> {
-        self.header.fill(&mut reply.header);
-        let lists = Deferred::new(lists, self.long_reads.clone());
-        ListResponse::of_ranges(reply, lists, IN_POOL.bytes)
-    }
+fn is_long(estimate: Estimate) -> bool {
+    estimate.bytes > IN_POOL.bytes || estimate.keys > MAX_POOL_KEYS
 }
 
 /// Whether a range touches few keys, judging by the request alone. At an old revision a small limit
@@ -290,69 +340,20 @@ fn is_short(request: &RangeRequest, store_revision: impl FnOnce() -> i64) -> boo
 }
 
 fn has_few_keys(request: &RangeRequest) -> bool {
-    let is_bounded = (1..=SHORT_RANGE_KEYS).contains(&request.limit) && is_in_key_order(request);
+    let is_bounded = (1..=SHORT_RANGE_KEYS).contains(&request.limit) && stops_at_limit(request);
     request.range_end.is_empty() || is_bounded || request.count_only
 }
 
-fn is_in_key_order(request: &RangeRequest) -> bool {
-    request.sort_order == 0 && request.sort_target == 0 && !request.has_filters()
-}
-
 /// Whether a transaction reads few keys. Any read at an old revision counts as long here, because a
-/// transaction may contain many of them.
+/// transaction may contain many of them. So does a nested transaction.
 fn is_short_txn(request: &TxnRequest) -> bool {
     let mut compares = request.compare.iter();
-    let mut ranges = ranges(&request.success).chain(ranges(&request.failure));
-    compares.all(|compare| compare.range_end.is_empty())
-        && ranges.all(|range| range.revision <= 0 && has_few_keys(range))
-}
-
-fn ranges(ops: &[RequestOp]) -> impl Iterator<Item = &RangeRequest> {
-    ops.iter().filter_map(RequestOp::as_range)
-}
-
-/// Estimates the larger branch's response size by sampling each range at the current revision.
-fn expected_txn_bytes(store: &Store, request: &TxnRequest) -> Result<usize, ReadError> {
-    let of_range = |range: &RangeRequest| {
-        let range = RangeRequest {
-            revision: 0,
-            ..range.clone()
-        };
-        let mut sample = None;
-        let (_, unread) = store.view()?.range_unread(&range, &mut |so_far| {
-            let is_enough = so_far.records >= SAMPLE_RECORDS || so_far.bytes >= IN_POOL.free_bytes;
-            sample = is_enough.then_some(so_far);
-            stop_if(is_enough)
-        })?;
-        match sample {
-            Some(sample) => expected_bytes(store, &range, sample),
-            None => Ok(unread.lens().sum()),
-        }
+    let mut ops = request.success.iter().chain(&request.failure);
+    let is_short = |op: &RequestOp| {
+        let range = op.as_range();
+        range.is_some_and(|range| range.revision <= 0 && has_few_keys(range))
     };
-    let of_branch = |ops| ranges(ops).map(of_range).sum::<Result<usize, _>>();
-    Ok(of_branch(&request.success)?.max(of_branch(&request.failure)?))
-}
-
-/// Estimates the response size: the mean size of the records read so far, multiplied by the number
-/// of keys that the range currently has.
-fn expected_bytes(
-    store: &Store,
-    request: &RangeRequest,
-    so_far: RangeProgress,
-) -> Result<usize, ReadError> {
-    let all = RangeRequest {
-        key: request.key.clone(),
-        range_end: request.range_end.clone(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    let mut count = store.range(&all)?.count;
-    if request.limit > 0 && is_in_key_order(request) {
-        count = count.min(request.limit);
-    }
-    let mean_bytes = so_far.bytes / so_far.records.max(1);
-    let count = usize::try_from(count).unwrap_or(0);
-    Ok(mean_bytes.saturating_mul(count))
+    compares.all(|compare| compare.range_end.is_empty()) && ops.all(is_short)
 }
 
 #[cfg(test)]
@@ -362,7 +363,6 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::api::rpc::responses::list::Split as _;
     use crate::api::rpc::tests::{Fixture, filled_range, filled_store};
     use crate::proto::etcdserverpb::request_op::Request;
 
@@ -377,7 +377,7 @@ mod tests {
         };
         let read = |limit, limits| match reader.try_range(&filled_range(limit), limits).unwrap() {
             Ok(response) => Ok(response.message.kvs.len()),
-            Err(expected_bytes) => Err(expected_bytes / 1_000_000),
+            Err(estimate) => Err(estimate.bytes / 1_000_000),
         };
         assert_eq!(read(900, IN_PLACE), Ok(900));
         assert_eq!(read(3000, IN_PLACE), Err(3));
@@ -387,9 +387,12 @@ mod tests {
         assert_eq!(read(900, IN_POOL), Ok(900));
         assert_eq!(read(3000, IN_POOL), Err(3));
 
-        let refusal = reader.long_range(filled_range(0), 100).await.err().unwrap();
-        let after_one_record = "grpc: trying to send message larger than max (1017 vs. 2147483647)";
-        assert_eq!(refusal.message(), after_one_record);
+        let refusal = reader.refusal(RangeProgress {
+            bytes: 1 << 31,
+            ..RangeProgress::NONE
+        });
+        let text = "grpc: trying to send message larger than max (2147483648 vs. 2147483647)";
+        assert_eq!(refusal.message(), text);
         assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
     }
 
@@ -406,9 +409,36 @@ mod tests {
                 success: vec![RequestOp { request }],
                 ..TxnRequest::default()
             };
-            let response = reader.long_txn(txn, 0).await.unwrap();
+            let response = reader.long_txn(txn).await.unwrap();
             assert!(response.bytes > 2000 * limit as usize);
             assert_eq!(response.message.records(), held);
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_read_with_an_order_and_a_limit_needs_no_memory_for_its_range() {
+        let fixture = Fixture::alone();
+        let (_dir, store) = filled_store(40_000, 200);
+        let reader = KvReader {
+            store,
+            max_response_bytes: 100 << 10,
+            memory: Arc::new(MemoryBudget::new(4 << 20, 1, Duration::ZERO)),
+            ..fixture.services.api.kv.reader.clone()
+        };
+        let _all_memory = [3 << 20, 1 << 20].map(|bytes| reader.memory.try_reserve(bytes).unwrap());
+        for sort_target in 0..5 {
+            let range = RangeRequest {
+                sort_order: 2,
+                sort_target,
+                ..filled_range(2)
+            };
+            let request = Some(Request::RequestRange(range.clone()));
+            let txn = TxnRequest {
+                success: vec![RequestOp { request }],
+                ..TxnRequest::default()
+            };
+            assert_eq!(reader.range(range).await.unwrap().message.kvs.len(), 2);
+            assert_eq!(reader.txn(txn).await.unwrap().message.records(), 2);
         }
     }
 
@@ -456,7 +486,12 @@ mod tests {
         count.revision = 5;
         assert!(!is_short(&count));
         assert!(!is_short(&range("b", 0, 0)));
-        assert!(!is_short(&range("b", 5, 4)));
+        let ordered = |sort_target| RangeRequest {
+            sort_order: 2,
+            ..range("b", 5, sort_target)
+        };
+        assert!(is_short(&ordered(0)));
+        assert!(!is_short(&ordered(4)));
         assert!(!is_short(&range("b", 1_000_000, 0)));
     }
 }

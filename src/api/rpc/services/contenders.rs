@@ -238,7 +238,7 @@ impl Contenders {
         let caller = caller.clone();
         let call = Call { caller, message };
         let reply = self.kv.txn_of(WriteSource::ContenderTxn, call).await?;
-        Ok(reply.message)
+        Ok(reply.whole().await?.message)
     }
 
     /// Retries while there is no leader, so a raft election does not cost the caller its position.

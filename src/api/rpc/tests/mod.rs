@@ -4,6 +4,7 @@
 mod cold;
 mod interrupted;
 mod large_calls;
+mod large_replies;
 mod leases;
 mod passes;
 mod raw;

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::TrySendError;
 use std::time::{Duration, Instant};
 
-use futures_util::TryFutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
@@ -35,8 +35,8 @@ use super::ticket::Ticket;
 use crate::formats::entries::{self, Unproposable};
 use crate::metrics;
 use crate::state::machine::Published;
-use crate::state::machine::command::{CommandError, Origin, Request};
-use crate::state::machine::txn::TxnReport;
+use crate::state::machine::command::{CommandError, Origin, Reply, Request};
+use crate::state::machine::report::CommandReport;
 use batch::Callers;
 pub use batch::{ProposalBatch, timeout_at};
 use permits::{PERMITS, Permits};
@@ -112,25 +112,27 @@ impl Consensus {
         origin: Origin,
         request: R,
     ) -> impl Future<Output = Result<R::Reply, ProposeError>> {
-        self.propose_reported(origin, request)
-            .map_ok(|(reply, _)| reply)
+        let proposal = self.propose_as(origin, request, Priority::Ordinary, Milestone::Applied);
+        proposal.map(whole_reply::<R>)
     }
 
-    /// Like [`Consensus::propose`], and also returns the machine's report on a transaction.
+    /// Like [`Consensus::propose`], and also returns the machine's report, with which the caller
+    /// must complete the reply.
     pub(crate) fn propose_reported<R: Request>(
         &self,
         origin: Origin,
         request: R,
-    ) -> impl Future<Output = Result<(R::Reply, Option<Box<TxnReport>>), ProposeError>> {
-        self.propose_as(origin, request, Priority::Ordinary, Milestone::Applied)
+    ) -> impl Future<Output = Result<(R::Reply, Option<Box<CommandReport>>), ProposeError>> {
+        let proposal = self.propose_as(origin, request, Priority::Ordinary, Milestone::Applied);
+        proposal.map_ok(|(reply, report)| (typed::<R>(reply), report))
     }
 
     /// Like [`Consensus::propose`], but without the overload limits. It is for the member's
     /// own commands, and the caller must bound their number.
     pub async fn propose_first<R: Request>(&self, request: R) -> Result<R::Reply, ProposeError> {
-        self.propose_as(Origin::Member, request, Priority::First, Milestone::Applied)
-            .await
-            .map(|(reply, _)| reply)
+        let proposal =
+            self.propose_as(Origin::Member, request, Priority::First, Milestone::Applied);
+        whole_reply::<R>(proposal.await)
     }
 
     /// Like [`Consensus::propose_first`], but returns as soon as the command is committed. The
@@ -155,7 +157,7 @@ impl Consensus {
         request: R,
         priority: Priority,
         until: Milestone,
-    ) -> Result<(R::Reply, Option<Box<TxnReport>>), ProposeError> {
+    ) -> Outcome {
         let _pending = Pending::begin();
         let began = batch::now();
         let ticket = Ticket::default();
@@ -173,10 +175,7 @@ impl Consensus {
         {
             metrics::SERVER_PROPOSALS_FAILED_TOTAL.inc();
         }
-        let (reply, report) = outcome?;
-        let reply =
-            R::unwrap_reply(reply).expect("the machine answers a request with its own reply");
-        Ok((reply, report))
+        outcome
     }
 
     async fn submit(
@@ -449,6 +448,22 @@ impl Consensus {
         let outcome = timeout_at(deadline, pin!(work)).await;
         outcome.unwrap_or(Err(ProposeError::Timeout))
     }
+}
+
+fn typed<R: Request>(reply: Reply) -> R::Reply {
+    R::unwrap_reply(reply).expect("the machine answers a request with its own reply")
+}
+
+/// Reads what the reply still lacks, on the caller's thread.
+fn whole_reply<R: Request>(outcome: Outcome) -> Result<R::Reply, ProposeError> {
+    let (mut reply, report) = outcome?;
+    if let Some(report) = report
+        && let Err(error) = report.complete(&mut reply)
+    {
+        tracing::error!(%error, "failed to read the reply to an applied command");
+        return Err(ProposeError::Stopped);
+    }
+    Ok(typed::<R>(reply))
 }
 
 /// Adds `callers` (proposals or reads) to the queue. If the queue refuses them, calls `fail` on

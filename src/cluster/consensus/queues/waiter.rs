@@ -6,11 +6,11 @@ use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::replica::Cancellable;
 use crate::cluster::consensus::ticket::Ticket;
 use crate::state::machine::Reply;
-use crate::state::machine::txn::TxnReport;
+use crate::state::machine::report::CommandReport;
 
-/// How a proposal ends. A transaction has a report beside its reply.
+/// How a proposal ends. A transaction, or a reply that is not complete, has a report.
 pub(in crate::cluster::consensus) type Outcome =
-    Result<(Reply, Option<Box<TxnReport>>), ProposeError>;
+    Result<(Reply, Option<Box<CommandReport>>), ProposeError>;
 
 /// How far a caller needs the log to have advanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,13 +21,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::apply_times::ApplyTimes;
-use super::prefetch::prefetch;
 use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::queues::channel::Sender;
 use crate::cluster::consensus::queues::inbox::DriveEvent;
 use crate::cluster::consensus::queues::readers::WaitingReaders;
 use crate::cluster::consensus::queues::waiter::{Outcome, Reader, Waiter};
-use crate::cluster::consensus::replica::ApplyWork;
+use crate::cluster::consensus::replica::{ApplyWork, Cancellable as _};
 use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::SnapshotInstaller;
@@ -36,6 +35,7 @@ use crate::metrics;
 use crate::state::log_id::LogId;
 use crate::state::machine::command::Command;
 use crate::state::machine::members::FIRST_ENTRY;
+use crate::state::machine::reply::Audience;
 use crate::state::machine::{ApplyFault, Conf, Effects, Machine};
 use crate::state::storage::StorageError;
 
@@ -51,10 +51,6 @@ const BYTES_PER_FLUSH: usize = 32 << 20;
 /// Under load, one step of background work runs after this many batches. This lets a compaction
 /// finish even if the queue is never empty.
 const BATCHES_PER_BACKGROUND_STEP: u32 = 4;
-
-/// The old values of this many batches are read together. That is enough to keep a disk busy, even
-/// if each batch has only one entry.
-const PREFETCHED_BATCHES: usize = 64;
 
 pub(super) type ApplyBatch = ApplyWork<Waiter, Reader>;
 
@@ -171,13 +167,8 @@ impl Applier {
         &mut self,
         batches: impl IntoIterator<Item = ApplyBatch>,
     ) -> Result<(), ApplyFailure> {
-        let mut batches = batches.into_iter();
-        while let next = Vec::from_iter(batches.by_ref().take(PREFETCHED_BATCHES))
-            && !next.is_empty()
-        {
-            prefetch(&self.machine, &self.decoder, &next);
-            next.into_iter()
-                .try_for_each(|batch| self.apply_batch(batch))?;
+        for batch in batches {
+            self.apply_batch(batch)?;
         }
         self.commit()?;
         self.batches_since_step += 1;
@@ -274,7 +265,11 @@ impl Applier {
         command: Command,
         waiter: Option<Waiter>,
     ) -> Result<(), ApplyFailure> {
-        let outcome = self.machine.apply(index, term, &command);
+        let audience = match &waiter {
+            Some(waiter) if !waiter.has_given_up() => Audience::Client,
+            _ => Audience::Nobody,
+        };
+        let outcome = self.machine.apply_for(audience, index, term, &command);
         let outcome = outcome.map_err(|source| ApplyFailure::Apply { index, source })?;
         let spent = self.times.lap();
         if let Some(body) = &command.body {

@@ -18,7 +18,6 @@ mod apply_times;
 pub(super) mod assembly;
 mod drive;
 mod log_writer;
-mod prefetch;
 pub(super) mod runtime;
 mod trim;
 

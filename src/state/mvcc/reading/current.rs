@@ -87,6 +87,10 @@ impl<'a> Source<'a> for CurrentSource<'a> {
         Values::of(self.columns)
     }
 
+    fn counts(&self) -> &'a Counts {
+        self.counts
+    }
+
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {
         let whole = self.counts.whole_blocks(range);
         if whole.is_none() || self.counts.revision() == self.revision {

@@ -1,23 +1,21 @@
-//! Events for watchers, and how they are read from the log (the store's `Log` column).
+//! Reads pages of events from the log (the store's `Log` column).
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::values::Values;
+use super::event::{Event, EventKind, RevisionEvents};
+use super::event_runs::{EventRows, StubbedEvent};
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::buffer::Buffer;
 use crate::state::mvcc::revision::{FIRST_MAIN, Revision};
-use crate::state::mvcc::rows::log_row::{self, Kv, LogRow};
-use crate::state::mvcc::rows::record::whole_len;
-use crate::state::mvcc::shared::{Committed, Shared};
-use crate::state::mvcc::writing::sweep::ChangedKeys;
+use crate::state::mvcc::rows::log_row::LogRow;
 use crate::state::storage::{Bounds, Column, StorageError, keys};
 
 /// Limits how many large values are in memory twice while a very large revision is read.
 const EVENTS_PER_BATCH: usize = if cfg!(test) { 3 } else { 256 };
 
-/// Keeps the place of an [`UnfinishedEvent`] in its revision.
+/// Keeps the place of a [`StubbedEvent`] in its revision.
 const PLACEHOLDER: Event = Event {
     key: Bytes::new(),
     kind: EventKind::Put,
@@ -25,63 +23,6 @@ const PLACEHOLDER: Event = Event {
     without_prev_len: 0,
     lacks_prev: false,
 };
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EventKind {
-    Put,
-    Delete,
-}
-
-impl EventKind {
-    pub(in crate::state::mvcc) fn of(is_tombstone: bool) -> EventKind {
-        if is_tombstone {
-            EventKind::Delete
-        } else {
-            EventKind::Put
-        }
-    }
-}
-
-/// One change, as the encoded `mvccpb.Event`. `prev_kv` is its last field, so truncating the bytes
-/// gives the event without `prev_kv`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    pub key: Bytes,
-    pub kind: EventKind,
-    pub encoded: Bytes,
-    pub without_prev_len: usize,
-    /// True if the event's `prev_kv` was left out because no watcher wanted it.
-    /// [`Store::events`](crate::state::mvcc::Store::events) can read the complete event.
-    pub lacks_prev: bool,
-}
-
-impl Event {
-    /// The event including its `prev_kv`, if it has one (WAT-19).
-    pub fn with_prev(&self) -> Bytes {
-        self.encoded.clone()
-    }
-
-    pub fn without_prev(&self) -> Bytes {
-        self.encoded.slice(..self.without_prev_len)
-    }
-}
-
-/// The changes of one revision, in the order they were made.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RevisionEvents {
-    pub revision: i64,
-    pub events: Vec<Event>,
-    /// Set if there are too many events to keep in memory. `events` is then empty, and watchers of
-    /// these keys read the events with [`Store::events`](crate::state::mvcc::Store::events).
-    pub in_log: Option<ChangedKeys>,
-}
-
-impl RevisionEvents {
-    /// Whether any event's `prev_kv` was left out.
-    pub fn lacks_prev(&self) -> bool {
-        self.events.iter().any(|event| event.lacks_prev)
-    }
-}
 
 /// Selects the events to read from the log.
 #[derive(Clone, Copy)]
@@ -121,111 +62,90 @@ pub struct EventsPage {
     pub store_revision: i64,
 }
 
-/// Reads a page of the log.
-pub(crate) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
-    // The whole page comes from one RocksDB instance, even if a raft snapshot replaces it
-    // meanwhile.
-    let committed = shared.load();
-    let store_revision = committed.revision;
-    let from_revision = request.from_revision;
-    if from_revision < committed.compacted_revision {
+/// The most that a page holds of one revision.
+#[derive(Clone, Copy)]
+pub(crate) struct RevisionLimit {
+    pub(crate) events: usize,
+    pub(crate) bytes: usize,
+}
+
+impl RevisionLimit {
+    pub(crate) const NONE: RevisionLimit = RevisionLimit {
+        events: usize::MAX,
+        bytes: usize::MAX,
+    };
+}
+
+/// Reads a page of the log. The page ends before a revision whose wanted events exceed `limit`, so
+/// it may be empty.
+pub(crate) fn read(
+    log: EventRows<'_>,
+    request: &EventsRequest<'_>,
+    limit: RevisionLimit,
+) -> Result<EventsPage, ReadError> {
+    if request.from_revision < log.compacted_revision {
         return Err(ReadError::Compacted);
     }
-    let mut page = PageBuilder::new(shared, &committed, request);
-    // Stop at the published revision. The writer sends any later revisions to the hub itself.
-    let end = keys::log(store_revision.max(0) + 1, 0);
-    let mut rows = committed.generation.rows(Column::Log, Bounds::until(end));
+    let mut page = PageBuilder::new(log, request);
+    let end = keys::log(log.revision.max(0) + 1, 0);
+    let mut rows = log.columns.rows(Column::Log, Bounds::until(end));
     rows.seek(&keys::log(page.first_revision, 0));
-    let mut is_full = false;
     while let Some((key, value)) = rows.row()? {
         let at = Revision::from_log_key(key)?;
         if at.sub == 0 && page.is_full() {
-            is_full = true;
-            break;
+            return page.finish();
         }
-        if !page.push(at, value)? {
-            return Err(missing(shared, from_revision, at));
+        page.push(at, value)?;
+        if page.last_revision_exceeds(limit) {
+            page.drop_last_revision();
+            return page.finish();
         }
         rows.step();
     }
-    page.read_large_values()?;
-    if page.next_revision() == store_revision {
+    if page.next_revision() == log.revision {
         page.push_lost();
     }
-    let next_revision = page.next_revision();
-    if !is_full && next_revision <= store_revision {
-        return Err(missing(
-            shared,
-            from_revision,
-            Revision::new(next_revision, 0),
-        ));
+    if page.next_revision() <= log.revision {
+        return Err(missing(Revision::new(page.next_revision(), 0)));
     }
-    // A compaction may have dropped rows during the read. This check detects that, because a
-    // compaction publishes its revision before it drops anything.
-    let compacted_revision = shared.load().compacted_revision;
-    if from_revision < compacted_revision {
-        return Err(ReadError::Compacted);
-    }
-    let mut revisions = page.revisions;
-    // Events of the compacted revision have no `prev_kv` (WAT-19).
-    if let Some(first) = revisions.first_mut()
-        && first.revision == compacted_revision
-    {
-        for event in &mut first.events {
-            event.encoded.truncate(event.without_prev_len);
-            event.lacks_prev = false;
-        }
-    }
-    Ok(EventsPage {
-        revisions,
-        next_revision,
-        store_revision,
-    })
+    page.finish()
 }
 
-fn missing(shared: &Shared, from_revision: i64, at: Revision) -> ReadError {
-    if from_revision < shared.load().compacted_revision {
-        ReadError::Compacted
-    } else {
-        StorageError::corrupt(Column::Log, &at.to_bytes(), "rows before it are missing").into()
-    }
+fn missing(at: Revision) -> ReadError {
+    StorageError::corrupt(Column::Log, &at.to_bytes(), "rows before it are missing").into()
 }
 
 /// Builds an [`EventsPage`] row by row.
 struct PageBuilder<'a> {
-    shared: &'a Shared,
-    committed: &'a Committed,
+    log: EventRows<'a>,
     request: &'a EventsRequest<'a>,
     first_revision: i64,
     revisions: Vec<RevisionEvents>,
     /// The number of rows read for the last revision.
     rows: usize,
+    /// The size of the last revision's wanted events.
+    last_revision_bytes: usize,
     byte_len: usize,
     buffer: Buffer,
-    unfinished: Vec<UnfinishedEvent>,
-}
-
-/// An event that waits for its large values. They are read together, which is faster on a cold disk.
-struct UnfinishedEvent {
-    at: Revision,
-    row: Bytes,
-    /// The positions of its revision in the page, and of the event in that revision.
-    position: (usize, usize),
+    stubbed: Vec<StubbedEvent>,
+    /// For each of `stubbed`: the positions of its revision in the page, and of the event in that.
+    positions: Vec<(usize, usize)>,
 }
 
 impl<'a> PageBuilder<'a> {
-    fn new(shared: &'a Shared, committed: &'a Committed, request: &'a EventsRequest<'a>) -> Self {
+    fn new(log: EventRows<'a>, request: &'a EventsRequest<'a>) -> Self {
         PageBuilder {
-            shared,
-            committed,
+            log,
             request,
             // Revision 1 is the empty store.
             first_revision: request.from_revision.max(FIRST_MAIN + 1),
             revisions: Vec::new(),
             rows: 0,
+            last_revision_bytes: 0,
             byte_len: 0,
             buffer: Buffer::default(),
-            unfinished: Vec::new(),
+            stubbed: Vec::new(),
+            positions: Vec::new(),
         }
     }
 
@@ -239,13 +159,14 @@ impl<'a> PageBuilder<'a> {
     /// may have no log rows, because a store restored from a snapshot file has only the changes
     /// that the compaction kept.
     fn push_lost(&mut self) {
-        if self.next_revision() == self.committed.compacted_revision {
+        if self.next_revision() == self.log.compacted_revision {
             self.begin_revision();
         }
     }
 
     fn begin_revision(&mut self) {
         self.rows = 0;
+        self.last_revision_bytes = 0;
         self.revisions.push(RevisionEvents {
             revision: self.next_revision(),
             events: Vec::new(),
@@ -259,87 +180,85 @@ impl<'a> PageBuilder<'a> {
                 || self.byte_len >= self.request.max_bytes)
     }
 
-    /// Adds a row. Returns false if rows before it are missing.
-    fn push(&mut self, at: Revision, value: &[u8]) -> Result<bool, ReadError> {
+    fn last_revision_exceeds(&self, limit: RevisionLimit) -> bool {
+        let events = self.revisions.last().map_or(0, |last| last.events.len());
+        events > limit.events || self.last_revision_bytes > limit.bytes
+    }
+
+    fn drop_last_revision(&mut self) {
+        self.revisions.pop();
+        let is_kept = |(revision, _): &(usize, usize)| *revision < self.revisions.len();
+        let kept = self.positions.partition_point(is_kept);
+        self.stubbed.truncate(kept);
+        self.positions.truncate(kept);
+    }
+
+    /// Adds a row. Fails if rows before it are missing.
+    fn push(&mut self, at: Revision, value: &[u8]) -> Result<(), ReadError> {
         if at.main > self.next_revision() {
             self.push_lost();
         }
         if at.main == self.next_revision() {
             self.begin_revision();
         }
-        let is_next = at.sub as usize == self.rows || at.main == self.committed.compacted_revision;
+        let is_compacted = at.main == self.log.compacted_revision;
+        let is_next = at.sub as usize == self.rows || is_compacted;
         if at.main + 1 != self.next_revision() || !is_next {
-            return Ok(false);
+            return Err(missing(at));
         }
         self.rows += 1;
         let row = LogRow::parse(at, value)?;
         if !(self.request.wants)(row.fields.key) {
             self.byte_len += value.len();
-            return Ok(true);
+            return Ok(());
         }
-        let (prev, last) = (self.prev_of(&row), self.revisions.len() - 1);
+        // Events of the compacted revision have no `prev_kv` (WAT-19).
+        let with_prev = self.request.with_prev && !is_compacted;
+        let event_bytes = row.whole_event_len(with_prev);
+        self.last_revision_bytes += event_bytes;
+        self.byte_len += event_bytes.max(value.len());
+        let last = self.revisions.len() - 1;
         let events = &mut self.revisions[last].events;
-        if row.is_whole() {
-            self.byte_len += value.len();
-            let end = row.without_prev_len;
-            let event = prev.map_or(&row.event[..end], |_| row.event);
-            let kv = end - row.stored.len()..end;
-            events.push(event_of(&row, self.buffer.copy(event), kv, prev.is_some()));
-        } else {
-            self.byte_len += whole_len(row.stored) + prev.map_or(0, whole_len);
-            self.unfinished.push(UnfinishedEvent {
-                at,
-                row: self.buffer.copy(value),
-                position: (last, events.len()),
-            });
+        let Some(event) = row.whole_event(with_prev) else {
+            let row = self.buffer.copy(value);
+            self.stubbed.push(StubbedEvent { at, row, with_prev });
+            self.positions.push((last, events.len()));
             events.push(PLACEHOLDER);
-        }
-        Ok(true)
-    }
-
-    fn prev_of<'r>(&self, row: &LogRow<'r>) -> Option<&'r [u8]> {
-        row.prev.filter(|_| self.request.with_prev)
+            return Ok(());
+        };
+        let kv = row.without_prev_len - row.stored.len()..row.without_prev_len;
+        events.push(event_of(&row, self.buffer.copy(event), kv, is_compacted));
+        Ok(())
     }
 
     /// Replaces each [`PLACEHOLDER`] with its event.
-    fn read_large_values(&mut self) -> Result<(), ReadError> {
-        let values = Values::of(self.committed.generation.columns());
-        // A compaction can remove large values while the page is read.
-        let compacted_revision = || self.shared.load().compacted_revision;
-        for batch in self.unfinished.chunks(EVENTS_PER_BATCH) {
-            let rows = batch.iter().map(|it| LogRow::parse(it.at, &it.row));
-            let rows: Vec<LogRow<'_>> = rows.collect::<Result<_, _>>()?;
-            let pairs = rows.iter().map(|row| [Some(row.stored), self.prev_of(row)]);
-            let stored = Vec::from_iter(pairs.flatten().flatten());
-            let mut records = values.read_batch(&stored)?.into_iter();
-            let mut next = || records.next().expect("each has a result");
-            for (UnfinishedEvent { at, position, .. }, row) in batch.iter().zip(&rows) {
-                let record = match next() {
-                    Err(_) if at.main < compacted_revision() => return Err(ReadError::Compacted),
-                    record => record?,
-                };
-                let prev = match self.prev_of(row).map(|_| next()) {
-                    Some(Err(_)) if at.main <= compacted_revision() => None,
-                    whole => whole.transpose()?,
-                };
-                let (mut event, kv) = (Vec::new(), Kv::Encoded(&record, row.fields.version));
-                let kv = log_row::encode_event(&mut event, kv, prev.as_deref());
-                self.revisions[position.0].events[position.1] =
-                    event_of(row, event.into(), kv, prev.is_some());
-            }
+    fn finish(mut self) -> Result<EventsPage, ReadError> {
+        let batches = self.stubbed.chunks(EVENTS_PER_BATCH);
+        for (batch, positions) in batches.zip(self.positions.chunks(EVENTS_PER_BATCH)) {
+            self.log.resolve(batch, |index, row, encoded, kv| {
+                let (revision, event) = positions[index];
+                let revision = &mut self.revisions[revision];
+                let is_compacted = revision.revision == self.log.compacted_revision;
+                revision.events[event] = event_of(row, encoded, kv, is_compacted);
+            })?;
         }
-        Ok(())
+        Ok(EventsPage {
+            next_revision: self.next_revision(),
+            revisions: self.revisions,
+            store_revision: self.log.revision,
+        })
     }
 }
 
 /// `kv` is the position of the row's record in `encoded`.
-fn event_of(row: &LogRow<'_>, encoded: Bytes, kv: Range<usize>, has_prev: bool) -> Event {
+fn event_of(row: &LogRow<'_>, encoded: Bytes, kv: Range<usize>, is_compacted: bool) -> Event {
+    let has_prev = encoded.len() > kv.end;
     let key_end = kv.start + row.fields.after_key;
     Event {
         key: encoded.slice(key_end - row.fields.key.len()..key_end),
         kind: EventKind::of(row.is_tombstone),
         encoded,
         without_prev_len: kv.end,
-        lacks_prev: row.prev.is_some() && !has_prev,
+        lacks_prev: row.prev.is_some() && !has_prev && !is_compacted,
     }
 }

@@ -22,8 +22,8 @@ use crate::state::storage::{Column, Rows, Snapshot, StorageError, keys};
 /// threshold.
 const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 
-/// Reads an old revision from a RocksDB snapshot. The revision must not be below the snapshot's
-/// compacted revision.
+/// Reads the state after a change from a RocksDB snapshot. The change must not be below the
+/// snapshot's compacted revision.
 pub(super) struct HistorySource<'a> {
     walk: Walk<'a>,
     live: Rows<'a>,
@@ -42,7 +42,7 @@ impl<'a> HistorySource<'a> {
     pub(crate) fn new(
         snapshot: &'a Snapshot,
         shared: &'a Shared,
-        revision: i64,
+        target: Revision,
         range: &KeyRange<'a>,
         counts: &'a Counts,
     ) -> HistorySource<'a> {
@@ -50,8 +50,8 @@ impl<'a> HistorySource<'a> {
             walk: Walk {
                 snapshot,
                 shared,
-                target: revision,
-                shortcuts: Shortcuts::new(snapshot, revision, *range),
+                target,
+                shortcuts: Shortcuts::new(snapshot, target.main, *range),
             },
             live: snapshot.rows(Column::Current, range.bounds()),
             deleted: snapshot.rows(Column::Deleted, range.deleted_bounds()),
@@ -128,9 +128,17 @@ impl<'a> Source<'a> for HistorySource<'a> {
         Values::of(self.walk.snapshot.columns())
     }
 
+    fn counts(&self) -> &'a Counts {
+        self.counts
+    }
+
     fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
+        if !self.walk.target.is_end() {
+            // The indexes know only whole revisions.
+            return source::count_rows(self, range.start, None);
+        }
         let counted = &self.walk.shared.counted_ranges;
-        let larger = counted.containing(self.walk.target, range);
+        let larger = counted.containing(self.walk.target.main, range);
         let read_before = self.keys_read;
         let keys = match &larger {
             Some(larger) => {
@@ -139,7 +147,7 @@ impl<'a> Source<'a> for HistorySource<'a> {
             None => source::count(self, range)?,
         };
         if larger.is_some() || self.keys_read - read_before > EXPENSIVE_COUNT_KEYS {
-            counted.keep(self.walk.target, range, keys);
+            counted.keep(self.walk.target.main, range, keys);
         }
         Ok(keys)
     }
@@ -147,20 +155,21 @@ impl<'a> Source<'a> for HistorySource<'a> {
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {
         let compacted_revision = || self.walk.shared.load().compacted_revision;
         let past = &self.walk.shared.past_counts;
-        let nearest = past.nearest(self.walk.target, self.counts, compacted_revision());
+        let target = self.walk.target.main;
+        let nearest = past.nearest(target, self.counts, compacted_revision());
         let Some(whole) = nearest.whole_blocks(range) else {
             return Ok(None);
         };
-        let distance = nearest.revision().abs_diff(self.walk.target);
+        let distance = nearest.revision().abs_diff(target);
         if distance > whole.size.keys.unsigned_abs() {
             // Adjusting the counts would read more log rows than the blocks have keys. It is
             // cheaper to count the keys directly.
             return Ok(None);
         }
-        let counts = nearest.as_of(self.walk.target, self.walk.snapshot.columns())?;
+        let counts = nearest.as_of(target, self.walk.snapshot.columns())?;
         // A compaction during the read may have dropped some of a revision's log rows. `as_of`
         // detects only revisions that are missing entirely.
-        let is_reliable = compacted_revision() <= nearest.revision().min(self.walk.target);
+        let is_reliable = compacted_revision() <= nearest.revision().min(target);
         let Some(counts) = counts.filter(|_| is_reliable) else {
             return Ok(None);
         };
@@ -176,7 +185,8 @@ impl<'a> Source<'a> for HistorySource<'a> {
 struct Walk<'a> {
     snapshot: &'a Snapshot,
     shared: &'a Shared,
-    target: i64,
+    /// The last change that the read sees.
+    target: Revision,
     shortcuts: Shortcuts<'a>,
 }
 
@@ -191,7 +201,7 @@ impl Walk<'_> {
         last: Option<&[u8]>,
         out: &mut Vec<u8>,
     ) -> Result<Option<u32>, ReadError> {
-        if at.main <= self.target {
+        if at <= self.target {
             last.unwrap_or_default().clone_into(out);
             return Ok(last.map(|_| at.sub));
         }
@@ -203,19 +213,26 @@ impl Walk<'_> {
                 .snapshot
                 .get(Column::Log, &at.to_bytes())?
                 .ok_or_else(|| self.missing(at))?;
-            let earlier = match LogRow::parse(at, &value)?.predecessor {
+            let row = LogRow::parse(at, &value)?;
+            if at <= self.target {
+                // The key was changed again later in the same revision.
+                row.stored.clone_into(out);
+                return Ok(Some(at.sub));
+            }
+            let earlier = match row.predecessor {
                 Predecessor::None => return Ok(None),
-                Predecessor::Tombstone(revision) if revision.main <= self.target => {
+                Predecessor::Tombstone(revision) if revision <= self.target => {
                     return Ok(None);
                 }
                 Predecessor::Tombstone(revision) | Predecessor::Put(revision) => revision,
                 Predecessor::Inline { sub, stored } => {
                     let main = record::parse_in(Column::Log, &at.to_bytes(), stored)?.mod_revision;
-                    if main <= self.target {
+                    let put_at = Revision::new(main, sub);
+                    if put_at <= self.target {
                         stored.clone_into(out);
                         return Ok(Some(sub));
                     }
-                    Revision::new(main, sub)
+                    put_at
                 }
             };
             if earlier >= at {
@@ -230,7 +247,7 @@ impl Walk<'_> {
     /// compacted, and corruption otherwise. The test is reliable because a compaction publishes its
     /// revision before it drops files.
     fn missing(&self, at: Revision) -> ReadError {
-        if self.shared.load().compacted_revision > self.target {
+        if self.shared.load().compacted_revision > self.target.main {
             ReadError::Compacted
         } else {
             StorageError::corrupt(Column::Log, &at.to_bytes(), "the row is missing").into()

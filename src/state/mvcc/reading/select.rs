@@ -1,16 +1,24 @@
 //! Applies the filters, order, limit and `keys_only` of a range request (RNG-12 to RNG-24).
 //!
-//! A list without filters, sorting or `keys_only` copies records without parsing them. A list with
-//! a limit stops reading at the limit, and gets its count from the count index. The records of a
-//! result share a few large buffers. A *stub* is a record without its large value, which is stored
-//! separately.
+//! A read holds only what it returns, and stops as early as its order allows:
+//!
+//! | order | with a limit, it reads |
+//! |---|---|
+//! | ascending by key | forwards, up to the limit |
+//! | descending by key | the blocks of the count index backwards, up to the limit |
+//! | any other | the whole range, and keeps the best records in a [`Ranking`] |
+//!
+//! A read that stops early gets its count from the count index. A list without filters, sorting or
+//! `keys_only` copies records without parsing them, into a few large buffers. A *stub* is a record
+//! without its large value, which is stored separately.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::source::Source;
-use super::values::Values;
+use super::ranking::{Ranking, Sort};
+use super::source::{LiveKey, Source};
+use super::values::{Values, Whole};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::state::mvcc::ReadError;
@@ -44,11 +52,37 @@ pub struct RangeProgress {
     pub held_bytes: usize,
 }
 
-/// Called before each record is collected. Returning `Break` aborts the read and discards its
+impl RangeProgress {
+    pub(crate) const NONE: RangeProgress = RangeProgress {
+        records: 0,
+        bytes: 0,
+        held_bytes: 0,
+    };
+
+    /// One record or stub.
+    pub(super) fn of(stored: &[u8]) -> RangeProgress {
+        RangeProgress {
+            records: 1,
+            bytes: record::whole_len(stored),
+            held_bytes: stored.len() + size_of::<Bytes>(),
+        }
+    }
+
+    pub(crate) fn plus(self, other: RangeProgress) -> RangeProgress {
+        RangeProgress {
+            records: self.records + other.records,
+            bytes: self.bytes + other.bytes,
+            held_bytes: self.held_bytes + other.held_bytes,
+        }
+    }
+}
+
+/// Called before each key is examined. Returning `Break` aborts the read and discards its
 /// records.
 pub(crate) type OnProgress<'a> = dyn FnMut(RangeProgress) -> ControlFlow<()> + 'a;
 
-/// Answers a request for one key. `stored` is `None` if the key does not exist.
+/// Answers a request for one key. `stored` is `None` if the key does not exist. The result may
+/// contain a stub.
 pub(crate) fn select_one(
     stored: Option<Bytes>,
     values: Values<'_>,
@@ -68,7 +102,10 @@ pub(crate) fn select_one(
         if request.keys_only {
             stored = stored.slice_ref(plan.content_of(&request.key, &stored)?);
         }
-        result.kvs = plan.finish(vec![values.resolve(stored)?], values)?;
+        if plan.content == Content::WholeThenValueDropped {
+            stored = values.resolve(stored)?;
+        }
+        result.kvs = plan.finish(vec![stored])?;
     }
     Ok(result)
 }
@@ -94,29 +131,40 @@ pub(crate) fn select<'s>(
         return Ok(result);
     }
     let plan = Plan::new(request);
-    plan.collect(source, &range, on_progress, &mut result)?;
-    result.more = plan.limit.is_some_and(|limit| result.kvs.len() > limit);
-    result.kvs = plan.finish(result.kvs, source.values())?;
+    let mut selection = Selection::new(&plan, source.values(), on_progress);
+    let count = match plan.direction {
+        Direction::Forwards => selection.read_forwards(source, &range)?,
+        Direction::Backwards => selection.read_backwards(source, &range)?,
+    };
+    let Some(count) = count else {
+        result.is_cut = true;
+        return Ok(result);
+    };
+    let records = selection.into_records();
+    result.count = count;
+    result.more = plan.limit.is_some_and(|limit| records.len() > limit);
+    result.kvs = plan.finish(records)?;
     Ok(result)
 }
 
-/// How to answer a request from keys that are read in ascending order.
+/// How to answer a request.
 struct Plan<'a> {
     request: &'a RangeRequest,
     /// `None`: no limit (RNG-17).
     limit: Option<usize>,
     /// `None` keeps the records in key order.
     sort: Option<Sort>,
-    /// Equals `limit` if reading may stop at the limit, and is `None` if all keys must be read.
+    direction: Direction,
+    /// Equals `limit` if reading forwards may stop at the limit. Otherwise it is `None`.
     stop_at: Option<usize>,
     has_filters: bool,
     content: Content,
 }
 
 #[derive(Clone, Copy)]
-struct Sort {
-    target: SortTarget,
-    is_descending: bool,
+enum Direction {
+    Forwards,
+    Backwards,
 }
 
 /// How much of a record is copied.
@@ -152,57 +200,19 @@ impl<'a> Plan<'a> {
             (true, SortTarget::Value) => Content::WholeThenValueDropped,
             (true, _) => Content::BeforeValue,
         };
+        let direction = match (order, target, limit) {
+            (SortOrder::Descend, SortTarget::Key, Some(_)) => Direction::Backwards,
+            _ => Direction::Forwards,
+        };
         Plan {
             request,
             limit,
             sort,
+            direction,
             stop_at: limit.filter(|_| sort.is_none() || limit_first),
             has_filters,
             content,
         }
-    }
-
-    /// Counts the range, and collects its records or stubs in key order.
-    fn collect<'s>(
-        &self,
-        source: &mut impl Source<'s>,
-        range: &KeyRange<'_>,
-        on_progress: &mut OnProgress<'_>,
-        result: &mut RangeResult,
-    ) -> Result<(), ReadError> {
-        let mut buffer = Buffer::default();
-        let (mut bytes, mut held_bytes) = (0, 0);
-        source.seek(range.start, None)?;
-        while let Some(row) = source.next()? {
-            result.count += 1;
-            if !self.passes(row.key, row.stored)? {
-                continue;
-            }
-            let content = self.content_of(row.key, row.stored)?;
-            if self.stop_at == Some(result.kvs.len()) {
-                // Keep one record beyond the limit, so that the caller can set `more`. Sorting may
-                // move this record into the result.
-                result.kvs.push(buffer.copy(content));
-                let start = &keys::successor(row.key);
-                result.count += source.count(&KeyRange { start, ..*range })?;
-                break;
-            }
-            let records = result.kvs.len();
-            let so_far = RangeProgress {
-                records,
-                bytes,
-                held_bytes,
-            };
-            if on_progress(so_far).is_break() {
-                (result.is_cut, result.count, result.kvs) = (true, 0, Vec::new());
-                break;
-            }
-            let stored = buffer.copy(content);
-            bytes += record::whole_len(&stored);
-            held_bytes += stored.len() + size_of::<Bytes>();
-            result.kvs.push(stored);
-        }
-        Ok(())
     }
 
     /// Applies the revision filters. Bounds are inclusive, and 0 means no bound (RNG-22).
@@ -236,14 +246,8 @@ impl<'a> Plan<'a> {
         Ok(&fields.record[..fields.before_value])
     }
 
-    /// Sorts, applies the limit, and drops values that only the sort needed.
-    fn finish(&self, mut kvs: Vec<Bytes>, values: Values<'_>) -> Result<Vec<Bytes>, ReadError> {
-        if let Some(sort) = self.sort {
-            if sort.target == SortTarget::Value {
-                kvs = values.resolve_all(kvs)?;
-            }
-            kvs = sort.apply(kvs)?;
-        }
+    /// Applies the limit, and drops values that only the sort needed.
+    fn finish(&self, mut kvs: Vec<Bytes>) -> Result<Vec<Bytes>, ReadError> {
         if let Some(limit) = self.limit {
             kvs.truncate(limit);
         }
@@ -260,38 +264,116 @@ impl<'a> Plan<'a> {
     }
 }
 
-impl Sort {
-    /// Sorts the records. Ties stay in key order (RNG-16).
-    fn apply(self, kvs: Vec<Bytes>) -> Result<Vec<Bytes>, ReadError> {
-        let mut keyed = Vec::with_capacity(kvs.len());
-        for kv in kvs {
-            let fields = fields(&[], &kv)?;
-            let key = match self.target {
-                SortTarget::Key => SortKey::Bytes(kv.slice_ref(fields.key)),
-                SortTarget::Value => SortKey::Bytes(kv.slice_ref(fields.value)),
-                SortTarget::Version => SortKey::Number(fields.version),
-                SortTarget::Create => SortKey::Number(fields.create_revision),
-                SortTarget::Mod => SortKey::Number(fields.mod_revision),
-            };
-            keyed.push((key, kv));
-        }
-        keyed.sort_by(|(a, _), (b, _)| {
-            let ordering = a.cmp(b);
-            if self.is_descending {
-                ordering.reverse()
-            } else {
-                ordering
-            }
-        });
-        Ok(keyed.into_iter().map(|(_, kv)| kv).collect())
-    }
+/// The records that a read has collected. It keeps one record beyond the limit, so that the caller
+/// can set `more`.
+struct Selection<'a, 'p> {
+    plan: &'a Plan<'a>,
+    values: Values<'a>,
+    on_progress: &'a mut OnProgress<'p>,
+    /// Holds the records if the plan sorts them. Otherwise they are in `records`.
+    ranking: Option<Ranking>,
+    records: Vec<Bytes>,
+    buffer: Buffer,
+    so_far: RangeProgress,
 }
 
-/// The field by which a record is sorted. All records of one request use the same variant.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum SortKey {
-    Number(i64),
-    Bytes(Bytes),
+impl<'a, 'p> Selection<'a, 'p> {
+    fn new(plan: &'a Plan<'a>, values: Values<'a>, on_progress: &'a mut OnProgress<'p>) -> Self {
+        let capacity = plan.limit.map(|limit| limit.saturating_add(1));
+        Selection {
+            plan,
+            values,
+            on_progress,
+            ranking: plan.sort.map(|sort| Ranking::new(sort, capacity)),
+            records: Vec::new(),
+            buffer: Buffer::default(),
+            so_far: RangeProgress::NONE,
+        }
+    }
+
+    /// Returns the number of keys in the range, or `None` if the caller has stopped the read.
+    fn read_forwards<'s>(
+        &mut self,
+        source: &mut impl Source<'s>,
+        range: &KeyRange<'_>,
+    ) -> Result<Option<i64>, ReadError> {
+        let mut count = 0;
+        source.seek(range.start, None)?;
+        while let Some(row) = source.next()? {
+            count += 1;
+            let is_wanted = self.plan.passes(row.key, row.stored)?;
+            if is_wanted && self.plan.stop_at == Some(self.so_far.records) {
+                self.add(row)?;
+                let start = &keys::successor(row.key);
+                return Ok(Some(count + source.count(&KeyRange { start, ..*range })?));
+            }
+            if (self.on_progress)(self.so_far).is_break() {
+                return Ok(None);
+            }
+            if is_wanted {
+                self.add(row)?;
+            }
+        }
+        Ok(Some(count))
+    }
+
+    /// Like [`Selection::read_forwards`], but begins with the range's last block. Each block is read
+    /// forwards, because only forward moves can jump over dead rows.
+    fn read_backwards<'s>(
+        &mut self,
+        source: &mut impl Source<'s>,
+        range: &KeyRange<'_>,
+    ) -> Result<Option<i64>, ReadError> {
+        let counts = source.counts();
+        let upper_bound = range.upper_bound();
+        let mut end = upper_bound.as_deref();
+        let mut count = 0;
+        loop {
+            let start = counts.fence_below(end).max(range.start);
+            source.seek(start, end)?;
+            while let Some(row) = source.next()? {
+                count += 1;
+                if (self.on_progress)(self.so_far).is_break() {
+                    return Ok(None);
+                }
+                if self.plan.passes(row.key, row.stored)? {
+                    self.add(row)?;
+                }
+            }
+            if start == range.start {
+                return Ok(Some(count));
+            }
+            if Some(self.so_far.records) > self.plan.limit {
+                return source.count(range).map(Some);
+            }
+            end = Some(start);
+        }
+    }
+
+    #[inline]
+    fn add(&mut self, row: LiveKey<'_>) -> Result<(), ReadError> {
+        let Some(ranking) = &mut self.ranking else {
+            let stored = self.buffer.copy(self.plan.content_of(row.key, row.stored)?);
+            self.so_far = self.so_far.plus(RangeProgress::of(&stored));
+            self.records.push(stored);
+            return Ok(());
+        };
+        let stored = match self.plan.request.sort_target() {
+            SortTarget::Value => self.values.whole(row.stored)?,
+            _ => Whole::Borrowed(row.stored),
+        };
+        ranking.offer(self.plan.content_of(row.key, &stored)?)?;
+        self.so_far = RangeProgress {
+            records: ranking.len(),
+            bytes: ranking.bytes,
+            held_bytes: ranking.held_bytes,
+        };
+        Ok(())
+    }
+
+    fn into_records(self) -> Vec<Bytes> {
+        self.ranking.map_or(self.records, Ranking::into_records)
+    }
 }
 
 /// Parses a record. `key` is used only in the error message, and may be empty if it is unknown.

@@ -5,7 +5,7 @@
 
 use super::values::Values;
 use crate::state::mvcc::ReadError;
-use crate::state::mvcc::indexes::counts::WholeBlocks;
+use crate::state::mvcc::indexes::counts::{Counts, WholeBlocks};
 use crate::state::mvcc::range::KeyRange;
 
 #[derive(Clone, Copy)]
@@ -26,6 +26,9 @@ pub(crate) trait Source<'a>: Sized {
 
     /// Resolves the stubs that this source yields.
     fn values(&self) -> Values<'a>;
+
+    /// A count index of some recent revision. Its blocks divide the keys into short runs.
+    fn counts(&self) -> &'a Counts;
 
     /// The part of `range` that the count index covers. `None` if the index cannot be used, or if
     /// reading the keys is cheaper.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::select::RangeProgress;
 use super::values::Values;
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::rows::record;
@@ -45,6 +46,11 @@ impl Unread {
     /// The encoded size of each whole record.
     pub fn lens(&self) -> impl Iterator<Item = usize> {
         self.stored.iter().map(|stored| record::whole_len(stored))
+    }
+
+    pub(crate) fn size(&self) -> RangeProgress {
+        let sizes = self.stored.iter().map(|stored| RangeProgress::of(stored));
+        sizes.fold(RangeProgress::NONE, RangeProgress::plus)
     }
 
     /// Whether any record has a large value.

@@ -45,7 +45,7 @@ pub(crate) enum Predecessor<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogRow<'a> {
     pub(crate) predecessor: Predecessor<'a>,
-    /// The encoded event. It may contain stubs; see [`LogRow::is_whole`].
+    /// The encoded event. It may contain stubs; see [`LogRow::whole_event`].
     pub(crate) event: &'a [u8],
     pub(crate) without_prev_len: usize,
     /// The event's `kv`: a record or stub.
@@ -176,9 +176,24 @@ impl<'a> LogRow<'a> {
         Ok(parsed)
     }
 
-    /// Whether the event contains no stub, so that it can be sent unchanged.
-    pub(crate) fn is_whole(&self) -> bool {
-        !record::is_stub(self.stored) && !self.prev.is_some_and(record::is_stub)
+    /// The encoded event, unless it contains a stub.
+    pub(crate) fn whole_event(&self, with_prev: bool) -> Option<&'a [u8]> {
+        if record::is_stub(self.stored) {
+            return None;
+        }
+        match self.prev.filter(|_| with_prev) {
+            None => Some(&self.event[..self.without_prev_len]),
+            Some(prev) if record::is_stub(prev) => None,
+            Some(_) => Some(self.event),
+        }
+    }
+
+    /// The length of the encoded event, once its stubs are replaced by whole records.
+    pub(crate) fn whole_event_len(&self, with_prev: bool) -> usize {
+        let whole_field_len = |stored| field_len(record::whole_len(stored));
+        let type_len = self.without_prev_len - field_len(self.stored.len());
+        let prev_len = self.prev.filter(|_| with_prev).map_or(0, whole_field_len);
+        type_len + whole_field_len(self.stored) + prev_len
     }
 
     fn split(row: &'a [u8]) -> Option<LogRow<'a>> {
@@ -265,7 +280,9 @@ mod tests {
         let parsed = LogRow::parse(Revision::new(kv.mod_revision, 3), &row).unwrap();
         assert_eq!(parsed.predecessor, predecessor);
         assert_eq!(parsed.stored, record);
-        assert!(parsed.is_whole());
+        assert_eq!(parsed.whole_event(true), Some(parsed.event));
+        assert_eq!(parsed.whole_event_len(true), parsed.event.len());
+        assert_eq!(parsed.whole_event_len(false), parsed.without_prev_len);
         assert_eq!(parsed.prev, prev_record.as_deref());
         for cut in 0..row.len() {
             let _ = LogRow::parse(Revision::new(kv.mod_revision, 3), &row[..cut]);

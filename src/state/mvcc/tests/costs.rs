@@ -2,9 +2,11 @@
 
 use prost::Message as _;
 
-use super::{Fixture, bytes, get, list, temp_dir};
+use super::{Fixture, bytes, delete, get, list, put, temp_dir};
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::proto::mvccpb::KeyValue;
-use crate::state::mvcc::{EventsRequest, ReadError, Reads as _, Store};
+use crate::state::mvcc::{EventsRequest, ReadError, Reads as _, Staged, Store};
 use crate::state::storage::{Column, Lookup as _, Settings, rows_touched};
 
 /// A store that never flushes, so that every run touches the same number of rows.
@@ -176,6 +178,81 @@ fn pages_at_an_old_revision_count_the_range_once() {
 }
 
 #[test]
+fn the_last_keys_are_read_backwards() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 2000, 1);
+    for revision in [0, 1995] {
+        let last_keys = RangeRequest {
+            sort_order: SortOrder::Descend.into(),
+            ..list("a/", "a0", revision, 5)
+        };
+        let read = || assert_eq!(fixture.store.range(&last_keys).unwrap().kvs.len(), 5);
+        assert_touches_at_most(100, read);
+    }
+}
+
+#[test]
+fn many_small_deletions_after_a_large_one_make_one_sweep() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 10, 1);
+    fill(&mut fixture, "b", 300, 1);
+    let segments = |fixture: &Fixture| fixture.engine.scan_prefix(Column::Meta, b"history/pages/");
+    let before = segments(&fixture).unwrap().len();
+    fixture.command(|staged| {
+        delete(staged, "a/", "a0");
+        for key in (0..300).rev() {
+            delete(staged, &format!("b/{key:04}"), &format!("b/{key:04}0"));
+        }
+    });
+    assert_eq!(fixture.store.keys_total(), 0);
+    assert!(segments(&fixture).unwrap().len() - before < 200);
+    assert_eq!(fixture.store.usage(b"b/01").unwrap().history_versions, 200);
+}
+
+#[test]
+fn a_range_that_is_deleted_again_is_not_read_again() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 3, 1);
+    let mut staged = fixture.writer.begin();
+    delete(&mut staged, "a/", "a0");
+    assert_eq!(rows_touched(|| delete(&mut staged, "a/", "a0")), 0);
+    put(&mut staged, "a/0001", "");
+    assert_eq!(staged.delete_range(b"a", b"b", drop), Ok(1));
+}
+
+#[test]
+fn a_command_stages_few_bytes_and_leaves_no_value_if_it_fails() {
+    let mut fixture = fixture();
+    let value = "v".repeat(100_000);
+    let put_all = |staged: &mut Staged<'_>| {
+        for key in ["a", "b"] {
+            put(staged, key, &value.repeat(3));
+        }
+        (0..50).for_each(|key| put(staged, &format!("k{key}"), &value));
+    };
+    let values = |fixture: &Fixture| {
+        fixture
+            .engine
+            .scan_prefix(Column::Values, b"")
+            .unwrap()
+            .len()
+    };
+    put_all(&mut fixture.writer.begin());
+    assert_eq!(values(&fixture), 0);
+
+    let mut staged = fixture.writer.begin();
+    put_all(&mut staged);
+    staged.finish();
+    assert!(fixture.writer.staged_bytes() < 400_000);
+    fixture.engine.flush().unwrap();
+    let mut fixture = fixture.crash();
+    assert_eq!(values(&fixture), 0);
+    fixture.command(put_all);
+    assert_eq!(values(&fixture), 52);
+    assert_eq!(fixture.store.check().problems, []);
+}
+
+#[test]
 fn events_hold_no_previous_value_unless_it_is_wanted() {
     let mut fixture = fixture();
     fixture.put("a", &"x".repeat(900));
@@ -223,6 +300,9 @@ fn sizes_are_updated_and_queried_without_a_scan() {
         fixture.put("a/0999", "value");
     });
     fixture.delete("a/05", "a0");
+    while fixture.writer.can_merge() {
+        fixture.writer.merge_step(100).unwrap();
+    }
     let store = fixture.store.clone();
     assert_touches_at_most(30, || assert_eq!(store.usage(b"a/00").unwrap().keys, 100));
     assert_touches_at_most(5, || assert_eq!(store.usage(b"").unwrap().keys, 500));

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -16,7 +15,8 @@ use crate::proto::mvccpb::KeyValue;
 use crate::proto::space::Quota;
 use crate::state::mvcc::writing::sweep::SWEEP_AFTER;
 use crate::state::mvcc::{
-    EventKind, EventsRequest, HashKv, KeyRange, QuotaError, ReadError, Reads, RevisionEvents, View,
+    CommandPosition, EventKind, EventRun, EventsRequest, HashKv, KeyRange, QuotaError, RangeResult,
+    ReadBudget, ReadError, Reads, RevisionEvents, View,
 };
 use crate::state::storage::{Batch, Column};
 
@@ -155,9 +155,6 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 /// The store and the model side by side.
 struct Pair {
-    /// Whether the store is told that a watcher wants previous values. Otherwise events may lack
-    /// `prev_kv`.
-    is_previous_wanted: bool,
     fixture: Option<Fixture>,
     model: Model,
     /// The model as of the last commit. Readers must see this state.
@@ -165,18 +162,20 @@ struct Pair {
     /// The model as of each commit, keyed by applied index.
     commits: BTreeMap<u64, Model>,
     views: Vec<(View, Model)>,
+    /// What staged commands have read. It must be readable again after their commit.
+    command_reads: Vec<(CommandPosition, RangeRequest, RangeResult)>,
 }
 
 impl Pair {
-    fn new(large_value_bytes: usize, is_previous_wanted: bool) -> Pair {
+    fn new(large_value_bytes: usize) -> Pair {
         let model = Model::new();
         Pair {
-            is_previous_wanted,
             fixture: Some(Fixture::with(large_value_bytes)),
             committed: model.clone(),
             commits: BTreeMap::from([(0, model.clone())]),
             model,
             views: Vec::new(),
+            command_reads: Vec::new(),
         }
     }
 
@@ -238,8 +237,7 @@ impl Pair {
     fn command(&mut self, changes: &[Change], is_rolled_back: bool, read: &RangeRequest) {
         let mut model = self.model.clone();
         let main = model.revision + 1;
-        let wanted = self.fixture().store.previous_wanted();
-        wanted.store(self.is_previous_wanted.into(), Ordering::Relaxed);
+        let mut reads = Vec::new();
         let committed = self.committed.clone();
         let writer = &mut self.fixture.as_mut().expect("open").writer;
         let is_clean = writer.is_clean();
@@ -292,13 +290,22 @@ impl Pair {
             };
             assert_eq!(staged.range(&read), model.range(&read, shown), "{read:?}");
             check_scan(&staged, &model, &read, main);
+            for read in [read, all_at(0)] {
+                let expected = model.range(&read, shown).unwrap();
+                let within = staged.range_within(&read, &mut ReadBudget::default());
+                if let Some(got) = within.unwrap() {
+                    assert_eq!((got.count, got.more), (expected.count, expected.more));
+                    assert_eq!(got.kvs.len(), expected.kvs.len());
+                }
+                reads.push((staged.position(), read, expected));
+            }
         }
         // Reads at old revisions do not include the command's changes.
         if is_clean && read.revision > 0 {
             let expected = committed.range(read, committed.revision);
             let got = staged.range(read).map(|got| {
                 assert_eq!(got.revision, staged.revision());
-                crate::state::mvcc::RangeResult {
+                RangeResult {
                     revision: committed.revision,
                     ..got
                 }
@@ -312,6 +319,7 @@ impl Pair {
         } else {
             assert_eq!(staged.has_changed(), count > 0);
             staged.finish();
+            self.command_reads.extend(reads);
             if count > 0 {
                 model.revision = main;
                 self.model = model;
@@ -326,12 +334,19 @@ impl Pair {
         let events = writer.commit(index + 1, 3).unwrap();
         assert!(writer.is_clean() && writer.staged_bytes() == 0);
         assert_eq!(writer.applied(), (index + 1, 3));
-        let may_lack_prev = !self.is_previous_wanted;
+        let view = self.fixture().store.view_with_history().unwrap();
+        for (position, request, expected) in self.command_reads.drain(..) {
+            let go_on = &mut |_| ControlFlow::Continue(());
+            let (mut got, unread) = view.range_at(position, &request, go_on).unwrap();
+            got.kvs = unread.read_all().unwrap();
+            got.revision = expected.revision;
+            assert_eq!(got, expected, "{request:?} at {position:?}");
+        }
         check_events(
             &events,
             &self.model,
             self.committed.revision + 1,
-            may_lack_prev,
+            true,
             true,
         );
         self.committed = self.model.clone();
@@ -341,6 +356,7 @@ impl Pair {
     /// After a crash, all columns must reflect the same commit, and include everything flushed.
     fn crash(&mut self) {
         self.check_views();
+        self.command_reads.clear();
         let fixture = self.fixture.take().expect("open").crash();
         let (index, _) = fixture.writer.applied();
         self.model = self.commits[&index].clone();
@@ -416,6 +432,20 @@ impl Pair {
                 }
                 check_events(&revisions, model, from, false, false);
             }
+        }
+        let view = store.view().unwrap();
+        for (revision, events) in model.events(model.compacted_revision) {
+            let expected: Vec<_> = events
+                .iter()
+                .map(|(_, event)| event.encode_to_vec())
+                .collect();
+            let run = EventRun::whole(revision);
+            let mut lens = Vec::new();
+            let rows = view.event_rows();
+            rows.scan(&run, true, &mut |event| lens.push(event.len))
+                .unwrap();
+            assert!(expected.iter().map(Vec::len).eq(lens));
+            assert_eq!(rows.read(&[run], true, usize::MAX).unwrap(), expected);
         }
         let refused = store
             .events(&EventsRequest::all(model.compacted_revision - 1, 10, 1000))
@@ -543,9 +573,8 @@ proptest! {
         steps in prop::collection::vec(any_step(), 1..60),
         requests in prop::collection::vec(any_request(), 40),
         large_value_bytes in prop::sample::select(vec![0, 8, usize::MAX]),
-        is_previous_wanted in any::<bool>(),
     ) {
-        let mut pair = Pair::new(large_value_bytes, is_previous_wanted);
+        let mut pair = Pair::new(large_value_bytes);
         for step in &steps {
             pair.step(step);
             super::sizes::check(&pair.fixture().store.clone(), &pair.committed);

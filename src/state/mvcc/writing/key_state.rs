@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::state::mvcc::revision::Revision;
-use crate::state::mvcc::rows::log_row::Predecessor;
+use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::storage::{Batch, Column, Generation, StorageError, keys};
 
@@ -12,11 +12,18 @@ pub(crate) struct KeyState {
     latest: Latest,
     /// The key's record or stub just before the revision of its latest change. If a transaction
     /// changes the key twice, both events use this record as their `prev_kv` (WAT-19).
-    before: Option<Bytes>,
+    before: Before,
     /// Whether the key has a committed row in `Current`.
     was_live: bool,
     /// The revision stored in the key's `Deleted` row, if RocksDB has such a row.
     deleted_at: Option<Revision>,
+}
+
+#[derive(Clone, Debug)]
+enum Before {
+    Known(Option<Bytes>),
+    /// It is the `prev_kv` in the log row of the latest change, which is already in RocksDB.
+    InLog,
 }
 
 #[derive(Clone, Debug)]
@@ -43,7 +50,7 @@ impl KeyState {
         let deleted_at = deleted_at(generation, key)?;
         Ok(KeyState {
             latest: deleted_at.map_or(Latest::Unknown, |at| Latest::Deleted { at }),
-            before: None,
+            before: Before::Known(None),
             was_live: false,
             deleted_at,
         })
@@ -59,7 +66,7 @@ impl KeyState {
     pub(super) fn stored_at(at: Revision, stored: Bytes) -> KeyState {
         KeyState {
             latest: Latest::Live { at, stored },
-            before: None,
+            before: Before::Known(None),
             was_live: true,
             deleted_at: None,
         }
@@ -108,7 +115,7 @@ impl KeyState {
         })?;
         Ok(KeyState {
             latest: Latest::Deleted { at },
-            before: Some(before.clone()),
+            before: Before::Known(Some(before.clone())),
             was_live: false,
             deleted_at,
         })
@@ -132,7 +139,10 @@ impl KeyState {
     pub(super) fn stored_before(&self, main: i64) -> Option<&Bytes> {
         match &self.latest {
             Latest::Live { at, .. } | Latest::Deleted { at } if at.main == main => {
-                self.before.as_ref()
+                let Before::Known(before) = &self.before else {
+                    unreachable!("`with_before` has read it");
+                };
+                before.as_ref()
             }
             _ => self.stored(),
         }
@@ -142,9 +152,30 @@ impl KeyState {
     pub(crate) fn changed(&self, main: i64, latest: Latest) -> KeyState {
         KeyState {
             latest,
-            before: self.stored_before(main).cloned(),
+            before: Before::Known(self.stored_before(main).cloned()),
             ..*self
         }
+    }
+
+    /// Frees the record from before the latest change, whose log row must be in RocksDB.
+    pub(super) fn drop_before(&mut self) {
+        self.before = Before::InLog;
+    }
+
+    /// A copy of this state, with the record that [`KeyState::drop_before`] may have freed.
+    pub(super) fn with_before(&self, generation: &Generation) -> Result<KeyState, StorageError> {
+        let mut state = self.clone();
+        if let Before::InLog = self.before
+            && let Some(at) = self.last_change()
+        {
+            let row_key = at.to_bytes();
+            let missing = || StorageError::corrupt(Column::Log, &row_key, "the row is missing");
+            let row = generation.columns().get(Column::Log, &row_key)?;
+            let row = row.ok_or_else(missing)?;
+            let prev = LogRow::parse(at, &row)?.prev;
+            state.before = Before::Known(prev.map(Bytes::copy_from_slice));
+        }
+        Ok(state)
     }
 
     /// 1 if the batch creates the key, -1 if it deletes it, otherwise 0.

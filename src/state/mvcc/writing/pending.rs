@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::key_state::KeyState;
-use super::sweep::{ChangedKeys, Sweep};
+use super::sweep::{ChangedKeys, Sweep, SweptSizes};
 use crate::state::mvcc::indexes::counts::CountIndex;
 use crate::state::mvcc::indexes::history_sizes::{HistoryIndex, WriteRows};
 use crate::state::mvcc::indexes::key_cache::KeyCache;
 use crate::state::mvcc::indexes::size::{Size, SizeChange};
-use crate::state::mvcc::reading::events::{Event, RevisionEvents};
+use crate::state::mvcc::reading::event::{Event, RevisionEvents};
 use crate::state::mvcc::reading::values::Values;
 use crate::state::mvcc::revision::Revision;
 use crate::state::storage::{Batch, Column, Generation, MetaRows, StorageError, keys};
@@ -32,6 +32,7 @@ pub(crate) struct Pending {
     values: Vec<(Revision, Bytes)>,
     /// For each replaced large value: the revision that replaced it, and the revision that put it.
     superseded: Vec<(Revision, Revision)>,
+    /// At most one for each command.
     sweeps: Vec<Sweep>,
     /// The events of each finished command that changed a key.
     revisions: Vec<RevisionEvents>,
@@ -47,7 +48,9 @@ pub(crate) struct Pending {
 /// A new row of `Log`, with the size of its key-value pair before and after the change.
 pub(super) struct StagedRow {
     pub(crate) at: Revision,
-    pub(crate) row: Bytes,
+    /// `None` if the row is already in RocksDB.
+    pub(crate) row: Option<Bytes>,
+    pub(crate) row_bytes: usize,
     pub(crate) key: Bytes,
     pub(crate) before: Size,
     pub(crate) after: Size,
@@ -91,9 +94,14 @@ impl Pending {
         !self.sweeps.is_empty()
     }
 
-    /// The sweep that deletes a committed key, if there is one.
-    pub(super) fn sweep_of(&self, key: &[u8]) -> Option<&Sweep> {
-        self.sweeps.iter().find(|sweep| sweep.contains(key))
+    /// If a sweep deletes this committed key, returns the key at which a scan should resume.
+    pub(super) fn swept_until(&self, key: &[u8]) -> Option<Bytes> {
+        self.sweeps.iter().find_map(|sweep| sweep.end_after(key))
+    }
+
+    /// The approximate size of the changes since `mark`.
+    pub(super) fn bytes_since(&self, mark: &Mark) -> usize {
+        self.bytes - mark.bytes
     }
 
     /// Staged and committed large values.
@@ -112,7 +120,7 @@ impl Pending {
         );
         let key = staged.key.clone();
         // The batch has the record twice: in `Log` and in `Current`.
-        self.bytes += 2 * (staged.row.len() + key.len());
+        self.bytes += 2 * (staged.row_bytes + key.len());
         self.log.push(staged);
         let replaced = self.keys.insert(key.clone(), state);
         self.undo.push((key, replaced));
@@ -133,8 +141,18 @@ impl Pending {
         self.superseded.push((by, put_at));
     }
 
-    pub(crate) fn add_sweep(&mut self, sweep: Sweep) {
-        self.sweeps.push(sweep);
+    /// The sweep of the command that began at `mark`. It is created if necessary.
+    pub(super) fn sweep_since(&mut self, mark: &Mark) -> &mut Sweep {
+        self.sweeps.resize_with(mark.sweeps + 1, Sweep::default);
+        &mut self.sweeps[mark.sweeps]
+    }
+
+    /// Takes the sizes out of that sweep, so that another deletion can add to them.
+    pub(super) fn take_swept_sizes(&mut self, mark: &Mark) -> SweptSizes {
+        match self.sweeps.get_mut(mark.sweeps) {
+            Some(sweep) => std::mem::take(&mut sweep.sizes),
+            None => SweptSizes::default(),
+        }
     }
 
     pub(super) fn mark(&self) -> Mark {
@@ -148,24 +166,29 @@ impl Pending {
         }
     }
 
-    /// Ends a successful command: the changes since `mark` become one revision.
-    pub(super) fn end_revision(&mut self, mark: &Mark, revision: i64, events: Vec<Event>) {
+    /// Ends a successful command: the changes since `mark` become one revision. `events` is `None`
+    /// if there were too many to keep.
+    pub(super) fn end_revision(&mut self, mark: &Mark, revision: i64, events: Option<Vec<Event>>) {
         debug_assert!(
             self.revisions
                 .last()
                 .is_none_or(|last| last.revision + 1 == revision),
             "revisions have no gaps"
         );
-        let sweeps = &self.sweeps[mark.sweeps..];
-        debug_assert!(
-            !sweeps.is_empty() || events.len() == self.log.len() - mark.log,
-            "each change has one event"
-        );
-        let others = self.undo.drain(..).map(|(key, _)| key);
-        let in_log = (!sweeps.is_empty()).then(|| ChangedKeys::new(sweeps, others.collect()));
+        let keys = self.undo.drain(..).map(|(key, _)| key);
+        let mut in_log = None;
+        if let Some(events) = &events {
+            let changes = self.log.len() - mark.log;
+            debug_assert_eq!(events.len(), changes, "each change has one event");
+        } else {
+            let changed = in_log.insert(ChangedKeys::of(keys.collect()));
+            if let Some(sweep) = self.sweeps.get(mark.sweeps) {
+                changed.add_sweep(sweep);
+            }
+        }
         self.revisions.push(RevisionEvents {
             revision,
-            events,
+            events: events.unwrap_or_default(),
             in_log,
         });
     }
@@ -199,7 +222,9 @@ impl Pending {
         let operations = self.log.len() + self.keys.len() + 2;
         let mut batch = Batch::with_capacity(operations, copied_bytes.sum::<usize>() + 32);
         for StagedRow { at, row, .. } in &self.log {
-            batch.put_shared(Column::Log, &at.to_bytes(), row.clone());
+            if let Some(row) = row {
+                batch.put_shared(Column::Log, &at.to_bytes(), row.clone());
+            }
         }
         for (at, record) in &self.values {
             batch.put_shared(Column::Values, &at.to_bytes(), record.clone());
@@ -251,7 +276,7 @@ impl Pending {
     /// # Panics
     /// If a count becomes negative. The next start then counts all keys again.
     pub(super) fn update_indexes(
-        &self,
+        &mut self,
         counts: &mut CountIndex,
         history: &mut HistoryIndex,
         write: WriteRows<'_>,
@@ -263,14 +288,19 @@ impl Pending {
                 key: &staged.key,
                 before: staged.before,
                 after: staged.after,
-                row_bytes: staged.row.len(),
+                row_bytes: staged.row_bytes,
             };
             is_sound &= counts.add(change);
             history.add(change, write)?;
         }
-        for sweep in &self.sweeps {
-            is_sound &= counts.add_sweep(&sweep.growth, sweep.log_bytes);
-            history.add_segment(sweep.history.clone());
+        for Sweep { sizes, .. } in &mut self.sweeps {
+            is_sound &= counts.add_sweep(&sizes.growth, sizes.log_bytes);
+            let mut rows = Batch::new();
+            let segments = sizes.take_segments(&mut rows);
+            write(rows)?;
+            for segment in segments {
+                history.add_segment(segment);
+            }
         }
         assert!(is_sound, "every deleted key was counted");
         Ok(())

@@ -1,10 +1,11 @@
 //! Deletes very many keys in bounded memory.
 //!
-//! A command is committed as one batch, and several copies of that batch are in memory at once. To
-//! limit memory use, a command's deletions after the first [`SWEEP_AFTER`] changes form a *sweep*.
-//! The sweep's `Log` and `Deleted` rows are written in slices before the commit. The commit then
-//! deletes the rows of `Current`, with one range deletion if possible. Watchers read the
-//! command's events from `Log`.
+//! A command is committed as one batch, and several copies of that batch are in memory at once. So
+//! a command stages only [`SWEEP_AFTER`] changes or [`MAX_COMMAND_BYTES`]. All its further deletions
+//! of ranges form one *sweep*. The sweep's `Log` and `Deleted` rows are written in slices before
+//! the commit. The commit then deletes the rows of `Current`, with range deletions if possible.
+//! Any other further change writes its `Log` row and its large value before the commit. Watchers
+//! read such a command's events from `Log`.
 //!
 //! Rows above the store's revision are uncommitted and ignored. A key in both `Current` and
 //! `Deleted` is live. Uncommitted rows are erased if the command fails, or at the next start after
@@ -14,10 +15,11 @@
 //! a staged state in [`Pending`](super::pending::Pending); that state takes precedence.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rangemap::RangeSet;
 
 use super::key_state::KeyState;
 use crate::state::mvcc::indexes::counts::{BlockGrowth, Counts};
@@ -25,7 +27,7 @@ use crate::state::mvcc::indexes::history_sizes::segment::{self, HistorySegment, 
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::revision::Revision;
-use crate::state::mvcc::rows::log_row::{self, Kv};
+use crate::state::mvcc::rows::log_row::{self, Kv, LogRow};
 use crate::state::mvcc::rows::record;
 use crate::state::storage::{
     Batch, Bounds, Column, Engine, Generation, StorageError, WriteBehind, keys,
@@ -34,87 +36,143 @@ use crate::state::storage::{
 /// The number of changes that a command stages in memory before it starts a sweep: about 10 MB.
 pub(crate) const SWEEP_AFTER: usize = if cfg!(test) { 3 } else { 16 << 10 };
 
+/// A command reaches this size before [`SWEEP_AFTER`] changes if its keys or values are long.
+pub(super) const MAX_COMMAND_BYTES: usize = if cfg!(test) { 200 << 10 } else { 16 << 20 };
+
 /// A sweep writes its rows in slices of this size.
 const SLICE_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
 
-/// Rows of `Current` that the next commit deletes.
+/// Deleted keys become a segment of the history index once they take this much memory.
+const SEGMENT_BYTES: usize = if cfg!(test) { 200 } else { 4 << 20 };
+
+/// The rows of `Current` that one command deletes with the next commit.
+#[derive(Default)]
 pub(crate) struct Sweep {
     swept: Arc<SweptKeys>,
-    pub(crate) growth: BlockGrowth,
-    pub(crate) history: HistorySegment,
-    pub(crate) log_bytes: usize,
+    pub(super) sizes: SweptSizes,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum SweptKeys {
-    /// All committed keys in `first..=last`.
-    Range { first: Bytes, last: Bytes },
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct SweptKeys {
+    /// All committed keys in these ranges.
+    ranges: RangeSet<Bytes>,
     /// Individual keys. Used when a range would also cover keys that must not be deleted.
-    Set(BTreeSet<Bytes>),
+    keys: BTreeSet<Bytes>,
 }
 
-/// The keys that a command has changed, recorded if the command used a sweep.
+/// What a sweep changes in the indexes.
+#[derive(Default)]
+pub(super) struct SweptSizes {
+    pub(super) growth: BlockGrowth,
+    pub(super) log_bytes: usize,
+    segments: Vec<HistorySegment>,
+    /// The deletions that are in no segment yet, each with the history that it adds. A segment for
+    /// each small range would make the index grow with the number of ranges.
+    unindexed: Vec<(Vec<u8>, Size, Revision)>,
+    unindexed_bytes: usize,
+}
+
+/// The keys that a command has changed, recorded if its events are not in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedKeys {
     parts: Vec<Arc<SweptKeys>>,
 }
 
 impl ChangedKeys {
-    /// `others` are the keys that the command changed outside its sweeps.
-    pub(in crate::state::mvcc) fn new(sweeps: &[Sweep], others: BTreeSet<Bytes>) -> ChangedKeys {
-        let swept = sweeps.iter().map(|sweep| Arc::clone(&sweep.swept));
-        ChangedKeys {
-            parts: swept.chain([Arc::new(SweptKeys::Set(others))]).collect(),
-        }
+    pub(crate) fn of(keys: BTreeSet<Bytes>) -> ChangedKeys {
+        let ranges = RangeSet::new();
+        let parts = vec![Arc::new(SweptKeys { ranges, keys })];
+        ChangedKeys { parts }
+    }
+
+    pub(super) fn add_sweep(&mut self, sweep: &Sweep) {
+        self.parts.push(Arc::clone(&sweep.swept));
     }
 
     /// Whether a key of `range` was changed. The result is also true if `range` overlaps a swept
     /// range but contained none of the deleted keys.
     pub fn overlaps(&self, range: &KeyRange<'_>) -> bool {
-        self.parts.iter().any(|part| match &**part {
-            SweptKeys::Range { first, last } => {
-                range.start <= &last[..] && range.contains(range.start.max(&first[..]))
-            }
-            SweptKeys::Set(keys) => {
-                let from_start = (Bound::Included(range.start), Bound::Unbounded);
-                let next = keys.range::<[u8], _>(from_start).next();
-                next.is_some_and(|key| range.contains(key))
-            }
-        })
+        self.parts.iter().any(|part| part.overlaps(range))
+    }
+}
+
+impl SweptKeys {
+    fn overlaps(&self, range: &KeyRange<'_>) -> bool {
+        let from_start = (Bound::Included(range.start), Bound::Unbounded);
+        let next_key = self.keys.range::<[u8], _>(from_start).next();
+        if next_key.is_some_and(|key| range.contains(key)) {
+            return true;
+        }
+        let Some(last) = self.ranges.last() else {
+            return false;
+        };
+        let start = Bytes::copy_from_slice(range.start);
+        let end = match range.upper_bound() {
+            Some(end) => Bytes::copy_from_slice(&end),
+            None => last.end.clone(),
+        };
+        start < end && self.ranges.overlaps(&(start..end))
     }
 }
 
 impl Sweep {
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        match &*self.swept {
-            SweptKeys::Range { first, last } => first <= key && key <= &last[..],
-            SweptKeys::Set(keys) => keys.contains(key),
-        }
+    pub(super) fn add_range(&mut self, range: Range<Bytes>) {
+        Arc::make_mut(&mut self.swept).ranges.insert(range);
     }
 
-    /// Given a `key` that this sweep deletes, returns the key at which a scan should resume.
-    pub(super) fn end_after(&self, key: &[u8]) -> Vec<u8> {
-        match &*self.swept {
-            SweptKeys::Range { last, .. } => keys::successor(last),
-            SweptKeys::Set(_) => keys::successor(key),
+    pub(super) fn add_keys(&mut self, mut keys: BTreeSet<Bytes>) {
+        Arc::make_mut(&mut self.swept).keys.append(&mut keys);
+    }
+
+    /// If this sweep deletes `key`, returns the key at which a scan should resume.
+    pub(super) fn end_after(&self, key: &[u8]) -> Option<Bytes> {
+        if self.swept.keys.contains(key) {
+            return Some(keys::successor(key).into());
         }
+        let range = self.swept.ranges.get(&Bytes::copy_from_slice(key))?;
+        Some(range.end.clone())
     }
 
     pub(crate) fn write(&self, batch: &mut Batch) {
-        match &*self.swept {
-            SweptKeys::Range { first, last } => {
-                batch.delete_range(Column::Current, first, &keys::successor(last));
-            }
-            SweptKeys::Set(keys) => {
-                for key in keys {
-                    batch.delete(Column::Current, key);
-                }
-            }
+        for range in self.swept.ranges.iter() {
+            batch.delete_range(Column::Current, &range.start, &range.end);
+        }
+        for key in &self.swept.keys {
+            batch.delete(Column::Current, key);
         }
     }
 }
 
-/// Writes the rows of a sweep.
+impl SweptSizes {
+    /// Returns the sweep's segments of the history index. Their last rows are added to `rows`.
+    pub(super) fn take_segments(&mut self, rows: &mut Batch) -> Vec<HistorySegment> {
+        self.end_segment(rows);
+        std::mem::take(&mut self.segments)
+    }
+
+    fn add_history(&mut self, key: &[u8], size: Size, at: Revision, rows: &mut Batch) {
+        self.unindexed.push((key.to_vec(), size, at));
+        self.unindexed_bytes += key.len() + size_of::<(Vec<u8>, Size, Revision)>();
+        if self.unindexed_bytes >= SEGMENT_BYTES {
+            self.end_segment(rows);
+        }
+    }
+
+    fn end_segment(&mut self, rows: &mut Batch) {
+        let Some(&(_, _, id)) = self.unindexed.first() else {
+            return;
+        };
+        self.unindexed.sort_by(|one, other| one.0.cmp(&other.0));
+        let mut segment = SegmentBuilder::new(id);
+        for (key, size, _) in self.unindexed.drain(..) {
+            segment.add(&key, size, rows);
+        }
+        self.unindexed_bytes = 0;
+        self.segments.push(segment.finish(rows));
+    }
+}
+
+/// Writes the rows of one deletion in a sweep.
 ///
 /// Each kind of row has its own batch, because the memtable inserts ascending keys fastest.
 pub(super) struct SweepBuilder {
@@ -124,29 +182,26 @@ pub(super) struct SweepBuilder {
     by_key: Batch,
     superseded: Batch,
     scratch: Vec<u8>,
-    /// Builds the sweep's segment of the history index, and adds its pages to the `by_key` batch.
-    /// `None` before the first deletion.
-    history: Option<SegmentBuilder>,
-    growth: BlockGrowth,
-    log_bytes: usize,
+    sizes: SweptSizes,
+    engine: Arc<Engine>,
     written: WriteBehind,
 }
 
 impl SweepBuilder {
-    pub(crate) fn new(engine: &Arc<Engine>) -> SweepBuilder {
+    /// `sizes` are those of the sweep's earlier deletions.
+    pub(super) fn new(engine: &Arc<Engine>, sizes: SweptSizes) -> SweepBuilder {
         SweepBuilder {
+            engine: Arc::clone(engine),
             written: WriteBehind::new(engine),
             by_revision: Batch::new(),
             by_key: Batch::new(),
             superseded: Batch::new(),
             scratch: Vec::new(),
-            history: None,
-            growth: BlockGrowth::default(),
-            log_bytes: 0,
+            sizes,
         }
     }
 
-    /// Deletes a key that has no staged changes. Keys must ascend.
+    /// Deletes a key that has no staged changes.
     pub(crate) fn delete(
         &mut self,
         counts: &Counts,
@@ -170,43 +225,40 @@ impl SweepBuilder {
             self.superseded
                 .put(Column::Deleted, &row_key, &put_at.to_bytes());
         }
-        self.growth.add(counts, key, Size::ZERO - size);
-        let history = self.history.get_or_insert_with(|| SegmentBuilder::new(at));
-        history.add(key, size + Size::one(key.len()), &mut self.by_key);
-        self.log_bytes += row.len();
+        self.sizes.growth.add(counts, key, Size::ZERO - size);
+        self.sizes.log_bytes += row.len();
+        let history = size + Size::one(key.len());
+        self.sizes.add_history(key, history, at, &mut self.by_key);
         if self.by_revision.byte_size() >= SLICE_BYTES {
-            self.write()?;
+            for batch in self.take_batches() {
+                self.written.write(batch)?;
+            }
         }
         Ok(())
     }
 
-    fn write(&mut self) -> Result<(), StorageError> {
-        for batch in [
+    /// Returns once all rows are written. The last ones are written by the caller's thread, so a
+    /// small deletion starts no thread.
+    pub(super) fn finish(mut self) -> Result<SweptSizes, StorageError> {
+        self.written.finish()?;
+        for batch in self.take_batches() {
+            self.engine.write(batch)?;
+        }
+        Ok(self.sizes)
+    }
+
+    fn take_batches(&mut self) -> [Batch; 3] {
+        let batches = [
             &mut self.by_revision,
             &mut self.by_key,
             &mut self.superseded,
-        ] {
-            self.written.write(std::mem::take(batch))?;
-        }
-        Ok(())
-    }
-
-    /// Waits until all rows are written. Returns `None` if no key was deleted.
-    pub(crate) fn finish(mut self, swept: SweptKeys) -> Result<Option<Sweep>, StorageError> {
-        let history = self.history.take().map(|it| it.finish(&mut self.by_key));
-        self.write()?;
-        self.written.finish()?;
-        Ok(history.map(|history| Sweep {
-            history,
-            swept: Arc::new(swept),
-            growth: self.growth,
-            log_bytes: self.log_bytes,
-        }))
+        ];
+        batches.map(std::mem::take)
     }
 }
 
-/// Removes the rows above `revision`, which belong to a sweep that was not committed. They exist
-/// after a failed command, after a crash during a sweep, and in a raft snapshot that was taken
+/// Removes the rows above `revision`, which a command has written before its commit. They exist
+/// after a failed command, after a crash during a command, and in a raft snapshot that was taken
 /// during one. `write` applies a batch to `generation`.
 pub(super) fn erase_after(
     generation: &Generation,
@@ -218,11 +270,17 @@ pub(super) fn erase_after(
     if rows.row()?.is_none() {
         return Ok(());
     }
+    let mut batch = Batch::new();
+    while let Some((row_key, row)) = rows.row()? {
+        if record::is_stub(LogRow::parse(Revision::from_log_key(row_key)?, row)?.stored) {
+            batch.delete(Column::Values, row_key);
+        }
+        rows.step();
+    }
     let first_deletion = keys::deleted_by_revision(revision + 1, 0);
     let deletions = Bounds::until(keys::SUPERSEDED_VALUES);
     let mut rows = generation.rows(Column::Deleted, deletions);
     rows.seek(&first_deletion);
-    let mut batch = Batch::new();
     while let Some((row_key, user_key)) = rows.row()? {
         let (main, sub) = keys::parse_deleted_by_revision(row_key)?;
         let by_key = keys::deleted_by_key(user_key);

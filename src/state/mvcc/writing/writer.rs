@@ -14,7 +14,7 @@ use crate::state::mvcc::compaction::Compaction;
 use crate::state::mvcc::indexes::counts::CountIndex;
 use crate::state::mvcc::indexes::history_sizes::{HistoryIndex, WriteRows};
 use crate::state::mvcc::indexes::key_cache::KeyCache;
-use crate::state::mvcc::reading::events::RevisionEvents;
+use crate::state::mvcc::reading::event::RevisionEvents;
 use crate::state::mvcc::rows::meta;
 use crate::state::mvcc::rows::record::current_row;
 use crate::state::mvcc::shared::{Committed, Shared};
@@ -110,6 +110,7 @@ impl Writer {
                 problem,
             ));
         }
+        shared.raise_removed_revision(loaded.compacted_revision);
         engine.switch(next)?;
         shared.publish(loaded.committed.clone());
         shared.set_finished_revision(loaded.compaction.finished_revision);
@@ -249,7 +250,7 @@ impl Writer {
             (self.committed.compacted_revision..=revision).contains(&self.compacted_revision),
             "the compacted revision never goes back, and never passes the revision"
         );
-        let pending = std::mem::take(&mut self.pending);
+        let mut pending = std::mem::take(&mut self.pending);
         let mut batch = pending.to_batch();
         meta::put_applied(&mut batch, index, term);
         if self.counts.is_save_due(self.compacted_revision) {

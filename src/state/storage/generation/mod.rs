@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, CompactionDecision, DB, FlushOptions, Options,
 };
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -58,16 +59,22 @@ const MIN_FLUSHED_TOMBSTONES: u64 = 8192;
 struct Droppable {
     /// The files of `Log` up to this key are dropped after the next flush.
     last_key: Option<Vec<u8>>,
-    /// Becomes `last_key` when no [`LogPin`] is left.
-    postponed_key: Option<Vec<u8>>,
-    /// The number of [`LogPin`]s.
-    pins: usize,
+    /// The key that was last passed to [`Generation::drop_log_after_flush`].
+    requested_key: Option<Vec<u8>>,
+    /// The highest key that has become `last_key`.
+    released_key: Option<Vec<u8>>,
+    /// The number of [`LogPin`]s for each value that `requested_key` had when they were made.
+    pins: BTreeMap<Option<Vec<u8>>, usize>,
 }
 
 impl Droppable {
-    fn release_unless_pinned(&mut self) {
-        if self.pins == 0 && self.postponed_key.is_some() {
-            self.last_key = self.postponed_key.take();
+    /// Releases the rows that were already obsolete when the oldest pin was made. So pins that
+    /// overlap without end cannot keep all files.
+    fn release_unpinned(&mut self) {
+        let unpinned_key = self.pins.keys().next().unwrap_or(&self.requested_key);
+        if *unpinned_key > self.released_key {
+            self.released_key.clone_from(unpinned_key);
+            self.last_key.clone_from(unpinned_key);
         }
     }
 }
@@ -75,13 +82,19 @@ impl Droppable {
 /// Keeps the `Log` rows that become obsolete while it exists.
 pub(super) struct LogPin {
     generation: Arc<Generation>,
+    obsolete_key: Option<Vec<u8>>,
 }
 
 impl Drop for LogPin {
     fn drop(&mut self) {
         let mut droppable = self.generation.droppable.lock();
-        droppable.pins -= 1;
-        droppable.release_unless_pinned();
+        let pins = droppable.pins.get_mut(&self.obsolete_key);
+        let pins = pins.expect("each pin is counted");
+        *pins -= 1;
+        if *pins == 0 {
+            droppable.pins.remove(&self.obsolete_key);
+            droppable.release_unpinned();
+        }
     }
 }
 
@@ -183,8 +196,8 @@ impl Generation {
     /// dropped rows.
     pub(crate) fn drop_log_after_flush(&self, last: &[u8]) {
         let mut droppable = self.droppable.lock();
-        droppable.postponed_key = Some(last.to_vec());
-        droppable.release_unless_pinned();
+        droppable.requested_key = Some(last.to_vec());
+        droppable.release_unpinned();
     }
 
     pub(super) fn last_dead_log_key(&self) -> Option<Vec<u8>> {
@@ -199,9 +212,12 @@ impl Generation {
     /// Keeps files from being dropped. Files that were already passed to
     /// [`Generation::drop_log_after_flush`] may still be dropped, but no reader needs them.
     pub(super) fn pin_files(self: &Arc<Self>) -> LogPin {
-        self.droppable.lock().pins += 1;
+        let mut droppable = self.droppable.lock();
+        let obsolete_key = droppable.requested_key.clone();
+        *droppable.pins.entry(obsolete_key.clone()).or_default() += 1;
         LogPin {
             generation: Arc::clone(self),
+            obsolete_key,
         }
     }
 

@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering;
 use rocksdb::{DBPinnableSlice, ReadOptions};
 
 use self::parallel::read_in_parts;
-pub(crate) use self::parallel::read_on_threads;
 pub(crate) use self::rows::Rows;
 use self::rows::read_options;
 use super::cached::is_cache_only;

@@ -50,7 +50,7 @@ pub(super) fn read_in_parts<K: Sync, T: Send, E: Send>(
 }
 
 /// Reads a few keys at a time on up to `threads` threads, one of which is the caller's.
-pub(crate) fn read_on_threads<K: Sync, R: Send>(
+fn read_on_threads<K: Sync, R: Send>(
     keys: &[K],
     threads: usize,
     read: impl Fn(&[K]) -> R + Sync,

@@ -90,5 +90,6 @@ impl HubState {
         self.next_serial += 1;
         self.set_phase(slot, Phase::Suspended, next);
         self.suspended.insert(slot, Suspension { reason, ticks: 0 });
+        self.unpark(self.watchers[slot as usize].stream);
     }
 }

@@ -4,15 +4,17 @@
 //!
 //! ```text
 //!            start after the published revision
-//!  create ----------------------------------------> Synced <-------------+
-//!     |                                               | queue full       | caught up
-//!     | start in the past                             v                  |
-//!     +-----------------> Queued --> Reading       Parked                |
-//!                           ^          |  ^ |        | room in the queue |
-//!                           |          |  | +--------|-------------------+
-//!                           +----------+  +--------->+
-//!                          page delivered   queue full
+//!  create ----------------------------------------> Synced <----------+
+//!     |                                               | queue full    | caught up
+//!     | start in the past                             v               |
+//!     +-------------------------------------------> Parked <------ Reading
+//!                       room in queue and window      |               ^
+//!                                                     +--> Queued ----+
 //! ```
+//!
+//! A stream's *window* is the number of its watchers that may be `Queued` or `Reading`. It follows
+//! the number that the last turn could serve, so the catch-up thread reads little that the queue
+//! cannot take. The other watchers wait in line.
 //!
 //! # Invariants
 //!
@@ -25,7 +27,9 @@
 //! - Responses are queued only under the hub's lock. So a watcher gets nothing before its `Created`
 //!   response or after its `Canceled` response.
 
+mod behind;
 mod denials;
+mod fan_out;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
@@ -34,21 +38,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use slab::Slab;
 
+use super::history::History;
 use super::messages::{Body, CreateError, CreateRequest, NO_WATCHER, Response, StreamEnd};
+use super::past::PastEvents;
 use super::queue::ResponseQueue;
 use super::ranges::{WatchRange, WatcherIndex};
 use super::ring::Ring;
-use super::watcher::{Claim, Phase, Watcher};
+use super::watcher::{Phase, Watcher};
 use crate::metrics;
-use crate::state::mvcc::{KeyRange, RevisionEvents};
+pub(super) use behind::MAX_WINDOW;
 
 const STREAM_IS_OPEN: &str = "a stream is removed only after its watchers";
 
-#[derive(Default)]
 pub(super) struct HubState {
     /// The last revision that was handed to the synced watchers.
     pub(super) published: i64,
     pub(super) ring: Ring,
+    past: Arc<PastEvents>,
     /// Maps keys to the slots of all watchers, synced or behind.
     ranges: WatcherIndex,
     /// A watcher's index here is its *slot*.
@@ -59,6 +65,10 @@ pub(super) struct HubState {
     suspended: BTreeMap<u32, denials::Suspension>,
     next_stream: u64,
     next_serial: u64,
+    /// The place in line of the next watcher that is parked.
+    next_place: u64,
+    /// Number of watchers that are behind.
+    behind: usize,
     /// Number of watchers that want previous values.
     previous_wanted: Arc<AtomicUsize>,
     /// Once this is true, new streams end immediately.
@@ -77,19 +87,34 @@ struct StreamWatchers {
     notified: BTreeMap<i64, u32>,
     /// The id at which an unfinished round of periodic progress continues.
     tick_from: Option<i64>,
-    parked: BTreeSet<u32>,
+    /// The slots of the parked watchers, by their place in line.
+    parked: BTreeMap<u64, u32>,
+    window: usize,
+    /// Number of watchers that are `Queued` or `Reading`.
+    in_window: usize,
     behind: usize,
     /// The start revision and slot of each watcher that was created with a future start revision.
     future: BTreeSet<(i64, u32)>,
 }
 
 impl HubState {
-    pub(super) fn new(published: i64, previous_wanted: Arc<AtomicUsize>, ring: Ring) -> HubState {
+    pub(super) fn new(history: &dyn History, past: Arc<PastEvents>, ring: Ring) -> HubState {
         HubState {
-            published,
+            published: history.revision(),
             ring,
-            previous_wanted,
-            ..HubState::default()
+            past,
+            ranges: WatcherIndex::default(),
+            watchers: Slab::new(),
+            streams: HashMap::new(),
+            queued: BTreeSet::new(),
+            suspended: BTreeMap::new(),
+            next_stream: 0,
+            next_serial: 0,
+            next_place: 0,
+            behind: 0,
+            previous_wanted: history.previous_wanted(),
+            is_closed: false,
+            matches: Vec::new(),
         }
     }
 
@@ -108,7 +133,9 @@ impl HubState {
             slots: BTreeMap::new(),
             notified: BTreeMap::new(),
             tick_from: None,
-            parked: BTreeSet::new(),
+            parked: BTreeMap::new(),
+            window: MAX_WINDOW,
+            in_window: 0,
             behind: 0,
             future: BTreeSet::new(),
         };
@@ -145,15 +172,18 @@ impl HubState {
 
     // Requests
 
-    /// Creates a watcher and queues the response. `current` is the store's revision, read under the
-    /// lock, and goes into the response's header. A watcher without a start revision gets only
-    /// events after `current`, even if `current` has not been published yet (WAT-7).
-    pub(super) fn create(&mut self, number: u64, request: CreateRequest, current: i64) {
+    /// Creates a watcher and queues the response. Its header has the store's revision, read under the
+    /// lock. A watcher without a start revision gets only later events, even if that revision has
+    /// not been published yet (WAT-7).
+    pub(super) fn create(&mut self, number: u64, request: CreateRequest, history: &dyn History) {
         let Some(stream) = self.streams.get(&number) else {
             return;
         };
         let queue = Arc::clone(&stream.queue);
-        let (watch_id, body) = match self.register(number, request, current) {
+        // Read in this order, the compacted revision is not above the current one.
+        let compacted = history.compacted_revision();
+        let current = history.revision();
+        let (watch_id, body) = match self.register(number, request, current, compacted) {
             Ok(watch_id) => (watch_id, Body::Created),
             Err(error) => (NO_WATCHER, Body::Refused(error)),
         };
@@ -165,6 +195,7 @@ impl HubState {
         number: u64,
         request: CreateRequest,
         current: i64,
+        compacted_revision: i64,
     ) -> Result<i64, CreateError> {
         if request.start_revision < 0 {
             return Err(CreateError::NegativeStart);
@@ -200,6 +231,7 @@ impl HubState {
             filters: request.filters,
             prev_kv: request.prev_kv,
             fragment: request.fragment,
+            compacted_revision,
             has_had_events: false,
             progress_from,
             next,
@@ -207,7 +239,7 @@ impl HubState {
         });
         self.next_serial += 1;
         if next <= self.published {
-            self.set_phase(slot, Phase::Queued, next);
+            self.resume_at(slot, next);
         }
         Ok(id)
     }
@@ -283,182 +315,13 @@ impl HubState {
         stream.slots.remove(&watcher.id);
         stream.notified.remove(&watcher.id);
         stream.future.remove(&(watcher.progress_from, slot));
+        self.unpark(watcher.stream);
         watcher
     }
 
-    /// Moves a watcher to another phase, and updates the indexes and counters that depend on it.
-    pub(super) fn set_phase(&mut self, slot: u32, phase: Phase, next: i64) {
-        let watcher = &mut self.watchers[slot as usize];
-        let stream = self.streams.get_mut(&watcher.stream).expect(STREAM_IS_OPEN);
-        match watcher.phase {
-            Phase::Synced => {
-                stream.behind += 1;
-                metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.inc();
-            }
-            Phase::Queued => _ = self.queued.remove(&(watcher.next, slot)),
-            Phase::Parked => _ = stream.parked.remove(&slot),
-            Phase::Suspended => _ = self.suspended.remove(&slot),
-            Phase::Reading => {}
-        }
-        (watcher.phase, watcher.next) = (phase, next);
-        match phase {
-            Phase::Synced => {
-                stream.behind -= 1;
-                metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.dec();
-            }
-            Phase::Queued => _ = self.queued.insert((next, slot)),
-            Phase::Parked => _ = stream.parked.insert(slot),
-            Phase::Suspended | Phase::Reading => {}
-        }
-    }
-
-    /// Resumes a watcher that is behind and has all events below `next`. It becomes synced if
-    /// `next` is not published yet, and otherwise waits for the catch-up thread.
-    pub(super) fn resume_at(&mut self, slot: u32, next: i64) {
-        match next > self.published {
-            true => self.set_phase(slot, Phase::Synced, next),
-            false => self.set_phase(slot, Phase::Queued, next),
-        }
-    }
-
-    // Fan-out
-
-    /// Delivers one revision to the matching synced watchers. Watchers of other keys cost nothing.
-    pub(super) fn publish(&mut self, revision: &RevisionEvents) {
-        if revision.revision > self.published + 1 {
-            self.skip_to(revision.revision, |_| true);
-        }
-        debug_assert_eq!(revision.revision, self.published + 1, "published twice");
-        if let Some(changed) = &revision.in_log {
-            self.skip_to(revision.revision + 1, |range| changed.overlaps(range));
-            return;
-        }
-        self.published = revision.revision;
-        self.ring.push(revision);
-        if self.ranges.is_empty() {
-            return;
-        }
-        let mut matches = mem::take(&mut self.matches);
-        for (event, index) in revision.events.iter().zip(0..) {
-            self.ranges
-                .visit(&event.key, |slot| matches.push((slot, index)));
-        }
-        if revision.events.len() > 1 {
-            matches.sort_unstable();
-        }
-        let mut handed = 0;
-        for of_one in matches.chunk_by(|one, other| one.0 == other.0) {
-            handed += self.deliver(of_one[0].0, revision, of_one);
-        }
-        if handed > 0 {
-            metrics::DEBUGGING_MVCC_EVENTS_TOTAL.inc_by(handed as u64);
-        }
-        matches.clear();
-        // Release the memory that a huge revision needed.
-        matches.shrink_to(64 << 10);
-        self.matches = matches;
-    }
-
-    /// Queues a revision's matching events for one watcher. Returns the number of events queued.
-    fn deliver(&mut self, slot: u32, revision: &RevisionEvents, matches: &[(u32, u32)]) -> usize {
-        let watcher = &mut self.watchers[slot as usize];
-        if watcher.phase != Phase::Synced || revision.revision < watcher.next {
-            return 0;
-        }
-        let events = matches
-            .iter()
-            .map(|(_, index)| &revision.events[*index as usize]);
-        if watcher.prev_kv && events.clone().any(|event| event.lacks_prev) {
-            // This revision lacks previous values, because no watcher wanted them when it was
-            // written. Let the catch-up thread read them from the store.
-            self.set_phase(slot, Phase::Queued, revision.revision);
-            return 0;
-        }
-        let select = |event| watcher.filters.select(event, watcher.prev_kv);
-        let events: Vec<_> = events.filter_map(select).collect();
-        let count = events.len();
-        if count == 0 || watcher.offer_events(events, revision.revision) {
-            return count;
-        }
-        self.set_phase(slot, Phase::Parked, revision.revision);
-        0
-    }
-
-    /// Called after a snapshot has replaced the store. `revision` is the new store's revision.
-    pub(super) fn replaced(&mut self, revision: i64) {
-        if revision > self.published {
-            self.skip_to(revision + 1, |_| true);
-        }
-    }
-
-    /// Advances `published` to `revision - 1` without delivering any events. This happens after a
-    /// snapshot was installed, or when a revision is too large to publish. A watcher falls behind
-    /// if `is_affected` returns true for its range. The other watchers stay synced, so they are not
-    /// cancelled if the skipped revisions are compacted.
-    fn skip_to(&mut self, revision: i64, is_affected: impl Fn(&KeyRange<'_>) -> bool) {
-        for slot in 0..self.watchers.capacity() {
-            let Some(watcher) = self.watchers.get(slot) else {
-                continue;
-            };
-            let next = watcher.next.max(self.published + 1);
-            let (key, range_end) = watcher.range.request();
-            let range = KeyRange::new(key, range_end);
-            if watcher.phase == Phase::Synced && next < revision && is_affected(&range) {
-                self.set_phase(slot as u32, Phase::Queued, next);
-            }
-        }
-        self.published = revision - 1;
-        // The ring of recent revisions must end at the published revision or be empty.
-        self.ring.clear();
-    }
-
-    // Catching up
-
-    pub(super) fn has_queued(&self) -> bool {
-        !self.queued.is_empty()
-    }
-
-    /// Among the queued watchers, finds the lowest `next` revision that is at least `from`. If
-    /// there is none, wraps around to the lowest of all.
-    pub(super) fn queued_from(&self, from: i64) -> Option<i64> {
-        let above = self.queued.range((from, 0)..).next();
-        above.or_else(|| self.queued.first()).map(|(next, _)| *next)
-    }
-
-    /// Claims up to `max_watchers` queued watchers for the catch-up thread. Takes those whose
-    /// `next` is in `from..=to`, lowest first.
-    pub(super) fn claim(&mut self, from: i64, to: i64, max_watchers: usize) -> Vec<Claim> {
-        let mut claims = Vec::new();
-        while claims.len() < max_watchers
-            && let Some(&(next, slot)) = self.queued.range((from, 0)..=(to, u32::MAX)).next()
-        {
-            self.set_phase(slot, Phase::Reading, next);
-            let watcher = &self.watchers[slot as usize];
-            claims.push(Claim {
-                slot,
-                serial: watcher.serial,
-                next,
-                range: watcher.range.clone(),
-                filters: watcher.filters,
-                prev_kv: watcher.prev_kv,
-            });
-        }
-        claims
-    }
-
-    /// The claim's watcher, unless it has been cancelled or suspended.
-    pub(super) fn claimed(&mut self, claim: &Claim) -> Option<&mut Watcher> {
-        let watcher = self.watchers.get_mut(claim.slot as usize)?;
-        (watcher.serial == claim.serial).then_some(watcher)
-    }
-
-    /// Queues a stream's parked watchers for the catch-up thread.
-    pub(super) fn unpark(&mut self, number: u64) {
-        if let Some(stream) = self.streams.get_mut(&number) {
-            for slot in mem::take(&mut stream.parked) {
-                self.set_phase(slot, Phase::Queued, self.watchers[slot as usize].next);
-            }
-        }
+    #[cfg(test)]
+    pub(super) fn queued_count(&self) -> usize {
+        self.queued.len()
     }
 
     /// Returns three counts: all watchers, watchers that are behind, and streams.

@@ -356,7 +356,7 @@ fn a_start_in_the_future_waits() {
 fn periodic_progress_reaches_more_watchers_than_the_queue_holds() {
     for settings in [tiny(), HubSettings::default()] {
         let (script, hub, handle, mut responses) = start(settings);
-        for _ in 0..3000 {
+        for _ in 0..10_000 {
             let mut request = watch("idle", 0);
             request.progress_notify = true;
             handle.create(request);
@@ -369,7 +369,7 @@ fn periodic_progress_reaches_more_watchers_than_the_queue_holds() {
         script.put(&hub, "busy");
         let all = responses.all().into_iter();
         let (progress, events): (Vec<_>, Vec<_>) = all.partition(|one| one.body == Body::Progress);
-        assert!(progress.iter().map(|one| one.watch_id).eq(0..3000));
+        assert!(progress.iter().map(|one| one.watch_id).eq(0..10_000));
         assert_eq!(events.len(), 1);
     }
 }
@@ -444,6 +444,48 @@ fn long_histories_come_in_responses_of_a_thousand_revisions() {
     catch_up(&hub);
     let sizes = responses.all().into_iter().map(|each| each.events().len());
     assert_eq!(sizes.collect::<Vec<_>>(), [0, 2000, 2000, 1000]);
+}
+
+#[test]
+fn a_turn_claims_few_more_watchers_than_their_stream_can_take() {
+    const WATCHERS: usize = 400;
+    let script = Scripted::default();
+    let key = "k".repeat(1000);
+    for _ in 0..100 {
+        script.commit(&[(&key, EventKind::Put)]);
+    }
+    let hub = hub(&script, HubSettings::default());
+    let (handle, mut responses) = hub.open_stream();
+    for _ in 0..WATCHERS {
+        handle.create(watch(&key, FIRST));
+    }
+    let mut scheduler = CatchUpScheduler::default();
+    let mut claimed = 0;
+    let mut events = 0;
+    while events < 100 * WATCHERS {
+        claimed += hub.shared.state.lock().queued_count();
+        assert!(hub.catch_up(&mut scheduler));
+        events += responses.all().iter().flat_map(Response::events).count();
+    }
+    assert!(claimed < 4 * WATCHERS, "{claimed} watchers were claimed");
+    assert_eq!(hub.shared.state.lock().counts(), (WATCHERS, 0, 1));
+}
+
+#[test]
+fn many_events_for_many_watchers_are_left_to_the_catch_up_thread() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    for _ in 0..20 {
+        handle.create(watch("a", 0));
+    }
+    handle.create(watch("b", 0));
+    script.commit(&[("a", EventKind::Put); 20]);
+    script.publish(&hub);
+    assert_eq!(hub.shared.state.lock().counts(), (21, 20, 1));
+    catch_up(&hub);
+    assert_eq!(
+        responses.all().iter().flat_map(Response::events).count(),
+        400
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests of the hub over a real store, including previous values and reads after a compaction.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use prost::Message;
 use rand::rngs::StdRng;
@@ -179,8 +180,7 @@ fn the_compacted_revision_itself_can_be_watched() {
 #[test]
 fn a_watch_from_any_revision_gets_all_later_events() {
     check_any_start(storage::Settings::default().large_value_bytes);
-    // Treat every value as large. Large previous values are fetched separately if no watcher wanted
-    // them at write time.
+    // Treat every value as large. Large previous values are read when they are sent.
     check_any_start(0);
 }
 
@@ -269,4 +269,64 @@ fn a_large_deletion_reaches_every_watch_of_its_keys() {
     for (_handle, mut responses, events) in streams {
         assert_eq!(decoded(&responses.all()).len(), events);
     }
+}
+
+/// A synced watcher with `prev_kv`, and a compaction beyond a deletion that it has not read yet.
+fn compact_unread_deletion(keys: &[&str]) -> (Written, StreamHandle, Responses) {
+    let mut written = Written::with(20, 0);
+    written.change(&[], keys);
+    written.commit();
+    let (handle, mut responses) = written.hub.open_stream();
+    handle.create(watch("b", 0).until("c").with_prev());
+    responses.all();
+    written.change(keys, &[]);
+    written.change(&[], &["other"]);
+    written.compact(4);
+    (written, handle, responses)
+}
+
+const FEW_KEYS: &[&str] = &["b1", "b2"];
+const MANY_KEYS: &[&str] = &["b1", "b2", "b3", "b4", "b5", "b6"];
+
+#[test]
+fn a_compaction_takes_nothing_from_a_watcher_that_is_reading() {
+    for keys in [FEW_KEYS, MANY_KEYS] {
+        let (written, handle, mut responses) = compact_unread_deletion(keys);
+        // A new watcher does not see what is kept for the others.
+        handle.create(watch("b", 3).until("c"));
+        catch_up(&written.hub);
+        let responses = responses.all();
+        assert_eq!(decoded(&responses), written.events[&3]);
+        let is_cancelled = |response: &Response| brief(response) == "1 compacted @0: 4";
+        assert!(
+            responses
+                .iter()
+                .filter(|one| one.watch_id == 1)
+                .any(is_cancelled)
+        );
+        catch_up(&written.hub);
+        assert!(!written.hub.shared.past.has_retained());
+    }
+}
+
+#[test]
+fn a_paused_watcher_does_not_keep_the_compacted_history() {
+    let later = Instant::now() + Duration::from_secs(30);
+    let (written, _handle, mut responses) = compact_unread_deletion(FEW_KEYS);
+    written.hub.shared.past.release_expired(later);
+    let events = decoded(&responses.all());
+    assert_eq!(events.len(), 2);
+    assert!(events.iter().all(|event| event.prev_kv.is_none()));
+
+    let (written, _handle, mut responses) = compact_unread_deletion(MANY_KEYS);
+    written.hub.shared.past.release_expired(later);
+    catch_up(&written.hub);
+    responses.expect(&["0 compacted @0: 4"]);
+
+    // This watcher's response is already queued.
+    let (written, _handle, mut responses) = compact_unread_deletion(MANY_KEYS);
+    catch_up(&written.hub);
+    written.hub.shared.past.release_expired(later);
+    let end = responses.recv().now_or_never();
+    assert_eq!(end, Some(Err(StreamEnd::HistoryFailed)));
 }

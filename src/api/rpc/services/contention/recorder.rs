@@ -17,7 +17,7 @@ use crate::proto::contention::Conflict;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, TxnResponse};
-use crate::state::machine::txn::TxnReport;
+use crate::state::machine::txn::FailedCompare;
 
 /// Enough conflicts to fill a table. The audit log has all of them.
 const KEPT_CONFLICTS: usize = 100;
@@ -84,15 +84,21 @@ impl ContentionRecorder {
     }
 
     /// Records the compares of a transaction.
-    pub(crate) fn compares(&self, authorizer: &Authorizer, caller: &Caller, report: &TxnReport) {
-        let Some(failed) = &report.failed else {
-            if !report.request.compare.is_empty() {
+    pub(crate) fn compares(
+        &self,
+        authorizer: &Authorizer,
+        caller: &Caller,
+        request: &TxnRequest,
+        failed: Option<&FailedCompare>,
+    ) {
+        let Some(failed) = failed else {
+            if !request.compare.is_empty() {
                 metrics::STELE_COMPARES_SUCCEEDED_TOTAL.inc();
             }
             return;
         };
         metrics::STELE_COMPARES_FAILED_TOTAL.inc();
-        let compare = &report.request.compare[failed.index];
+        let compare = &request.compare[failed.index];
         self.failed_compares
             .add(failed_key(compare, failed), 1, self.now());
         let user = authorizer.name(caller).unwrap_or_default();

@@ -18,8 +18,8 @@ use crate::cluster::space::{Deleter, Deleting, DeletionRefused, NoSpace};
 use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::state::machine::command::Request;
-use crate::state::machine::txn::{self, TxnReport};
-use crate::state::machine::{CommandError, prefetch};
+use crate::state::machine::report::CommandReport;
+use crate::state::machine::{CommandError, prefetch, txn};
 use crate::state::mvcc::QuotaError;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl KvService {
         kind: RequestKind,
         write: R,
         mut admitted: AdmittedWrite,
-    ) -> Result<(R::Reply, Option<Box<TxnReport>>)> {
+    ) -> Result<(R::Reply, Option<Box<CommandReport>>)> {
         if let Some(mut deleting) = admitted.deleting.take_if(|it| it.must_make_room()) {
             // Fails without a leader. As a write, it also makes every running read an earlier one.
             let caught_up = Box::pin(self.limit.catch_up()).await;

@@ -26,7 +26,7 @@ use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use crate::state::machine::{CommandError, txn};
+use crate::state::machine::{CommandError, Published, txn};
 pub(crate) use admission::WriteSource;
 use write_limiter::WriteLimiter;
 
@@ -35,6 +35,7 @@ const COMPACTION_POLL: Duration = Duration::from_millis(5);
 pub(crate) struct KvService {
     pub(crate) consensus: Consensus,
     pub(crate) reader: KvReader,
+    pub(crate) published: Arc<Published>,
     pub(crate) limit: Arc<StoreLimit>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) contention: Arc<ContentionRecorder>,
@@ -90,10 +91,11 @@ impl KvService {
         let write = txn::of(message.clone());
         let admitted = self.admit(&caller, &write, WriteSource::Plain).await?;
         let proposal = self.propose(&caller, RequestKind::Put, message, admitted);
-        let (mut reply, _) = proposal.await?;
+        let (mut reply, report) = proposal.await?;
         self.contention.write(&key, value_bytes);
         self.reader.header.fill(&mut reply.header);
-        Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
+        let reads = report.and_then(|report| report.reads);
+        self.reader.complete(reply, reads).await
     }
 
     pub(crate) async fn delete_range(
@@ -105,21 +107,12 @@ impl KvService {
         let write = txn::of(message.clone());
         let admitted = self.admit(&caller, &write, WriteSource::Plain).await?;
         let proposal = self.propose(&caller, RequestKind::DeleteRange, message.clone(), admitted);
-        let (deletion, _) = proposal.await?;
+        let (deletion, report) = proposal.await?;
         let mut reply = deletion.response;
         self.contention.deletion(&message, reply.deleted);
         self.reader.header.fill(&mut reply.header);
-        let response = match deletion.previous {
-            None => ListResponse::measure(reply).await?,
-            Some(unread) => {
-                let runtime = self.reader.long_reads.clone();
-                let measure = || {
-                    ListResponse::with_unread(reply, |reply| &mut reply.prev_kvs, unread, runtime)
-                };
-                run_blocking(measure).await?
-            }
-        };
-        Ok(self.reader.memory.hold_anyway(response))
+        let reads = report.and_then(|report| report.reads);
+        self.reader.complete(reply, reads).await
     }
 
     pub(crate) async fn txn(&self, call: Call<TxnRequest>) -> Result<ListResponse<TxnResponse>> {
@@ -139,25 +132,41 @@ impl KvService {
             self.warn_if_too_many(&caller, operations);
             return Err(self.refuse_invalid(refusal, cost).await);
         }
-        if txn::is_read_only(&message) {
-            let timer = Timer::request(RequestKind::ReadonlyTxn);
-            let read = |request| self.reader.txn(request);
-            let (outcome, _) =
-                guarded_read(&self.consensus, &self.authorizer, &caller, message, read).await?;
-            return outcome.inspect(|_| timer.succeed());
+        if !txn::has_write(&message) {
+            return self.read_txn(&caller, message).await;
         }
         let admitted = self.admit(&caller, &message, source).await?;
         let proposal = self.propose(&caller, RequestKind::Txn, message, admitted);
         let (mut reply, report) = proposal.await?;
         let report = report.expect("the machine reports on each transaction");
-        self.contention.branch(&report.request, &reply);
+        let request = report.txn.expect("the report has the transaction");
+        self.contention.branch(&request, &reply);
         if source == WriteSource::ClientTxn {
-            self.contention.compares(&self.authorizer, &caller, &report);
+            let failed = report.failed_compare.as_ref();
+            self.contention
+                .compares(&self.authorizer, &caller, &request, failed);
         }
-        drop(report);
+        drop(request);
         self.reader.header.fill(&mut reply.header);
-        let response = ListResponse::measure(reply).await?;
-        Ok(self.reader.memory.hold_anyway(response))
+        self.reader.complete(reply, report.reads).await
+    }
+
+    /// Answers a transaction without writes. etcd sends a nested one through the raft log (TXN-30).
+    /// Here it only fails like a write during the alarm CORRUPT, and costs other members nothing.
+    async fn read_txn(
+        &self,
+        caller: &Caller,
+        request: TxnRequest,
+    ) -> Result<ListResponse<TxnResponse>> {
+        let timer = Timer::request(RequestKind::ReadonlyTxn);
+        let read = |request: TxnRequest| async {
+            let is_refused = !txn::is_read_only(&request) && self.published.is_corrupt();
+            status::refuse_if(is_refused, status::CORRUPT)?;
+            self.reader.txn(request).await
+        };
+        let (outcome, _) =
+            guarded_read(&self.consensus, &self.authorizer, caller, request, read).await?;
+        outcome.inspect(|_| timer.succeed())
     }
 
     /// Clients match the text of etcd's error, so only the log can name the option.

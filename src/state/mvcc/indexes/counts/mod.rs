@@ -188,6 +188,16 @@ impl Counts {
         })
     }
 
+    /// The highest fence below `end`, which must not be empty. `None` means no end.
+    pub(crate) fn fence_below(&self, end: Option<&[u8]>) -> &[u8] {
+        let is_below = |fence: &Bytes| end.is_none_or(|end| fence < end);
+        let groups_below = self
+            .groups
+            .partition_point(|group| is_below(&group.fences[0]));
+        let fences = &self.groups[groups_below - 1].fences;
+        &fences[fences.partition_point(is_below) - 1]
+    }
+
     /// The block that `key` belongs to, whether or not the key exists.
     fn position(&self, key: &[u8]) -> Position {
         let group = self.groups.partition_point(|group| group.fences[0] <= key) - 1;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::current::CurrentSource;
+use super::event_runs::EventRows;
 use super::history::HistorySource;
 use super::select::{self, OnProgress};
 use super::source::Source;
@@ -20,6 +21,7 @@ use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::KeyRange;
+use crate::state::mvcc::revision::{CommandPosition, Revision};
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::{QuotaError, RangeResult, ReadError};
@@ -65,17 +67,35 @@ pub struct View {
 impl View {
     pub(in crate::state::mvcc) fn new(shared: &Arc<Shared>) -> Result<View, ReadError> {
         let committed = Arc::clone(&shared.load());
-        let snapshot = Arc::new(committed.generation.snapshot());
+        let snapshot = committed.generation.snapshot();
         // Load the compacted revision after taking the snapshot. A compaction publishes its
         // revision before it removes anything, so the snapshot has all rows from this revision on.
         let compacted_revision = shared.load().compacted_revision;
+        View::of(shared, committed, snapshot, compacted_revision)
+    }
+
+    /// See [`Store::view_with_history`](crate::state::mvcc::Store::view_with_history).
+    pub(in crate::state::mvcc) fn with_history(shared: &Arc<Shared>) -> Result<View, ReadError> {
+        let committed = Arc::clone(&shared.load());
+        let snapshot = committed.generation.snapshot_with_log();
+        // As in `new`, this must be loaded after the snapshot is taken.
+        let removed_revision = shared.removed_revision();
+        View::of(shared, committed, snapshot, removed_revision)
+    }
+
+    fn of(
+        shared: &Arc<Shared>,
+        committed: Arc<Committed>,
+        snapshot: Snapshot,
+        compacted_revision: i64,
+    ) -> Result<View, ReadError> {
         let revision = current_row::read_revision(snapshot.columns())?;
         if revision > committed.revision {
             shared.raise_viewed_revision(revision);
         }
         Ok(View {
             shared: Arc::clone(shared),
-            snapshot,
+            snapshot: Arc::new(snapshot),
             revision,
             compacted_revision,
             committed,
@@ -100,9 +120,52 @@ impl View {
         request: &RangeRequest,
         on_progress: &mut OnProgress<'_>,
     ) -> Result<(RangeResult, Unread), ReadError> {
-        let mut result = self.range_stored(request, on_progress)?;
+        let result = self.range_stored(request, on_progress)?;
+        Ok(self.split(result))
+    }
+
+    /// Like [`View::range_unread`], but answers as a command would have at `position`. The command
+    /// must be committed in this view.
+    pub(crate) fn range_at(
+        &self,
+        position: CommandPosition,
+        request: &RangeRequest,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Result<(RangeResult, Unread), ReadError> {
+        let next = position.next;
+        let target = if request.revision > 0 {
+            Revision::end_of(request.revision)
+        } else if next.sub == 0 {
+            Revision::end_of(next.main - 1)
+        } else if self.snapshot.get(Column::Log, &next.to_bytes())?.is_none() {
+            // The command made no further change. A whole revision is cheaper to read and count.
+            Revision::end_of(next.main)
+        } else {
+            Revision::new(next.main, next.sub - 1)
+        };
+        let result = self.range_after(target, request, on_progress)?;
+        Ok(self.split(result))
+    }
+
+    /// Wraps records and stubs whose values this view has.
+    pub(crate) fn unread(&self, stored: Vec<Bytes>) -> Unread {
+        Unread::new(Arc::clone(&self.snapshot), stored)
+    }
+
+    /// The events that this view has. They end at a revision that the writer has published, because
+    /// the writer hands any later ones to the hub itself.
+    pub(crate) fn event_rows(&self) -> EventRows<'_> {
+        EventRows {
+            columns: self.snapshot.columns(),
+            large_events: &self.shared.large_events,
+            compacted_revision: self.compacted_revision,
+            revision: self.committed.revision,
+        }
+    }
+
+    fn split(&self, mut result: RangeResult) -> (RangeResult, Unread) {
         let stored = std::mem::take(&mut result.kvs);
-        Ok((result, Unread::new(Arc::clone(&self.snapshot), stored)))
+        (result, self.unread(stored))
     }
 
     /// Returns the quota error that these puts would cause, if any. Their keys must be distinct. If
@@ -126,21 +189,35 @@ impl View {
         request: &RangeRequest,
         on_progress: &mut OnProgress<'_>,
     ) -> Result<RangeResult, ReadError> {
+        let revision = match request.revision {
+            ..=0 => self.revision,
+            revision => revision,
+        };
+        self.range_after(Revision::end_of(revision), request, on_progress)
+    }
+
+    /// Answers a request from the state just after the change `target`.
+    fn range_after(
+        &self,
+        target: Revision,
+        request: &RangeRequest,
+        on_progress: &mut OnProgress<'_>,
+    ) -> Result<RangeResult, ReadError> {
         let range = KeyRange::new(&request.key, &request.range_end);
-        if request.revision > self.revision {
+        if target.main > self.revision {
             return Err(ReadError::FutureRevision);
         }
-        if request.revision <= 0 || request.revision == self.revision {
+        if target == Revision::end_of(self.revision) {
             let mut source = self.current(&range);
             return select::select(&mut source, request, self.revision, on_progress);
         }
-        if request.revision < self.compacted_revision {
+        if target.main < self.compacted_revision {
             return Err(ReadError::Compacted);
         }
         let mut source = HistorySource::new(
             &self.snapshot,
             &self.shared,
-            request.revision,
+            target,
             &range,
             &self.committed.counts,
         );

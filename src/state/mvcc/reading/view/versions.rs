@@ -68,7 +68,8 @@ impl View {
 
     fn put_in_force(&self, key: &[u8], revision: i64) -> Result<Option<KeyChange>, ReadError> {
         let (range, counts) = (KeyRange::new(key, b""), &self.committed.counts);
-        let mut source = HistorySource::new(&self.snapshot, &self.shared, revision, &range, counts);
+        let target = Revision::end_of(revision);
+        let mut source = HistorySource::new(&self.snapshot, &self.shared, target, &range, counts);
         source.seek(key, None)?;
         let live = source.next()?;
         live.map(|live| put(key, live.sub, live.stored)).transpose()

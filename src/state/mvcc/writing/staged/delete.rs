@@ -1,23 +1,35 @@
 //! Deletes a range or a set of keys.
 //!
-//! The first [`SWEEP_AFTER`] changes of a command are staged in memory. Further deletions go to a
+//! Once a command has staged as much as it may, its further deletions go to a
 //! [sweep](crate::state::mvcc::writing::sweep), which writes them to RocksDB before the commit.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::{Previous, Staged};
-use crate::state::mvcc::KeyRange;
 use crate::state::mvcc::buffer::Buffer;
 use crate::state::mvcc::indexes::size::Size;
+use crate::state::mvcc::range::{KeyRange, RangeEnd};
 use crate::state::mvcc::rows::record;
 use crate::state::mvcc::writing::key_state::KeyState;
-use crate::state::mvcc::writing::sweep::{SWEEP_AFTER, SweepBuilder, SweptKeys};
+use crate::state::mvcc::writing::sweep::{Sweep, SweepBuilder};
 use crate::state::storage::{Column, StorageError, keys};
 
-/// A deletion reads keys in chunks of this many, which take about 100 KB.
+/// A deletion reads keys in chunks of this many, which usually take about 100 KB.
 const CHUNK_KEYS: usize = if cfg!(test) { 3 } else { 1024 };
+
+/// Ends a chunk of long keys.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// The start, or the exclusive end, of a range.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RangeBound {
+    Key(Bytes),
+    /// After all keys.
+    End,
+}
 
 impl Staged<'_> {
     /// Deletes the live keys of a range in one revision (DEL-3, DEL-7). Passes each deleted
@@ -33,29 +45,20 @@ impl Staged<'_> {
             let state = self.state(key)?;
             self.delete(Bytes::copy_from_slice(key), &state, None, &mut visit)?;
         } else if !range.is_empty() {
-            let mut from = key.to_vec();
-            let (mut sweep, mut last) = (None, Bytes::new());
-            while let Some(chunk) = self.next_chunk(&range, &mut from)? {
-                if sweep.is_none() && self.must_sweep() {
-                    let first = Bytes::copy_from_slice(&chunk[0].0);
-                    sweep = Some((SweepBuilder::new(&self.shared.engine), first));
-                }
-                last = Bytes::copy_from_slice(&chunk[chunk.len() - 1].0);
-                for (key, state) in chunk {
-                    let sweep = sweep.as_mut().map(|(sweep, _)| sweep);
-                    self.delete(key, &state, sweep, &mut visit)?;
-                }
+            // Skip what is already deleted, or a repeated range would walk over its keys each time.
+            let bounds = bounds_of(&range);
+            let parts: Vec<_> = self.emptied.gaps(&bounds).collect();
+            for part in parts {
+                self.delete_part(&part, &mut visit)?;
             }
-            if let Some((sweep, first)) = sweep {
-                self.end_sweep(sweep, SweptKeys::Range { first, last })?;
-            }
+            self.emptied.insert(bounds);
         }
         Ok(i64::from(self.next.sub - first_sub))
     }
 
     /// Deletes each key in the set `doomed` that is live, in key order and in one revision.
     pub fn delete_keys(&mut self, mut doomed: BTreeSet<Bytes>) -> Result<(), StorageError> {
-        while !self.must_sweep()
+        while !self.is_full()
             && let Some(key) = doomed.pop_first()
         {
             let state = self.state(&key)?;
@@ -66,7 +69,7 @@ impl Staged<'_> {
         };
         // The set holds the keys of a lease, which are usually adjacent. So scan their range, and
         // switch to single look-ups once the scan has skipped more keys than it has deleted.
-        let mut sweep = SweepBuilder::new(&self.shared.engine);
+        let mut sweep = self.begin_sweep();
         let (mut from, end) = (first.to_vec(), keys::successor(&last));
         let (mut deleted, mut others) = (0_u64, 0);
         while others <= deleted
@@ -82,16 +85,52 @@ impl Staged<'_> {
             }
         }
         if others == 0 {
-            return self.end_sweep(sweep, SweptKeys::Range { first, last });
+            return self.end_sweep(sweep, |swept| swept.add_range(first..end.into()));
         }
         for key in doomed.range(Bytes::from(from)..) {
             self.delete(key.clone(), &self.state(key)?, Some(&mut sweep), drop)?;
         }
-        self.end_sweep(sweep, SweptKeys::Set(doomed))
+        self.end_sweep(sweep, |swept| swept.add_keys(doomed))
     }
 
-    fn must_sweep(&self) -> bool {
-        self.next.sub as usize >= SWEEP_AFTER
+    /// Must be called before `key` is put.
+    pub(super) fn mark_live(&mut self, key: &[u8]) {
+        if !self.emptied.is_empty() {
+            self.emptied.remove(bounds_of(&KeyRange::new(key, b"")));
+        }
+    }
+
+    fn delete_part(
+        &mut self,
+        part: &Range<RangeBound>,
+        visit: &mut impl FnMut(Previous),
+    ) -> Result<(), StorageError> {
+        let RangeBound::Key(start) = &part.start else {
+            unreachable!("a part is not empty");
+        };
+        let end = match &part.end {
+            RangeBound::Key(end) => RangeEnd::Before(end),
+            RangeBound::End => RangeEnd::Open,
+        };
+        let range = KeyRange { start, end };
+        let mut from = start.to_vec();
+        let mut sweep = None;
+        while let Some(chunk) = self.next_chunk(&range, &mut from)? {
+            if sweep.is_none() && self.is_full() {
+                let first = Bytes::copy_from_slice(&chunk[0].0);
+                sweep = Some((self.begin_sweep(), first));
+            }
+            for (key, state) in chunk {
+                let sweep = sweep.as_mut().map(|(sweep, _)| sweep);
+                self.delete(key, &state, sweep, &mut *visit)?;
+            }
+        }
+        match sweep {
+            Some((sweep, first)) => {
+                self.end_sweep(sweep, |swept| swept.add_range(first..from.into()))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Reads the next live keys of a range and moves `from` past them.
@@ -103,11 +142,14 @@ impl Staged<'_> {
         let (mut buffer, mut chunk) = (Buffer::default(), Vec::new());
         let mut source = self.source(range);
         source.start(from, None);
+        let mut bytes = 0;
         while chunk.len() < CHUNK_KEYS
+            && bytes < CHUNK_BYTES
             && let Some(row) = source.next_row()?
         {
+            bytes += row.stored.len();
             let state = match self.pending.state_of(row.key) {
-                Some(state) => state.clone(),
+                Some(state) => state.with_before(&self.committed.generation)?,
                 None => KeyState::live(row.key, row.sub, buffer.copy(row.stored))?,
             };
             chunk.push((buffer.copy(row.key), state));
@@ -146,10 +188,29 @@ impl Staged<'_> {
         Ok(())
     }
 
-    fn end_sweep(&mut self, sweep: SweepBuilder, keys: SweptKeys) -> Result<(), StorageError> {
-        if let Some(sweep) = sweep.finish(keys)? {
-            self.pending.add_sweep(sweep);
+    fn begin_sweep(&mut self) -> SweepBuilder {
+        let sizes = self.pending.take_swept_sizes(&self.mark);
+        SweepBuilder::new(&self.shared.engine, sizes)
+    }
+
+    /// `add_keys` tells the command's sweep which keys `builder` has deleted.
+    fn end_sweep(
+        &mut self,
+        builder: SweepBuilder,
+        add_keys: impl FnOnce(&mut Sweep),
+    ) -> Result<(), StorageError> {
+        let sizes = builder.finish()?;
+        if sizes.log_bytes > 0 {
+            let sweep = self.pending.sweep_since(&self.mark);
+            sweep.sizes = sizes;
+            add_keys(sweep);
         }
         Ok(())
     }
+}
+
+fn bounds_of(range: &KeyRange<'_>) -> Range<RangeBound> {
+    let bound = |key: &[u8]| RangeBound::Key(Bytes::copy_from_slice(key));
+    let end = range.upper_bound();
+    bound(range.start)..end.as_deref().map_or(RangeBound::End, bound)
 }

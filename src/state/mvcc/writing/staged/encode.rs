@@ -1,9 +1,11 @@
 //! Encodes one change in the forms in which it is stored and sent.
 //!
-//! With small values, the change is encoded once: the event is a slice of the log row, and the
+//! With a small value, the change is encoded once: the event is a slice of the log row, and the
 //! record is a slice of the event. With a large value, the row has a stub that watchers must not
-//! see. The event is then encoded a second time, with whole values, and the large record is a slice
-//! of that event.
+//! see. The event is then encoded a second time, and the large record is a slice of that event.
+//!
+//! A large previous value is never read here. The event lacks it, and a watch stream that needs it
+//! reads it when it sends the event.
 
 use std::ops::Range;
 
@@ -11,12 +13,11 @@ use bytes::Bytes;
 
 use super::Staged;
 use crate::proto::mvccpb::KeyValue;
-use crate::state::mvcc::reading::events::{Event, EventKind};
+use crate::state::mvcc::reading::event::{Event, EventKind};
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::{self, Kv, Predecessor};
 use crate::state::mvcc::rows::record;
 use crate::state::mvcc::writing::key_state::KeyState;
-use crate::state::storage::StorageError;
 
 pub(super) struct EncodedChange {
     /// The row of `Log`.
@@ -30,27 +31,16 @@ pub(super) struct EncodedChange {
 
 impl Staged<'_> {
     /// Encodes `kv` as the change at revision `at`. `state` is the key's state before it.
-    pub(super) fn encode(
-        &self,
-        at: Revision,
-        state: &KeyState,
-        kv: &KeyValue,
-    ) -> Result<EncodedChange, StorageError> {
+    pub(super) fn encode(&self, at: Revision, state: &KeyState, kv: &KeyValue) -> EncodedChange {
         let is_tombstone = kv.version == 0;
         let is_large = !is_tombstone && kv.value.len() >= self.shared.engine.large_value_bytes();
         // WAT-19: a put that creates a key has no `prev_kv`, even if the same revision deleted the
         // key first.
         let prev = state.stored_before(at.main).map(Bytes::as_ref);
         let prev = prev.filter(|_| kv.create_revision != at.main);
-        // A large previous value is read only if a watcher has asked for previous values.
-        let lacks_prev = prev.is_some_and(record::is_stub) && !self.shared.is_previous_wanted();
-        let sent_prev = prev.filter(|_| !lacks_prev);
-
-        let needs_whole = is_large || sent_prev.is_some_and(record::is_stub);
-        let whole = needs_whole
-            .then(|| self.whole_event(kv, sent_prev))
-            .transpose()?;
-        let large_record = whole.as_ref().filter(|_| is_large).map(EncodedEvent::kv);
+        let lacks_prev = prev.is_some_and(record::is_stub);
+        let whole = is_large.then(|| whole_event(kv, prev.filter(|_| !lacks_prev)));
+        let large_record = whole.as_ref().map(EncodedEvent::kv);
 
         let mut stub = Vec::new();
         let in_row = match &large_record {
@@ -76,26 +66,20 @@ impl Staged<'_> {
             encoded: sent.bytes,
             lacks_prev,
         };
-        Ok(EncodedChange {
+        EncodedChange {
             row,
             live: (!is_tombstone).then_some(stored),
             large_record,
             event,
-        })
+        }
     }
+}
 
-    /// Encodes an event without stubs. If `prev` is a stub, this reads its value.
-    fn whole_event(
-        &self,
-        kv: &KeyValue,
-        prev: Option<&[u8]>,
-    ) -> Result<EncodedEvent, StorageError> {
-        let prev = prev.map(|prev| self.values().whole(prev)).transpose()?;
-        let mut bytes = Vec::new();
-        let kv = log_row::encode_event(&mut bytes, Kv::Message(kv), prev.as_deref());
-        let bytes = bytes.into();
-        Ok(EncodedEvent { bytes, kv })
-    }
+fn whole_event(kv: &KeyValue, prev: Option<&[u8]>) -> EncodedEvent {
+    let mut bytes = Vec::new();
+    let kv = log_row::encode_event(&mut bytes, Kv::Message(kv), prev);
+    let bytes = bytes.into();
+    EncodedEvent { bytes, kv }
 }
 
 /// Returns a log row, and the event within it.

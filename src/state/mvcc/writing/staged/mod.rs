@@ -1,10 +1,11 @@
 //! One running command: its reads and its changes.
 //!
 //! Each change becomes a log row and an event ([`encode`]), and is added to [`Pending`]. Deletions
-//! are in [`delete`], reads of ranges in [`source`]. A *stub* is a record whose large value is
+//! are in [`delete`], reads of ranges in [`source`], and reads for a reply in [`budget`]. A *stub* is a record whose large value is
 //! stored separately. A *sweep* is the part of a very large deletion that is written to RocksDB
 //! before the commit.
 
+mod budget;
 mod delete;
 mod encode;
 mod source;
@@ -14,25 +15,28 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rangemap::RangeSet;
 
 use super::key_state::{KeyState, Latest};
 use super::pending::{Mark, Pending, StagedRow};
 use super::quotas::{QuotaError, QuotaGrowth, Quotas};
-use super::sweep;
+use super::sweep::{self, MAX_COMMAND_BYTES, SWEEP_AFTER};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::KeyRange;
-use crate::state::mvcc::reading::events::Event;
+use crate::state::mvcc::reading::event::Event;
 use crate::state::mvcc::reading::select;
 use crate::state::mvcc::reading::unread::Unread;
 use crate::state::mvcc::reading::values::Values;
 use crate::state::mvcc::reading::view::{self, Reads, View};
-use crate::state::mvcc::revision::Revision;
+use crate::state::mvcc::revision::{CommandPosition, Revision};
 use crate::state::mvcc::rows::record;
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::{RangeResult, ReadError};
-use crate::state::storage::{Column, StorageError};
+use crate::state::storage::{Batch, Column, StorageError};
+pub(crate) use budget::ReadBudget;
+use delete::RangeBound;
 use source::StagedSource;
 
 /// A command between [`Writer::begin`](crate::state::mvcc::Writer::begin) and [`Staged::finish`].
@@ -48,9 +52,11 @@ pub struct Staged<'a> {
     /// The revision of the next change.
     next: Revision,
     compacted_revision: i64,
-    /// The command's events. `None` once a sweep has begun: watchers then read the events from the
-    /// log.
+    /// The command's events. `None` once it has written rows to RocksDB: watchers then read the
+    /// events from the log.
     events: Option<Vec<Event>>,
+    /// Ranges that this command has deleted, less the keys that it has put since.
+    emptied: RangeSet<RangeBound>,
     /// Remembers the key last read from RocksDB, because a transaction usually changes the key that
     /// it has just compared. The key cache does not help if the key does not exist yet.
     last_loaded: Cell<Option<(Vec<u8>, KeyState)>>,
@@ -84,6 +90,7 @@ impl<'a> Staged<'a> {
             quota_growth: QuotaGrowth::new(),
             compacted_revision,
             events: Some(Vec::new()),
+            emptied: RangeSet::new(),
             last_loaded: Cell::default(),
             is_finished: false,
         }
@@ -124,6 +131,7 @@ impl<'a> Staged<'a> {
         lease: i64,
     ) -> Result<Option<Previous>, StorageError> {
         let state = self.state(&key)?;
+        self.mark_live(&key);
         let mut kv = KeyValue {
             key,
             create_revision: self.next.main,
@@ -146,6 +154,11 @@ impl<'a> Staged<'a> {
         }))
     }
 
+    /// Lets [`View::range_at`] read later what this command sees now.
+    pub(crate) fn position(&self) -> CommandPosition {
+        CommandPosition { next: self.next }
+    }
+
     /// Whether the command makes a new revision.
     pub fn has_changed(&self) -> bool {
         self.next.sub > 0
@@ -161,7 +174,7 @@ impl<'a> Staged<'a> {
         self.is_finished = true;
         self.quotas.grow(&self.quota_growth);
         if self.has_changed() {
-            let events = self.events.take().unwrap_or_default();
+            let events = self.events.take();
             self.pending
                 .end_revision(&self.mark, self.next.main, events);
         }
@@ -171,9 +184,9 @@ impl<'a> Staged<'a> {
     fn state(&self, key: &[u8]) -> Result<KeyState, StorageError> {
         let committed = self.committed;
         if let Some(state) = self.pending.state_of(key) {
-            return Ok(state.clone());
+            return state.with_before(&committed.generation);
         }
-        if self.pending.sweep_of(key).is_some() {
+        if self.pending.swept_until(key).is_some() {
             return KeyState::swept(&committed.generation, key);
         }
         if let Some((at, stored)) = committed.key_cache.get(key, committed.revision) {
@@ -188,7 +201,11 @@ impl<'a> Staged<'a> {
     }
 
     /// Reads a live pair. A large value is left out unless `needs_value` is true.
-    fn pair(&self, key: &[u8], needs_value: bool) -> Result<Option<KeyValue>, StorageError> {
+    pub(crate) fn pair(
+        &self,
+        key: &[u8],
+        needs_value: bool,
+    ) -> Result<Option<KeyValue>, StorageError> {
         let Some(mut stored) = self.state(key)?.stored().cloned() else {
             return Ok(None);
         };
@@ -198,12 +215,24 @@ impl<'a> Staged<'a> {
         record::decode(key, &stored).map(Some)
     }
 
+    /// Answers a request for one key. The result may contain a stub.
+    fn select_one(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
+        let stored = self.state(&request.key)?.stored().cloned();
+        select::select_one(stored, self.values(), request, self.revision())
+    }
+
     fn values(&self) -> Values<'_> {
         self.pending.values(&self.committed.generation)
     }
 
     fn source(&self, range: &KeyRange<'_>) -> StagedSource<'_> {
         StagedSource::new(self.committed, self.pending, range)
+    }
+
+    /// Whether the command has staged as much as it may keep in memory.
+    fn is_full(&self) -> bool {
+        self.next.sub as usize >= SWEEP_AFTER
+            || self.pending.bytes_since(&self.mark) >= MAX_COMMAND_BYTES
     }
 
     fn take_revision(&mut self) -> Revision {
@@ -219,25 +248,36 @@ impl<'a> Staged<'a> {
         before: Size,
         kv: &KeyValue,
     ) -> Result<(), StorageError> {
+        let is_full = self.is_full();
         let at = self.take_revision();
         debug_assert!(
             state.last_change().is_none_or(|last| last < at),
             "a key's changes have rising revisions"
         );
-        let change = self.encode(at, state, kv)?;
-        let key = change.event.key.clone();
+        let change = self.encode(at, state, kv);
+        let row_bytes = change.row.len();
+        let mut key = change.event.key.clone();
+        let mut live = change.live;
+        let mut row = None;
+        if is_full {
+            self.write_ahead(at, change.row, change.large_record)?;
+            // Both are slices of the row, and would keep it in memory.
+            key = Bytes::copy_from_slice(&key);
+            live = live.as_deref().map(Bytes::copy_from_slice);
+        } else {
+            row = Some(change.row);
+            if let Some(record) = change.large_record {
+                self.pending.add_large_value(at, record);
+            }
+        }
         if let Some(events) = &mut self.events {
             events.push(change.event);
-        }
-
-        if let Some(record) = change.large_record {
-            self.pending.add_large_value(at, record);
         }
         if let Some(put_at) = state.large_value_at() {
             self.pending.supersede_large_value(at, put_at);
         }
 
-        let (latest, after) = match change.live {
+        let (latest, after) = match live {
             Some(stored) => (
                 Latest::Live { at, stored },
                 Size::one(kv.key.len() + kv.value.len()),
@@ -246,15 +286,37 @@ impl<'a> Staged<'a> {
         };
         self.quotas
             .note(&mut self.quota_growth, &key, after - before);
+        let mut changed = state.changed(at.main, latest);
+        // The row of a put that creates its key has no `prev_kv`.
+        if is_full && kv.create_revision != at.main {
+            changed.drop_before();
+        }
         let row = StagedRow {
             at,
-            row: change.row,
+            row,
+            row_bytes,
             key,
             before,
             after,
         };
-        self.pending.add_change(row, state.changed(at.main, latest));
+        self.pending.add_change(row, changed);
         Ok(())
+    }
+
+    /// Writes a change's log row and large value to RocksDB. Readers ignore them until the commit.
+    fn write_ahead(
+        &mut self,
+        at: Revision,
+        row: Bytes,
+        large_record: Option<Bytes>,
+    ) -> Result<(), StorageError> {
+        self.events = None;
+        let mut batch = Batch::new();
+        batch.put_shared(Column::Log, &at.to_bytes(), row);
+        if let Some(record) = large_record {
+            batch.put_shared(Column::Values, &at.to_bytes(), record);
+        }
+        self.shared.engine.write(batch)
     }
 }
 
@@ -286,12 +348,12 @@ impl Reads for Staged<'_> {
             return Ok(RangeResult { revision, ..result });
         }
         let range = KeyRange::new(&request.key, &request.range_end);
-        if range.is_single() {
-            let stored = self.state(range.start)?.stored().cloned();
-            return select::select_one(stored, self.values(), request, revision);
-        }
-        let go_on = &mut |_| ControlFlow::Continue(());
-        let mut result = select::select(&mut self.source(&range), request, revision, go_on)?;
+        let mut result = if range.is_single() {
+            self.select_one(request)?
+        } else {
+            let go_on = &mut |_| ControlFlow::Continue(());
+            select::select(&mut self.source(&range), request, revision, go_on)?
+        };
         result.kvs = self.values().resolve_all(result.kvs)?;
         Ok(result)
     }

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::state::mvcc::ReadError;
-use crate::state::mvcc::indexes::counts::WholeBlocks;
+use crate::state::mvcc::indexes::counts::{Counts, WholeBlocks};
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::reading::current::CurrentSource;
 use crate::state::mvcc::reading::source::{LiveKey, Source};
@@ -29,6 +29,8 @@ pub(super) struct StagedSource<'a> {
     /// those iterators. If both point to that key, the staged state takes precedence.
     is_on_stored: bool,
     is_on_staged: bool,
+    /// How many more live or deleted keys may be read. At 0, the source acts as if it had ended.
+    pub(super) keys_left: usize,
 }
 
 impl<'a> StagedSource<'a> {
@@ -46,10 +48,15 @@ impl<'a> StagedSource<'a> {
             upper_bound: range.upper_bound().map(Into::into),
             is_on_stored: false,
             is_on_staged: false,
+            keys_left: usize::MAX,
         }
     }
 
     pub(super) fn start(&mut self, start: &[u8], end: Option<&[u8]>) {
+        (self.is_on_stored, self.is_on_staged) = (false, false);
+        if self.keys_left == 0 {
+            return;
+        }
         self.stored.start(start, end);
         let end = end.or(self.upper_bound.as_deref());
         let range = (
@@ -57,15 +64,15 @@ impl<'a> StagedSource<'a> {
             end.map_or(Bound::Unbounded, Bound::Excluded),
         );
         self.staged = self.pending.keys().range::<[u8], _>(range).peekable();
-        (self.is_on_stored, self.is_on_staged) = (false, false);
     }
 
     /// Skips committed keys that a staged sweep (a very large deletion) deletes.
     fn skip_swept(&mut self) -> Result<(), StorageError> {
-        while let Some(row) = self.stored.peek()?
-            && let Some(sweep) = self.pending.sweep_of(row.key)
+        while self.keys_left > 0
+            && let Some(row) = self.stored.peek()?
+            && let Some(end) = self.pending.swept_until(row.key)
         {
-            let end = sweep.end_after(row.key);
+            self.keys_left -= 1;
             self.stored.skip_to(&end);
         }
         Ok(())
@@ -81,6 +88,10 @@ impl<'a> StagedSource<'a> {
                 self.staged.next();
             }
             self.skip_swept()?;
+            if self.keys_left == 0 {
+                return Ok(None);
+            }
+            self.keys_left -= 1;
             let stored = self.stored.peek()?.map(|row| row.key);
             let staged = self.staged.peek().copied();
             let staged = staged.filter(|(key, _)| stored.is_none_or(|stored| &key[..] <= stored));
@@ -108,6 +119,10 @@ impl<'a> Source<'a> for StagedSource<'a> {
 
     fn values(&self) -> Values<'a> {
         self.values
+    }
+
+    fn counts(&self) -> &'a Counts {
+        self.stored.counts()
     }
 
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {

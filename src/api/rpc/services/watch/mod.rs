@@ -4,10 +4,13 @@
 //! periodic progress notifications, and one sends the hub's responses. Watchers stay active after
 //! the client closes its sending side (WAT-16). `access::guarded_watch` checks the permissions.
 
+mod fragments;
+mod stored_events;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prost::Message;
+use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 
 use super::once_a_minute::OnceAMinute;
@@ -15,11 +18,13 @@ use crate::api::rpc::access::{Auditor, Call, Caller, Watches, end_status, reason
 use crate::api::rpc::faults::Faults;
 use crate::api::rpc::grpc::{IntoReply, Pipe, Streaming};
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::responses::{ListResponse, field_bytes, visit_records};
+use crate::api::rpc::responses::{ListResponse, visit_records};
 use crate::metrics;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use crate::state::watch::{self, Body, NO_WATCHER, Responses, StreamHandle};
+use fragments::cut;
+use stored_events::StoredEvents;
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 
@@ -38,6 +43,8 @@ const FAR_FUTURE_REVISIONS: i64 = 1000;
 pub(crate) struct WatchService {
     pub(crate) watches: Watches,
     pub(crate) header: HeaderSource,
+    /// Shared with the reads of keys.
+    pub(crate) disk_turns: Arc<Semaphore>,
     pub(crate) auditor: Option<Auditor>,
     pub(crate) faults: Faults,
     /// Larger responses are split, if the client allows it (WAT-31).
@@ -136,7 +143,14 @@ impl WatchService {
     async fn send_all(&self, mut responses: Responses, caller: &Caller, pipe: &Pipe) -> Result<()> {
         let mut counts = [0; 3];
         loop {
-            let response = responses.recv().await.map_err(end_status)?;
+            let (mut response, unread) = responses.recv_unread().await.map_err(end_status)?;
+            let mut rest = None;
+            if let (Body::Events { events, .. }, Some(unread)) = (&mut response.body, unread) {
+                let mut stored = StoredEvents::new(unread, &responses, &self.disk_turns);
+                // Boxed, to keep idle streams small.
+                *events = Box::pin(stored.next_block()).await?;
+                rest = (!stored.is_empty()).then_some(stored);
+            }
             if let (Some(injector), Body::Events { events, .. }) =
                 (self.faults.injector_for(caller), &response.body)
             {
@@ -157,7 +171,10 @@ impl WatchService {
             if let Some(began) = began {
                 kind.observe(began.elapsed().as_secs_f64(), whole.message.events.len());
             }
-            if may_cut {
+            if let Some(rest) = rest {
+                let fragment_bytes = may_cut.then_some(self.fragment_bytes);
+                Box::pin(rest.send(whole.message, fragment_bytes, pipe)).await?;
+            } else if may_cut {
                 let (message, limit) = (whole.message, self.fragment_bytes);
                 let cutting = visit_records(message.events.len(), move || cut(message, limit));
                 for fragment in cutting.await? {
@@ -226,74 +243,4 @@ fn to_wire(response: watch::Response, header: Option<ResponseHeader>) -> WatchRe
         Body::Progress => {}
     }
     wire
-}
-
-/// Splits a response into non-empty fragments smaller than `limit_bytes` (WAT-31, WAT-32). A single
-/// event is never split, even if it is larger. All fragments have the whole response's header,
-/// because clientv3 joins them under the header of the first.
-fn cut(mut response: WatchResponse, limit_bytes: usize) -> Vec<WatchResponse> {
-    if response.events.len() < 2 || response.encoded_len() < limit_bytes {
-        return vec![response];
-    }
-    let events = std::mem::take(&mut response.events);
-    response.fragment = true;
-    let (mut parts, empty_bytes) = (Vec::new(), response.encoded_len());
-    let (mut part, mut part_bytes) = (response.clone(), empty_bytes);
-    for event in events {
-        let event_bytes = field_bytes(event.len());
-        if !part.events.is_empty() && part_bytes + event_bytes >= limit_bytes {
-            parts.push(std::mem::replace(&mut part, response.clone()));
-            part_bytes = empty_bytes;
-        }
-        part_bytes += event_bytes;
-        part.events.push(event);
-    }
-    part.fragment = false;
-    parts.push(part);
-    parts
-}
-
-#[cfg(test)]
-mod tests {
-
-    use super::*;
-
-    fn response(sizes: &[usize]) -> WatchResponse {
-        WatchResponse {
-            header: Some(ResponseHeader::default()),
-            watch_id: 7,
-            events: sizes.iter().map(|size| vec![1; *size].into()).collect(),
-            ..WatchResponse::default()
-        }
-    }
-
-    fn counts(parts: &[WatchResponse]) -> Vec<usize> {
-        parts.iter().map(|part| part.events.len()).collect()
-    }
-
-    #[test]
-    fn small_or_single_responses_stay_whole() {
-        let whole = response(&[100, 100]);
-        let limit = whole.encoded_len();
-        assert_eq!(counts(&cut(whole.clone(), limit + 1)), [2]);
-        assert_eq!(counts(&cut(whole, limit)), [1, 1]);
-        assert_eq!(cut(response(&[5000]), 100), [response(&[5000])]);
-        assert_eq!(cut(response(&[]), 1), [response(&[])]);
-    }
-
-    #[test]
-    fn parts_are_below_the_limit_and_complete() {
-        let sizes = [300, 300, 300, 2000, 10, 10, 400, 500, 1];
-        let limit = 900;
-        let parts = cut(response(&sizes), limit);
-        let mut events = Vec::new();
-        for (index, part) in parts.iter().enumerate() {
-            assert_eq!(part.fragment, index + 1 < parts.len());
-            assert_eq!((part.watch_id, part.header), (7, response(&[]).header));
-            assert!(part.encoded_len() < limit || part.events.len() == 1);
-            events.extend(part.events.iter().cloned());
-        }
-        assert_eq!(events, response(&sizes).events);
-        assert_eq!(counts(&parts), [2, 1, 1, 3, 2]);
-    }
 }

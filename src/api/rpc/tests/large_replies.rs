@@ -1,0 +1,118 @@
+//! Replies to writes, and watch responses, that are read from the store while they are sent.
+
+use prost::Message as _;
+use tokio_stream::StreamExt as _;
+
+use super::*;
+use crate::proto::client::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::state::machine::txn;
+
+fn delete_all() -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: false,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reply_beyond_the_budget_fails_and_says_that_the_write_took_effect() {
+    let fixture = Fixture::alone();
+    let reader = KvReader {
+        max_response_bytes: 50_000,
+        ..fixture.services.api.kv.reader.clone()
+    };
+    let delete = async |value_bytes| {
+        fixture.fill("k", 100, value_bytes).await;
+        let mut write = txn::of(server::DeleteRangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            prev_kv: true,
+        });
+        let request = Some(Op::RequestRange(filled_range(0)));
+        write.success.insert(0, server::RequestOp { request });
+        let proposal = fixture.consensus.propose_reported(Origin::Member, write);
+        let (reply, report) = proposal.await.unwrap();
+        assert_eq!(reader.store.keys_total(), 0);
+        reader.complete(reply, report.unwrap().reads).await
+    };
+    // Large values do not count, because they are read while they are sent.
+    assert!(delete(100_000).await.unwrap().bytes > 20_000_000);
+    let error = delete(900).await.err().unwrap();
+    assert_eq!(error.code(), Code::FailedPrecondition);
+    let text = "stele: the write took effect at revision 203, so do not repeat it; only its reply \
+                failed: the response needs more than 50000 bytes of memory";
+    assert!(error.message().starts_with(text), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nested_transaction_without_writes_skips_the_log() {
+    let fixture = Fixture::alone();
+    fixture.fill("k", 3, 0).await;
+    let applied = fixture.consensus.status().applied_index;
+    let nest = |request| TxnRequest {
+        success: vec![RequestOp {
+            request: Some(request),
+        }],
+        ..TxnRequest::default()
+    };
+    let inner = nest(request_op::Request::RequestRange(serializable()));
+    let outer = nest(request_op::Request::RequestTxn(inner));
+    let reply = fixture.kv().txn(outer).await.unwrap().into_inner();
+    assert_eq!(reply.header.unwrap().revision, 4);
+    assert_eq!(reply.responses.len(), 1);
+    assert_eq!(fixture.consensus.status().applied_index, applied);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_deletion_arrives_with_its_values_after_a_compaction() {
+    const LIMIT_BYTES: usize = (1 << 20) + MESSAGE_OVERHEAD_BYTES;
+    // Three keys are staged in memory, and more are swept.
+    for (keys, value_bytes) in [(3, 900_000), (400, 10_000), (400, 900)] {
+        let fixture = Fixture::alone();
+        fixture.fill("k", keys, value_bytes).await;
+        let mut streams = Vec::new();
+        for fragment in [false, true] {
+            let create = WatchCreateRequest {
+                key: "k".into(),
+                range_end: "l".into(),
+                prev_kv: true,
+                fragment,
+                ..WatchCreateRequest::default()
+            };
+            let request_union = Some(RequestUnion::CreateRequest(create));
+            let client = WatchClient::new(fixture.services.clone());
+            let mut client = client.max_decoding_message_size(usize::MAX);
+            let stream = client.watch(tokio_stream::once(WatchRequest { request_union }));
+            let mut stream = stream.await.unwrap().into_inner();
+            assert!(stream.next().await.unwrap().unwrap().created);
+            streams.push((stream, fragment));
+        }
+        fixture.kv().delete_range(delete_all()).await.unwrap();
+        fixture.fill("other", 2, 0).await;
+        let compaction = CompactionRequest {
+            revision: keys as i64 + 4,
+            physical: true,
+        };
+        fixture.kv().compact(compaction).await.unwrap();
+
+        for (mut stream, may_cut) in streams {
+            let mut events = Vec::new();
+            loop {
+                let response = stream.next().await.unwrap().unwrap();
+                assert_eq!(response.compact_revision, 0);
+                assert!(!may_cut || response.encoded_len() < LIMIT_BYTES);
+                assert!(may_cut || !response.fragment);
+                events.extend(response.events);
+                if !response.fragment {
+                    break;
+                }
+            }
+            let values = events
+                .into_iter()
+                .map(|event| event.prev_kv.unwrap().value.len());
+            assert_eq!(Vec::from_iter(values), vec![value_bytes; keys]);
+        }
+    }
+}

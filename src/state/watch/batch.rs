@@ -1,0 +1,67 @@
+//! The events of one response, while they are collected for a watcher.
+
+use bytes::Bytes;
+
+use super::unread::EventGap;
+use crate::state::mvcc::{Event, EventRun};
+
+/// What an event costs in a queue, besides its bytes.
+pub(super) const EVENT_OVERHEAD_BYTES: usize = size_of::<Bytes>();
+
+#[derive(Default)]
+pub(super) struct EventBatch {
+    /// Encoded events, and placeholders for `gaps`.
+    pub(super) events: Vec<Bytes>,
+    pub(super) gaps: Vec<EventGap>,
+    /// The total length of `events`.
+    pub(super) bytes: usize,
+}
+
+impl EventBatch {
+    /// Adds the event at position `sub` of `revision`. `sub` is used only if it lacks `prev_kv`.
+    pub(super) fn push(&mut self, event: &Event, revision: i64, sub: u32, with_prev: bool) {
+        if with_prev && event.lacks_prev {
+            self.push_gap(revision, sub);
+        }
+        let encoded = match with_prev {
+            true => event.with_prev(),
+            false => event.without_prev(),
+        };
+        self.bytes += encoded.len();
+        self.events.push(encoded);
+    }
+
+    /// Adds an event that is only in the store. Adjacent ones share one placeholder.
+    pub(super) fn push_stored(&mut self, revision: i64, sub: u32) {
+        if let Some(EventGap { run, .. }) = self.gaps.last_mut()
+            && run.revision == revision
+            && run.subs.end == sub
+        {
+            run.subs.end += 1;
+            return;
+        }
+        self.push_gap(revision, sub);
+        self.events.push(Bytes::new());
+    }
+
+    /// What the batch would count towards the limit of a queue.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.bytes + self.events.len() * EVENT_OVERHEAD_BYTES
+    }
+
+    /// Gives the events one allocation of their own, so that they keep nothing else in memory.
+    pub(super) fn copy_events(&mut self) {
+        let mut copy = Bytes::from(self.events.concat());
+        for event in &mut self.events {
+            *event = copy.split_to(event.len());
+        }
+    }
+
+    fn push_gap(&mut self, revision: i64, sub: u32) {
+        let subs = sub..sub + 1;
+        self.gaps.push(EventGap {
+            position: self.events.len(),
+            run: EventRun { revision, subs },
+        });
+    }
+}
