@@ -29,16 +29,9 @@ LD_LIBRARY_PATH=$(dirname "$tools"/usr/lib/*/libjsonnet.so.0) "$tools/usr/bin/js
     --exec "((import 'config.libsonnet') + (import 'alerts/alerts.libsonnet') +
         { _config+:: { scrape_interval_seconds: 1 } }).prometheusAlerts" >"$scratch/mixin.json"
 
-is_free() { ! (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
-# Seven consecutive ports below the ephemeral range: for clients, peers and Prometheus.
-base=0
-for _ in {1..50}; do
-    base=$((20000 + RANDOM % 1200 * 10))
-    for offset in 1 2 3 4 5 6 7; do
-        is_free $((base + offset)) || continue 2
-    done
-    break
-done
+# The seven ports after `base` are for clients, peers and Prometheus.
+first_port=$("$here/../../../scripts/free-ports.sh" 7)
+base=$((first_port - 1))
 monitor=http://127.0.0.1:$((base + 7))
 client() { echo "http://127.0.0.1:$((base + $1))"; }
 peer() { echo "http://127.0.0.1:$((base + 3 + $1))"; }
