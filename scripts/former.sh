@@ -2,7 +2,7 @@
 # Names the former release and unpacks its source, for `make upgrade` and `make promise`.
 
 # After a release, set this to its commit.
-FORMER=aad4e7c5a8237514d74a500abbf082921ddc946b
+FORMER=aee2debf56866a79f9a1083e41c231154d9c9bd9
 
 # unpack_former FOLDER: replaces the folder with the release's source, as the package stele-former.
 unpack_former() {

@@ -11,7 +11,7 @@ use crate::support::client::keeper::Keeper;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server, Settings};
-use crate::support::requests::put_request;
+use crate::support::requests::{get_request, put_request};
 use crate::support::wait::{PATIENCE, Wait};
 use crate::writers::{Writers, check_acknowledged};
 
@@ -88,7 +88,7 @@ async fn counters_match_when_leaders_are_killed_at_each_stage() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs the former release: make upgrade"]
-async fn a_member_enforces_the_write_rates_that_were_set_before_its_upgrade() {
+async fn both_releases_enforce_the_write_rates_that_either_has_set() {
     let (old, new) = (Program::FormerStele, Program::Stele);
     let mut cluster = Cluster::start(&[new, old, old], Settings::new(old)).await;
     let urls = cluster.urls();
@@ -96,36 +96,41 @@ async fn a_member_enforces_the_write_rates_that_were_set_before_its_upgrade() {
         printed(&run_stele(&format!("quota {words}"), &urls[number..=number], false).await)
     };
     cluster.lead(1).await;
-    let wait = Wait::until("member 0 knows that all members run stele");
-    while quota(0, "set /gone/ --write-rate 1").await != "OK\n" {
-        wait.again("the rate is refused").await;
+    for (number, prefix) in [(0, "/a/"), (1, "/b/")] {
+        let wait = Wait::until("the member knows that all members run stele");
+        while quota(number, &format!("set {prefix} --write-rate 1")).await != "OK\n" {
+            wait.again("the rate is refused").await;
+        }
+        assert_eq!(quota(number, "set /gone/ --write-rate 1").await, "OK\n");
+        assert_eq!(quota(number, "remove /gone/").await, "OK\n");
     }
-    assert_eq!(quota(0, "set /a/ --write-rate 1").await, "OK\n");
-    assert_eq!(quota(0, "remove /gone/").await, "OK\n");
-    // The tool also manages quotas through a member of the former release.
-    assert_eq!(quota(1, "set /b/ --keys 1").await, "OK\n");
-    assert!(quota(1, "list").await.contains(" /b/\n"));
-    assert_eq!(quota(1, "remove /b/").await, "OK\n");
-    for server in &cluster.servers[1..] {
-        let put = put_request(&"/a/1".into(), &vec![0; 10_000].into(), 0);
-        server.client().must(put).await;
-    }
-    cluster.assert_agreement().await;
+    check_write_rates(&mut cluster).await;
+    let listed = quota(0, "list").await;
+    assert!(listed.ends_with("1 B/s  /b/\n"), "{listed}");
 
     // Member 0 goes back to the former release, and opens a directory that has rates.
-    let listed = quota(0, "list").await;
-    assert!(listed.ends_with("1 B/s  /a/\n"), "{listed}");
     let is_reversible = format_of(&cluster.servers[0]) == format_of(&cluster.servers[1]);
     let back = is_reversible.then_some((0, old));
     for (number, program) in back.into_iter().chain([(1, new), (2, new), (0, new)]) {
         restart_as(program, &mut cluster.servers[number..=number]).await;
     }
-    for (number, server) in cluster.servers.iter().enumerate() {
+    for number in cluster.voters() {
         assert_eq!(quota(number, "list").await, listed);
-        let put = put_request(&"/a/1".into(), &vec![0; 10_000].into(), 0);
-        server.client().must(put.clone()).await;
-        let refusal = server.client().call(put).await.unwrap_err();
-        assert_eq!(refusal.message(), "etcdserver: too many requests");
+    }
+    check_write_rates(&mut cluster).await;
+}
+
+/// Each member accepts one burst below `/a/` and `/b/`, and refuses the next write.
+async fn check_write_rates(cluster: &mut Cluster) {
+    for server in &cluster.servers {
+        // A linearizable read waits until the member has applied the rates.
+        server.client().must(get_request("/a/1")).await;
+        for key in ["/a/1", "/b/1"] {
+            let put = put_request(&key.into(), &vec![0; 10_000].into(), 0);
+            server.client().must(put.clone()).await;
+            let refusal = server.client().call(put).await.unwrap_err();
+            assert_eq!(refusal.message(), "etcdserver: too many requests");
+        }
     }
     cluster.assert_agreement().await;
 }
