@@ -91,6 +91,7 @@ deb-test: dist etcd ## as root: install, run and remove the .deb in a new Debian
 .PHONY: prerequisites
 prerequisites: ## install missing compilers and build RocksDB, once
 	@scripts/install-build.sh
+	@scripts/configure-cargo.sh
 	@$(cargo) --version
 
 .PHONY: test
@@ -313,6 +314,8 @@ kubernetes-samples: etcd ## record the values of `make bench-kubernetes` from a 
 	    --etcd $(reference)/etcd --etcdctl $(reference)/etcdctl --apiserver "$$apiserver" \
 	    --first-port "$$(scripts/free-ports.sh 7)" --out benches/kubernetes/samples/samples.json.gz
 
+# The second clippy has no features, like plain `cargo test` and rust-analyzer. An import that only
+# a test with failpoints uses is a warning there.
 .PHONY: lint
 lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
 	scripts/lint-scripts.sh $(target)/tools
@@ -325,7 +328,7 @@ lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts an
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
 	$(cargo) clippy $(cargo_flags) $(incremental) $(test_features) --all-targets -- -D warnings
-	$(cargo) clippy $(cargo_flags) $(incremental) -- -D warnings
+	$(cargo) clippy $(cargo_flags) $(incremental) --all-targets -- -D warnings --force-warn unused-imports
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
 	    $(cargo) doc $(cargo_flags) $(test_features) --no-deps --document-private-items
 

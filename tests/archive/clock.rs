@@ -42,6 +42,7 @@ async fn write(place: &Place, server: &Server) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_time_that_the_clock_has_passed_twice_is_a_question() {
     let place = Place::directory();
     let (clock, settings) = Clock::new(&place);
@@ -84,6 +85,7 @@ async fn a_time_that_the_clock_has_passed_twice_is_a_question() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn one_start_with_a_wrong_clock_and_retention_deletes_nothing() {
     let place = Place::directory();
     let (clock, settings) = Clock::new(&place);

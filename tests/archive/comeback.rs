@@ -13,6 +13,7 @@ use crate::support::requests::get_request;
 const RESTORE: &str = "--stele-archive-restore";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn three_empty_members_come_back_twice() {
     let place = Place::directory().encrypted();
     fs::create_dir(place.path("archive")).unwrap();
@@ -64,6 +65,7 @@ async fn three_empty_members_come_back_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_founder_waits_for_a_missing_a_living_and_an_unclear_archive() {
     let place = Place::directory();
     let mut founder = Server::create(place.watchful().argument(RESTORE));

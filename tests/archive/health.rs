@@ -20,6 +20,7 @@ async fn wait_until_healed(place: &Place, server: &Server) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_hole_raises_the_age_until_a_base_heals_it() {
     let place = Place::directory();
     let mut server = Server::start(place.watchful()).await;
@@ -70,6 +71,7 @@ async fn a_hole_raises_the_age_until_a_base_heals_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_change_of_leader_keeps_the_age_and_a_joint_stop_loses_nothing() {
     let place = Place::directory();
     let mut cluster = Cluster::start(&[Program::Stele; 3], place.watchful()).await;
@@ -94,6 +96,7 @@ async fn a_change_of_leader_keeps_the_age_and_a_joint_stop_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_volume_that_leaves_an_empty_mount_point_loses_nothing() {
     let place = Place::directory();
     let server = Server::start(place.watchful()).await;
@@ -155,6 +158,7 @@ async fn verify_reads_back_the_newest_write_of_the_running_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn small_segments_are_merged() {
     let place = Place::directory();
     let server = Server::start(

@@ -133,6 +133,7 @@ async fn each_leader_continues_the_line_and_a_forced_cluster_writes_a_base() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_survivor_that_lagged_replaces_the_line_and_a_second_prune_is_refused() {
     let place = Place::directory();
     let mut cluster = Cluster::start(&[Program::Stele; 3], place.watchful()).await;

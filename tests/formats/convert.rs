@@ -8,11 +8,13 @@ use std::process::Command;
 
 use stele::formats::wal::{HardState, WalReader};
 
+#[cfg(feature = "failpoints")]
+use crate::refusal;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::get_request;
 use crate::support::wait::Wait;
-use crate::{check_contents, check_users_and_disable_auth, checksums, refusal, run, unpack};
+use crate::{check_contents, check_users_and_disable_auth, checksums, run, unpack};
 
 /// A stopped member that has imported the archive, and whose last write is only in its log.
 async fn killed_member(archive: &str, has_wal_dir: bool) -> Server {
