@@ -32,6 +32,9 @@ cargo_test := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCE
 # For `stele --version`.
 git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/null)}
 server := $(target)/release/stele
+# The server of `make run`. It is a copy, because each build of a test replaces quick/stele with an
+# unoptimised one.
+quick_server := $(target)/bin/stele
 # These variables point a test to the release build of stele and to real etcd.
 real_servers := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd
 # Like the second of them, but the caller may choose another release.
@@ -59,11 +62,12 @@ help: ## list the targets
 
 .PHONY: run
 run: quick-server ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd; OPTIONS for flags
-	'$(target)/quick/stele' $(OPTIONS)
+	'$(quick_server)' $(OPTIONS)
 
 .PHONY: quick-server
 quick-server: prerequisites
 	$(git_sha) $(cargo) build $(cargo_flags) --bin stele
+	install -D '$(target)/quick/stele' '$(quick_server)'
 
 .PHONY: server
 server: prerequisites ## build the server as users get it: release/stele in the target directory
@@ -192,7 +196,7 @@ reference-pages: prerequisites ## write the references of options, commands and 
 	STELE_WRITE_PAGES=1 $(cargo_test) --lib the_reference_pages
 
 .PHONY: diff
-diff: etcd ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side
+diff: $(if $(STELE_SERVER),,quick-server) etcd ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side
 	@STELE_REFERENCE=$(reference) CARGO_TARGET_DIR=$(target) scripts/diff.sh '$(REQ)'
 
 .PHONY: etcd-tests

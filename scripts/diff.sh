@@ -8,12 +8,12 @@
 # A request is a gRPC method with a JSON message, an HTTP method with a path and optional body, or
 # the arguments of etcdctl. Separate requests with " ; ". Both servers start empty. STELE_REFERENCE
 # is the directory with etcd, etcdctl and grpcurl (`make etcd`). STELE_SERVER is the stele binary
-# (default: target/quick/stele).
+# (default: target/bin/stele).
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$repository/target}
 reference=${STELE_REFERENCE:-$target/reference}
-stele=${STELE_SERVER:-$target/quick/stele}
+stele=${STELE_SERVER:-$target/bin/stele}
 requests=${1:?a request: see the head of scripts/diff.sh}
 [[ -x $stele ]] || { echo "diff.sh: there is no server at $stele (make run builds it)" >&2 && exit 1; }
 scratch=$(mktemp -d)
