@@ -1,47 +1,21 @@
 //! Four clients list all keys from a server that is limited to 384 MB of memory.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
 use futures_util::future::join_all;
 
 use crate::requests::{LARGE, SMALL, WRITE_BYTES, list};
+use crate::support::cgroup::Cgroup;
 use crate::support::process::{Server, Settings};
 
 const LIMIT_BYTES: usize = 384_000_000;
 
-/// A cgroup that is removed on drop. Its process must have exited by then.
-struct Cgroup(PathBuf);
-
-impl Cgroup {
-    fn below(parent: &Path) -> Cgroup {
-        let group = Cgroup(parent.join(format!("stele-test-{}", std::process::id())));
-        fs::create_dir(&group.0).unwrap();
-        let files = ["memory.max", "memory.limit_in_bytes"].map(|name| group.0.join(name));
-        let file = files.iter().find(|file| file.exists());
-        fs::write(file.expect("a memory cgroup"), LIMIT_BYTES.to_string()).unwrap();
-        group
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir(&self.0) {
-            eprintln!("cannot remove {}: {error}", self.0.display());
-        }
-    }
-}
-
 #[tokio::test]
 #[ignore = "writes 600 MB"]
 async fn four_lists_of_everything_stay_within_the_limit() {
-    let cgroup = std::env::var_os("STELE_SPACE_CGROUP").map(|dir| Cgroup::below(dir.as_ref()));
+    let parent = std::env::var_os("STELE_SPACE_CGROUP");
+    let cgroup = parent.map(|dir| Cgroup::below(dir.as_ref(), LIMIT_BYTES));
     let settings = Settings::new(crate::subject());
     let settings = match &cgroup {
-        Some(Cgroup(dir)) => {
-            let enter = r#"echo $$ >"$0/cgroup.procs" && exec "$@""#;
-            settings.launcher(&["sh", "-c", enter, dir.to_str().unwrap()])
-        }
+        Some(cgroup) => settings.launcher(&cgroup.launcher()),
         None => settings.argument(&format!("--stele-memory-bytes={LIMIT_BYTES}")),
     };
     for (value_bytes, sizes) in [(SMALL, [130, 200]), (LARGE, [130, 400])] {

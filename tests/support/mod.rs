@@ -4,6 +4,7 @@
 //! Each program includes this folder as a module and uses only a part of it.
 #![allow(dead_code)]
 
+pub mod cgroup;
 pub mod client;
 pub mod cluster;
 pub mod history;
