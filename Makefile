@@ -48,6 +48,8 @@ failover_client := $(abspath $(target))/clients/failover
 conditions := STELE_FAILOVER_CLIENT='$(failover_client)' $(real_servers) $(own_mounts) \
     $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1
 repair := $(real_servers) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 3
+scale := STELE_SCALE_CASES='$(OPTIONS)' STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
+    $(cargo_test) --test scale -- --ignored --nocapture
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 kubeload_go := "$$(scripts/install-go.sh)/go" -C benches/kubernetes
 
@@ -165,6 +167,14 @@ power-loss: $(chosen_server) ## as root: cut the power under a real file system;
 space: $(chosen_server) etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
 	skip=; (: </dev/loop-control) || { skip='--skip blocks_of_ext4'; echo "NOT RUN without root and a loop device: $$skip"; }; \
 	$(real_servers) $(own_mounts) $(cargo_test) --test space -- --ignored --nocapture $$skip $(OPTIONS)
+
+.PHONY: scale
+scale: $(chosen_server) ## every kind of request at its worst size, under a memory cap; OPTIONS='txns:: long_keys' for some
+	$(scale)
+
+.PHONY: scale-short
+scale-short: $(chosen_server) ## a third of these cases, in about two minutes
+	STELE_SCALE_SHORT=1 $(scale)
 
 .PHONY: archive
 archive: $(chosen_server) ## the continuous backup with a real S3 server, Azurite and faults; tests/archive/main.rs lists the settings

@@ -1,0 +1,67 @@
+//! Three members with a memory cap get every kind of request at its worst size.
+//!
+//! The members have the release's thresholds, and a store of twice the cap. Each case runs at a
+//! usual size and at ten times that. It passes if its answers are right, no member dies, and the
+//! CPU time grows about linearly. `cases/mod.rs` lists the cases, and `run.rs` judges them.
+//! `make scale` runs all of them, and `make scale-short` those for CI.
+//!
+//! | variable | meaning | default |
+//! |---|---|---|
+//! | STELE_SCALE_CASES | run only the cases whose names contain one of these words | all |
+//! | STELE_SCALE_SHORT | run only the short form's cases, and restart only at the end | off |
+//! | STELE_SCALE_CGROUP | the directory of a memory cgroup; each member gets a child in it | |
+//! | STELE_SCALE_SUBJECT | `etcd` checks the expected answers on real etcd, without a cap | `stele` |
+
+#![allow(unreachable_pub, reason = "other test binaries share the files")]
+
+mod cases;
+mod connection;
+#[path = "../support/frames.rs"]
+#[allow(dead_code, reason = "other test binaries share the file")]
+mod frames;
+mod keys;
+mod members;
+mod meter;
+mod requests;
+mod run;
+#[path = "../support/mod.rs"]
+mod support;
+mod table;
+mod watchdog;
+
+use cases::{CASES, Case, Form};
+use run::Runner;
+use support::process::Program;
+use support::settings::is_set;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "writes several GB, and needs an optimised server: make scale"]
+async fn no_request_kills_a_member_or_costs_more_than_its_size() {
+    let form = match is_set("STELE_SCALE_SHORT") {
+        true => Form::Short,
+        false => Form::Full,
+    };
+    let words = std::env::var("STELE_SCALE_CASES").unwrap_or_default();
+    let cases = select(form, &words);
+    let mut runner = Runner::new(Program::subject("STELE_SCALE_SUBJECT"), form);
+    table::print_head();
+    for case in cases {
+        runner.run(case).await;
+    }
+    let failures = runner.finish().await;
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+}
+
+/// The cases that the words name, or without words all cases of the form.
+fn select(form: Form, words: &str) -> Vec<&'static Case> {
+    let words: Vec<&str> = words.split_whitespace().collect();
+    for word in &words {
+        let is_known = CASES.iter().any(|case| case.name.contains(word));
+        assert!(is_known, "no case has {word:?} in its name");
+    }
+    let is_selected = |case: &&Case| match words.is_empty() {
+        true => form == Form::Full || case.form == Form::Short,
+        false => words.iter().any(|word| case.name.contains(word)),
+    };
+    CASES.iter().filter(is_selected).collect()
+}
