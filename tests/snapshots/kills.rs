@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
-use super::{content, restore_arguments, restored, save};
+#[cfg(feature = "failpoints")]
+use super::restore_arguments;
+use super::{content, restored, save};
 use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
