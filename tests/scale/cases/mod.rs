@@ -73,7 +73,7 @@ pub const CASES: &[Case] = &[
     case!(Short, reads::range_compares, 16_000),
     case!(Full, reads::compares_of_large_values, 40),
     case!(Full, reads::old_revision, 5_000),
-    case!(Short, orders::limit_1, 16_000),
+    case!(Full, orders::limit_1, 16_000),
     case!(Full, orders::limit_1_of_large_values, 40),
     case!(Short, orders::limit_1_in_a_txn, 40),
     case!(Short, orders::limit_1_beside_a_slow_reader, 40),
