@@ -193,6 +193,11 @@ pub async fn descending_page(members: &Members) -> Result<String> {
         );
     }
     let descending_cpu = meter.finish().await?.cpu;
+
+    // On a slow machine, one deletion of all keys can exceed the request timeout.
+    for count in (50_000..=keys.count).step_by(50_000) {
+        client.call(keys.first(count).delete_request()).await?;
+    }
     Ok(format!(
         "{} µs ascending, {} µs descending",
         (ascending_cpu / PAGES).as_micros(),
