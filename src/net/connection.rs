@@ -19,9 +19,12 @@ use tracing::{debug, info, warn};
 use super::drain::ConnectionGuard;
 use super::http2::{Dispatcher, tonic_stack};
 use super::services::{GrpcServer, Http2Server, PortServices};
-use super::socket::Accepted;
+use super::socket::{Accepted, limit_unread_time};
 use super::{ClientInfo, Url, http1, limit_log, tls};
 use crate::net::h2;
+
+/// The `kind` of the peer port.
+pub(super) const PEER: &str = "peer";
 
 /// How long a TLS handshake may take. A healthy client needs only milliseconds.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
@@ -88,6 +91,9 @@ impl<G: GrpcServer> Port<G> {
             Accepted::Unix(stream) => Box::new(stream),
             Accepted::Tcp(stream, remote) => {
                 client.remote = Some(remote);
+                if self.kind == PEER {
+                    limit_unread_time(&stream);
+                }
                 if tls.is_some() && self.allows_plaintext && !begins_with_tls(&stream).await {
                     tls = None;
                 }
@@ -161,8 +167,13 @@ fn max_records(suite: Option<SupportedCipherSuite>) -> u64 {
 /// Why the server has closed the connection, if that was for a limit or a broken rule.
 pub(super) fn exceeded_limit(error: &(dyn Error + 'static)) -> Option<&'static str> {
     const UNREAD: &str = "the client did not read in time, or is unreachable";
-    // The kernel's timeout for unread data is as long as ours, so either may fire first.
-    let timed_out = |error: &io::Error| (error.kind() == io::ErrorKind::TimedOut).then_some(UNREAD);
+    let timed_out = |error: &io::Error| {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        match cause {
+            Some(h2::ConnectionError::Stalled) => Some(h2::RESPONSE_STALLED),
+            _ => (error.kind() == io::ErrorKind::TimedOut).then_some(UNREAD),
+        }
+    };
     if let Some(error) = error.downcast_ref::<hyper::Error>() {
         return match error.is_parse_too_large() {
             true => Some("the request's headers are too large"),
@@ -172,7 +183,7 @@ pub(super) fn exceeded_limit(error: &(dyn Error + 'static)) -> Option<&'static s
     match error.downcast_ref()? {
         h2::ConnectionError::Violation(violation) => Some(violation.reason),
         h2::ConnectionError::PingTimeout => Some("the client did not answer a ping"),
-        h2::ConnectionError::Stalled => Some(UNREAD),
+        h2::ConnectionError::Stalled => Some(h2::RESPONSE_STALLED),
         h2::ConnectionError::Io(error) => timed_out(error),
         h2::ConnectionError::DrainTimeout => None,
     }

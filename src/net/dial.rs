@@ -26,7 +26,7 @@ use tracing::debug;
 use super::Url;
 use super::connection::ByteStream;
 use super::lookup::ADDRESSES;
-use super::socket::{tcp_socket, tune};
+use super::socket::{limit_unread_time, tcp_socket, tune};
 use super::tls::{ClientTls, TlsError};
 
 /// The receive window of each stream and of the connection. It can be small, because the bulk data
@@ -173,7 +173,10 @@ impl Dialer {
         let (host, stream): (_, Box<dyn ByteStream>) = match url.host_and_port() {
             Some((host, _)) => {
                 let stream = connect_tcp(addresses, self.settings.local_address).await;
-                (host, Box::new(stream.inspect(tune).map_err(failed)?))
+                let stream = stream.map_err(failed)?;
+                tune(&stream);
+                limit_unread_time(&stream);
+                (host, Box::new(stream))
             }
             None => {
                 let stream = UnixStream::connect(url.socket_file().unwrap_or_default()).await;

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::net::h2::{End, HeldMemory, NEED_CHECK_INTERVAL};
 
 /// Describes the client of a connection. Every request carries it in an `Arc`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,18 +37,42 @@ pub struct CallTimeout(pub Duration);
 pub(crate) struct NativeCall;
 
 /// The memory reserved for a large response. The connection holds it until the last byte is
-/// written. If the client stops reading or the deadline passes, the response is dropped.
+/// written. The response is dropped at its deadline, or if its client has stalled and the memory is
+/// needed.
 #[derive(Clone)]
 pub struct ResponseMemory {
-    _memory: Arc<dyn Send + Sync>,
+    pub(super) memory: Arc<dyn HeldMemory>,
     pub(super) deadline: Option<Instant>,
 }
 
 impl ResponseMemory {
+    /// `memory` always counts as needed.
     pub fn new(memory: Arc<dyn Send + Sync>, deadline: Option<Instant>) -> ResponseMemory {
-        ResponseMemory {
-            _memory: memory,
-            deadline,
+        ResponseMemory::of(Arc::new(memory), deadline)
+    }
+
+    pub(crate) fn of(memory: Arc<dyn HeldMemory>, deadline: Option<Instant>) -> ResponseMemory {
+        ResponseMemory { memory, deadline }
+    }
+
+    /// Resolves when the response must be dropped, if its client reads nothing from now on.
+    pub(super) async fn expired(&self, stall_limit: Duration) -> End {
+        let stalled = async {
+            sleep(stall_limit).await;
+            while !self.memory.is_needed() {
+                sleep(NEED_CHECK_INTERVAL).await;
+            }
+            End::Stalled
+        };
+        match self.deadline {
+            Some(deadline) => timeout_at(deadline, stalled).await.unwrap_or(End::Deadline),
+            None => stalled.await,
         }
+    }
+}
+
+impl HeldMemory for Arc<dyn Send + Sync> {
+    fn is_needed(&self) -> bool {
+        true
     }
 }

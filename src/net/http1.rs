@@ -1,7 +1,7 @@
 //! Serves an HTTP/1 connection with hyper.
 //!
-//! hyper has no write timeout and does not poll a body while the socket is full. Clients that stop
-//! reading are therefore timed out by a socket wrapper, [`TimedStream`]. It covers WebSockets too.
+//! hyper does not poll a body while the socket is full. A response whose memory must be freed is
+//! therefore ended by a socket wrapper, [`TimedStream`]. It covers WebSockets too.
 //!
 //! hyper drops a request when its client closes the sending side. That is how a watch or a lock
 //! learns that its client is gone. But probes such as `nc -N` close that side and then read, so the
@@ -19,6 +19,7 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -27,12 +28,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio::time::timeout;
 
 use super::drain::{ConnectionGuard, DRAIN_LIMIT};
 use super::services::HttpServices;
 use super::{ClientInfo, ResponseMemory};
-use crate::net::h2::{ConnectionError, MAX_HEADER_BYTES, TLS_RECORD_BYTES};
+use crate::net::h2::{ConnectionError, End, MAX_HEADER_BYTES, TLS_RECORD_BYTES};
 
 /// How long a client may take to send the headers of a request, as in etcd.
 pub(super) const HEADER_LIMIT: Duration = Duration::from_secs(5 * 60);
@@ -55,6 +56,17 @@ struct Responding {
     records: AtomicU64,
 }
 
+/// An extension of a request that asks for a WebSocket, whose responses bypass hyper.
+#[derive(Clone)]
+pub(crate) struct UpgradedSocket(Arc<Responding>);
+
+impl UpgradedSocket {
+    /// Applies the limits of a large response for as long as the returned body exists.
+    pub(crate) fn limit_sending(&self, response: Response) -> Response {
+        hold_reservation(response, &self.0.reservation)
+    }
+}
+
 /// Serves a connection. After `max_records` TLS records, the next response is its last.
 pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -71,12 +83,15 @@ pub(super) async fn serve(
         bytes_read: Arc::clone(&guard.bytes_read),
         stall_limit: services.stall_limit,
         responding: Arc::clone(&responding),
-        timer: None,
+        is_blocked: false,
+        expiry: None,
     };
     let for_upgrades = guard.clone();
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         if request.headers().contains_key(header::UPGRADE) {
             request.extensions_mut().insert(for_upgrades.clone());
+            let socket = UpgradedSocket(Arc::clone(&responding));
+            request.extensions_mut().insert(socket);
         }
         let responding = Arc::clone(&responding);
         let is_probe = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -159,7 +174,8 @@ impl AsRef<[u8]> for ReservedChunk {
     }
 }
 
-/// Fails a blocked write after `stall_limit`, or when the deadline of a large response passes.
+/// Fails a blocked write if a large response has [expired](ResponseMemory::expired). Other writes
+/// wait for any time.
 struct TimedStream<S> {
     stream: S,
     /// The bytes that were read to detect the protocol.
@@ -167,8 +183,9 @@ struct TimedStream<S> {
     bytes_read: Arc<AtomicUsize>,
     stall_limit: Duration,
     responding: Arc<Responding>,
-    /// Runs while a write is blocked.
-    timer: Option<Pin<Box<Sleep>>>,
+    is_blocked: bool,
+    /// Runs while a write of a large response is blocked.
+    expiry: Option<BoxFuture<'static, End>>,
 }
 
 impl<S: Unpin> TimedStream<S> {
@@ -178,20 +195,29 @@ impl<S: Unpin> TimedStream<S> {
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if let Poll::Ready(result) = write(Pin::new(&mut self.stream), cx) {
-            if self.timer.take().is_some() {
+            self.expiry = None;
+            if std::mem::take(&mut self.is_blocked) {
                 // The blocked write may have hidden the end of the input.
                 cx.waker().wake_by_ref();
             }
             return Poll::Ready(result);
         }
-        let timer = self.timer.get_or_insert_with(|| {
-            let stalled = Instant::now() + self.stall_limit;
-            let reservation = self.responding.reservation.lock().upgrade();
-            let deadline = reservation.and_then(|reservation| reservation.deadline);
-            Box::pin(sleep_until(deadline.unwrap_or(stalled).min(stalled)))
-        });
-        ready!(timer.as_mut().poll(cx));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+        self.is_blocked = true;
+        if self.expiry.is_none()
+            && let Some(reservation) = self.responding.reservation.lock().upgrade()
+        {
+            let limit = self.stall_limit;
+            self.expiry = Some(Box::pin(async move { reservation.expired(limit).await }));
+        }
+        let Some(expiry) = &mut self.expiry else {
+            return Poll::Pending;
+        };
+        let end = ready!(expiry.as_mut().poll(cx));
+        self.expiry = None;
+        Poll::Ready(Err(match end {
+            End::Stalled => io::Error::new(io::ErrorKind::TimedOut, ConnectionError::Stalled),
+            _ => io::ErrorKind::TimedOut.into(),
+        }))
     }
 
     /// Ready unless a GET or HEAD is waiting for its response, or a write is blocked.
@@ -204,9 +230,9 @@ impl<S: Unpin> TimedStream<S> {
             return Poll::Pending;
         }
         *answered = None;
-        match self.timer {
-            Some(_) => Poll::Pending,
-            None => Poll::Ready(()),
+        match self.is_blocked {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
         }
     }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use super::connection::Port;
+use super::connection::{PEER, Port};
 use super::drain::{DRAIN_LIMIT, OpenConnections};
 pub use super::services::PortServices;
 pub use super::socket::{BindError, Listener, SocketOptions};
@@ -31,8 +31,6 @@ const PEER_WINDOW_BYTES: usize = 1 << 20;
 /// The minimum ping timeout for peers, equal to etcd's default `--raft-read-timeout`. On a slow
 /// link, a ping can wait for seconds behind entries that are already queued in the socket.
 const MIN_PEER_PING_TIMEOUT: Duration = Duration::from_secs(5);
-
-const PEER: &str = "peer";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortSettings {

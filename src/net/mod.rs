@@ -38,6 +38,7 @@ pub use access::AllowLists;
 pub use axum::Router;
 pub(crate) use extensions::NativeCall;
 pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};
+pub(crate) use http1::UpgradedSocket;
 pub(crate) use services::Http2Server;
 pub use services::{GrpcChannel, GrpcServer};
 pub use slots::Slots;

@@ -92,7 +92,7 @@ impl PortServices<Router> {
 pub(super) struct HttpServices {
     routes: Router,
     grpc_web: Option<Router>,
-    /// How long a client may stall while its request or response occupies server memory.
+    /// How long a client may pause in a request's body, or in a response whose memory is needed.
     pub(super) stall_limit: Duration,
 }
 

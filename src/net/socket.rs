@@ -17,14 +17,15 @@ use super::{Slots, Url};
 /// The length of the accept queue. The kernel caps it at `somaxconn`.
 const BACKLOG: u32 = 4096;
 
-/// Idle time before the kernel probes whether the other side is alive.
+/// Idle time before the kernel probes whether the other side is alive, and the time between probes.
+/// Linux gives up after nine probes.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The most unsent data in an accepted socket. By default Linux queues megabytes, and reports room
 /// only when a third of them are sent. A slow client would then look like one that reads nothing.
 const MAX_UNSENT_BYTES: u32 = 256 << 10;
 
-/// The kernel drops a connection whose sent data stays unacknowledged for this long.
+/// See [`limit_unread_time`].
 const UNREAD_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -180,14 +181,23 @@ impl Listener {
 
 /// Sets the TCP options of an accepted or dialed connection.
 pub(super) fn tune(stream: &TcpStream) {
-    let keepalive = socket2::TcpKeepalive::new().with_time(TCP_KEEPALIVE);
+    let keepalive = socket2::TcpKeepalive::new()
+        .with_time(TCP_KEEPALIVE)
+        .with_interval(TCP_KEEPALIVE);
     let socket = socket2::SockRef::from(stream);
     // A failure is not fatal, because the connection works without these options.
     let tuned = stream
         .set_nodelay(true)
-        .and_then(|()| socket.set_tcp_keepalive(&keepalive))
-        .and_then(|()| socket.set_tcp_user_timeout(Some(UNREAD_LIMIT)));
+        .and_then(|()| socket.set_tcp_keepalive(&keepalive));
     if let Err(error) = tuned {
+        debug!(%error, "failed to set the socket options of a connection");
+    }
+}
+
+/// Lets the kernel drop the connection if sent data waits for [`UNREAD_LIMIT`], so that a member
+/// soon dials again. This is not for clients: Linux applies it also to a live one that has paused.
+pub(super) fn limit_unread_time(stream: &TcpStream) {
+    if let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(UNREAD_LIMIT)) {
         debug!(%error, "failed to set the socket options of a connection");
     }
 }

@@ -1,10 +1,13 @@
 //! Tests with clients that would use too many resources. There is one test for each row of the
 //! table in `src/net/h2/limits.rs`.
 
-use stele::net::h2::{End, ErrorCode, Limits};
+use std::sync::Arc;
+
+use stele::net::h2::{End, ErrorCode, Limits, RequestBudget};
 
 use crate::client::{Client, WIDE};
 use crate::frames::{self, DATA, END_STREAM, HEADERS, PING, frame, headers, post, window_update};
+use crate::service::TestService;
 
 /// Checks that the server throttles a flood. The flood repeats the frames that `unit` builds. The
 /// server should read `per_second` repetitions a second, and so need five seconds for the flood.
@@ -191,10 +194,25 @@ fn closed_windows_postpone_new_calls_until_old_ones_are_reset() {
 }
 
 #[test]
-fn slow_clients_and_endless_responses_do_not_stall_but_half_a_message_does() {
+fn a_paused_client_keeps_calls_whose_memory_nothing_needs() {
     let mut client = Client::new(0);
     client.call("/long/1000");
-    let (reading, sending) = (client.call("/whole/1000"), client.open("/message/1000"));
+    client.call("/whole/1000");
+    let sending = client.open("/message/2");
+    client.send(&frame(DATA, 0, sending, b"x"));
+    client.wait(600);
+    client.send(&frame(DATA, 0, sending, b"x"));
+    client.send(&frames::setting(frames::INITIAL_WINDOW_SIZE, WIDE));
+    assert_eq!(client.finished.len(), 3);
+}
+
+#[test]
+fn slow_clients_do_not_stall_but_paused_ones_give_up_needed_memory() {
+    let service = TestService::default();
+    service.0.lock().budget = Some(Arc::new(RequestBudget::new(0)));
+    let mut client = Client::serving(service, Limits::default(), 0);
+    let reading = client.call("/limited/1000");
+    let sending = client.open("/message/1000");
     for _ in 0..3 {
         client.wait(59);
         client.send(&[window_update(reading, 1), frame(DATA, 0, sending, b"x")].concat());
@@ -202,6 +220,11 @@ fn slow_clients_and_endless_responses_do_not_stall_but_half_a_message_does() {
     assert!(client.seen().ends.is_empty());
     client.wait(600);
     assert_eq!(client.seen().ends, [End::Stalled; 2]);
+    for id in [reading, sending] {
+        // gRPC clients report this code as `ResourceExhausted`.
+        let code = ErrorCode::EnhanceYourCalm as u32;
+        assert_eq!(client.streams[&id].reset, Some(code));
+    }
     let limits = client.seen().limits.join(", ");
     assert!(limits.contains("stopped reading") && limits.contains("stopped sending"));
 }
@@ -210,7 +233,7 @@ fn slow_clients_and_endless_responses_do_not_stall_but_half_a_message_does() {
 fn responses_that_wait_for_their_turn_stall_only_if_the_connection_does() {
     let mut client = Client::with(Limits::default(), WIDE);
     for _ in 0..200 {
-        client.call("/whole/50000");
+        client.call("/limited/50000");
     }
     for _ in 0..70 {
         client.wait(1);

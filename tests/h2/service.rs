@@ -3,6 +3,7 @@
 //! | path | response |
 //! |---|---|
 //! | `/whole/N` | N bytes, queued all at once |
+//! | `/limited/N` | the same, with a stall limit |
 //! | `/long/N` | N bytes, queued in pieces whenever the stream is writable |
 //! | `/message/N` | empty, once N bytes have arrived |
 //! | `/keep/N` | empty, a second after N bytes have arrived; the service keeps them meanwhile |
@@ -18,7 +19,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use stele::net::h2::{End, Head, RequestBudget, Service, Stream};
+use stele::net::h2::{End, Head, RequestBudget, STALL_LIMIT, Service, Stream};
 use tokio::time::Instant;
 
 #[derive(Clone, Default)]
@@ -74,6 +75,10 @@ impl Service for TestService {
         let time = stream.now() + Duration::from_secs(len as u64);
         match name {
             "whole" => return TestCall::Whole(len),
+            "limited" => {
+                stream.set_stall_limit(STALL_LIMIT);
+                return TestCall::Whole(len);
+            }
             "long" => return TestCall::Long { sent: 0, len },
             "message" => return TestCall::Message(len),
             "keep" => return TestCall::Keep(len),

@@ -6,10 +6,7 @@
 //! waiting, and the ready calls follow them. So a new call cannot overtake a waiting response, and
 //! a large response holds up a small one by only one turn.
 //!
-//! A call *stalls* only if the client holds it up, and never while it waits for other calls:
-//!
-//! - A response stalls if a window that it needs stays closed.
-//! - A half-received message stalls if no such message of the connection makes progress.
+//! A call that its client holds up may be reset: see [`super::stalls`].
 
 use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,10 +21,11 @@ use super::head::Head;
 use super::intake::Intake;
 use super::limits::{
     HARD_BACKLOG_BYTES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SHARE_BYTES, MAX_REQUEST_BYTES,
-    REQUEST_RESERVE_BYTES, STALL_LIMIT, STREAM_BYTES, TIME_SLICE, turn_bytes,
+    REQUEST_RESERVE_BYTES, STREAM_BYTES, TIME_SLICE, turn_bytes,
 };
 use super::output::Output;
 use super::service::{End, Service};
+use super::stalls::{self, Demand};
 use super::stream::{ResponsePhase, Stream, StreamState};
 use super::wakes::{CallWaker, WakeList};
 
@@ -37,8 +35,6 @@ const REMEMBERED_RESETS: usize = 128;
 
 const REQUESTS_TOO_LARGE: &str = "the connection's open requests exceed 256 MiB";
 const BACKLOG_TOO_LARGE: &str = "the client has left 256 MiB of responses unread";
-const RESPONSE_STALLED: &str = "the client has stopped reading the response";
-const REQUEST_STALLED: &str = "the client has stopped sending in the middle of a message";
 
 pub(super) struct Calls<S: Service> {
     pub(super) service: S,
@@ -396,15 +392,25 @@ impl<S: Service> Calls<S> {
                 open.grant(&self.intake, &mut self.memory, &mut self.awaiting_grant);
                 open.stream
                     .refill_window(&self.intake, open.memory.granted, &mut self.output);
-                let upload = open.upload_stall(&mut self.last_upload, now);
-                match open
-                    .response_stall(is_writable, &self.output, now)
-                    .or(upload)
-                {
-                    Some((time, reason)) if time <= now => self.service.report_limit(reason),
-                    stall => return open.set_timer(stall.map(|stall| stall.0), &mut self.timers),
+                let demand = Demand {
+                    for_responses: !self.postponed.is_empty(),
+                    for_requests: !self.awaiting_grant.is_empty()
+                        || self.intake.is_budget_exceeded(),
+                };
+                let stream = &mut open.stream;
+                let upload = stalls::of_upload(
+                    stream,
+                    open.awaits_grant,
+                    &mut self.last_upload,
+                    demand,
+                    now,
+                );
+                let response = stalls::of_response(stream, is_writable, &self.output, demand, now);
+                match response.or(upload) {
+                    Some(stall) if stall.at <= now => self.service.report_limit(stall.reason),
+                    stall => return open.set_timer(stall.map(|stall| stall.at), &mut self.timers),
                 }
-                (ErrorCode::Cancel, End::Stalled)
+                (ErrorCode::EnhanceYourCalm, End::Stalled)
             }
         };
         self.reset(id, code, end);
@@ -485,46 +491,6 @@ impl<C> OpenCall<C> {
             self.awaits_grant = true;
             queue.push_back(self.stream.id);
         }
-    }
-
-    /// When and why the response stalls, unless the client opens a window before then.
-    fn response_stall(
-        &mut self,
-        is_writable: bool,
-        output: &Output,
-        now: Instant,
-    ) -> Option<(Instant, &'static str)> {
-        let stream = &mut self.stream;
-        let Some(limit) = stream.stall_limit.filter(|_| !is_writable) else {
-            stream.blocked_since = None;
-            return None;
-        };
-        let blocked_since = *stream.blocked_since.get_or_insert(now);
-        let closed_since = if stream.send_window <= 0 {
-            blocked_since
-        } else if output.window <= 0 {
-            blocked_since.max(output.last_data_at.unwrap_or(blocked_since))
-        } else {
-            // The response waits for the socket, which has the connection's stall clock.
-            return Some((now + STALL_LIMIT, RESPONSE_STALLED));
-        };
-        Some((closed_since + limit, RESPONSE_STALLED))
-    }
-
-    /// When and why a half-received message stalls, unless the client sends more before then. The
-    /// client chooses which message to continue, so all of them share the clock `last_upload`.
-    fn upload_stall(
-        &mut self,
-        last_upload: &mut Instant,
-        now: Instant,
-    ) -> Option<(Instant, &'static str)> {
-        let stream = &mut self.stream;
-        let is_awaited = stream.wanted_bytes > stream.received.len() && !self.awaits_grant;
-        if is_awaited && !stream.is_upload_idle {
-            *last_upload = now;
-        }
-        stream.is_upload_idle = is_awaited;
-        is_awaited.then(|| (*last_upload + STALL_LIMIT, REQUEST_STALLED))
     }
 
     /// Moves the call's timer to an earlier time if needed, but never to a later one. A timer that

@@ -36,6 +36,7 @@ pub enum ConnectionError {
     Violation(#[from] Violation),
     #[error("the client did not answer a ping")]
     PingTimeout,
+    /// Only HTTP/1 ends a connection for this. HTTP/2 resets the stream.
     #[error("the client read nothing for {STALL_LIMIT:?}")]
     Stalled,
     #[error("calls were still running when the server stopped")]
@@ -71,7 +72,6 @@ pub async fn serve_records<S: Service>(
         last_read: now,
         last_traffic: Some(now),
         ping_sent: None,
-        blocked_since: None,
         stopped: None,
     };
     let mut stop = pin!(stop);
@@ -135,8 +135,6 @@ struct ConnectionTask<T, S: Service> {
     /// The time of the last read or write. `None` once the idle buffers are freed.
     last_traffic: Option<Instant>,
     ping_sent: Option<Instant>,
-    /// The connection's stall clock: since when the socket has accepted nothing of the output.
-    blocked_since: Option<Instant>,
     stopped: Option<Instant>,
 }
 
@@ -190,7 +188,6 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<io::Result<()>> {
-        self.blocked_since.get_or_insert(now);
         while !self.session.output().is_empty() {
             match ready!(Pin::new(&mut self.socket).poll_write(cx, self.session.output()))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -206,19 +203,17 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
                 self.session.begin_drain();
             }
             self.needs_flush = true;
-            self.blocked_since = Some(now);
             self.last_traffic = Some(now);
         }
         if self.needs_flush {
             ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
             self.needs_flush = false;
         }
-        self.blocked_since = None;
         Poll::Ready(Ok(()))
     }
 
     /// The times at which the connection itself must act.
-    fn timers(&self) -> [Option<(Instant, TimerKind)>; 5] {
+    fn timers(&self) -> [Option<(Instant, TimerKind)>; 4] {
         let limits = &self.session.limits;
         let after = |start: Option<Instant>, wait, kind| Some((start?.checked_add(wait)?, kind));
         let ping = match self.ping_sent {
@@ -230,7 +225,6 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
         [
             ping,
             after(self.last_traffic, IDLE_AFTER, TimerKind::Idle),
-            after(self.blocked_since, STALL_LIMIT, TimerKind::Stalled),
             after(
                 self.stopped.filter(|_| self.session.takes_calls()),
                 PARTING_LIMIT,
@@ -255,7 +249,6 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
                 }
                 TimerKind::GoAwayUnconfirmed => self.session.refuse_new_calls(),
                 TimerKind::PingTimeout => return Err(ConnectionError::PingTimeout),
-                TimerKind::Stalled => return Err(ConnectionError::Stalled),
                 TimerKind::DrainTimeout => return Err(ConnectionError::DrainTimeout),
             }
         }
@@ -279,7 +272,6 @@ enum TimerKind {
     Ping,
     PingTimeout,
     Idle,
-    Stalled,
     GoAwayUnconfirmed,
     DrainTimeout,
 }

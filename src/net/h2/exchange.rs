@@ -18,7 +18,7 @@ use tracing::debug;
 
 use super::frame::ErrorCode;
 use super::head::is_http1_only;
-use super::stream::Stream;
+use super::stream::{HeldMemory, Stream};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
@@ -93,6 +93,9 @@ fn send_head(response: Response<BoxBody>, stream: &mut Stream<'_>) -> ExchangeSt
         if let Some(deadline) = timers.deadline {
             stream.set_deadline(deadline);
         }
+    }
+    if let Some(memory) = head.extensions.remove::<Arc<dyn HeldMemory>>() {
+        stream.hold(memory);
     }
     if let Some(len @ 1..) = body.size_hint().exact() {
         head.headers.insert(header::CONTENT_LENGTH, len.into());

@@ -76,6 +76,12 @@ impl Intake {
         self.full_window_bytes - self.window_bytes
     }
 
+    pub(super) fn is_budget_exceeded(&self) -> bool {
+        self.budget
+            .as_deref()
+            .is_some_and(RequestBudget::is_exceeded)
+    }
+
     /// Adapts the allowance and the window to the connection's memory use. Returns whether the
     /// window has changed. A narrow window is kept while a message waits for its grant.
     pub(super) fn adapt(
@@ -85,9 +91,9 @@ impl Intake {
         has_waiting_message: bool,
     ) -> bool {
         self.report(data_bytes.max(granted_bytes));
-        self.allowance_bytes = match &self.budget {
-            Some(budget) if budget.is_exceeded() => SMALL_ALLOWANCE_BYTES,
-            _ => ALLOWANCE_BYTES,
+        self.allowance_bytes = match self.is_budget_exceeded() {
+            true => SMALL_ALLOWANCE_BYTES,
+            false => ALLOWANCE_BYTES,
         };
         let ungranted_bytes = data_bytes.saturating_sub(granted_bytes);
         let old_window = self.window_bytes;

@@ -9,8 +9,9 @@
 //! | sends too many or too large header fields | answers 431 |
 //! | sends requests faster than they are answered | makes them wait ([`super::intake`]) |
 //! | ignores that, or opens streams without end | refuses streams beyond [`MAX_REQUEST_BYTES`] |
-//! | keeps its windows closed | postpones new calls, resets old ones after [`STALL_LIMIT`] |
-//! | does not read the socket | stops reading too, disconnects after [`STALL_LIMIT`] |
+//! | keeps its windows closed | postpones new calls beyond [`MAX_BACKLOG_BYTES`] |
+//! | does not read the socket | stops reading too |
+//! | stalls a call whose memory another one needs | resets the stream after [`STALL_LIMIT`] |
 
 use std::time::Duration;
 
@@ -66,8 +67,12 @@ pub(super) fn turn_bytes(waiting: usize) -> usize {
 /// After running for this long, a connection's task yields its thread to other tasks.
 pub(super) const TIME_SLICE: Duration = Duration::from_micros(500);
 
-/// How long a client may hold memory without reading or sending anything.
+/// How long a client may hold memory that another call needs, without reading or sending anything.
 pub const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+/// How often the server asks whether the reservation of a stalled response is needed. A read waits
+/// at least 5 s for memory, so it gets that reservation in time.
+pub(in crate::net) const NEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most data in one TLS record (RFC 5246, 6.2.1).
 pub const TLS_RECORD_BYTES: usize = 16 << 10;

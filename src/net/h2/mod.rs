@@ -9,6 +9,7 @@
 //! session      the protocol without I/O: what each frame of the client means
 //! calls        the open calls: which one runs next, their memory and their timers
 //! intake       slows down a client whose requests use too much memory
+//! stalls       when a call that its client holds up is reset
 //! stream       one request and its response, with flow control
 //! output       the frames that wait for the socket
 //! service      the trait that answers calls; exchange adapts tower services to it
@@ -29,6 +30,7 @@ mod output;
 mod released;
 mod service;
 mod session;
+mod stalls;
 mod stream;
 mod wakes;
 
@@ -38,10 +40,12 @@ pub use frame::{ErrorCode, PREFACE, Violation};
 pub use head::Head;
 pub use hpack::HeaderDecoder;
 pub use intake::RequestBudget;
-pub(super) use limits::CONNECTION_WINDOW_BYTES;
+pub(super) use limits::{CONNECTION_WINDOW_BYTES, NEED_CHECK_INTERVAL};
 pub use limits::{Limits, MAX_HEADER_BYTES, STALL_LIMIT, TLS_RECORD_BYTES};
 #[doc(hidden)]
 pub use released::serve;
 pub use service::{End, Service};
 pub use session::Session;
+pub(super) use stalls::RESPONSE_STALLED;
+pub(crate) use stream::HeldMemory;
 pub use stream::Stream;

@@ -51,7 +51,8 @@ pub enum End {
     Cancelled,
     /// The deadline from [`Stream::set_deadline`] has passed.
     Deadline,
-    /// The client stopped reading the response, or stopped sending in the middle of a message.
+    /// The client stopped reading the response, or stopped sending in the middle of a message, and
+    /// another call needed the memory.
     Stalled,
     Disconnected,
 }

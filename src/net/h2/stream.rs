@@ -4,6 +4,8 @@
 //! queued, so a long response must produce more only while [`Stream::is_flushed`].
 
 use std::collections::VecDeque;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -11,8 +13,13 @@ use tokio::time::Instant;
 
 use super::frame::{END_STREAM, ErrorCode, MAX_WINDOW};
 use super::intake::Intake;
-use super::limits::STALL_LIMIT;
 use super::output::Output;
+
+/// The memory that a response holds while it is sent.
+pub(crate) trait HeldMemory: Send + Sync {
+    /// Whether the response must be dropped if its client has stalled.
+    fn is_needed(&self) -> bool;
+}
 
 /// A service's handle to a stream, valid for one turn (one poll) of its call.
 pub struct Stream<'a> {
@@ -52,6 +59,9 @@ pub(super) struct StreamState {
     pub(super) deadline: Option<Instant>,
     pub(super) wake_at: Option<Instant>,
     pub(super) stall_limit: Option<Duration>,
+    /// If set, `stall_limit` applies only while this memory is needed. It is only read, so a panic
+    /// cannot leave it half changed.
+    pub(super) memory: Option<AssertUnwindSafe<Arc<dyn HeldMemory>>>,
     /// Since when the stream has been unable to send.
     pub(super) blocked_since: Option<Instant>,
 }
@@ -197,7 +207,6 @@ impl<'a> Stream<'a> {
         if self.state.queued_bytes > 0 {
             let owned = trailers.map(|(name, value)| (name.as_ref().into(), value.as_ref().into()));
             self.state.phase = ResponsePhase::Draining(owned.collect());
-            self.state.stall_limit.get_or_insert(STALL_LIMIT);
         } else if trailers.peek().is_some() {
             self.output
                 .headers(self.state.id, END_STREAM, None, trailers);
@@ -222,10 +231,15 @@ impl<'a> Stream<'a> {
         self.state.wake_at = Some(self.state.wake_at.map_or(time, |other| other.min(time)));
     }
 
-    /// Resets the stream if a window that it needs stays closed for `limit`. By default there is no
-    /// limit until the service finishes the response, and [`STALL_LIMIT`] applies after that.
+    /// Resets the stream if the client accepts none of the response for `limit`. By default only a
+    /// finished response is reset, and only while new calls of the connection wait for its memory.
     pub fn set_stall_limit(&mut self, limit: Duration) {
         self.state.stall_limit = Some(limit);
+    }
+
+    /// Keeps `memory` until the stream closes. The stall limit applies only while it is needed.
+    pub(crate) fn hold(&mut self, memory: Arc<dyn HeldMemory>) {
+        self.state.memory = Some(AssertUnwindSafe(memory));
     }
 
     /// Sends as much queued data as fits, then the trailers if they are due.

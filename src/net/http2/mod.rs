@@ -140,7 +140,8 @@ impl h2::Service for RouterBridge {
         }
         let (stall_limit, is_tls) = (self.services.stall_limit, self.client.is_tls);
         let complete = move |mut response: Response| {
-            if let Some(&ResponseMemory { deadline, .. }) = response.extensions().get() {
+            if let Some(ResponseMemory { memory, deadline }) = response.extensions_mut().remove() {
+                response.extensions_mut().insert(memory);
                 response.extensions_mut().insert(ResponseTimers {
                     stall_limit,
                     deadline,

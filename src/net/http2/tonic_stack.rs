@@ -20,13 +20,15 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tower::Service as _;
 
 use super::{TOO_MANY_FIELDS, is_grpc};
 use crate::net::drain::ConnectionGuard;
-use crate::net::h2::{CONNECTION_WINDOW_BYTES, ConnectionError, Limits, MAX_HEADER_BYTES};
+use crate::net::h2::{
+    CONNECTION_WINDOW_BYTES, ConnectionError, End, Limits, MAX_HEADER_BYTES, RESPONSE_STALLED,
+};
 use crate::net::http1::{MAX_HEADER_LINES, linger};
 use crate::net::services::{GrpcChannel, HttpServices};
 use crate::net::{ClientInfo, NativeCall, ResponseMemory, access, limit_log, response};
@@ -113,7 +115,7 @@ impl Routes {
     }
 }
 
-/// Frees a large response's memory at its deadline, or if the client stops reading. That needs a
+/// Frees a large response's memory when it has [expired](ResponseMemory::expired). That needs a
 /// second task, because hyper does not poll a body while the client's window is closed.
 fn limit_sending(
     mut response: Response,
@@ -138,14 +140,18 @@ fn limit_sending(
             let Some(frame) = frame else {
                 return;
             };
-            let stalled = Instant::now() + stall_limit;
-            let limit = memory.deadline.unwrap_or(stalled).min(stalled);
-            match timeout_at(limit, sender.send(frame)).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_cancelled)) => return,
-                Err(_) if limit == stalled => break limit_log::ended_call(&client, UNREAD),
-                Err(_) => break,
+            let end = tokio::select! {
+                biased;
+                sent = sender.send(frame) => match sent {
+                    Ok(()) => continue,
+                    Err(_cancelled) => return,
+                },
+                end = memory.expired(stall_limit) => end,
+            };
+            if end == End::Stalled {
+                limit_log::ended_call(&client, RESPONSE_STALLED);
             }
+            break;
         }
         drop((body, rest, memory));
         // This resets the stream when the client reads on. It fails only if the client has left.

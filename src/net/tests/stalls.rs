@@ -1,4 +1,7 @@
-//! Clients that stop reading or sending must not hold memory forever.
+//! Clients that stop reading or sending keep their calls, unless the memory is needed.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::Extension;
 use axum::body::Body;
@@ -92,14 +95,114 @@ async fn an_accepted_socket_queues_little_data() {
     assert!(writes.sum::<usize>() < 600 << 10);
 }
 
+/// Memory that is needed from the given check on.
+struct NeededFrom {
+    first_check: usize,
+    checks: AtomicUsize,
+}
+
+impl h2::HeldMemory for NeededFrom {
+    fn is_needed(&self) -> bool {
+        self.checks.fetch_add(1, Ordering::Relaxed) >= self.first_check
+    }
+}
+
+impl NeededFrom {
+    fn new(first_check: usize) -> Arc<NeededFrom> {
+        Arc::new(NeededFrom {
+            first_check,
+            checks: AtomicUsize::new(0),
+        })
+    }
+
+    /// Services whose responses hold this memory, and whose clients stall at once.
+    fn services(self: &Arc<Self>) -> PortServices<Router> {
+        let memory = ResponseMemory::of(self.clone(), None);
+        let respond = move || async move { (Extension(memory), large_body()) };
+        let mut services = PortServices::from_router(Router::new().fallback(respond));
+        services.http.stall_limit = Duration::ZERO;
+        services
+    }
+
+    async fn checked(&self, times: usize) {
+        let checked = async {
+            while self.checks.load(Ordering::Relaxed) < times {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(TIME_LIMIT, checked).await.unwrap();
+    }
+}
+
+const CHUNKS: usize = 100;
+const CHUNK: &[u8] = &[b'x'; 10_000];
+
+fn large_body() -> Body {
+    let chunks = std::iter::repeat_n(Ok::<_, Infallible>(CHUNK), CHUNKS);
+    Body::from_stream(futures_util::stream::iter(chunks))
+}
+
 #[tokio::test]
-async fn an_unread_response_is_reported_as_a_limit() {
-    let mut services = services(Router::new().fallback(async || vec![b'x'; 100_000]));
+async fn a_response_without_a_reservation_has_no_stall_limit() {
+    let mut services = services(Router::new().fallback(async || large_body()));
     services.http.stall_limit = Duration::ZERO;
     let (mut client, server) = tokio::io::duplex(PIPE_BYTES);
+    tokio::spawn(serve_pipe(server, services));
     client.write_all(GET.as_bytes()).await.unwrap();
-    let error = serve_pipe(server, services).await.unwrap_err();
-    assert!(connection::exceeded_limit(&*error).is_some(), "{error:?}");
+    client.read_u8().await.unwrap();
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    let mut rest = vec![0; CHUNKS * CHUNK.len()];
+    client.read_exact(&mut rest).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_unread_response_is_dropped_and_reported_once_its_memory_is_needed() {
+    let memory = NeededFrom::new(1);
+    let (mut client, server) = tokio::io::duplex(PIPE_BYTES);
+    client.write_all(GET.as_bytes()).await.unwrap();
+    let error = serve_pipe(server, memory.services()).await.unwrap_err();
+    assert_eq!(memory.checks.load(Ordering::Relaxed), 2);
+    let reason = connection::exceeded_limit(&*error);
+    assert_eq!(reason, Some(h2::RESPONSE_STALLED), "{error:?}");
+}
+
+#[tokio::test]
+async fn an_unread_http2_response_is_reset_only_if_its_memory_is_needed() {
+    for server in [Http2Server::Own, Http2Server::Tonic] {
+        for is_needed in [false, true] {
+            let memory = NeededFrom::new(if is_needed { 0 } else { usize::MAX });
+            let (client, pipe) = tokio::io::duplex(PIPE_BYTES);
+            tokio::spawn(serve_pipe(pipe, memory.services().served_by(server)));
+            let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+            builder.initial_stream_window_size(1000);
+            let (mut sender, connection) = builder.handshake(TokioIo::new(client)).await.unwrap();
+            tokio::spawn(connection);
+            // This content type leads to the HTTP routes, which have the short stall limit.
+            let request = http::Request::get("http://a/")
+                .header("content-type", "application/grpc-web")
+                .body(Body::empty());
+            let response = sender.send_request(request.unwrap()).await;
+            memory.checked(1).await;
+            let is_whole = match response {
+                Ok(response) => response.collect().await.is_ok(),
+                Err(_reset) => false,
+            };
+            assert_eq!(is_whole, !is_needed, "{server:?}");
+        }
+    }
+}
+
+/// Linux would apply that timeout to a client that has only paused.
+#[tokio::test]
+async fn an_accepted_socket_has_keep_alives_but_no_user_timeout() {
+    let listener = bind("http://127.0.0.1:0");
+    let _client = send(listener.local_addr().unwrap(), "").await;
+    let Ok(socket::Accepted::Tcp(stream, _)) = listener.socket.accept().await else {
+        panic!("no TCP connection");
+    };
+    let socket = socket2::SockRef::from(&stream);
+    assert!(socket.keepalive().unwrap());
+    assert_eq!(socket.tcp_user_timeout().unwrap(), None);
 }
 
 /// Serves `routes`, and gRPC-Web calls that end when their whole request has arrived.

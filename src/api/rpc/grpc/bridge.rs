@@ -2,19 +2,22 @@
 //! `--stele-http2-server=tonic`.
 //!
 //! The response future polls the call until the headers are ready. After that, the response body
-//! polls it. Dropping either one cancels the call.
+//! polls it. Dropping either one cancels the call. Nothing polls the body while the client does not
+//! read, so a task also polls a call with a large response: see [`SharedCall`].
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as _, Frame};
-use tokio::time::{Instant, Sleep, sleep_until};
+use parking_lot::Mutex;
+use tokio::time::{Instant, Sleep, interval, sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Result, Status};
 
@@ -24,8 +27,11 @@ use super::metadata::CallMetadata;
 use super::record::Tally;
 use super::{BoxFuture, GrpcServices};
 use crate::api::rpc::api::Api;
-use crate::api::rpc::responses::Reservation;
+use crate::api::rpc::responses::{Reservation, SharedReservation};
 use crate::net::{CallTimeout, NativeCall, ResponseMemory};
+
+/// How often a task polls a [`SharedCall`]. This delays the release of a view only a little.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl tower::Service<Request<Body>> for GrpcServices {
     type Response = Response<Body>;
@@ -43,7 +49,12 @@ impl tower::Service<Request<Body>> for GrpcServices {
                 call.advance(cx);
                 call.buffers.head.take().map_or(Poll::Pending, Poll::Ready)
             });
-            Ok(head.await.map(|()| Body::new(call)))
+            let head = head.await;
+            let body = match call.buffers.memory {
+                Some(_) => Body::new(SharedCall::start(call)),
+                None => Body::new(call),
+            };
+            Ok(head.map(|()| body))
         })
     }
 }
@@ -54,6 +65,8 @@ struct BridgedCall {
     request: Body,
     buffers: Buffers,
     deadline: Option<Pin<Box<Sleep>>>,
+    /// The reader of a [`SharedCall`], while it waits for a frame.
+    reader: Option<Waker>,
     tally: Tally,
 }
 
@@ -81,6 +94,7 @@ impl BridgedCall {
             request,
             buffers,
             deadline,
+            reader: None,
             tally,
         }
     }
@@ -142,6 +156,62 @@ impl http_body::Body for BridgedCall {
     }
 }
 
+/// The body of a large response. Its call keeps running while the body is not polled, so that it
+/// can release its view of the store when the client pauses.
+struct SharedCall(Arc<Mutex<BridgedCall>>);
+
+impl SharedCall {
+    fn start(call: BridgedCall) -> SharedCall {
+        let call = Arc::new(Mutex::new(call));
+        tokio::spawn(keep_polling(Arc::downgrade(&call)));
+        SharedCall(call)
+    }
+}
+
+/// The call wakes only the task that has polled it last, so this task also polls at intervals.
+async fn keep_polling(call: Weak<Mutex<BridgedCall>>) {
+    // Most responses are complete by then.
+    sleep(POLL_INTERVAL).await;
+    let mut ticks = interval(POLL_INTERVAL);
+    poll_fn(|cx| {
+        while ticks.poll_tick(cx).is_ready() {}
+        let Some(call) = call.upgrade() else {
+            return Poll::Ready(());
+        };
+        let mut call = call.lock();
+        call.advance(cx);
+        if !call.buffers.is_flushed()
+            && let Some(reader) = call.reader.take()
+        {
+            reader.wake();
+        }
+        match call.buffers.is_finished {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    })
+    .await;
+}
+
+impl http_body::Body for SharedCall {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>>>> {
+        let mut call = self.0.lock();
+        let frame = Pin::new(&mut *call).poll_frame(cx);
+        call.reader = frame.is_pending().then(|| cx.waker().clone());
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.lock().is_end_stream()
+    }
+}
+
 #[derive(Default)]
 struct Buffers {
     received: BytesMut,
@@ -150,6 +220,7 @@ struct Buffers {
     head: Option<Response<()>>,
     frames: VecDeque<Result<Frame<Bytes>>>,
     is_finished: bool,
+    memory: Option<Arc<SharedReservation>>,
     /// Reserves memory for the JSON copy of the response that the gateway makes.
     second_copy: Reservation,
     /// A native gRPC call needs no second copy.
@@ -192,11 +263,12 @@ impl CallIo for Buffers {
         *self.head.get_or_insert_default().headers_mut() = header_map(fields);
     }
 
-    fn limit_sending(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>) {
+    fn limit_sending(&mut self, memory: Arc<SharedReservation>, deadline: Option<Instant>) {
         if !self.is_native {
             self.second_copy = memory.duplicate();
         }
-        let held = ResponseMemory::new(memory.clone(), deadline);
+        let held = ResponseMemory::of(memory.clone(), deadline);
+        self.memory = Some(memory);
         let head = self.head.get_or_insert_default();
         head.extensions_mut().insert(held);
     }

@@ -20,7 +20,6 @@ use super::record::{CallRecord, Tally};
 use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming, leadership};
 use crate::api::rpc::access::Caller;
 use crate::api::rpc::api::{Api, RunMethod};
-use crate::api::rpc::responses::Reservation;
 use crate::api::rpc::status::{self, Refusal};
 use crate::net::ClientInfo;
 
@@ -35,8 +34,6 @@ pub struct ActiveCall {
     leader_lost: Option<BoxFuture<()>>,
     /// The request, for as long as the call may be sent to another member.
     pub(super) detour: Option<Bytes>,
-    /// The response's memory reservation, released when the last byte has been sent.
-    memory: Option<Arc<Reservation>>,
 }
 
 enum CallStage {
@@ -97,7 +94,6 @@ impl ActiveCall {
                     .or_outage(leadership::lost(&api.consensus, method))
             }),
             detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
-            memory: None,
         })
     }
 
@@ -180,8 +176,7 @@ impl ActiveCall {
                         }
                         CallReply::Streaming(mut streaming) => {
                             transport.begin(&[("content-type", &self.content_type)]);
-                            self.memory = streaming.memory.take().map(Arc::new);
-                            if let Some(memory) = &self.memory {
+                            if let Some(memory) = streaming.memory.take() {
                                 transport.limit_sending(memory, self.deadline);
                             }
                             CallStage::Sending(streaming)

@@ -19,7 +19,7 @@ use super::leadership::{self, KEEP_ALIVE, WATCH};
 use super::metadata::CallMetadata;
 use super::record::Tally;
 use crate::api::rpc::api::Api;
-use crate::api::rpc::responses::Reservation;
+use crate::api::rpc::responses::SharedReservation;
 use crate::cluster::consensus::ProposalBatch;
 use crate::net::ClientInfo;
 use crate::net::h2::{End, ErrorCode, Head, RequestBudget, STALL_LIMIT, Service, Stream};
@@ -127,7 +127,8 @@ impl Service for GrpcConnection {
         let code = match end {
             End::Finished => Code::Ok,
             End::Deadline => Code::DeadlineExceeded,
-            End::Cancelled | End::Stalled | End::Disconnected => Code::Cancelled,
+            End::Stalled => Code::ResourceExhausted,
+            End::Cancelled | End::Disconnected => Code::Cancelled,
         };
         if let Some(mut call) = call {
             call.record.finish(code, &mut self.tally);
@@ -189,7 +190,8 @@ impl CallIo for Stream<'_> {
         self.send_headers(200, fields.iter().copied());
     }
 
-    fn limit_sending(&mut self, _: &Arc<Reservation>, deadline: Option<Instant>) {
+    fn limit_sending(&mut self, memory: Arc<SharedReservation>, deadline: Option<Instant>) {
+        self.hold(memory);
         self.set_stall_limit(STALL_LIMIT);
         if let Some(deadline) = deadline {
             self.set_deadline(deadline);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::api::rpc::responses::Reservation;
+use crate::api::rpc::responses::SharedReservation;
 
 pub(super) type Headers<'a> = [(&'static str, &'a [u8])];
 
@@ -22,8 +22,9 @@ pub(super) trait CallIo {
     fn refuse(&mut self, http_status: u16, fields: &Headers<'_>);
     /// Sends the headers of a response with a body.
     fn begin(&mut self, fields: &Headers<'_>);
-    /// Arranges to drop the response, freeing `memory`, at `deadline` or if the client stalls.
-    fn limit_sending(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>);
+    /// Keeps `memory` until the last byte is sent. Drops the response at `deadline`, or if the
+    /// client has stalled and the memory is needed.
+    fn limit_sending(&mut self, memory: Arc<SharedReservation>, deadline: Option<Instant>);
     fn is_flushed(&self) -> bool;
     fn send(&mut self, data: Bytes);
     fn finish(&mut self, trailers: &Headers<'_>);

@@ -20,7 +20,7 @@ use super::io::CallIo;
 use super::message::{MessageReader, encode, prefix};
 use super::record::Tally;
 use super::{BoxFuture, RawMessage};
-use crate::api::rpc::responses::Reservation;
+use crate::api::rpc::responses::{Reservation, SharedReservation};
 
 /// Small messages that are ready together are sent together, up to this size.
 const GATHER_BYTES: usize = 32 << 10;
@@ -31,7 +31,7 @@ const ROUNDS_PER_POLL: usize = 32;
 pub(in crate::api::rpc) struct Streaming {
     task: BoxFuture<Result<()>>,
     state: Arc<Mutex<PipeState>>,
-    pub(super) memory: Option<Reservation>,
+    pub(super) memory: Option<Arc<SharedReservation>>,
 }
 
 /// The handle through which a method writes a [`Streaming`] response and reads requests.
@@ -85,8 +85,14 @@ impl Streaming {
         })
     }
 
-    /// Keeps `memory` until the call ends, and ends the call if the client stops reading.
-    pub(in crate::api::rpc) fn holding(mut self, memory: Reservation) -> Streaming {
+    /// Keeps `memory` until the call ends. The call is ended if its client has stalled and the
+    /// memory is needed.
+    pub(in crate::api::rpc) fn holding(self, memory: Reservation) -> Streaming {
+        self.sharing(SharedReservation::new(memory))
+    }
+
+    /// Like [`Streaming::holding`], for a task that replaces the reservation with each message.
+    pub(in crate::api::rpc) fn sharing(mut self, memory: Arc<SharedReservation>) -> Streaming {
         self.memory = Some(memory);
         self
     }

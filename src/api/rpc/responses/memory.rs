@@ -1,17 +1,22 @@
 //! The memory budget for large responses (`--stele-max-inflight-bytes`).
 //!
 //! A large read waits for a turn (a concurrency permit), then reserves its estimated size. The
-//! response keeps the reservation until its last byte is sent or the client stops reading. A read
-//! never waits for memory while it holds a reservation, so there is no deadlock.
+//! response keeps the reservation until its last byte is sent. A read never waits for memory while
+//! it holds a reservation, so there is no deadlock.
+//!
+//! A read that has waited for [`STARVED_AFTER`] is *starved*. Only then do the connections drop the
+//! responses in its portion of the budget whose clients have stalled.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{AcquireError, Semaphore};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tonic::{Result, Status};
 
 use super::list::ListResponse;
 use super::reservation::{LARGE_BYTES, Reservation, take_up_to};
+use super::waiters::Waiters;
 use crate::api::rpc::status;
 
 /// A quarter of the budget is kept for responses up to this size, so that they never wait
@@ -19,6 +24,9 @@ use crate::api::rpc::status;
 const MEDIUM_BYTES: usize = 1 << 20;
 
 const BYTES_PER_PERMIT: usize = 1 << 10;
+
+/// A shorter wait is normal while other large responses are sent.
+const STARVED_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct MemoryBudget {
     medium: Portion,
@@ -31,6 +39,26 @@ struct Portion {
     turns: Semaphore,
     free: Arc<Semaphore>,
     permits: usize,
+    starved: Waiters,
+}
+
+impl Portion {
+    fn reservation(&self, permits: OwnedSemaphorePermit) -> Reservation {
+        Reservation {
+            permits: Some(permits),
+            starved: Some(self.starved.clone()),
+            is_unbounded: false,
+        }
+    }
+
+    async fn acquire(&self, permits: usize) -> Result<OwnedSemaphorePermit, AcquireError> {
+        let mut waiting = pin!(self.free.clone().acquire_many_owned(permits as u32));
+        if let Ok(held) = tokio::time::timeout(STARVED_AFTER, &mut waiting).await {
+            return held;
+        }
+        let _starved = self.starved.join();
+        waiting.await
+    }
 }
 
 /// Why a read has no response.
@@ -57,6 +85,7 @@ impl MemoryBudget {
                 turns: Semaphore::new(turns),
                 free: Arc::new(Semaphore::new(permits)),
                 permits,
+                starved: Waiters::default(),
             }
         };
         MemoryBudget {
@@ -69,7 +98,7 @@ impl MemoryBudget {
     pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
         let (portion, permits) = self.portion(bytes);
         let held = portion.free.clone().try_acquire_many_owned(permits as u32);
-        Some(Reservation(Some(held.ok()?)))
+        Some(portion.reservation(held.ok()?))
     }
 
     /// Reserves memory for a response without waiting. If too little is free, drops the response
@@ -121,7 +150,10 @@ impl MemoryBudget {
     pub(crate) fn hold_anyway<M>(&self, mut response: ListResponse<M>) -> ListResponse<M> {
         if response.bytes >= LARGE_BYTES {
             let (portion, permits) = self.portion(response.bytes);
-            response.memory = Reservation(Some(take_up_to(&portion.free, permits)));
+            let held = take_up_to(&portion.free, permits);
+            let is_short = held.num_permits() < permits;
+            response.memory = portion.reservation(held);
+            response.memory.is_unbounded = is_short;
         }
         response
     }
@@ -129,19 +161,23 @@ impl MemoryBudget {
     /// Shrinks the reservation to the response's size. If the reservation is too small, releases it
     /// and returns false. Waiting for more memory while holding some could deadlock.
     fn fit<M>(&self, response: &mut ListResponse<M>) -> bool {
-        let held = response.memory.0.take();
+        let held = std::mem::take(&mut response.memory);
         if response.bytes < LARGE_BYTES {
             return true;
         }
         let (_, permits) = self.portion(response.bytes);
-        response.memory.0 = held.and_then(|mut held| held.split(permits));
-        response.memory.0.is_some()
+        let Some(permits) = held.permits.and_then(|mut held| held.split(permits)) else {
+            return false;
+        };
+        response.memory.permits = Some(permits);
+        response.memory.starved = held.starved;
+        true
     }
 
     async fn reserve(&self, bytes: usize) -> Result<Reservation, HoldError> {
         let (portion, permits) = self.portion(bytes);
-        let waiting = portion.free.clone().acquire_many_owned(permits as u32);
-        Ok(Reservation(Some(self.in_time(waiting).await?)))
+        let held = self.in_time(portion.acquire(permits)).await?;
+        Ok(portion.reservation(held))
     }
 
     /// Returns the portion of the budget that serves a response of this size, and the number of
@@ -171,6 +207,8 @@ impl MemoryBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::rpc::responses::SharedReservation;
+    use crate::net::h2::HeldMemory as _;
 
     const MIB: usize = 1 << 20;
 
@@ -231,7 +269,27 @@ mod tests {
         budget.huge.turns = Semaphore::new(0);
         let _read = budget.try_hold(response(8)).unwrap();
         assert_eq!(budget.try_hold(response(8)).err(), Some(8 * MIB));
-        let _written = [8, 8].map(|mib| budget.hold_anyway(response(mib)));
+        let written = [2, 8].map(|mib| budget.hold_anyway(response(mib)));
         assert_eq!(budget.huge.free.available_permits(), 0);
+        let is_needed = written.map(|response| SharedReservation::new(response.memory).is_needed());
+        assert_eq!(is_needed, [false, true]);
+    }
+
+    #[tokio::test]
+    async fn memory_is_needed_only_while_a_read_of_its_portion_is_starved() {
+        let budget = MemoryBudget::new(16 * MIB, 1, Duration::MAX);
+        let huge = SharedReservation::new(read(&budget, 40, 8).await.unwrap());
+        let medium = SharedReservation::new(read(&budget, 1, 1).await.unwrap());
+        assert!(!huge.is_needed());
+        let starved = async {
+            while !huge.is_needed() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::select! {
+            _ = read(&budget, 8, 8) => panic!("the budget has no room"),
+            () = starved => {}
+        }
+        assert!(!huge.is_needed() && !medium.is_needed());
     }
 }

@@ -4,7 +4,7 @@
 //! to a write with it. `metered` stops a transaction that reads too much, and `blocking` runs long
 //! work. A `list` is encoded from `fields` as the client reads
 //! it, and `deferred` fetches large values only then. Each response holds a `reservation` of
-//! `memory`.
+//! `memory`. A stalled response gives that up only if it has `waiters`.
 
 mod blocking;
 mod deferred;
@@ -15,6 +15,7 @@ mod memory;
 mod metered;
 mod reader;
 mod reservation;
+mod waiters;
 mod write_reply;
 
 pub(super) use blocking::{in_turn, run_blocking, spawn_on};
@@ -25,4 +26,5 @@ pub(super) use list::{ListResponse, visit_records};
 pub(super) use memory::{HoldError, MemoryBudget};
 pub(super) use metered::stop_if;
 pub(super) use reader::{KvReader, MAX_DISK_READS};
-pub(super) use reservation::Reservation;
+pub(super) use reservation::{Reservation, SharedReservation};
+pub(super) use waiters::Waiters;

@@ -152,6 +152,25 @@ async fn unread_range_streams_reserve_only_their_chunks() {
     assert!(memory.try_reserve(usize::MAX).is_none());
 }
 
+/// The timers of a call must run, so that it can release its view. The deadline is one of them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_keeps_running_while_its_body_is_not_polled() {
+    let fixture = Fixture::alone();
+    fixture.fill("a", 30, 200_000).await;
+    let readers = || Arc::strong_count(&fixture.services.api.kv.reader.memory);
+    let before = readers();
+    let mut request = tonic::Request::new(range("a", "b", 0));
+    request.set_timeout(Duration::from_millis(500));
+    let _unread = fixture.kv().range_stream(request).await;
+    let ended = async {
+        while readers() > before {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let limit = Duration::from_secs(60);
+    tokio::time::timeout(limit, ended).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_list_of_leases_holds_memory() {
     let fixture = Fixture::alone();

@@ -25,6 +25,7 @@ use tracing::debug;
 
 use super::Gateway;
 use super::methods::GatewayMethod;
+use crate::net::UpgradedSocket;
 use crate::net::drain::{ConnectionGuard, DRAIN_LIMIT};
 
 /// The capacity of the queue from the socket to the call. More than one slot saves wake-ups.
@@ -50,6 +51,9 @@ pub(super) async fn upgrade(
     let Some(guard) = head.extensions.remove::<ConnectionGuard>() else {
         return StatusCode::UPGRADE_REQUIRED.into_response();
     };
+    let Some(upgraded) = head.extensions.remove::<UpgradedSocket>() else {
+        return StatusCode::UPGRADE_REQUIRED.into_response();
+    };
     guard.bytes_read.store(0, Relaxed);
     if let Some(token) = token(&head.headers) {
         head.headers.insert(header::AUTHORIZATION, token);
@@ -65,7 +69,8 @@ pub(super) async fn upgrade(
         // Delay the call and its timers until the first message, which may come much later.
         Pin::new(&mut body).peek().await;
         let body = Body::from_stream(body.map(Ok::<_, Infallible>));
-        gateway.call(method, Request::from_parts(head, body)).await
+        let response = gateway.call(method, Request::from_parts(head, body)).await;
+        upgraded.limit_sending(response)
     };
     upgrade
         .protocols([BEARER])
@@ -123,9 +128,7 @@ async fn receive(
 }
 
 async fn send(outgoing: &mut SplitSink<WebSocket, Message>, response: Response) -> CloseCode {
-    // Keep `_head` alive, because it holds the response's memory reservation.
-    let (_head, body) = response.into_parts();
-    let mut lines = body.into_data_stream();
+    let mut lines = response.into_body().into_data_stream();
     while let Some(Ok(line)) = lines.next().await {
         let Ok(text) = Utf8Bytes::try_from(line.slice_ref(line.trim_ascii_end())) else {
             return close_code::ERROR;

@@ -1,8 +1,9 @@
 //! RangeStream: a range at one revision, sent in chunks.
 //!
 //! Each chunk is read in a blocking pool while the previous one is sent, and has its own memory
-//! reservation. If the client stalls, the stream releases its view and keeps only one chunk.
-//! Reading stops when the client disconnects (RNG-27).
+//! reservation. If the client pauses, the stream releases its view and keeps only one chunk. It is
+//! ended only if another read needs that chunk's memory. Reading stops when the client disconnects
+//! (RNG-27).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use tonic::Result;
 use crate::api::rpc::access::Principal;
 use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::responses::{
-    HoldError, KvReader, ListResponse, MAX_VIEW_WAIT, Reservation, run_blocking, spawn_on, stop_if,
+    HoldError, KvReader, ListResponse, MAX_VIEW_WAIT, Reservation, SharedReservation, run_blocking,
+    spawn_on, stop_if,
 };
 use crate::api::rpc::status::{self, log_storage_error};
 use crate::proto::etcdserverpb::range_request::SortTarget;
@@ -58,10 +60,9 @@ pub(crate) async fn start(
         target_bytes,
     };
     let first = cursor.wait_and_read().await?;
-    let send = |pipe| cursor.send_all(first, principal, pipe);
-    // `holding` makes the call end if the client stops reading. The reservation is empty, because
-    // each chunk reserves its own memory.
-    Ok(Streaming::new(send).holding(Reservation::default()))
+    let memory = Arc::<SharedReservation>::default();
+    let send = |pipe| cursor.send_all(first, principal, Arc::clone(&memory), pipe);
+    Ok(Streaming::new(send).sharing(memory))
 }
 
 /// A position in a range, in ascending key order.
@@ -81,7 +82,13 @@ struct RangeCursor {
 }
 
 impl RangeCursor {
-    async fn send_all(mut self, mut chunk: Chunk, principal: Principal, pipe: Pipe) -> Result<()> {
+    async fn send_all(
+        mut self,
+        mut chunk: Chunk,
+        principal: Principal,
+        memory: Arc<SharedReservation>,
+        pipe: Pipe,
+    ) -> Result<()> {
         loop {
             // Access may be revoked, so recheck it for each chunk. etcd rechecks only at the end.
             principal.confirm()?;
@@ -92,7 +99,7 @@ impl RangeCursor {
             let next = self.clone();
             let read = move || Ok(next.reader.memory.try_hold(next.read()?).ok());
             let reading = spawn_on(&self.reader.long_reads, read);
-            let mut sending = pin!(chunk.send(&pipe));
+            let mut sending = pin!(send_chunk(chunk, &memory, &pipe));
             let next = if let Ok(sent) = tokio::time::timeout(MAX_VIEW_WAIT, &mut sending).await {
                 sent?;
                 reading.await?
@@ -111,7 +118,7 @@ impl RangeCursor {
             };
         }
         drop(self);
-        chunk.send(&pipe).await
+        send_chunk(chunk, &memory, &pipe).await
     }
 
     /// Reads the next chunk. Waits for memory indefinitely, so overload cannot fail the stream.
@@ -198,6 +205,14 @@ impl RangeCursor {
             request.limit = records as i64;
         }
     }
+}
+
+/// Sends a chunk. Meanwhile its reservation is in `memory`, where the connection can see it.
+async fn send_chunk(mut chunk: Chunk, memory: &SharedReservation, pipe: &Pipe) -> Result<()> {
+    memory.replace(std::mem::take(&mut chunk.memory));
+    let sent = chunk.send(pipe).await;
+    memory.replace(Reservation::default());
+    sent
 }
 
 /// Sends a sorted range in chunks. The whole range is already in memory for sorting (RST-4).

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Result, Status};
 use tracing::{info, warn};
 
+use crate::api::rpc::responses::Waiters;
 use crate::api::rpc::status;
 use crate::formats::snapshot::{self, Piece, SaveError};
 use crate::metrics;
@@ -23,7 +24,7 @@ use crate::state::mvcc::Store;
 /// How many 32 KiB pieces may be queued for the client, so that producing and sending overlap.
 const PIECES_AHEAD: usize = 16;
 
-/// How long a client may go without reading.
+/// How long a client may go without reading. Meanwhile the store cannot remove old data.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 
 /// Each 32 KiB piece that is sent adds this much to the client's remaining time. A client that
@@ -37,6 +38,7 @@ const TURNS: usize = 3;
 pub(crate) struct Snapshots {
     store: Store,
     turn: Arc<Semaphore>,
+    waiters: Waiters,
     shutdown: CancellationToken,
 }
 
@@ -45,6 +47,7 @@ impl Snapshots {
         Snapshots {
             store,
             turn: Arc::new(Semaphore::new(TURNS)),
+            waiters: Waiters::default(),
             shutdown,
         }
     }
@@ -53,7 +56,9 @@ impl Snapshots {
     /// revision.
     pub(crate) async fn begin(&self) -> Result<mpsc::Receiver<Result<SnapshotResponse>>> {
         let waiting = Arc::clone(&self.turn).acquire_owned();
+        let waiter = self.waiters.join();
         let turn = self.shutdown.run_until_cancelled(waiting).await;
+        drop(waiter);
         let turn = turn.and_then(Result::ok).ok_or(status::STOPPED)?;
         let (responses, stream) = mpsc::channel(PIECES_AHEAD + 1);
         // Reserve a queue slot for an error. Otherwise a failed stream could end with OK.
@@ -95,7 +100,7 @@ impl Snapshots {
             };
             let (began, sending) = (Instant::now(), queue.send_timeout(Ok(response), timeout));
             let sent = runtime.block_on(self.shutdown.run_until_cancelled(sending));
-            timeout = next_timeout(timeout, began.elapsed(), self.turn.available_permits() > 0);
+            timeout = next_timeout(timeout, began.elapsed(), self.waiters.has_any());
             matches!(sent, Some(Ok(())))
         };
         let changes = self.store.changes().map_err(SaveError::from);
@@ -127,13 +132,12 @@ impl Snapshots {
     }
 }
 
-/// How long the client may take to read the next piece. While fewer than [`TURNS`] snapshots run,
-/// this is [`STALL_LIMIT`]. Otherwise other callers may be waiting, so the time shrinks if the
-/// client reads too slowly.
-fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Duration {
-    match has_free_turn {
-        true => STALL_LIMIT,
-        false => (left.saturating_sub(waited) + TIME_PER_PIECE).min(STALL_LIMIT),
+/// How long the client may take to read the next piece. This is [`STALL_LIMIT`], unless another
+/// caller waits for a turn. Then the time shrinks if the client reads too slowly.
+fn next_timeout(left: Duration, waited: Duration, has_waiters: bool) -> Duration {
+    match has_waiters {
+        false => STALL_LIMIT,
+        true => (left.saturating_sub(waited) + TIME_PER_PIECE).min(STALL_LIMIT),
     }
 }
 
@@ -184,17 +188,17 @@ mod tests {
     use crate::api::rpc::tests::filled_store;
 
     #[test]
-    fn a_slow_client_runs_out_of_time_only_while_all_turns_are_taken() {
-        let lasts = |waited: Duration, has_free_turn| {
+    fn a_slow_client_runs_out_of_time_only_while_another_caller_waits() {
+        let lasts = |waited: Duration, has_waiters| {
             let mut left = STALL_LIMIT;
             (0..10_000).all(|_| {
-                left = next_timeout(left, waited, has_free_turn);
+                left = next_timeout(left, waited, has_waiters);
                 left >= waited
             })
         };
-        assert!(lasts(STALL_LIMIT / 2, true));
-        assert!(lasts(TIME_PER_PIECE, false));
-        assert!(!lasts(2 * TIME_PER_PIECE, false));
+        assert!(lasts(STALL_LIMIT / 2, false));
+        assert!(lasts(TIME_PER_PIECE, true));
+        assert!(!lasts(2 * TIME_PER_PIECE, true));
     }
 
     #[tokio::test(flavor = "multi_thread")]
