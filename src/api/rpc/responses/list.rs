@@ -122,7 +122,9 @@ impl<M: Split> IntoReply for ListResponse<M> {
             grpc::encode(&self.message, self.bytes, &mut encoded)?;
             return Ok(CallReply::Encoded(encoded));
         }
-        let memory = take(&mut self.memory);
+        let mut memory = take(&mut self.memory);
+        let keeps_view = |deferred: &Deferred| !deferred.may_read_all;
+        memory.is_unbounded |= self.deferred.as_deref().is_some_and(keeps_view);
         let streaming = Streaming::new(|pipe| async move { self.send(&pipe).await });
         streaming.holding(memory).into_reply()
     }
