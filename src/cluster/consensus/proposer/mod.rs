@@ -3,8 +3,8 @@
 //!
 //! A proposal gets a typed reply within the request timeout. `Ok` means durable, applied and
 //! visible (invariant 1 in ARCHITECTURE.md). A refusal by the state machine means that nothing has
-//! changed. After a timeout the command may still take effect (GEN-13), and after `NoLeader` it
-//! never will.
+//! changed. After a timeout the command may still take effect (GEN-13), and after `NoLeader` or
+//! `TooManyRequests` it never will.
 //!
 //! Proposals and reads are queued for the *drive loop*, which runs raft. *Permits* limit the number
 //! and the total size of the proposals in flight.
@@ -50,9 +50,6 @@ const FIRST_PROPOSALS: usize = 256;
 
 /// The queue has room for all proposals in flight.
 const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
-
-/// Limit on committed entries that wait to be applied. Above it, proposals are refused (LIM-7).
-const MAX_APPLY_BACKLOG: u64 = 5000;
 
 /// The public handle of consensus. Cheap to clone.
 #[derive(Clone)]
@@ -192,9 +189,6 @@ impl Consensus {
         }
         // After startup, wait until the existing log has been applied.
         inner.shared.lifecycle.caught_up().await;
-        if priority == Priority::Ordinary && inner.shared.raft.apply_backlog() > MAX_APPLY_BACKLOG {
-            return Err(ProposeError::TooManyRequests);
-        }
         let id = inner.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let (mut header, body) = (origin.header(id), request.into());
         let mut checked = entries::check_proposal(&mut header, &body, &inner.published);
@@ -262,13 +256,15 @@ impl Consensus {
     }
 
     /// Chooses among etcd's three timeout errors, as its `parseProposeCtxErr` does. A command that
-    /// still waits for a leader is withdrawn instead.
+    /// still waits for a leader, or behind too many others, is withdrawn instead.
     fn cause_of_timeout(&self, began: Instant, ticket: &Ticket) -> ProposeError {
         let shared = &self.inner.shared;
         let two_elections = 2 * self.inner.election_timeout.as_millis() as u64;
         if (shared.raft.leader() == 0 || self.fitness() != Fitness::default()) && ticket.withdraw()
         {
             ProposeError::NoLeader
+        } else if self.inner.permits.is_exhausted() && ticket.withdraw() {
+            ProposeError::TooManyRequests
         } else if shared.raft.lost_leader_since(began, two_elections) {
             ProposeError::TimeoutLeaderFailed
         } else if shared.raft.lost_contact_since(began) {

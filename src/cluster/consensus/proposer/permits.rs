@@ -1,10 +1,12 @@
 //! Limits the commands in flight, and the callers that wait to propose one.
 //!
 //! A command takes permits in proportion to its size, and at least one. This bounds both the number
-//! of commands and their total size. When no permits are left, callers wait in order. Waiting
-//! callers keep their requests in memory, so the waiting callers have a limit too. That limit is
-//! high enough for any backlog that a member can clear within the request timeout. Above the limit,
-//! clients get "too many requests", as in etcd (LIM-7).
+//! of commands and their total size. It keeps them until it is applied, so a member whose apply
+//! thread is behind slows its writers down. etcd refuses them instead (LIM-7).
+//!
+//! When no permits are left, callers wait in order, up to the request timeout. They keep their
+//! requests in memory, so their total has a limit too. A caller that exceeds either limit gets "too
+//! many requests", and its command has no effect.
 
 use std::sync::Arc;
 
@@ -31,6 +33,11 @@ impl Permits {
             in_flight: Arc::new(Semaphore::new(PERMITS as usize)),
             waiting: Semaphore::new(WAITING_PERMITS as usize),
         }
+    }
+
+    /// Whether a new command would have to wait.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.in_flight.available_permits() == 0
     }
 
     /// Takes the permits for a command of this size. Dropping the result returns them.

@@ -78,12 +78,6 @@ impl RaftStatus {
         self.committed_index.load(Ordering::Acquire)
     }
 
-    /// The number of entries that are committed but not applied yet (LIM-7).
-    pub(in crate::cluster::consensus) fn apply_backlog(&self) -> u64 {
-        let applied = self.applied_index();
-        self.committed_index().saturating_sub(applied)
-    }
-
     pub(in crate::cluster::consensus) fn set_committed_index(&self, index: u64) {
         self.committed_index.store(index, Ordering::Release);
         metrics::SERVER_PROPOSALS_COMMITTED_TOTAL.set(index as i64);

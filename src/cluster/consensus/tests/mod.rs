@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use prost::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 use tempfile::TempDir;
@@ -22,6 +23,7 @@ use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestOp, TxnRequest,
 };
+use crate::state::machine::command::Origin;
 use crate::state::machine::members::Start;
 use crate::state::machine::{Command, CommandError, LeaseChange, Machine};
 use crate::state::mvcc::Store;
@@ -330,6 +332,7 @@ async fn after_a_failure_no_write_is_accepted() {
 
 /// A follower of member 2. The test runs its loops step by step.
 struct SteppedFollower {
+    consensus: Consensus,
     stepped: Stepped,
     inbox: PeerInbox,
     log: Arc<Wal>,
@@ -359,8 +362,10 @@ impl SteppedFollower {
             on_effects: Box::new(|_| {}),
             first_id: 1,
         };
+        let (consensus, stepped) = Stepped::start(&settings, parts, |_| {}).unwrap();
         SteppedFollower {
-            stepped: Stepped::start(&settings, parts, |_| {}).unwrap().1,
+            consensus,
+            stepped,
             inbox,
             log,
             _dir: dir,
@@ -444,6 +449,38 @@ fn many_small_batches_do_not_fill_the_apply_queue() {
     }
     follower.stepped.apply();
     assert_eq!(follower.stepped.machine().last_applied().index, 998);
+}
+
+/// Unlike LIM-7.
+#[test]
+fn writers_wait_for_a_late_apply_thread_and_are_refused_only_at_the_timeout() {
+    let mut follower = SteppedFollower::start();
+    for index in 2..6000 {
+        follower.follow(index, Bytes::new());
+        follower.persist();
+        if index < 10 {
+            follower.stepped.apply();
+        }
+    }
+    let consensus = &follower.consensus;
+    let status = consensus.status();
+    assert!(status.committed_index > status.applied_index + 5000);
+
+    let mut batch = ProposalBatch::new(consensus.clone());
+    let began = tokio::time::Instant::now();
+    let mut writes = Vec::new();
+    for _ in 0..10_000 {
+        let mut write = Box::pin(consensus.propose(Origin::Anybody, put("k", "v")));
+        let timeout = batch.collect(began, || assert!(write.as_mut().now_or_never().is_none()));
+        assert!(timeout.is_some());
+        writes.push(write);
+    }
+    let last = writes.pop().unwrap();
+    let mut outcome = None;
+    let later = began + Duration::from_secs(60);
+    let timeout = batch.collect(later, || outcome = last.now_or_never());
+    assert_eq!(timeout, None);
+    assert_eq!(outcome, Some(Err(ProposeError::TooManyRequests)));
 }
 
 #[test]
