@@ -8,6 +8,7 @@
 
 pub mod codec;
 pub mod cost;
+mod decoded_size;
 mod field_tree;
 mod json_member;
 mod methods;
@@ -18,6 +19,7 @@ use std::sync::LazyLock;
 
 use prost_reflect::DescriptorPool;
 
+pub(crate) use decoded_size::decoded_bytes;
 pub(crate) use field_tree::field_tree;
 pub use json_member::JsonMember;
 pub(crate) use methods::with_methods;

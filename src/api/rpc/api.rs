@@ -9,7 +9,7 @@ use tonic::Result;
 
 use super::access::{Auditor, Authorizer, Call, Caller, Right};
 use super::faults::Faults;
-use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Method, RawMessage};
+use super::grpc::{BoxFuture, CallReply, Cardinality, Decoded, IntoReply, Method, RawMessage};
 use super::services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionService, HealthService,
     KeepAliveService, KvService, LeaseService, MaintenanceService, ReflectionService, SpaceService,
@@ -83,7 +83,10 @@ impl Api {
         Running: Future<Output = Result<Out>>,
     {
         let method = request.method();
-        let message: In = request.decode().await?;
+        let Decoded::<In> {
+            message,
+            memory: _memory,
+        } = request.decode().await?;
         let has_request = method.cardinality != Cardinality::BidiStream;
         let auditor = self.auditor.as_ref().filter(|_| has_request);
         let entry = auditor.and_then(|auditor| auditor.begin(method.path, &caller, &message));

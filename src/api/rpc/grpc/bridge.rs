@@ -84,8 +84,9 @@ impl BridgedCall {
         let (mut buffers, mut tally) = (Buffers::default(), Tally::default());
         buffers.is_native = head.extensions.get::<NativeCall>().is_some();
         let client = head.extensions.remove();
-        let (api, turns) = (Arc::clone(&services.api), services.decoding_turns);
-        let call = ActiveCall::open(&api, turns, &metadata, client, &mut buffers, &mut tally);
+        let api = Arc::clone(&services.api);
+        let decoding = services.decoding;
+        let call = ActiveCall::open(&api, decoding, &metadata, client, &mut buffers, &mut tally);
         let deadline = call.as_ref().and_then(ActiveCall::deadline);
         let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
         BridgedCall {

@@ -9,10 +9,10 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Code, Result, Status};
 
+use super::decoding::DecodingBudget;
 use super::io::CallIo;
 use super::message::{self, MessageReader};
 use super::metadata::CallMetadata;
@@ -47,7 +47,7 @@ impl ActiveCall {
     /// Admits a call, or sends its refusal.
     pub(super) fn open(
         api: &Api,
-        decoding_turns: &'static Arc<Semaphore>,
+        decoding: &'static DecodingBudget,
         metadata: &CallMetadata<'_>,
         connection: Option<Arc<ClientInfo>>,
         transport: &mut impl CallIo,
@@ -83,7 +83,7 @@ impl ActiveCall {
                 method,
                 max_bytes: api.max_message_bytes,
                 is_gzip: metadata.is_gzip(),
-                decoding_turns,
+                decoding,
             },
             content_type,
             deadline: metadata

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::task::Context;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::call::ActiveCall;
+use super::decoding::DecodingBudget;
 use super::detour::{CHECK_PERIOD, Detours};
 use super::io::{CallIo, Headers};
 use super::leadership::{self, KEEP_ALIVE, WATCH};
@@ -37,9 +37,7 @@ pub struct GrpcConnection {
 #[derive(Clone)]
 pub struct GrpcServices {
     pub(in crate::api::rpc) api: Arc<Api>,
-    /// Limits how many slow decodes run at once: a 2 MB request of empty operations decodes to
-    /// 150 MB.
-    pub(super) decoding_turns: &'static Arc<Semaphore>,
+    pub(super) decoding: &'static DecodingBudget,
     requests: Arc<RequestBudget>,
 }
 
@@ -53,7 +51,7 @@ impl GrpcServices {
             api,
             // Leaked once per member. Every message refers to it, and a reference count that all
             // threads share would slow down small calls.
-            decoding_turns: Box::leak(Box::new(Arc::new(Semaphore::new(turns)))),
+            decoding: Box::leak(Box::new(DecodingBudget::new(turns, request_bytes))),
             requests: Arc::new(RequestBudget::new(request_bytes)),
         }
     }
@@ -76,7 +74,7 @@ impl Service for GrpcConnection {
     fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call {
         let metadata = CallMetadata::read(head.method(), head.path(), head.fields());
         let connection = Some(Arc::clone(&self.connection));
-        let (api, turns) = (&self.services.api, self.services.decoding_turns);
+        let api = &self.services.api;
         if api.consensus.sends_away()
             && metadata.requires_leader
             && metadata.is_of_go_client()
@@ -92,7 +90,15 @@ impl Service for GrpcConnection {
                 return None;
             }
         }
-        ActiveCall::open(api, turns, &metadata, connection, stream, &mut self.tally)
+        let decoding = self.services.decoding;
+        ActiveCall::open(
+            api,
+            decoding,
+            &metadata,
+            connection,
+            stream,
+            &mut self.tally,
+        )
     }
 
     fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>) {

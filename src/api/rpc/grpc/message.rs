@@ -1,32 +1,37 @@
 //! Messages on the wire: a compression flag, a length of four bytes, and protobuf.
 //!
 //! Status codes match grpc-go's. Error texts match too, if a client library can cause the error.
-//! Requests that are slow to decompress or decode are handled in the blocking pool.
+//! Requests that are slow to decompress or decode, or that grow much, are handled in the blocking
+//! pool, within the budget of [`super::decoding`].
 
 use std::io::Read as _;
-use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use bytes::{Buf as _, Bytes};
 use flate2::Compression;
 use flate2::bufread::{GzDecoder, GzEncoder};
 use prost::{Message, Name};
-use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 
+use super::decoding::{Decoded, DecodingBudget};
 use super::io::CallIo;
 use super::record::Tally;
 use super::{Cardinality, Method};
-use crate::api::rpc::responses::in_turn;
+use crate::api::rpc::responses::run_blocking;
 use crate::api::rpc::status;
 use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};
 use crate::proto::cost::is_quick_to_decode;
+use crate::proto::decoded_bytes;
 
 const PREFIX_BYTES: usize = 5;
 
 /// gzip handles this much in less than a millisecond. Larger responses are sent
 /// uncompressed, which gRPC allows for each message.
 const QUICK_GZIP_BYTES: usize = 64 << 10;
+
+/// A request may take this many times the size limit of a message in memory, 64 MiB by default.
+/// That fits the largest write, even if it has only operations with the shortest keys.
+const MAX_GROWTH: usize = 32;
 
 /// Splits a call's request body into messages.
 #[derive(Clone, Copy)]
@@ -35,7 +40,7 @@ pub(super) struct MessageReader {
     /// The size limit of one message (LIM-2).
     pub(super) max_bytes: usize,
     pub(super) is_gzip: bool,
-    pub(super) decoding_turns: &'static Arc<Semaphore>,
+    pub(super) decoding: &'static DecodingBudget,
 }
 
 impl MessageReader {
@@ -105,6 +110,19 @@ impl MessageReader {
         })
     }
 
+    fn refuse_undecodable(self, failure: DecodeFailure) -> Status {
+        let reason = match failure {
+            // Transactions are the only requests that nest, so report "too many operations".
+            DecodeFailure::TooDeep => return status::TOO_MANY_OPS.into(),
+            DecodeFailure::NotUtf8 => "string field contains invalid UTF-8",
+            DecodeFailure::Malformed => "proto: cannot parse invalid wire-format data",
+        };
+        Status::internal(match self.method.is_unary() {
+            true => format!("grpc: error unmarshalling request: {reason}"),
+            false => format!("grpc: failed to unmarshal the received message: {reason}"),
+        })
+    }
+
     fn ended_early(self, text: &str) -> Status {
         match self.method.is_unary() {
             true => Status::unknown(text),
@@ -134,40 +152,75 @@ impl RawMessage {
 
     pub(in crate::api::rpc) async fn decode<M: Message + Name + Default + 'static>(
         mut self,
-    ) -> Result<M> {
+    ) -> Result<Decoded<M>> {
         if self.is_compressed && self.bytes.len() <= QUICK_GZIP_BYTES {
             self.decompress(QUICK_GZIP_BYTES)?;
         }
-        if !self.is_compressed && is_quick_to_decode::<M>(&self.bytes) {
-            return self.decode_here();
+        if !self.is_compressed
+            && is_quick_to_decode::<M>(&self.bytes)
+            && DecodingBudget::is_free(self.measure::<M>()?)
+        {
+            return Ok(Decoded {
+                message: self.decode_here()?,
+                memory: None,
+            });
         }
         // Boxed, to keep the futures of ordinary calls small.
-        Box::pin(in_turn(self.reader.decoding_turns, || self.decode_here())).await
+        Box::pin(self.decode_in_pool()).await
     }
 
     pub(in crate::api::rpc) fn into_plain(mut self) -> Result<Bytes> {
+        self.decompress_all()?;
+        Ok(self.bytes)
+    }
+
+    /// The turn is kept during the wait for memory, so few decompressed requests wait at once. Both
+    /// reservations move into the pool, whose work continues if the caller gives up.
+    async fn decode_in_pool<M: Message + Name + Default + 'static>(mut self) -> Result<Decoded<M>> {
+        let reader = self.reader;
+        let turn = reader.decoding.turn().await;
+        let measure = move || {
+            let wire_bytes = self.bytes.len();
+            self.decompress_all()?;
+            let added_bytes = self.bytes.len().saturating_sub(wire_bytes) + self.measure::<M>()?;
+            Ok((self, added_bytes, turn))
+        };
+        let (plain, added_bytes, turn) = run_blocking(measure).await?;
+        let mut memory = reader.decoding.reserve(added_bytes).await;
+        if reader.method.waits_for_other_calls {
+            // The call that it waits for may need this memory.
+            memory = None;
+        }
+        run_blocking(move || {
+            let _turn = turn;
+            let message = plain.decode_here()?;
+            Ok(Decoded { message, memory })
+        })
+        .await
+    }
+
+    /// The memory that decoding will allocate. The message must not be compressed.
+    fn measure<M: Name>(&self) -> Result<usize> {
+        let measured = decoded_bytes::<M>(&self.bytes);
+        let bytes = measured.map_err(|failure| self.reader.refuse_undecodable(failure))?;
+        // Only a transaction can grow that much.
+        let max_bytes = self.reader.max_bytes.saturating_mul(MAX_GROWTH);
+        status::refuse_if(bytes > max_bytes, status::TOO_MANY_OPS)?;
+        Ok(bytes)
+    }
+
+    fn decode_here<M: Message + Name + Default>(self) -> Result<M> {
+        codec::decode(self.bytes).map_err(|error| self.reader.refuse_undecodable(error.into()))
+    }
+
+    fn decompress_all(&mut self) -> Result<()> {
         let limit = self.reader.max_bytes;
         if self.is_compressed && !self.decompress(limit)? {
             let text =
                 format!("grpc: received message after decompression larger than max {limit}");
             return Err(Status::resource_exhausted(text));
         }
-        Ok(self.bytes)
-    }
-
-    fn decode_here<M: Message + Name + Default>(self) -> Result<M> {
-        let is_unary = self.reader.method.is_unary();
-        let reason = match codec::decode(self.into_plain()?).map_err(DecodeFailure::from) {
-            Ok(message) => return Ok(message),
-            // Transactions are the only requests that nest, so report "too many operations".
-            Err(DecodeFailure::TooDeep) => return Err(status::TOO_MANY_OPS.into()),
-            Err(DecodeFailure::NotUtf8) => "string field contains invalid UTF-8",
-            Err(DecodeFailure::Malformed) => "proto: cannot parse invalid wire-format data",
-        };
-        Err(Status::internal(match is_unary {
-            true => format!("grpc: error unmarshalling request: {reason}"),
-            false => format!("grpc: failed to unmarshal the received message: {reason}"),
-        }))
+        Ok(())
     }
 
     /// Decompresses in place. Returns false and changes nothing if the result exceeds `max_bytes`.

@@ -10,6 +10,7 @@
 //! reply        the values that a method may return
 //! metadata     request headers
 //! message      framing, compression and decoding
+//! decoding     the budget for decoded requests
 //! streaming    responses that are sent over time, and streams of requests
 //! method       a method's name and counters
 //! record       a call's metrics, span and slow-request line
@@ -20,6 +21,7 @@
 mod bridge;
 mod call;
 mod connection;
+mod decoding;
 mod detour;
 mod io;
 mod leadership;
@@ -31,6 +33,7 @@ mod reply;
 mod streaming;
 
 pub use connection::{GrpcConnection, GrpcServices};
+pub(super) use decoding::Decoded;
 pub(super) use message::{RawMessage, encode, prefix};
 pub(super) use method::{Cardinality, Method};
 pub(super) use reply::{CallReply, IntoReply};

@@ -147,7 +147,7 @@ impl Pipe {
         &self,
     ) -> Result<Option<M>> {
         match self.receive_raw().await? {
-            Some(request) => request.decode().await.map(Some),
+            Some(request) => Ok(Some(request.decode().await?.message)),
             None => Ok(None),
         }
     }

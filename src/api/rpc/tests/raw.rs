@@ -289,3 +289,29 @@ async fn large_answers_are_not_compressed() {
         assert!(answered.body.len() > 100_000, "{path}");
     }
 }
+
+/// Decoding would fail only at the last byte, so the error shows that nothing was decoded.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_would_take_too_much_memory_is_not_decoded() {
+    let fixture = Fixture::alone();
+    let mut chain = Vec::new();
+    for field in [4, 2].repeat(20) {
+        prost::encoding::bytes::encode(field, &std::mem::take(&mut chain), &mut chain);
+    }
+    let undecodable_put = [0x1a, 3, 0x12, 1, 0x0a];
+    for (unit, times) in [
+        (&[0x12, 0][..], 700_000),
+        (&[0x0a, 0], 700_000),
+        (&chain, 10_000),
+    ] {
+        let txn = [&unit.repeat(times)[..], &undecodable_put].concat();
+        for (headers, body) in [
+            (&[][..], message(0, &txn)),
+            (GZIPPED, message(1, &gzip(&txn))),
+        ] {
+            let response = fixture.open(TXN, headers, tokio_stream::iter([body])).await;
+            let status = Outcome::of(response).await.status;
+            assert_eq!(status.message(), status::TOO_MANY_OPS.text);
+        }
+    }
+}

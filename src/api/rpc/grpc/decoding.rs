@@ -1,0 +1,74 @@
+//! Limits the time and the memory that decoding requests may take.
+//!
+//! A request can be a hundred times larger in memory than on the wire, and needs no login to be
+//! decoded. So a large one is measured first, and waits until its decoded size fits a budget.
+
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+
+/// A request that grows by less needs no reservation. Its connection limits the number of calls.
+const FREE_BYTES: usize = 64 << 10;
+
+const BYTES_PER_PERMIT: usize = 1 << 10;
+
+/// What all calls of a member share.
+pub(super) struct DecodingBudget {
+    turns: Arc<Semaphore>,
+    memory: Semaphore,
+    permits: usize,
+}
+
+/// A request, and the reservation to keep for as long as the request is in memory.
+pub(in crate::api::rpc) struct Decoded<M> {
+    pub(in crate::api::rpc) message: M,
+    pub(in crate::api::rpc) memory: Option<SemaphorePermit<'static>>,
+}
+
+impl DecodingBudget {
+    pub(super) fn new(turns: usize, bytes: usize) -> DecodingBudget {
+        let permits = (bytes / BYTES_PER_PERMIT).clamp(1, u32::MAX as usize);
+        DecodingBudget {
+            turns: Arc::new(Semaphore::new(turns)),
+            memory: Semaphore::new(permits),
+            permits,
+        }
+    }
+
+    pub(super) fn is_free(bytes: usize) -> bool {
+        bytes <= FREE_BYTES
+    }
+
+    /// Waits for the right to decode in the blocking pool.
+    pub(super) async fn turn(&self) -> OwnedSemaphorePermit {
+        let turn = Arc::clone(&self.turns).acquire_owned().await;
+        turn.expect("the semaphore is never closed")
+    }
+
+    /// Waits for memory. A request that is larger than the budget takes all of it.
+    pub(super) async fn reserve(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        if DecodingBudget::is_free(bytes) {
+            return None;
+        }
+        let permits = bytes.div_ceil(BYTES_PER_PERMIT).min(self.permits);
+        let memory = self.memory.acquire_many(permits as u32).await;
+        Some(memory.expect("the semaphore is never closed"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn large_requests_wait_for_each_other_and_small_ones_do_not() {
+        let budget = DecodingBudget::new(1, 1 << 20);
+        let whole = budget.reserve(5 << 20).now_or_never().unwrap();
+        assert!(budget.reserve(FREE_BYTES + 1).now_or_never().is_none());
+        assert!(budget.reserve(FREE_BYTES).now_or_never().is_some());
+        drop(whole);
+        assert!(budget.reserve(1 << 20).now_or_never().is_some());
+    }
+}
