@@ -57,7 +57,17 @@ impl Settings {
     fn memtable_limit_bytes(&self) -> usize {
         self.memtable_bytes.min(self.block_cache_bytes / 2)
     }
+
+    /// A memtable is charged for whole blocks. With RocksDB's size, the first block of each column
+    /// would nearly fill a small budget, and almost every write would cause a flush.
+    fn arena_block_bytes(&self) -> usize {
+        (self.memtable_limit_bytes() / 64).clamp(MIN_ARENA_BLOCK_BYTES, MAX_ARENA_BLOCK_BYTES)
+    }
 }
+
+/// The range of a memtable's unit of allocation. The maximum is RocksDB's default.
+const MIN_ARENA_BLOCK_BYTES: usize = 32 << 10;
+const MAX_ARENA_BLOCK_BYTES: usize = 1 << 20;
 
 /// The caches and settings that all RocksDB instances share, so that installing a raft snapshot
 /// needs no extra memory.
@@ -160,9 +170,10 @@ pub(super) fn limit_open_files(options: &mut Options, files: u64) {
 /// Options of one column.
 pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb::Error> {
     let mut options = Options::default();
+    options.set_arena_block_size(memory.settings.arena_block_bytes());
     if memory.settings.is_stepped {
         options.set_disable_auto_compactions(true);
-        options.set_arena_block_size(32 << 10);
+        options.set_arena_block_size(MIN_ARENA_BLOCK_BYTES);
     }
     options.set_write_buffer_size(memory.settings.memtable_limit_bytes());
     // A second flush can begin before the first is done. With RocksDB's default of two
@@ -264,4 +275,31 @@ fn table_options(cache: &Cache) -> BlockBasedOptions {
     table.set_optimize_filters_for_memory(true);
     table.set_format_version(6);
     table
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::{ColumnFamilyDescriptor, DB};
+
+    use super::*;
+
+    #[test]
+    fn a_few_small_rows_take_little_of_a_small_budget() {
+        let settings = Settings {
+            block_cache_bytes: 16 << 20,
+            ..Settings::default()
+        };
+        let memory = Memory::new(&settings);
+        let dir = tempfile::tempdir().unwrap();
+        let columns = Column::ALL
+            .map(|kind| ColumnFamilyDescriptor::new(kind.name(), column(kind, &memory).unwrap()));
+        let db = DB::open_cf_descriptors(&database(&memory).unwrap(), dir.path(), columns).unwrap();
+        for kind in Column::ALL {
+            let handle = db.cf_handle(kind.name()).unwrap();
+            for key in 0..10 {
+                db.put_cf(&handle, [key], [0; 1000]).unwrap();
+            }
+        }
+        assert!(memory.write_buffers.get_usage() < settings.memtable_limit_bytes() / 4);
+    }
 }
