@@ -169,6 +169,11 @@ refusals! {
         try again, without pauses of 60 s and at 1 MiB/s or more";
 }
 
+pub(super) const NAME_TOO_LONG: Refusal = Refusal {
+    code: Code::InvalidArgument,
+    text: "stele: the name of a user or role can have at most 32768 bytes",
+};
+
 pub(super) fn refuse_if(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
     if condition { Err(refusal) } else { Ok(()) }
 }

@@ -24,6 +24,9 @@ use crate::state::machine::CommandError;
 use crate::state::machine::command::{AuthChange, AuthChangeKind, Login, Origin};
 use crate::state::storage::{Engine, StorageError};
 
+/// A name is a key in a snapshot file, and bbolt allows no longer keys.
+const MAX_NAME_BYTES: usize = 32_768;
+
 pub(crate) struct AuthService {
     pub(crate) consensus: Consensus,
     pub(crate) engine: Arc<Engine>,
@@ -50,10 +53,20 @@ impl AuthService {
         user_delete: AuthUserDeleteRequest => AuthUserDeleteResponse, UserDelete;
         user_grant_role: AuthUserGrantRoleRequest => AuthUserGrantRoleResponse, UserGrantRole;
         user_revoke_role: AuthUserRevokeRoleRequest => AuthUserRevokeRoleResponse, UserRevokeRole;
-        role_add: AuthRoleAddRequest => AuthRoleAddResponse, RoleAdd;
         role_delete: AuthRoleDeleteRequest => AuthRoleDeleteResponse, RoleDelete;
         role_grant_permission: AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse, RoleGrantPermission;
         role_revoke_permission: AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse, RoleRevokePermission;
+    }
+
+    pub(crate) async fn role_add(
+        &self,
+        call: Call<pb::AuthRoleAddRequest>,
+    ) -> Result<pb::AuthRoleAddResponse> {
+        let Call { caller, message } = call;
+        refuse_if(message.name.len() > MAX_NAME_BYTES, status::NAME_TOO_LONG)?;
+        let change = AuthChangeKind::RoleAdd(message);
+        let header = self.change(&caller, change).await?;
+        Ok(pb::AuthRoleAddResponse { header })
     }
 
     /// Replaces the password with its hash before proposing (AUT-9, AUT-10).
@@ -63,6 +76,7 @@ impl AuthService {
     ) -> Result<pb::AuthUserAddResponse> {
         let (caller, mut message) = (call.caller, call.message);
         let password = Zeroizing::new(std::mem::take(&mut message.password));
+        refuse_if(message.name.len() > MAX_NAME_BYTES, status::NAME_TOO_LONG)?;
         let has_password = !message.options.is_some_and(|options| options.no_password);
         message.hashed_password = match has_password {
             true => self.hash(&caller, password).await?,

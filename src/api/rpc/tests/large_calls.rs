@@ -190,3 +190,23 @@ async fn a_long_list_of_leases_holds_memory() {
     assert_eq!(listed.unwrap().into_inner().leases.len(), 9999);
     assert_eq!(free_mib(), while_held + 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_are_refused_unless_a_snapshot_can_hold_them() {
+    let fixture = Fixture::alone();
+    let mut auth = AuthClient::new(fixture.services.clone());
+    let role = |len| AuthRoleAddRequest {
+        name: "r".repeat(len),
+    };
+    let user = |len| AuthUserAddRequest {
+        name: "u".repeat(len),
+        ..AuthUserAddRequest::default()
+    };
+    assert_refused(auth.role_add(role(32_769)).await, status::NAME_TOO_LONG);
+    assert_refused(auth.user_add(user(32_769)).await, status::NAME_TOO_LONG);
+    auth.role_add(role(32_768)).await.unwrap();
+    auth.user_add(user(32_768)).await.unwrap();
+    let snapshot = fixture.maintenance().snapshot(SnapshotRequest {}).await;
+    let mut pieces = snapshot.unwrap().into_inner();
+    while pieces.message().await.unwrap().is_some() {}
+}
