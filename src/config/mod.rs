@@ -52,7 +52,7 @@ pub use options::tls::{AutoTls, PeerTls};
 #[doc(hidden)]
 pub use released::*;
 use sources::precedence::{FlagValues, Variables, value_of};
-pub(crate) use sources::yaml::decode_text;
+pub(crate) use sources::yaml::{check_depth, decode_text};
 pub use value::parse_duration;
 pub(crate) use value::{parse_bool, parse_size};
 

@@ -11,13 +11,10 @@ use base64::prelude::BASE64_STANDARD;
 use indexmap::IndexMap;
 use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 
-use crate::config::decode_text;
+use crate::config::{check_depth, decode_text};
 
 /// The limit for a text file, and for its keys and values once YAML's aliases are expanded.
 const MAX_BYTES: usize = 256 << 20;
-
-/// The YAML parser's time grows with the square of the depth.
-const MAX_OPEN_BRACKETS: usize = 5000;
 
 type KeysAndValues = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -130,11 +127,7 @@ fn is_meant_as_json(text: &str) -> bool {
 }
 
 fn parse_yaml(text: &str) -> Result<Pairs, String> {
-    if is_too_deep(text) {
-        return Err(format!(
-            "it has more than {MAX_OPEN_BRACKETS} open brackets"
-        ));
-    }
+    check_depth(text)?;
     let indent = |line: &str| line.len() - line.trim_start().len();
     let has_key = |line: &&str| line.contains(':') && !line.trim_start().starts_with('#');
     let top = text.lines().find(has_key).map(indent);
@@ -150,25 +143,6 @@ fn parse_yaml(text: &str) -> Result<Pairs, String> {
         return Err(format!("!!binary in line {} is not supported", line + 1));
     }
     serde_norway::from_str(text).map_err(|error| error.to_string())
-}
-
-/// Counts the brackets outside comments and outside quotes within one line.
-fn is_too_deep(text: &str) -> bool {
-    let (mut open, mut skipped_until, mut last) = (0_usize, None, b' ');
-    text.bytes().any(|byte| {
-        match (skipped_until, byte) {
-            (Some(end), _) if byte == b'\n' || (byte == end && last != b'\\') => {
-                skipped_until = None;
-            }
-            (None, b'"' | b'\'') if !last.is_ascii_alphanumeric() => skipped_until = Some(byte),
-            (None, b'#') if last.is_ascii_whitespace() => skipped_until = Some(b'\n'),
-            (None, b'[' | b'{') => open += 1,
-            (None, b']' | b'}') => open = open.saturating_sub(1),
-            _ => {}
-        }
-        last = byte;
-        open > MAX_OPEN_BRACKETS
-    })
 }
 
 /// Puts quotes around the numbers and words of valid JSON, so that they are read as they are written.

@@ -14,6 +14,9 @@ use serde_json::Number;
 
 use crate::config::value::parse_uint;
 
+/// The parser's time grows with the square of the depth.
+const MAX_OPEN_BRACKETS: usize = 5000;
+
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum YamlNode {
     Null,
@@ -51,6 +54,7 @@ impl YamlDocument {
         let text = decode_text(bytes)?;
         // Skip the byte order mark that Windows editors add.
         let text = text.trim_start_matches('\u{feff}');
+        check_depth(text)?;
         let documents = serde_norway::Deserializer::from_str(text);
         let mut roots = documents.map(|document| YamlReader { text }.deserialize(document));
         let root = roots.next().unwrap_or(Ok(YamlNode::Null));
@@ -60,6 +64,35 @@ impl YamlDocument {
             repeated_anchor: repeated_anchor(text).map(str::to_owned),
         })
     }
+}
+
+/// Refuses text that would keep the parser busy for long.
+pub(crate) fn check_depth(text: &str) -> Result<(), String> {
+    if is_too_deep(text) {
+        return Err(format!(
+            "it has more than {MAX_OPEN_BRACKETS} open brackets"
+        ));
+    }
+    Ok(())
+}
+
+/// Counts the brackets outside comments and outside quotes within one line.
+fn is_too_deep(text: &str) -> bool {
+    let (mut open, mut skipped_until, mut last) = (0_usize, None, b' ');
+    text.bytes().any(|byte| {
+        match (skipped_until, byte) {
+            (Some(end), _) if byte == b'\n' || (byte == end && last != b'\\') => {
+                skipped_until = None;
+            }
+            (None, b'"' | b'\'') if !last.is_ascii_alphanumeric() => skipped_until = Some(byte),
+            (None, b'#') if last.is_ascii_whitespace() => skipped_until = Some(b'\n'),
+            (None, b'[' | b'{') => open += 1,
+            (None, b']' | b'}') => open = open.saturating_sub(1),
+            _ => {}
+        }
+        last = byte;
+        open > MAX_OPEN_BRACKETS
+    })
 }
 
 /// serde does not report anchors, so this searches the text. It may find a word within quotes.

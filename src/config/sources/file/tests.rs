@@ -170,3 +170,11 @@ fn the_common_names_of_clients_can_be_restricted() {
     let client_auth = config.tls.unwrap().client_auth.unwrap();
     assert_eq!(client_auth.allowed_common_names, ["d"]);
 }
+
+#[test]
+fn a_deeply_nested_file_is_refused_before_it_is_parsed() {
+    let brackets = "[".repeat(5001);
+    let error = options(format!("name: {brackets}")).unwrap_err();
+    assert!(error.contains("more than 5000 open brackets"), "{error}");
+    assert_read(format!("# {brackets}\nname: a"), "name=a");
+}
