@@ -65,7 +65,7 @@ use responses::{KvReader, MemoryBudget};
 pub use responses::{max_readers, max_turns};
 use services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionRecorder, ContentionService,
-    Hashing, HealthService, KeepAliveService, KvService, LeaseService, LeaseTimes,
+    Hashing, HealthService, KeepAliveService, KvService, LeaseIds, LeaseService, LeaseTimes,
     MaintenanceService, ReflectionService, Snapshots, SpaceService, WatchService,
 };
 pub use services::{LocalPeerCalls, renew_as_leader, renew_in_order};
@@ -314,6 +314,7 @@ impl Handles {
                 request_timeout: self.settings.request_timeout(),
                 key_turns: Arc::new(Semaphore::new(turns)),
             }),
+            ids: LeaseIds::new(self.member_id),
             header: self.header(),
             limit: self.limit.clone(),
             authorizer: self.authorizer(),

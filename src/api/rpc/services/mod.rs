@@ -30,6 +30,7 @@ pub(super) use contention::{ContentionRecorder, ContentionService};
 pub(super) use health::HealthService;
 pub(super) use kv::{KvService, WriteSource};
 pub(super) use lease::LeaseService;
+pub(super) use lease::ids::LeaseIds;
 pub use lease::keep_alive::renew_in_order;
 pub use lease::renewal::renew_as_leader;
 pub(super) use lease::requests::KeepAliveService;

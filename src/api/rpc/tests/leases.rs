@@ -196,3 +196,16 @@ impl Fixture {
         response.unwrap().into_inner()
     }
 }
+
+/// LEA-1.
+#[tokio::test(flavor = "multi_thread")]
+async fn generated_ids_rise() {
+    let fixture = Fixture::alone();
+    let mut last = 0;
+    for _ in 0..20 {
+        let request = LeaseGrantRequest { id: 0, ttl: 60 };
+        let granted = fixture.lease().lease_grant(request).await.unwrap();
+        assert!(granted.get_ref().id > last);
+        last = granted.get_ref().id;
+    }
+}

@@ -1,6 +1,7 @@
 //! The Lease service. Grants and revocations go through the log. Only the leader knows
 //! renewals and remaining times ([`time`]).
 
+pub(crate) mod ids;
 pub(crate) mod keep_alive;
 pub(crate) mod renewal;
 pub(crate) mod requests;
@@ -31,7 +32,9 @@ use crate::proto::etcdserverpb::{
 };
 use crate::state::auth::Access;
 use crate::state::lease::{Lessor, table};
+use crate::state::machine::CommandError;
 use crate::state::storage::Engine;
+use ids::LeaseIds;
 use keep_alive::{MAX_BATCHES, renew_in_order};
 use time::LeaseTimes;
 
@@ -43,6 +46,7 @@ pub(crate) struct LeaseService {
     pub(crate) engine: Arc<Engine>,
     pub(crate) lessor: Arc<Lessor>,
     pub(crate) times: Arc<LeaseTimes>,
+    pub(crate) ids: LeaseIds,
     pub(crate) header: HeaderSource,
     pub(crate) limit: Arc<StoreLimit>,
     pub(crate) authorizer: Arc<Authorizer>,
@@ -76,13 +80,20 @@ impl LeaseService {
             return Err(NoSpace.into());
         }
         permitted?;
-        while request.id == 0 {
-            // Generated ids are positive 63-bit numbers (LEA-1).
-            request.id = rand::random::<i64>() & i64::MAX;
-        }
         request.ttl = request.ttl.max(self.lessor.min_ttl_seconds());
         let kind = RequestKind::LeaseGrant;
-        let mut reply = self.authorizer.propose(&caller, kind, request).await?;
+        let needs_id = request.id == 0;
+        let mut reply = loop {
+            if needs_id {
+                request.id = self.ids.next();
+            }
+            match self.authorizer.propose(&caller, kind, request).await {
+                // Another member or a client has chosen the same id.
+                Err(refusal)
+                    if needs_id && refusal.rejection() == Some(&CommandError::LeaseExists) => {}
+                outcome => break outcome?,
+            }
+        };
         self.header.fill(&mut reply.header);
         Ok(reply)
     }
