@@ -113,6 +113,8 @@ pub(super) async fn serve(
         // Make hyper queue the body's chunks instead of copying them. hyper drops a chunk once it
         // is copied, which would release the memory reservation before the data is sent.
         .writev(true)
+        // Go spells names this way, and a simple client may compare them exactly.
+        .title_case_headers(true)
         .max_headers(MAX_HEADER_LINES)
         .max_buf_size(MAX_HEADER_BYTES)
         .serve_connection(TokioIo::new(stream), service)

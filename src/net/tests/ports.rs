@@ -109,6 +109,14 @@ async fn a_closed_connection_cancels_a_post_and_an_endless_response() {
 }
 
 #[tokio::test]
+async fn header_names_have_the_case_of_etcds() {
+    let (client, server) = tokio::io::duplex(4096);
+    tokio::spawn(serve_pipe(server, PortServices::from_router(Router::new())));
+    let response = http1(client, "/", "").await.unwrap();
+    assert!(response.contains("\r\nContent-Length: 0\r\n"), "{response}");
+}
+
+#[tokio::test]
 async fn a_connection_that_runs_out_of_records_announces_its_last_response() {
     let (mut client, server) = tokio::io::duplex(4096);
     client.write_all(GET.repeat(9).as_bytes()).await.unwrap();
@@ -119,7 +127,7 @@ async fn a_connection_that_runs_out_of_records_announces_its_last_response() {
     let mut responses = String::new();
     let reading = tokio::time::timeout(TIME_LIMIT, client.read_to_string(&mut responses));
     reading.await.unwrap().unwrap();
-    assert_eq!(responses.matches("connection: close").count(), 1);
+    assert_eq!(responses.matches("Connection: close").count(), 1);
 }
 
 #[tokio::test]

@@ -73,7 +73,7 @@ async fn an_unfinished_grpc_web_body_ends_the_connection() {
     let mut response = String::new();
     let reading = timeout(TIME_LIMIT, client.read_to_string(&mut response));
     reading.await.unwrap().unwrap();
-    assert!(response.contains("grpc-status: 3"), "{response}");
+    assert!(response.contains("Grpc-Status: 3"), "{response}");
 }
 
 /// The stall clock sees progress only when the socket reports room, which Linux does only after
