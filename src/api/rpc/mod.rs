@@ -217,7 +217,7 @@ impl Handles {
             watch: Arc::new(WatchService {
                 watches: contenders.watches.clone(),
                 header: self.header(),
-                disk_turns: contenders.kv.reader.disk_turns.clone(),
+                disk_turns: Arc::new(Semaphore::new(WatchService::MAX_DISK_READS)),
                 auditor: auditor.clone(),
                 faults: faults.clone(),
                 fragment_bytes: max_message_bytes,

@@ -100,13 +100,36 @@ impl PastEvents {
         if revision > current.compacted_revision() {
             return Ok(current);
         }
+        Ok(self.use_retained(revision).unwrap_or(current))
+    }
+
+    /// Like [`EventLog::scan`]. The scan counts as reading for as long as it takes.
+    pub(super) fn scan(
+        &self,
+        log: &dyn EventLog,
+        run: &EventRun,
+        with_prev: bool,
+        visit: &mut dyn FnMut(EventHead<'_>),
+    ) -> Result<(), ReadError> {
+        /// They take some tens of milliseconds.
+        const EVENTS_PER_USE: u32 = 1 << 16;
+        log.scan(run, with_prev, &mut |event| {
+            if event.sub.is_multiple_of(EVENTS_PER_USE) {
+                self.use_retained(run.revision);
+            }
+            visit(event);
+        })
+    }
+
+    /// The oldest retained view that has `revision`, which then no longer counts as idle.
+    fn use_retained(&self, revision: i64) -> Option<Arc<dyn EventLog>> {
         for retained in self.retained.lock().iter_mut() {
             if (retained.log.compacted_revision()..=retained.until).contains(&revision) {
                 retained.last_read = Instant::now();
-                return Ok(Arc::clone(&retained.log));
+                return Some(Arc::clone(&retained.log));
             }
         }
-        Ok(current)
+        None
     }
 
     /// Returns whether the store's compacted revision is news.

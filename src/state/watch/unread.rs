@@ -74,7 +74,8 @@ impl UnreadEvents {
             match self.source_of(part, &mut log)? {
                 PartSource::Memory(event) => visit(event.len()),
                 PartSource::Log(log, run) => {
-                    log.scan(run, self.with_prev, &mut |event| visit(event.len))?;
+                    let past = &self.reader.0;
+                    past.scan(log, run, self.with_prev, &mut |event| visit(event.len))?;
                 }
             }
         }

@@ -170,7 +170,8 @@ impl<'a> Turn<'a> {
     fn route_large(&mut self, log: &dyn EventLog, revision: i64) -> Result<(), ReadError> {
         // Such a revision gets responses of its own, so a failure to send it costs no earlier ones.
         self.flush_all();
-        let scanned = log.scan(&EventRun::whole(revision), false, &mut |event| {
+        let run = EventRun::whole(revision);
+        let scanned = self.shared.past.scan(log, &run, false, &mut |event| {
             let routed = RoutedEvent {
                 revision,
                 sub: event.sub,

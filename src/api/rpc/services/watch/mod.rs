@@ -43,7 +43,7 @@ const FAR_FUTURE_REVISIONS: i64 = 1000;
 pub(crate) struct WatchService {
     pub(crate) watches: Watches,
     pub(crate) header: HeaderSource,
-    /// Shared with the reads of keys.
+    /// Has [`WatchService::MAX_DISK_READS`] permits.
     pub(crate) disk_turns: Arc<Semaphore>,
     pub(crate) auditor: Option<Auditor>,
     pub(crate) faults: Faults,
@@ -55,6 +55,9 @@ pub(crate) struct WatchService {
 }
 
 impl WatchService {
+    /// This many streams may wait for the disk at once, each for a few megabytes of events.
+    pub(crate) const MAX_DISK_READS: usize = 16;
+
     pub(crate) async fn watch(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
         let (handle, responses) = self.watches.hub.open_stream();
         let service = Arc::clone(self);

@@ -14,7 +14,7 @@ use tonic::Result;
 use super::fragments::Fragmenter;
 use crate::api::rpc::access::end_status;
 use crate::api::rpc::grpc::Pipe;
-use crate::api::rpc::responses::{field_bytes, in_turn, put_field_head, run_blocking};
+use crate::api::rpc::responses::{field_bytes, in_turn, put_field_head};
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::state::mvcc::ReadError;
 use crate::state::storage::if_cached;
@@ -93,7 +93,7 @@ impl<'a> StoredEvents<'a> {
             let measured = unread.visit_lens(&mut |len| fragmenter.add(len));
             Ok(measured.map(|()| fragmenter.finish()))
         };
-        let fragments = run_blocking(measure).await?;
+        let fragments = in_turn(self.disk_turns, measure).await?;
         let fragments = fragments.map_err(|error| self.fail(&error))?;
 
         for (position, fragment) in fragments.iter().enumerate() {
