@@ -328,8 +328,7 @@ kubernetes-samples: etcd ## record the values of `make bench-kubernetes` from a 
 	    --etcd $(reference)/etcd --etcdctl $(reference)/etcdctl --apiserver "$$apiserver" \
 	    --first-port "$$(scripts/free-ports.sh 7)" --out benches/kubernetes/samples/samples.json.gz
 
-# The second clippy has no features, like plain `cargo test` and rust-analyzer. An import that only
-# a test with failpoints uses is a warning there.
+# The second clippy has no features, like plain `cargo test` and rust-analyzer.
 .PHONY: lint
 lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
 	scripts/lint-scripts.sh $(target)/tools
@@ -342,7 +341,7 @@ lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts an
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
 	$(cargo) clippy $(cargo_flags) $(incremental) $(test_features) --all-targets -- -D warnings
-	$(cargo) clippy $(cargo_flags) $(incremental) --all-targets -- -D warnings --force-warn unused-imports
+	$(cargo) clippy $(cargo_flags) $(incremental) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
 	    $(cargo) doc $(cargo_flags) $(test_features) --no-deps --document-private-items
 

@@ -25,7 +25,7 @@ use crate::watchdog::Watchdog;
 const CAP_BYTES: usize = 256 << 20;
 
 /// The budget for one response under this cap, by docs/reference/limits.md.
-const BUDGET_BYTES: usize = CAP_BYTES * 2 / 5;
+const BUDGET_BYTES: usize = CAP_BYTES / 4;
 
 /// Values that are stored apart from their keys. Together they exceed the cap.
 pub const LARGE: Keys = Keys::new("large/", 400, 1_000_000);

@@ -184,7 +184,6 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::command",
             "machine::prefetch",
             "machine::reply",
-            "machine::report",
             "machine::txn",
             "mvcc",
             "peers",

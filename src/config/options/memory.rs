@@ -20,6 +20,9 @@ const MAX_WITHOUT_UNIT: u64 = 16_384;
 /// Reserved for code, connections, queued writes, and freed memory that the allocator still holds.
 const OVERHEAD_BYTES: usize = 192 << 20;
 
+/// Below this limit, a busy member needs over half of its memory for other things than a response.
+const SMALL_LIMIT_BYTES: usize = 384 << 20;
+
 /// Version 1 of cgroups shows "no limit" as a number near 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 60;
 
@@ -80,7 +83,11 @@ fn divide(values: &FlagValues, cgroup_bytes: Option<usize>) -> Result<MemoryShar
         let unused = total
             .saturating_sub(cache_bytes.saturating_mul(2))
             .saturating_sub(OVERHEAD_BYTES);
-        unused.max(total / 5 * 2).max(max_inflight_bytes)
+        let least = match total {
+            ..SMALL_LIMIT_BYTES => total / 4,
+            _ => total / 5 * 2,
+        };
+        unused.max(least).max(max_inflight_bytes)
     };
     Ok(MemoryShares {
         total_bytes,

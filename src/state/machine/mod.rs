@@ -22,7 +22,6 @@ mod published;
 mod quotas;
 pub mod release;
 pub(crate) mod reply;
-pub(crate) mod report;
 mod rights;
 mod rows;
 pub mod txn;
@@ -59,8 +58,7 @@ use crate::state::mvcc::{self, Reads as _, RevisionEvents};
 use crate::state::storage::{Engine, StorageError};
 use alarms::Alarms;
 use members::Members;
-use reply::{Audience, CommittedView};
-use report::CommandReport;
+use reply::{Audience, CommandReport, CommittedView};
 use version::{UnknownCommand, Versions};
 
 /// The changes that [`Machine::commit`] made visible, in order.

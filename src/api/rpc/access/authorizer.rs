@@ -18,7 +18,7 @@ use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::state::auth::{AuthInfo, Check, Denied, Permissions, Tokens, no_leases};
 use crate::state::machine::command::{Origin, Request};
-use crate::state::machine::report::CommandReport;
+use crate::state::machine::reply::CommandReport;
 use crate::state::machine::{CommandError, Published};
 
 /// The permission that a method needs while authentication is on. `Anybody`, `User` and `Root` are

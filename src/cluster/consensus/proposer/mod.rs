@@ -36,7 +36,7 @@ use crate::formats::entries::{self, Unproposable};
 use crate::metrics;
 use crate::state::machine::Published;
 use crate::state::machine::command::{CommandError, Origin, Reply, Request};
-use crate::state::machine::report::CommandReport;
+use crate::state::machine::reply::CommandReport;
 use batch::Callers;
 pub use batch::{ProposalBatch, timeout_at};
 use permits::{PERMITS, Permits};

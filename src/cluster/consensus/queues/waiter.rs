@@ -6,7 +6,7 @@ use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::replica::Cancellable;
 use crate::cluster::consensus::ticket::Ticket;
 use crate::state::machine::Reply;
-use crate::state::machine::report::CommandReport;
+use crate::state::machine::reply::CommandReport;
 
 /// How a proposal ends. A transaction, or a reply that is not complete, has a report.
 pub(in crate::cluster::consensus) type Outcome =

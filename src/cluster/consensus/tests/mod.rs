@@ -26,6 +26,7 @@ use crate::proto::etcdserverpb::{
 use crate::state::machine::command::Origin;
 use crate::state::machine::members::Start;
 use crate::state::machine::{Command, CommandError, LeaseChange, Machine};
+#[cfg(feature = "failpoints")]
 use crate::state::mvcc::Store;
 use fixture::*;
 

@@ -18,7 +18,7 @@ use crate::cluster::space::{Deleter, Deleting, DeletionRefused, NoSpace};
 use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::state::machine::command::Request;
-use crate::state::machine::report::CommandReport;
+use crate::state::machine::reply::CommandReport;
 use crate::state::machine::{CommandError, prefetch, txn};
 use crate::state::mvcc::QuotaError;
 

@@ -27,7 +27,7 @@ pub(crate) enum Audience {
 }
 
 /// The state after the commit of a command. The machine sets it before the reply is sent.
-pub(super) type CommittedView = Arc<OnceLock<View>>;
+pub(in crate::state::machine) type CommittedView = Arc<OnceLock<View>>;
 
 /// A list that the apply thread has not read.
 #[derive(Clone)]
@@ -42,8 +42,8 @@ pub(crate) struct LaterRead {
 
 /// Notes the gaps in a reply while its command runs.
 #[derive(Default)]
-pub(super) struct ReplyDraft {
-    pub(super) budget: ReadBudget,
+pub(in crate::state::machine) struct ReplyDraft {
+    pub(in crate::state::machine) budget: ReadBudget,
     lists: usize,
     later: Vec<LaterRead>,
     has_stubs: bool,
@@ -61,7 +61,7 @@ pub(crate) struct ReplyReads {
 
 impl ReplyDraft {
     /// Adds the reply's next list, which consists of these records and stubs.
-    pub(super) fn add(&mut self, stored: &[Bytes]) {
+    pub(in crate::state::machine) fn add(&mut self, stored: &[Bytes]) {
         self.lists += 1;
         for stored in stored {
             self.has_stubs |= is_stub(stored);
@@ -70,7 +70,7 @@ impl ReplyDraft {
     }
 
     /// Adds the reply's next list, which is the answer to `request` at `position`.
-    pub(super) fn add_later(
+    pub(in crate::state::machine) fn add_later(
         &mut self,
         position: CommandPosition,
         request: RangeRequest,
@@ -86,7 +86,10 @@ impl ReplyDraft {
     }
 
     /// Returns `None` if the reply is complete. Otherwise it needs the `view` of the next commit.
-    pub(super) fn finish(self, view: &mut Option<CommittedView>) -> Option<ReplyReads> {
+    pub(in crate::state::machine) fn finish(
+        self,
+        view: &mut Option<CommittedView>,
+    ) -> Option<ReplyReads> {
         if !self.has_stubs && self.later.is_empty() {
             return None;
         }

@@ -1,9 +1,9 @@
 //! What the member that serves a command learns beside its reply.
 
-use super::command::{Body, Command, Reply};
-use super::reply::ReplyReads;
-use super::txn::FailedCompare;
+use super::records::ReplyReads;
 use crate::proto::etcdserverpb::TxnRequest;
+use crate::state::machine::command::{Body, Command, Reply};
+use crate::state::machine::txn::FailedCompare;
 use crate::state::mvcc::ReadError;
 
 /// If a DeleteRange returns more pairs than this, they are in `Deletion::previous`.
@@ -21,7 +21,10 @@ pub(crate) struct CommandReport {
 
 impl CommandReport {
     /// Adds the command that the report is about. Returns `None` if there is nothing to report.
-    pub(super) fn about(mut self, command: Command) -> Option<Box<CommandReport>> {
+    pub(in crate::state::machine) fn about(
+        mut self,
+        command: Command,
+    ) -> Option<Box<CommandReport>> {
         if let Some(Body::Txn(request)) = command.body {
             self.txn = Some(request);
         }
