@@ -107,7 +107,18 @@ pub async fn puts_with_prev_kv(members: &Members, count: usize) -> Result<Cost> 
 
 /// Gives `count` values of 1 MB a new revision. The request does not contain them.
 pub async fn puts_with_ignore_value(members: &Members, count: usize) -> Result<Cost> {
-    let keys = LARGE.first(count);
+    put_again(members, LARGE.first(count)).await
+}
+
+/// These values are too small to be stored apart from their keys.
+pub async fn small_puts_with_ignore_value(members: &Members, count: usize) -> Result<Cost> {
+    let keys = Keys::new(SCRATCH, count, 1_000);
+    keys.write(&members.client()).await?;
+    put_again(members, keys).await
+}
+
+async fn put_again(members: &Members, keys: Keys) -> Result<Cost> {
+    let count = keys.count;
     let client = members.client();
     let put = |number| PutRequest {
         key: keys.key(number),

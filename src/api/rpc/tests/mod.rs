@@ -61,13 +61,13 @@ pub(super) fn filled_store(keys: usize, value_bytes: usize) -> (tempfile::TempDi
     };
     let engine = Engine::open(dir.path(), &settings).unwrap();
     let (store, mut writer) = Store::open(Arc::new(engine)).unwrap();
-    let mut staged = writer.begin();
     for key in 0..keys {
+        let mut staged = writer.begin();
         let key = format!("k{key:05}");
         let value = vec![0; value_bytes].into();
         staged.put(key.into(), value, 0).unwrap();
+        staged.finish();
     }
-    staged.finish();
     writer.commit(1, 1).unwrap();
     (dir, store)
 }

@@ -15,7 +15,7 @@ use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::mvcc::shared::Shared;
-use crate::state::storage::{Column, Rows, Snapshot, StorageError, keys};
+use crate::state::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
 
 /// If counting a range reads more keys than this, the count is cached for the list's next page. A
 /// count that uses the count index reads only two blocks of about 64 keys, so it stays below this
@@ -61,6 +61,27 @@ impl<'a> HistorySource<'a> {
             key: Vec::new(),
             stored: Vec::new(),
         }
+    }
+
+    /// The indexes know only whole revisions. So this counts the previous revision, and adds the
+    /// creations and deletions up to the target.
+    fn count_within_revision(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
+        let target = self.walk.target;
+        self.walk.target = Revision::end_of(target.main - 1);
+        let counted = self.count(range);
+        self.walk.target = target;
+        let mut count = counted?;
+        let end = keys::log(target.main, target.sub + 1);
+        let mut rows = self.walk.snapshot.rows(Column::Log, Bounds::until(end));
+        rows.seek(&keys::log(target.main, 0));
+        while let Some((row_key, row)) = rows.row()? {
+            let row = LogRow::parse(Revision::from_log_key(row_key)?, row)?;
+            if range.contains(row.fields.key) {
+                count += i64::from(row.is_create) - i64::from(row.is_tombstone);
+            }
+            rows.step();
+        }
+        Ok(count)
     }
 
     /// Consumes the next live or deleted key, or returns `None` at the end. If the key was live at
@@ -134,8 +155,7 @@ impl<'a> Source<'a> for HistorySource<'a> {
 
     fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
         if !self.walk.target.is_end() {
-            // The indexes know only whole revisions.
-            return source::count_rows(self, range.start, None);
+            return self.count_within_revision(range);
         }
         let counted = &self.walk.shared.counted_ranges;
         let larger = counted.containing(self.walk.target.main, range);

@@ -192,6 +192,24 @@ fn the_last_keys_are_read_backwards() {
 }
 
 #[test]
+fn a_page_between_two_writes_of_a_command_is_counted_by_the_index() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 2000, 1);
+    let mut staged = fixture.writer.begin();
+    put(&mut staged, "a/new", "");
+    let position = staged.position();
+    put(&mut staged, "a/newer", "");
+    staged.finish();
+    fixture.commit();
+    let view = fixture.store.view_with_history().unwrap();
+    assert_touches_at_most(100, || {
+        let go_on = &mut |_| std::ops::ControlFlow::Continue(());
+        let page = view.range_at(position, &list("a/", "a0", 0, 1), go_on);
+        assert_eq!(page.unwrap().0.count, 2001);
+    });
+}
+
+#[test]
 fn many_small_deletions_after_a_large_one_make_one_sweep() {
     let mut fixture = fixture();
     fill(&mut fixture, "a", 10, 1);
@@ -228,7 +246,8 @@ fn a_command_stages_few_bytes_and_leaves_no_value_if_it_fails() {
         for key in ["a", "b"] {
             put(staged, key, &value.repeat(3));
         }
-        (0..50).for_each(|key| put(staged, &format!("k{key}"), &value));
+        (0..25).for_each(|key| put(staged, &format!("k{key}"), &value));
+        (0..25).for_each(|key| put(staged, &format!("l{key}"), &value[..1000]));
     };
     let values = |fixture: &Fixture| {
         fixture

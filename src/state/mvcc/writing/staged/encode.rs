@@ -19,6 +19,10 @@ use crate::state::mvcc::rows::log_row::{self, Kv, Predecessor};
 use crate::state::mvcc::rows::record;
 use crate::state::mvcc::writing::key_state::KeyState;
 
+/// In a change that is written ahead of its commit, a value of this size already counts as large.
+/// Only its stub then stays in memory until the commit.
+const MAX_STAGED_VALUE_BYTES: usize = 128;
+
 pub(super) struct EncodedChange {
     /// The row of `Log`.
     pub(super) row: Bytes,
@@ -31,9 +35,19 @@ pub(super) struct EncodedChange {
 
 impl Staged<'_> {
     /// Encodes `kv` as the change at revision `at`. `state` is the key's state before it.
-    pub(super) fn encode(&self, at: Revision, state: &KeyState, kv: &KeyValue) -> EncodedChange {
+    pub(super) fn encode(
+        &self,
+        at: Revision,
+        state: &KeyState,
+        kv: &KeyValue,
+        is_written_ahead: bool,
+    ) -> EncodedChange {
         let is_tombstone = kv.version == 0;
-        let is_large = !is_tombstone && kv.value.len() >= self.shared.engine.large_value_bytes();
+        let mut large_value_bytes = self.shared.engine.large_value_bytes();
+        if is_written_ahead {
+            large_value_bytes = large_value_bytes.min(MAX_STAGED_VALUE_BYTES);
+        }
+        let is_large = !is_tombstone && kv.value.len() >= large_value_bytes;
         // WAT-19: a put that creates a key has no `prev_kv`, even if the same revision deleted the
         // key first.
         let prev = state.stored_before(at.main).map(Bytes::as_ref);

@@ -254,7 +254,7 @@ impl<'a> Staged<'a> {
             state.last_change().is_none_or(|last| last < at),
             "a key's changes have rising revisions"
         );
-        let change = self.encode(at, state, kv);
+        let change = self.encode(at, state, kv, is_full);
         let row_bytes = change.row.len();
         let mut key = change.event.key.clone();
         let mut live = change.live;
