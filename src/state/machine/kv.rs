@@ -48,11 +48,12 @@ impl Machine {
         };
         let reply = run(&mut command)?;
         let draft = command.reply.take();
+        let has_written = command.staged.has_changed();
         for (key, new_lease, old_lease) in command.finish()? {
             self.leases
                 .attach(&mut self.writer, key, new_lease, old_lease);
         }
-        self.report.reads = draft.and_then(|draft| draft.finish(&mut self.reply_view));
+        self.report.reads = draft.and_then(|draft| draft.finish(has_written, &mut self.reply_view));
         Ok(reply)
     }
 

@@ -9,6 +9,7 @@
 //!
 //! An attempt that gives up passes its [`Estimate`] to the next attempt.
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -21,9 +22,8 @@ use super::blocking::{in_turn, run_blocking, spawn_on};
 use super::deferred::Deferred;
 use super::estimate::{Estimate, stops_at_limit};
 use super::list::{ListResponse, Split};
-use super::memory::MemoryBudget;
+use super::memory::{HoldError, MemoryBudget};
 use super::metered::{Usage, read_txn, stop_if};
-use super::reservation::LARGE_BYTES;
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::api::rpc::timing::{Timer, read_clock};
@@ -69,6 +69,17 @@ type Attempt<M> = Result<ListResponse<M>, Estimate>;
 
 /// Tells a long read to stop, given the records that it has so far.
 pub(super) type IsTooMuch<'a> = dyn Fn(RangeProgress) -> bool + 'a;
+
+/// A read that may be repeated, on any thread.
+pub(super) trait LongRead<M>:
+    Fn(&KvReader, &IsTooMuch<'_>) -> Result<ListResponse<M>> + Send + Sync + 'static
+{
+}
+
+impl<M, F> LongRead<M> for F where
+    F: Fn(&KvReader, &IsTooMuch<'_>) -> Result<ListResponse<M>> + Send + Sync + 'static
+{
+}
 
 #[derive(Clone)]
 pub(crate) struct KvReader {
@@ -194,7 +205,7 @@ impl KvReader {
         let read = move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
             reader.read_range(&request, is_too_much)
         };
-        self.long_read(estimate, read).await
+        Ok(self.long_read(estimate, &Arc::new(read)).await?)
     }
 
     /// Reads a range, but leaves its large values to be read later.
@@ -235,15 +246,15 @@ impl KvReader {
         let request = Arc::new(request);
         let sampled = Arc::clone(&request);
         let estimate = self.estimate(move |store| Estimate::of_txn(store, &sampled));
-        self.long_read(estimate.await?, move |reader, is_too_much| {
+        let read = move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
             let outcome = read_txn(&reader.store, &request, |usage| is_too_much(usage.returned));
             let outcome = outcome.map_err(log_storage_error)?;
             let (mut reply, lists) = outcome.map_err(|usage| reader.refusal(usage.returned))?;
             reader.header.fill(&mut reply.header);
             let response = reader.respond(reply, lists, IN_POOL.bytes);
             response.map_err(log_storage_error)
-        })
-        .await
+        };
+        Ok(self.long_read(estimate.await?, &Arc::new(read)).await?)
     }
 
     /// Runs `estimate` in the blocking pool.
@@ -255,40 +266,61 @@ impl KvReader {
         run_blocking(move || estimate(&store).map_err(log_storage_error)).await
     }
 
-    /// Runs `read` in a pool, once there is memory for its response. The read is told to stop if the
-    /// response gets too large, or the caller gives up.
-    pub(super) async fn long_read<M, F>(
+    /// Runs `read` in a pool, once there is memory for its response.
+    pub(super) async fn long_read<M: Send + 'static>(
         &self,
+        mut estimate: Estimate,
+        read: &Arc<impl LongRead<M>>,
+    ) -> Result<ListResponse<M>, HoldError> {
+        // However long a read with a small response takes, it must not wait for other responses.
+        if estimate.bytes <= IN_POOL.free_bytes {
+            let is_large = |so_far: RangeProgress| so_far.bytes > IN_POOL.free_bytes;
+            let attempt = self.read_until(is_large, estimate, read).await;
+            estimate.bytes = match attempt.map_err(HoldError::Read)? {
+                None => IN_POOL.bytes,
+                Some(response) => match self.memory.try_hold(response) {
+                    Ok(response) => return Ok(response),
+                    Err(bytes) => bytes,
+                },
+            };
+        }
+        let reading = async {
+            let response = self.read_until(|_| false, estimate, read).await?;
+            Ok(response.expect("the attempt has no limit of its own"))
+        };
+        self.memory.hold(estimate.bytes, reading).await
+    }
+
+    /// Runs `read` in a pool, and reserves no memory. Returns `None` once `is_beyond` is true. The
+    /// read also stops if the response gets too large, or the caller gives up.
+    pub(super) async fn read_until<M: Send + 'static>(
+        &self,
+        is_beyond: fn(RangeProgress) -> bool,
         estimate: Estimate,
-        read: F,
-    ) -> Result<ListResponse<M>>
-    where
-        M: Send + 'static,
-        F: Fn(&KvReader, &IsTooMuch<'_>) -> Result<ListResponse<M>> + Send + Sync + 'static,
-    {
+        read: &Arc<impl LongRead<M>>,
+    ) -> Result<Option<ListResponse<M>>> {
         let given_up = CancellationToken::new();
         let _guard = given_up.clone().drop_guard();
         let reader = self.clone();
-        let read = Arc::new(move || {
-            read(&reader, &|so_far| {
-                so_far.bytes > MAX_MESSAGE_BYTES
+        let read = Arc::clone(read);
+        let attempt = move || {
+            let has_gone_beyond = Cell::new(false);
+            let outcome = read(&reader, &|so_far| {
+                has_gone_beyond.set(is_beyond(so_far));
+                has_gone_beyond.get()
+                    || so_far.bytes > MAX_MESSAGE_BYTES
                     || so_far.held_bytes > reader.max_response_bytes
                     || given_up.is_cancelled()
-            })
-        });
-        let pool = match is_long(estimate) {
-            true => self.long_reads.clone(),
-            false => Handle::current(),
+            });
+            match has_gone_beyond.get() {
+                true => Ok(None),
+                false => outcome.map(Some),
+            }
         };
-        let reading = || async {
-            let read = Arc::clone(&read);
-            spawn_on(&pool, move || read()).await
-        };
-        Ok(match estimate.bytes {
-            // However long such a read takes, it must not wait for other responses.
-            ..LARGE_BYTES => self.memory.hold_or_repeat(reading).await?,
-            bytes => self.memory.hold(bytes, reading()).await?,
-        })
+        match is_long(estimate) {
+            true => spawn_on(&self.long_reads, attempt).await,
+            false => run_blocking(attempt).await,
+        }
     }
 
     /// The error for a read that was stopped as too large, when it had these records.
@@ -440,6 +472,25 @@ mod tests {
             assert_eq!(reader.range(range).await.unwrap().message.kvs.len(), 2);
             assert_eq!(reader.txn(txn).await.unwrap().message.records(), 2);
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_read_that_outgrows_its_estimate_stops_until_it_has_memory() {
+        let fixture = Fixture::alone();
+        let (_dir, store) = filled_store(6000, 1000);
+        let reader = KvReader {
+            store,
+            memory: Arc::new(MemoryBudget::new(4 << 20, 1, Duration::ZERO)),
+            ..fixture.services.api.kv.reader.clone()
+        };
+        let read = Arc::new(|reader: &KvReader, is_too_much: &IsTooMuch<'_>| {
+            let outcome = reader.read_range(&filled_range(0), is_too_much);
+            assert!(outcome.is_err(), "the whole list was read");
+            outcome
+        });
+        let _taken = reader.memory.try_reserve(3 << 20);
+        let outcome = reader.long_read(Estimate::default(), &read).await;
+        assert!(matches!(outcome, Err(HoldError::Busy)));
     }
 
     #[tokio::test(flavor = "multi_thread")]

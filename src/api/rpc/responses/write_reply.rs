@@ -1,18 +1,26 @@
 //! Completes the reply to a write, within the budgets of a read.
 //!
 //! The apply thread leaves large values and long lists out of a reply. By the time they are read
-//! here, the write has taken effect, so every error says that.
+//! here, the write has taken effect. A failure would lose the old values, so a reply does not wait
+//! behind other responses unless it holds several megabytes, and then waits longer than a read.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tonic::Result;
 
 use super::estimate::Estimate;
 use super::list::{ListResponse, Split};
+use super::memory::HoldError;
 use super::metered::stop_if;
-use super::reader::{IN_PLACE, IN_POOL, KvReader};
+use super::reader::{IN_PLACE, IN_POOL, IsTooMuch, KvReader};
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::proto::etcdserverpb::{DeleteRangeResponse, PutResponse, ResponseHeader, TxnResponse};
 use crate::state::machine::reply::{HasLists, ReplyReads};
 use crate::state::mvcc::{RangeProgress, ReadError, Store};
+
+/// A waiting reply keeps old data on disk. Stalled responses give up their memory within this time.
+const MAX_WAIT: Duration = Duration::from_secs(70);
 
 pub(crate) trait WriteReply: Split + HasLists + Clone {
     fn header(&self) -> Option<ResponseHeader>;
@@ -29,9 +37,13 @@ impl KvReader {
             return Ok(self.memory.hold_anyway(ListResponse::measure(reply).await?));
         };
         let revision = reply.header().unwrap_or_default().revision;
+        let has_written = reads.has_written;
         // Boxed, to keep the futures of most writes small.
         let outcome = Box::pin(self.read_reply(reply, reads)).await;
-        outcome.map_err(|cause| status::took_effect(revision, &cause))
+        outcome.map_err(|cause| match has_written {
+            true => status::took_effect(revision, &cause),
+            false => cause,
+        })
     }
 
     async fn read_reply<M: WriteReply>(
@@ -39,33 +51,54 @@ impl KvReader {
         reply: M,
         reads: ReplyReads,
     ) -> Result<ListResponse<M>> {
-        let incomplete = (reply, reads);
-        if incomplete.1.later.is_empty() && incomplete.1.bytes <= IN_PLACE.bytes {
-            let response = self.short_read(&incomplete, Self::read_values).await?;
-            if let Ok(response) = self.memory.try_hold(response) {
-                return Ok(response);
-            }
+        if reads.later.is_empty() && reads.bytes <= IN_PLACE.bytes {
+            let response = self.short_read(&(reply, reads), Self::read_values).await?;
+            return Ok(self.memory.hold_anyway(response));
         }
-        let (reply, reads) = incomplete;
         let sampled = reads.clone();
         let estimate = self
             .estimate(move |store| estimate(store, &sampled))
             .await?;
-        self.long_read(estimate, move |reader, is_too_much| {
-            let mut reply = reply.clone();
-            let mut returned = RangeProgress::NONE;
-            let lists = reads.read(&mut reply, &mut |so_far| {
-                returned = so_far;
-                stop_if(is_too_much(so_far))
+        let read = Arc::new(move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
+            reader.read_lists(reply.clone(), &reads, is_too_much)
+        });
+        let holds_much = |so_far: RangeProgress| so_far.held_bytes > IN_POOL.bytes;
+        if let Some(response) = self.read_until(holds_much, estimate, &read).await? {
+            let response = self.memory.hold_anyway(response);
+            return Ok(match response.memory.is_unbounded {
+                // It must not read ahead for a slow client, because that memory is not reserved.
+                true => response.holding_at_most(0),
+                false => response,
             });
-            match lists.map_err(log_storage_error)? {
-                Some(lists) => reader
-                    .respond(reply, lists, IN_POOL.bytes)
-                    .map_err(log_storage_error),
-                None => Err(reader.refusal(returned)),
+        }
+        let estimate = Estimate {
+            bytes: estimate.bytes.max(IN_POOL.bytes),
+            ..estimate
+        };
+        let began = Instant::now();
+        loop {
+            match self.long_read(estimate, &read).await {
+                Err(HoldError::Busy) if began.elapsed() < MAX_WAIT => {}
+                outcome => return Ok(outcome?),
             }
-        })
-        .await
+        }
+    }
+
+    fn read_lists<M: WriteReply>(
+        &self,
+        mut reply: M,
+        reads: &ReplyReads,
+        is_too_much: &IsTooMuch<'_>,
+    ) -> Result<ListResponse<M>> {
+        let mut returned = RangeProgress::NONE;
+        let lists = reads.read(&mut reply, &mut |so_far| {
+            returned = so_far;
+            stop_if(is_too_much(so_far))
+        });
+        let lists = lists.map_err(log_storage_error)?;
+        let lists = lists.ok_or_else(|| self.refusal(returned))?;
+        let response = self.respond(reply, lists, IN_PLACE.bytes);
+        response.map_err(log_storage_error)
     }
 
     /// Completes a reply that lacks only a few large values.

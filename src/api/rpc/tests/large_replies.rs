@@ -21,8 +21,11 @@ async fn a_reply_beyond_the_budget_fails_and_says_that_the_write_took_effect() {
     let fixture = Fixture::alone();
     let reader = KvReader {
         max_response_bytes: 50_000,
+        // Other responses have all the memory.
+        memory: Arc::new(MemoryBudget::new(4 << 20, 1, Duration::ZERO)),
         ..fixture.services.api.kv.reader.clone()
     };
+    let _taken = [3 << 20, 1 << 20].map(|bytes| reader.memory.try_reserve(bytes).unwrap());
     let delete = async |value_bytes| {
         fixture.fill("k", 100, value_bytes).await;
         let mut write = txn::of(server::DeleteRangeRequest {
@@ -44,6 +47,19 @@ async fn a_reply_beyond_the_budget_fails_and_says_that_the_write_took_effect() {
     let text = "stele: the write took effect at revision 203, so do not repeat it; only its reply \
                 failed: the response needs more than 50000 bytes of memory";
     assert!(error.message().starts_with(text), "{error}");
+
+    // This transaction deletes nothing, so its client may repeat it.
+    fixture.fill("k", 100, 900).await;
+    let mut write = txn::of(server::DeleteRangeRequest {
+        key: "absent".into(),
+        ..Default::default()
+    });
+    let request = Some(Op::RequestRange(filled_range(0)));
+    write.success.push(server::RequestOp { request });
+    let proposal = fixture.consensus.propose_reported(Origin::Member, write);
+    let (reply, report) = proposal.await.unwrap();
+    let outcome = reader.complete(reply, report.unwrap().reads).await;
+    assert_eq!(outcome.err().unwrap().code(), Code::ResourceExhausted);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,6 +57,8 @@ pub(crate) struct ReplyReads {
     pub(crate) later: Vec<LaterRead>,
     /// The size of the records that the reply already has, including their large values.
     pub(crate) bytes: usize,
+    /// False if the command has changed nothing, so that its client may repeat it.
+    pub(crate) has_written: bool,
 }
 
 impl ReplyDraft {
@@ -88,6 +90,7 @@ impl ReplyDraft {
     /// Returns `None` if the reply is complete. Otherwise it needs the `view` of the next commit.
     pub(in crate::state::machine) fn finish(
         self,
+        has_written: bool,
         view: &mut Option<CommittedView>,
     ) -> Option<ReplyReads> {
         if !self.has_stubs && self.later.is_empty() {
@@ -97,6 +100,7 @@ impl ReplyDraft {
             view: Arc::clone(view.get_or_insert_default()),
             later: self.later,
             bytes: self.bytes,
+            has_written,
         })
     }
 }
