@@ -65,8 +65,8 @@ use responses::{KvReader, MemoryBudget};
 pub use responses::{max_readers, max_turns};
 use services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionRecorder, ContentionService,
-    Hashing, HealthService, KeepAliveService, KvService, LeaseIds, LeaseService, LeaseTimes,
-    MaintenanceService, ReflectionService, Snapshots, SpaceService, WatchService,
+    EventBudgets, Hashing, HealthService, KeepAliveService, KvService, LeaseIds, LeaseService,
+    LeaseTimes, MaintenanceService, ReflectionService, Snapshots, SpaceService, WatchService,
 };
 pub use services::{LocalPeerCalls, renew_as_leader, renew_in_order};
 use slow_calls::SlowCalls;
@@ -217,7 +217,7 @@ impl Handles {
             watch: Arc::new(WatchService {
                 watches: contenders.watches.clone(),
                 header: self.header(),
-                disk_turns: Arc::new(Semaphore::new(WatchService::MAX_DISK_READS)),
+                budgets: EventBudgets::new(contenders.kv.reader.memory.clone()),
                 auditor: auditor.clone(),
                 faults: faults.clone(),
                 fragment_bytes: max_message_bytes,

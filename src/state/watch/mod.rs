@@ -34,6 +34,7 @@ mod messages;
 mod past;
 mod queue;
 mod ranges;
+mod recent;
 #[path = "../../released/watch.rs"]
 mod released;
 mod ring;

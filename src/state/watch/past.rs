@@ -3,8 +3,8 @@
 //! A watcher may still have to read a revision when it is compacted: a very large deletion, a large
 //! previous value, or a burst of writes. So **a compaction leaves the watchers that are reading a
 //! view of the history that it removes.** A view delays the freeing of disk space. It is therefore
-//! dropped as soon as no watcher has anything to read, after [`MAX_IDLE`] without a read, and after
-//! [`MAX_AGE`] at the latest.
+//! dropped as soon as no watcher has anything to read, when the watchers have been idle for too
+//! long, and after [`MAX_AGE`] at the latest.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -13,15 +13,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::recent::RecentEvents;
 use crate::state::mvcc::{
     EventHead, EventRun, EventsPage, EventsRequest, ReadError, RevisionLimit, View, read_events,
 };
 
-/// A client that reads nothing for this long is not prompt.
+/// How long a view is kept without a read while a queued response needs the store. etcd has such a
+/// response in memory, so this is as long as any other stalled call may keep a view.
+const MAX_IDLE_WHILE_QUEUED: Duration = Duration::from_secs(60);
+
+/// The same while watchers are only behind. etcd cancels those at once.
 const MAX_IDLE: Duration = Duration::from_secs(5);
 
-/// Enough to send the largest possible response at 35 MB/s.
-const MAX_AGE: Duration = Duration::from_secs(60);
+/// Enough to send the largest possible response at 4 MB/s.
+const MAX_AGE: Duration = Duration::from_secs(600);
 
 /// With this many views, a further compaction leaves none.
 const MAX_VIEWS: usize = 64;
@@ -70,6 +75,7 @@ pub(super) struct PastEvents {
     retained: Mutex<Vec<RetainedLog>>,
     /// The number of [`PastReader`]s.
     readers: AtomicUsize,
+    pub(super) recent: RecentEvents,
 }
 
 struct RetainedLog {
@@ -90,6 +96,7 @@ impl PastEvents {
             compacted_revision: compacted_revision.into(),
             retained: Mutex::default(),
             readers: AtomicUsize::new(0),
+            recent: RecentEvents::default(),
         }
     }
 
@@ -122,7 +129,7 @@ impl PastEvents {
     }
 
     /// The oldest retained view that has `revision`, which then no longer counts as idle.
-    fn use_retained(&self, revision: i64) -> Option<Arc<dyn EventLog>> {
+    pub(super) fn use_retained(&self, revision: i64) -> Option<Arc<dyn EventLog>> {
         for retained in self.retained.lock().iter_mut() {
             if (retained.log.compacted_revision()..=retained.until).contains(&revision) {
                 retained.last_read = Instant::now();
@@ -164,9 +171,13 @@ impl PastEvents {
     /// Drops the views whose time is up. A read of one view keeps the later ones too, because its
     /// watcher needs them next.
     pub(super) fn release_expired(&self, now: Instant) {
+        let max_idle = match self.has_readers() {
+            true => MAX_IDLE_WHILE_QUEUED,
+            false => MAX_IDLE,
+        };
         let mut is_in_use = false;
         self.retained.lock().retain(|retained| {
-            is_in_use |= now.duration_since(retained.last_read) < MAX_IDLE;
+            is_in_use |= now.duration_since(retained.last_read) < max_idle;
             is_in_use && now.duration_since(retained.began) < MAX_AGE
         });
     }

@@ -38,6 +38,8 @@ pub(super) struct QueuedResponse {
 #[derive(Default)]
 struct QueueState {
     responses: VecDeque<QueuedResponse>,
+    /// Number of responses that have gaps.
+    with_gaps: usize,
     /// Number of control responses in `responses`.
     control: usize,
     /// Total size of the other responses.
@@ -65,6 +67,7 @@ impl QueueState {
         if events > 0 {
             metrics::DEBUGGING_MVCC_PENDING_EVENTS_TOTAL.add(events as i64);
         }
+        self.with_gaps += usize::from(gaps.is_some());
         self.responses.push_back(QueuedResponse { response, gaps });
         if let Some(sender) = self.sender.take() {
             sender.wake();
@@ -73,6 +76,7 @@ impl QueueState {
 
     fn pop(&mut self) -> Option<QueuedResponse> {
         let queued = self.responses.pop_front()?;
+        self.with_gaps -= usize::from(queued.gaps.is_some());
         let response = &queued.response;
         if response.is_control() {
             self.control -= 1;
@@ -144,6 +148,35 @@ impl ResponseQueue {
         let gaps = responses.filter_map(|queued| queued.gaps.as_ref());
         let runs = gaps.flat_map(|gaps| &gaps.gaps).map(|gap| gap.run.clone());
         runs.take(max_runs).collect()
+    }
+
+    /// Tells the store's reader that this stream is on its way to the first response with gaps.
+    pub(super) fn keep_history(&self) {
+        let queue = self.queue.lock();
+        let mut responses = queue.responses.iter();
+        if queue.with_gaps > 0
+            && let Some(gaps) = responses.find_map(|queued| queued.gaps.as_ref())
+        {
+            gaps.reader.0.use_retained(gaps.gaps[0].run.revision);
+        }
+    }
+
+    /// Puts `last` at the front of the queue, and drops all later responses to the same watcher.
+    /// Returns whether one of those had ended the watcher.
+    pub(super) fn end_watcher(&self, last: Response) -> bool {
+        let mut queue = self.queue.lock();
+        let watch_id = last.watch_id;
+        let later: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
+        queue.push(last, None);
+        let mut has_ended = false;
+        for queued in later {
+            if has_ended || queued.response.watch_id != watch_id {
+                queue.push(queued.response, queued.gaps);
+            } else {
+                has_ended = !matches!(queued.response.body, Body::Events { .. } | Body::Progress);
+            }
+        }
+        has_ended
     }
 
     /// Ends the stream and drops the queued responses.

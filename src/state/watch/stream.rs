@@ -91,11 +91,19 @@ impl Responses {
     /// Returns the next response, or the reason why the stream has ended. This may read events from
     /// the store, on the caller's thread.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Response, StreamEnd>> {
-        let (mut response, unread) = ready!(self.poll_recv_unread(context))?;
-        if let (Body::Events { events, .. }, Some(unread)) = (&mut response.body, unread) {
-            *events = unread.peek(usize::MAX).map_err(|error| self.fail(&error))?;
+        loop {
+            let (mut response, unread) = ready!(self.poll_recv_unread(context))?;
+            let (Body::Events { events, .. }, Some(unread)) = (&mut response.body, unread) else {
+                return Poll::Ready(Ok(response));
+            };
+            match unread.peek(usize::MAX) {
+                Ok(read) => {
+                    *events = read;
+                    return Poll::Ready(Ok(response));
+                }
+                Err(error) => self.skip_unreadable(response.watch_id, &error),
+            }
         }
-        Poll::Ready(Ok(response))
     }
 
     /// [`Responses::poll_recv`] as a future.
@@ -116,6 +124,18 @@ impl Responses {
         self.0.queue.upcoming_runs(max_runs)
     }
 
+    /// Handles a response whose events could not be read, and of which nothing was sent. After a
+    /// compaction this cancels its watcher (WAT-35), and after any other error it ends the stream.
+    pub(crate) fn skip_unreadable(&self, watch_id: i64, error: &ReadError) {
+        match self.0.shared.upgrade() {
+            Some(shared) if *error == ReadError::Compacted => {
+                let compacted = shared.history.compacted_revision();
+                shared.update(|state| state.cancel_compacted(self.0.stream, watch_id, compacted));
+            }
+            _ => _ = self.fail(error),
+        }
+    }
+
     /// Ends the stream, because the events of a response could not be read.
     pub(crate) fn fail(&self, error: &ReadError) -> StreamEnd {
         if let ReadError::Storage(error) = error {
@@ -134,6 +154,7 @@ impl Responses {
             self.0.update(|state, _| state.unpark(self.0.stream));
             self.0.continue_tick();
         }
+        self.0.queue.keep_history();
         let mut response = queued.response;
         let unread = match (&mut response.body, queued.gaps) {
             (Body::Events { events, .. }, Some(gaps)) => {

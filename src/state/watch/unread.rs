@@ -2,7 +2,7 @@
 //!
 //! There are two kinds: an event whose large previous value a watcher wants, and the events of a
 //! revision that is too large for memory. So neither the apply thread nor a queue holds these
-//! values, and each stream pays for its own.
+//! values.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,9 +40,15 @@ struct Part {
     run: Option<EventRun>,
 }
 
+impl Part {
+    fn lacks_only_prev(&self) -> bool {
+        self.run.is_some() && !self.in_memory.is_empty()
+    }
+}
+
 /// Where a part's events come from.
 enum PartSource<'a> {
-    Memory(&'a Bytes),
+    Memory(Bytes),
     Log(&'a dyn EventLog, &'a EventRun),
 }
 
@@ -93,10 +99,13 @@ impl UnreadEvents {
             }
             let first = events.len();
             match self.source_of(part, &mut log)? {
-                PartSource::Memory(event) => events.push(event.clone()),
+                PartSource::Memory(event) => events.push(event),
                 PartSource::Log(log, run) => {
                     let runs = std::slice::from_ref(run);
                     events.extend(log.read(runs, self.with_prev, max_bytes - bytes)?);
+                    if part.lacks_only_prev() {
+                        self.reader.0.recent.add(run, events[first].clone());
+                    }
                 }
             }
             bytes += events[first..].iter().map(Bytes::len).sum::<usize>();
@@ -144,8 +153,13 @@ impl UnreadEvents {
         log: &'a mut Option<Arc<dyn EventLog>>,
     ) -> Result<PartSource<'a>, ReadError> {
         let Some(run) = &part.run else {
-            return Ok(PartSource::Memory(&part.in_memory));
+            return Ok(PartSource::Memory(part.in_memory.clone()));
         };
+        if part.lacks_only_prev()
+            && let Some(event) = self.reader.0.recent.get(run)
+        {
+            return Ok(PartSource::Memory(event));
+        }
         let has_run = |log: &Arc<dyn EventLog>| {
             log.compacted_revision() < run.revision && run.revision <= log.revision()
         };
@@ -153,8 +167,8 @@ impl UnreadEvents {
             Some(same) => log.insert(same),
             None => log.insert(self.reader.0.log_with(run.revision)?),
         };
-        if run.revision <= log.compacted_revision() && !part.in_memory.is_empty() {
-            return Ok(PartSource::Memory(&part.in_memory));
+        if run.revision <= log.compacted_revision() && part.lacks_only_prev() {
+            return Ok(PartSource::Memory(part.in_memory.clone()));
         }
         Ok(PartSource::Log(&**log, run))
     }

@@ -44,4 +44,4 @@ pub(super) use maintenance::snapshot::Snapshots;
 pub use peer_calls::LocalPeerCalls;
 pub(super) use reflection::ReflectionService;
 pub(super) use space::SpaceService;
-pub(super) use watch::WatchService;
+pub(super) use watch::{EventBudgets, WatchService};

@@ -254,6 +254,17 @@ impl HubState {
         }
     }
 
+    /// Cancels a watcher whose next response, already taken from the queue, has been compacted.
+    pub(super) fn cancel_compacted(&mut self, number: u64, id: i64, compact_revision: i64) {
+        let notice = Response::new(id, 0, Body::Compacted { compact_revision });
+        if let Some(stream) = self.streams.get(&number)
+            && !stream.queue.end_watcher(notice)
+            && let Some(&slot) = stream.slots.get(&id)
+        {
+            self.remove(slot);
+        }
+    }
+
     /// Responds to a progress request. The request is dropped if the stream has no watchers, or if
     /// any watcher is behind or has not reached its start revision (WAT-39 to WAT-41).
     pub(super) fn progress(&self, number: u64) {

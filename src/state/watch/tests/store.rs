@@ -311,7 +311,7 @@ fn a_compaction_takes_nothing_from_a_watcher_that_is_reading() {
 
 #[test]
 fn a_paused_watcher_does_not_keep_the_compacted_history() {
-    let later = Instant::now() + Duration::from_secs(30);
+    let later = Instant::now() + Duration::from_secs(90);
     let (written, _handle, mut responses) = compact_unread_deletion(FEW_KEYS);
     written.hub.shared.past.release_expired(later);
     let events = decoded(&responses.all());
@@ -323,10 +323,19 @@ fn a_paused_watcher_does_not_keep_the_compacted_history() {
     catch_up(&written.hub);
     responses.expect(&["0 compacted @0: 4"]);
 
-    // This watcher's response is already queued.
-    let (written, _handle, mut responses) = compact_unread_deletion(MANY_KEYS);
+    // This watcher's response is already queued. Only this watcher ends, and after a longer pause.
+    let (mut written, handle, mut responses) = compact_unread_deletion(MANY_KEYS);
     catch_up(&written.hub);
-    written.hub.shared.past.release_expired(later);
-    let end = responses.recv().now_or_never();
-    assert_eq!(end, Some(Err(StreamEnd::HistoryFailed)));
+    let past = Arc::clone(&written.hub.shared.past);
+    past.release_expired(Instant::now() + Duration::from_secs(30));
+    assert!(past.has_retained());
+    past.release_expired(later);
+    handle.create(watch("b1", 0));
+    written.change(&[], &["b1"]);
+    written.commit();
+    let responses = responses.all();
+    assert_eq!(brief(&responses[0]), "0 compacted @0: 4");
+    assert!(responses[1..].iter().all(|response| response.watch_id == 1));
+    assert_eq!(decoded(&responses), written.events[&5]);
+    assert_eq!(written.hub.shared.state.lock().counts(), (1, 0, 1));
 }

@@ -10,7 +10,6 @@ mod stored_events;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 
 use super::once_a_minute::OnceAMinute;
@@ -24,6 +23,7 @@ use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use crate::state::watch::{self, Body, NO_WATCHER, Responses, StreamHandle};
 use fragments::cut;
+pub(crate) use stored_events::EventBudgets;
 use stored_events::StoredEvents;
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
@@ -43,8 +43,7 @@ const FAR_FUTURE_REVISIONS: i64 = 1000;
 pub(crate) struct WatchService {
     pub(crate) watches: Watches,
     pub(crate) header: HeaderSource,
-    /// Has [`WatchService::MAX_DISK_READS`] permits.
-    pub(crate) disk_turns: Arc<Semaphore>,
+    pub(crate) budgets: EventBudgets,
     pub(crate) auditor: Option<Auditor>,
     pub(crate) faults: Faults,
     /// Larger responses are split, if the client allows it (WAT-31).
@@ -55,9 +54,6 @@ pub(crate) struct WatchService {
 }
 
 impl WatchService {
-    /// This many streams may wait for the disk at once, each for a few megabytes of events.
-    pub(crate) const MAX_DISK_READS: usize = 16;
-
     pub(crate) async fn watch(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
         let (handle, responses) = self.watches.hub.open_stream();
         let service = Arc::clone(self);
@@ -149,10 +145,16 @@ impl WatchService {
             let (mut response, unread) = responses.recv_unread().await.map_err(end_status)?;
             let mut rest = None;
             if let (Body::Events { events, .. }, Some(unread)) = (&mut response.body, unread) {
-                let mut stored = StoredEvents::new(unread, &responses, &self.disk_turns);
+                let mut stored = StoredEvents::new(unread, &responses, &self.budgets);
                 // Boxed, to keep idle streams small.
-                *events = Box::pin(stored.next_block()).await?;
-                rest = (!stored.is_empty()).then_some(stored);
+                match Box::pin(stored.next_block()).await? {
+                    Ok(block) => *events = block,
+                    Err(error) => {
+                        responses.skip_unreadable(response.watch_id, &error);
+                        continue;
+                    }
+                }
+                rest = (!stored.is_all_read()).then_some(stored);
             }
             if let (Some(injector), Body::Events { events, .. }) =
                 (self.faults.injector_for(caller), &response.body)

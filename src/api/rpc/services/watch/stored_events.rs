@@ -2,19 +2,26 @@
 //! those of a very large revision.
 //!
 //! A stream holds one block of such events at a time, so a response may be larger than memory. A
-//! longer response is measured first, because a message begins with its length.
+//! longer response is measured first, because a message begins with its length. If its client
+//! pauses, the rest is read into memory if the budget has room, so that a compaction cannot take it.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
 use tonic::Result;
 
-use super::fragments::Fragmenter;
+use super::fragments::{Fragment, Fragmenter};
 use crate::api::rpc::access::end_status;
 use crate::api::rpc::grpc::Pipe;
-use crate::api::rpc::responses::{field_bytes, in_turn, put_field_head};
+use crate::api::rpc::responses::{
+    MAX_VIEW_WAIT, MemoryBudget, SharedReservation, field_bytes, in_turn, put_field_head,
+};
+use crate::api::rpc::status;
+use crate::net::h2::{HeldMemory as _, STALL_LIMIT};
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::state::mvcc::ReadError;
 use crate::state::storage::if_cached;
@@ -29,49 +36,75 @@ const BLOCK_BYTES: usize = if cfg!(test) { 4 << 10 } else { 128 << 10 };
 const PREFETCHED_RUNS: usize = 128;
 const PREFETCHED_BYTES: usize = 2 << 20;
 
+/// This many streams may wait for the disk at once.
+const MAX_DISK_READS: usize = 16;
+
 /// The number of the field `events` in `WatchResponse`.
 const EVENTS_FIELD: u32 = 11;
+
+/// What all streams of a member share.
+pub(crate) struct EventBudgets {
+    disk_turns: Arc<Semaphore>,
+    memory: Arc<MemoryBudget>,
+}
 
 /// The events of one response that are not sent yet.
 pub(super) struct StoredEvents<'a> {
     responses: &'a Responses,
-    disk_turns: &'a Arc<Semaphore>,
-    unread: Arc<UnreadEvents>,
+    budgets: &'a EventBudgets,
+    /// `None` once all are read.
+    unread: Option<Arc<UnreadEvents>>,
+    read: VecDeque<Bytes>,
+    /// Set once the rest was read for a paused client.
+    memory: Option<Arc<SharedReservation>>,
+}
+
+impl EventBudgets {
+    pub(crate) fn new(memory: Arc<MemoryBudget>) -> EventBudgets {
+        let disk_turns = Arc::new(Semaphore::new(MAX_DISK_READS));
+        EventBudgets { disk_turns, memory }
+    }
 }
 
 impl<'a> StoredEvents<'a> {
     pub(super) fn new(
         unread: UnreadEvents,
         responses: &'a Responses,
-        disk_turns: &'a Arc<Semaphore>,
+        budgets: &'a EventBudgets,
     ) -> StoredEvents<'a> {
         StoredEvents {
             responses,
-            disk_turns,
-            unread: Arc::new(unread),
+            budgets,
+            unread: Some(Arc::new(unread)),
+            read: VecDeque::new(),
+            memory: None,
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.unread.is_empty()
+    pub(super) fn is_all_read(&self) -> bool {
+        self.unread.is_none()
     }
 
-    pub(super) async fn next_block(&mut self) -> Result<Vec<Bytes>> {
-        let block = match if_cached(|| self.unread.peek(BLOCK_BYTES)) {
+    /// The outer error ends the call.
+    pub(super) async fn next_block(&mut self) -> Result<Result<Vec<Bytes>, ReadError>> {
+        let unread = self.unread.as_mut().expect("some events are unread");
+        let block = match if_cached(|| unread.peek(BLOCK_BYTES)) {
             Some(block) => block,
             None => {
-                let unread = Arc::clone(&self.unread);
+                let unread = Arc::clone(unread);
                 let later = self.responses.upcoming_runs(PREFETCHED_RUNS);
                 let read = move || {
                     unread.prefetch(later, PREFETCHED_RUNS, PREFETCHED_BYTES);
                     Ok(unread.peek(BLOCK_BYTES))
                 };
-                in_turn(self.disk_turns, read).await?
+                in_turn(&self.budgets.disk_turns, read).await?
             }
         };
-        let block = block.map_err(|error| self.fail(&error))?;
-        let unread = Arc::get_mut(&mut self.unread).expect("the read has ended");
-        unread.skip(block.len());
+        if let Ok(block) = &block {
+            let unread = Arc::get_mut(unread).expect("the read has ended");
+            unread.skip(block.len());
+        }
+        self.unread.take_if(|unread| unread.is_empty());
         Ok(block)
     }
 
@@ -83,55 +116,94 @@ impl<'a> StoredEvents<'a> {
         fragment_bytes: Option<usize>,
         pipe: &Pipe,
     ) -> Result<()> {
-        let mut block = std::mem::take(&mut response.events).into_iter();
-        let mut fragmenter = Fragmenter::new(&response, fragment_bytes.unwrap_or(usize::MAX));
-        for event in block.as_slice() {
-            fragmenter.add(event.len());
-        }
-        let unread = Arc::clone(&self.unread);
-        let measure = move || {
-            let measured = unread.visit_lens(&mut |len| fragmenter.add(len));
-            Ok(measured.map(|()| fragmenter.finish()))
+        self.read = std::mem::take(&mut response.events).into();
+        let fragmenter = Fragmenter::new(&response, fragment_bytes.unwrap_or(usize::MAX));
+        let fragments = match self.measure(fragmenter).await? {
+            Ok(fragments) => fragments,
+            Err(error) => {
+                self.responses.skip_unreadable(response.watch_id, &error);
+                return Ok(());
+            }
         };
-        let fragments = in_turn(self.disk_turns, measure).await?;
-        let fragments = fragments.map_err(|error| self.fail(&error))?;
 
+        let mut unsent_bytes = fragments.iter().map(|fragment| fragment.bytes).sum();
         for (position, fragment) in fragments.iter().enumerate() {
             response.fragment = position + 1 < fragments.len();
             let mut slice = pipe.begin_long_message(response.encoded_len() + fragment.bytes)?;
             response.encode_raw(&mut slice);
             let mut missing_bytes = fragment.bytes;
             for index in 1..=fragment.events {
-                if block.as_slice().is_empty() {
-                    pipe.write(std::mem::take(&mut slice).into());
-                    pipe.writable().await;
-                    block = self.next_block().await?.into_iter();
+                if self.read.is_empty() {
+                    self.read_more().await?;
                 }
-                let event = block.next().expect("each measured event is read");
-                let rest = missing_bytes.checked_sub(field_bytes(event.len()));
+                let event = self.read.pop_front().expect("each measured event is read");
+                let event_bytes = field_bytes(event.len());
+                let is_last = index == fragment.events;
+                let rest = missing_bytes.checked_sub(event_bytes);
                 // An event has another length if a compaction has taken its previous value since.
-                let rest = rest.filter(|rest| (*rest == 0) == (index == fragment.events));
+                let rest = rest.filter(|rest| (*rest == 0) == is_last);
                 missing_bytes = rest.ok_or_else(|| self.fail(&ReadError::Compacted))?;
-                append(event, &mut slice, pipe);
+                unsent_bytes -= event_bytes;
+
+                put_field_head(&mut slice, EVENTS_FIELD, event.len());
+                if !is_last && slice.len() + event.len() < BLOCK_BYTES {
+                    slice.extend_from_slice(&event);
+                    continue;
+                }
+                // A large event always ends up here. It is not copied, because streams share it.
+                pipe.write(std::mem::take(&mut slice).into());
+                pipe.write(event);
+                self.wait_for_client(unsent_bytes, pipe).await?;
             }
-            pipe.write(slice.into());
-            pipe.writable().await;
+        }
+        Ok(())
+    }
+
+    async fn measure(
+        &self,
+        mut fragmenter: Fragmenter,
+    ) -> Result<Result<Vec<Fragment>, ReadError>> {
+        for event in &self.read {
+            fragmenter.add(event.len());
+        }
+        let unread = self.unread.clone().expect("some events are unread");
+        let measure = move || {
+            let measured = unread.visit_lens(&mut |len| fragmenter.add(len));
+            Ok(measured.map(|()| fragmenter.finish()))
+        };
+        in_turn(&self.budgets.disk_turns, measure).await
+    }
+
+    async fn read_more(&mut self) -> Result<()> {
+        let block = self.next_block().await?;
+        let block = block.map_err(|error| self.fail(&error))?;
+        self.read.extend(block);
+        Ok(())
+    }
+
+    /// Returns when the client can take another block. Like any stalled response, this one ends the
+    /// call only if it holds memory that another call needs.
+    async fn wait_for_client(&mut self, unsent_bytes: usize, pipe: &Pipe) -> Result<()> {
+        let began = Instant::now();
+        while timeout(MAX_VIEW_WAIT, pipe.writable()).await.is_err() {
+            if let Some(memory) = &self.memory {
+                if began.elapsed() >= STALL_LIMIT && memory.is_needed() {
+                    return Err(status::WATCH_STALLED.into());
+                }
+            } else if !self.is_all_read()
+                && let Some(memory) = self.budgets.memory.try_reserve_whole(unsent_bytes)
+            {
+                self.memory = Some(SharedReservation::new(memory));
+                while !self.is_all_read() {
+                    self.read_more().await?;
+                    tokio::task::yield_now().await;
+                }
+            }
         }
         Ok(())
     }
 
     fn fail(&self, error: &ReadError) -> tonic::Status {
         end_status(self.responses.fail(error))
-    }
-}
-
-/// Appends an event to the message. A large one is not copied, because other streams share it.
-fn append(event: Bytes, slice: &mut Vec<u8>, pipe: &Pipe) {
-    put_field_head(slice, EVENTS_FIELD, event.len());
-    if event.len() < BLOCK_BYTES {
-        slice.extend_from_slice(&event);
-    } else {
-        pipe.write(std::mem::take(slice).into());
-        pipe.write(event);
     }
 }
