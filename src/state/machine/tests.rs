@@ -578,7 +578,7 @@ fn the_apply_thread_reads_little_for_a_reply_and_nothing_without_a_client() {
     assert!(apply(Audience::Nobody, 2).1.reads.is_none());
     let (mut reply, report) = apply(Audience::Client, 30);
 
-    // The reply shows the state within the transaction, whatever has happened since.
+    // The reply shows the state within the transaction, even after later changes.
     fixture.run(delete("k1")).unwrap();
     fixture.compact(fixture.store.revision());
     fixture.engine.compact_all();

@@ -18,7 +18,7 @@ use crate::state::mvcc::{
     whole_len,
 };
 
-/// Who gets the reply to a command.
+/// The receiver of a command's reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
     /// The reply has no records. It only says whether the command was refused.
@@ -150,7 +150,7 @@ impl ReplyReads {
         Ok(lists.expect("nothing stops the read"))
     }
 
-    /// Puts all records into `reply`, whatever their size.
+    /// Puts all records into `reply`, without a limit on their size.
     pub(crate) fn complete(&self, reply: &mut impl HasLists) -> Result<(), ReadError> {
         let lists = self.read_all(reply)?;
         for (mut list, unread) in reply.lists().into_iter().zip(lists) {
