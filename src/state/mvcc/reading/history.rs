@@ -63,10 +63,18 @@ impl<'a> HistorySource<'a> {
         }
     }
 
-    /// The indexes know only whole revisions. So this counts the previous revision, and adds the
-    /// creations and deletions up to the target.
+    /// The indexes know only whole revisions. So this counts either the range's keys, or the previous
+    /// revision plus the creations and deletions up to the target, whichever has fewer rows.
     fn count_within_revision(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
         let target = self.walk.target;
+        self.seek(range.start, None)?;
+        let mut live_keys = 0;
+        for _ in 0..=target.sub {
+            match self.advance()? {
+                Some(found) => live_keys += i64::from(found.is_some()),
+                None => return Ok(live_keys),
+            }
+        }
         self.walk.target = Revision::end_of(target.main - 1);
         let counted = self.count(range);
         self.walk.target = target;

@@ -210,6 +210,24 @@ fn a_page_between_two_writes_of_a_command_is_counted_by_the_index() {
 }
 
 #[test]
+fn a_short_range_after_many_writes_of_a_command_is_counted_by_its_keys() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 10, 1);
+    let mut staged = fixture.writer.begin();
+    (0..2000).for_each(|key| put(&mut staged, &format!("b/{key}"), ""));
+    let position = staged.position();
+    put(&mut staged, "c", "");
+    staged.finish();
+    fixture.commit();
+    let view = fixture.store.view_with_history().unwrap();
+    assert_touches_at_most(100, || {
+        let go_on = &mut |_| std::ops::ControlFlow::Continue(());
+        let page = view.range_at(position, &list("a/", "a0", 0, 1), go_on);
+        assert_eq!(page.unwrap().0.count, 10);
+    });
+}
+
+#[test]
 fn many_small_deletions_after_a_large_one_make_one_sweep() {
     let mut fixture = fixture();
     fill(&mut fixture, "a", 10, 1);
