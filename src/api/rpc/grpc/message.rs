@@ -174,26 +174,32 @@ impl RawMessage {
         Ok(self.bytes)
     }
 
-    /// The turn is kept during the wait for memory, so few decompressed requests wait at once. Both
+    /// While a request waits for memory, it holds neither a turn nor its decompressed bytes. The
     /// reservations move into the pool, whose work continues if the caller gives up.
     async fn decode_in_pool<M: Message + Name + Default + 'static>(mut self) -> Result<Decoded<M>> {
         let reader = self.reader;
+        let mut copy = RawMessage {
+            bytes: self.bytes.clone(),
+            ..self
+        };
         let turn = reader.decoding.turn().await;
         let measure = move || {
-            let wire_bytes = self.bytes.len();
-            self.decompress_all()?;
-            let added_bytes = self.bytes.len().saturating_sub(wire_bytes) + self.measure::<M>()?;
-            Ok((self, added_bytes, turn))
+            let _turn = turn;
+            let wire_bytes = copy.bytes.len();
+            copy.decompress_all()?;
+            Ok(copy.bytes.len().saturating_sub(wire_bytes) + copy.measure::<M>()?)
         };
-        let (plain, added_bytes, turn) = run_blocking(measure).await?;
+        let added_bytes = run_blocking(measure).await?;
         let mut memory = reader.decoding.reserve(added_bytes).await;
         if reader.method.waits_for_other_calls {
             // The call that it waits for may need this memory.
             memory = None;
         }
+        let turn = reader.decoding.turn().await;
         run_blocking(move || {
             let _turn = turn;
-            let message = plain.decode_here()?;
+            self.decompress_all()?;
+            let message = self.decode_here()?;
             Ok(Decoded { message, memory })
         })
         .await
