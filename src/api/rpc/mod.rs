@@ -61,7 +61,7 @@ pub use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
 #[doc(hidden)]
 pub use released::{services, services_with, services_within};
-use responses::{KvReader, MemoryBudget};
+use responses::{KvReader, MemoryBudget, SideBudget};
 pub use responses::{max_readers, max_turns};
 use services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionRecorder, ContentionService,
@@ -217,7 +217,7 @@ impl Handles {
             watch: Arc::new(WatchService {
                 watches: contenders.watches.clone(),
                 header: self.header(),
-                budgets: EventBudgets::new(contenders.kv.reader.memory.clone()),
+                budgets: EventBudgets::new(settings.max_inflight_bytes),
                 auditor: auditor.clone(),
                 faults: faults.clone(),
                 fragment_bytes: max_message_bytes,
@@ -286,6 +286,7 @@ impl Handles {
                 store: self.store.clone(),
                 header: self.header(),
                 memory,
+                reply_memory: SideBudget::beside(self.settings.max_inflight_bytes),
                 max_response_bytes: self.settings.max_response_bytes,
                 long_reads: self.long_reads.clone(),
                 disk_turns: Arc::new(Semaphore::new(responses::MAX_DISK_READS)),

@@ -174,11 +174,6 @@ pub(super) const NAME_TOO_LONG: Refusal = Refusal {
     text: "stele: the name of a user or role can have at most 32768 bytes",
 };
 
-pub(super) const WATCH_STALLED: Refusal = Refusal {
-    code: Code::ResourceExhausted,
-    text: "stele: the client has stopped reading a watch response whose memory other calls need",
-};
-
 pub(super) fn refuse_if(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
     if condition { Err(refusal) } else { Ok(()) }
 }

@@ -28,7 +28,7 @@ const MAX_IDLE: Duration = Duration::from_secs(5);
 /// Enough to send the largest possible response at 4 MB/s.
 const MAX_AGE: Duration = Duration::from_secs(600);
 
-/// With this many views, a further compaction leaves none.
+/// With this many views, a further one replaces the oldest.
 const MAX_VIEWS: usize = 64;
 
 /// A revision with more events is not held in memory, but read while it is sent.
@@ -139,6 +139,10 @@ impl PastEvents {
         None
     }
 
+    pub(super) fn last_compaction(&self) -> i64 {
+        self.compacted_revision.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the store's compacted revision is news.
     pub(super) fn compacted(&self, revision: i64) -> bool {
         self.compacted_revision.swap(revision, Ordering::Relaxed) != revision
@@ -149,14 +153,15 @@ impl PastEvents {
         let log = (self.open_current)()?;
         let now = Instant::now();
         let mut retained = self.retained.lock();
-        if retained.len() < MAX_VIEWS {
-            retained.push(RetainedLog {
-                log,
-                until: revision,
-                began: now,
-                last_read: now,
-            });
+        if retained.len() == MAX_VIEWS {
+            retained.remove(0);
         }
+        retained.push(RetainedLog {
+            log,
+            until: revision,
+            began: now,
+            last_read: now,
+        });
         Ok(())
     }
 

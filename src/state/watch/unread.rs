@@ -73,6 +73,14 @@ impl UnreadEvents {
         self.parts.is_empty()
     }
 
+    /// Whether the next events from the store are only in a view that a compaction has left.
+    pub(crate) fn is_compacted(&self) -> bool {
+        let mut runs = self.parts.iter().filter_map(|part| part.run.as_ref());
+        let compacted_revision = self.reader.0.last_compaction();
+        runs.next()
+            .is_some_and(|run| run.revision <= compacted_revision)
+    }
+
     /// Visits the encoded length of each event, and reads no large value.
     pub(crate) fn visit_lens(&self, visit: &mut dyn FnMut(usize)) -> Result<(), ReadError> {
         let mut log = None;

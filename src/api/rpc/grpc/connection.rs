@@ -219,7 +219,6 @@ impl CallIo for Stream<'_> {
     fn abort(&mut self, status: &Status) {
         self.reset(match status.code() {
             Code::DeadlineExceeded => ErrorCode::Cancel,
-            Code::ResourceExhausted => ErrorCode::EnhanceYourCalm,
             _ => ErrorCode::Internal,
         });
     }

@@ -101,13 +101,6 @@ impl MemoryBudget {
         Some(portion.reservation(held.ok()?))
     }
 
-    /// Like [`MemoryBudget::try_reserve`], but fails for more bytes than the budget has.
-    pub(crate) fn try_reserve_whole(&self, bytes: usize) -> Option<Reservation> {
-        let (portion, _) = self.portion(bytes);
-        let fits = bytes.div_ceil(BYTES_PER_PERMIT) <= portion.permits;
-        fits.then(|| self.try_reserve(bytes))?
-    }
-
     /// Reserves memory for a response without waiting. If too little is free, drops the response
     /// and returns its size.
     pub(crate) fn try_hold<M>(

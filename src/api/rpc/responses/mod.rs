@@ -4,7 +4,8 @@
 //! to a write with it. `metered` stops a transaction that reads too much, and `blocking` runs long
 //! work. A `list` is encoded from `fields` as the client reads
 //! it, and `deferred` fetches large values only then. Each response holds a `reservation` of
-//! `memory`. A stalled response gives that up only if it has `waiters`.
+//! `memory`. A stalled response gives that up only if it has `waiters`. Replies to writes have a
+//! `side_budget`.
 
 mod blocking;
 mod deferred;
@@ -15,6 +16,7 @@ mod memory;
 mod metered;
 mod reader;
 mod reservation;
+mod side_budget;
 mod waiters;
 mod write_reply;
 
@@ -27,4 +29,5 @@ pub(super) use memory::{HoldError, MemoryBudget};
 pub(super) use metered::stop_if;
 pub(super) use reader::{KvReader, MAX_DISK_READS};
 pub(super) use reservation::{Reservation, SharedReservation};
+pub(super) use side_budget::SideBudget;
 pub(super) use waiters::Waiters;

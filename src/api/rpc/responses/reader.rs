@@ -24,6 +24,7 @@ use super::estimate::{Estimate, stops_at_limit};
 use super::list::{ListResponse, Split};
 use super::memory::{HoldError, MemoryBudget};
 use super::metered::{Usage, read_txn, stop_if};
+use super::side_budget::SideBudget;
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::api::rpc::timing::{Timer, read_clock};
@@ -64,6 +65,10 @@ pub(super) const IN_POOL: ReadLimits = ReadLimits {
     bytes: 4 << 20,
 };
 
+/// The next estimate for a response that has outgrown its first one. It may have any size, so it
+/// goes to the pool for long reads, whose few threads reuse their memory.
+pub(super) const OUTGROWN_BYTES: usize = 2 * IN_POOL.bytes;
+
 /// `Ok` is a response with its memory reserved. `Err` is for the next attempt.
 type Attempt<M> = Result<ListResponse<M>, Estimate>;
 
@@ -86,6 +91,7 @@ pub(crate) struct KvReader {
     pub(crate) store: Store,
     pub(crate) header: HeaderSource,
     pub(crate) memory: Arc<MemoryBudget>,
+    pub(crate) reply_memory: SideBudget,
     pub(crate) max_response_bytes: usize,
     /// The pool for long reads. It has few threads, so its jobs must block on nothing but the disk.
     pub(crate) long_reads: Handle,
@@ -114,17 +120,13 @@ impl KvReader {
     }
 
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
-        let attempt = if is_short_txn(&request) {
-            self.short_read(&request, Self::try_txn).await?
-        } else {
-            let (reader, request) = (self.clone(), request.clone());
-            run_blocking(move || reader.try_txn(&request).map_err(log_storage_error)).await?
-        };
-        read_clock();
-        match attempt {
-            Some(response) => Ok(response),
-            None => Box::pin(self.long_txn(request)).await,
+        if is_short_txn(&request)
+            && let Some(response) = self.short_read(&request, Self::try_txn).await?
+        {
+            read_clock();
+            return Ok(response);
         }
+        Box::pin(self.long_txn(request)).await
     }
 
     /// Runs a read of a few rows on the serving thread. If they are not cached, it starts over in
@@ -244,6 +246,15 @@ impl KvReader {
 
     async fn long_txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
         let request = Arc::new(request);
+        if !is_short_txn(&request) {
+            let reader = self.clone();
+            let request = Arc::clone(&request);
+            let attempt = move || reader.try_txn(&request).map_err(log_storage_error);
+            if let Some(response) = run_blocking(attempt).await? {
+                read_clock();
+                return Ok(response);
+            }
+        }
         let sampled = Arc::clone(&request);
         let estimate = self.estimate(move |store| Estimate::of_txn(store, &sampled));
         let read = move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
@@ -277,7 +288,7 @@ impl KvReader {
             let is_large = |so_far: RangeProgress| so_far.bytes > IN_POOL.free_bytes;
             let attempt = self.read_until(is_large, estimate, read).await;
             estimate.bytes = match attempt.map_err(HoldError::Read)? {
-                None => IN_POOL.bytes,
+                None => OUTGROWN_BYTES,
                 Some(response) => match self.memory.try_hold(response) {
                     Ok(response) => return Ok(response),
                     Err(bytes) => bytes,

@@ -17,8 +17,9 @@ pub(crate) struct Reservation {
     pub(super) permits: Option<OwnedSemaphorePermit>,
     /// The reads that have waited long for this part of the budget.
     pub(super) starved: Option<Waiters>,
-    /// The response holds something that the budget does not bound: more memory than it could
-    /// reserve, or a view of the store. It is dropped whenever its client stalls.
+    /// The response holds something that this budget does not bound: more memory than it could
+    /// reserve, memory of a side budget, or a view of the store. It is dropped whenever its client
+    /// stalls.
     pub(super) is_unbounded: bool,
 }
 

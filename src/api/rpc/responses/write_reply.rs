@@ -1,19 +1,23 @@
 //! Completes the reply to a write, within the budgets of a read.
 //!
 //! The apply thread leaves large values and long lists out of a reply. By the time they are read
-//! here, the write has taken effect. A failure would lose the old values, so a reply does not wait
-//! behind other responses unless it holds several megabytes, and then waits longer than a read.
+//! here, the write has taken effect. A failure would lose the old values, so replies have a budget
+//! that lists cannot take. Only one that holds several megabytes shares the lists' budget. A reply
+//! waits longer for memory than a read.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::{Instant, timeout_at};
 use tonic::Result;
 
 use super::estimate::Estimate;
 use super::list::{ListResponse, Split};
 use super::memory::HoldError;
 use super::metered::stop_if;
-use super::reader::{IN_PLACE, IN_POOL, IsTooMuch, KvReader};
+use super::reader::{IN_PLACE, IN_POOL, IsTooMuch, KvReader, OUTGROWN_BYTES};
+use super::reservation::{LARGE_BYTES, Reservation};
+use super::side_budget::SideBudget;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::proto::etcdserverpb::{DeleteRangeResponse, PutResponse, ResponseHeader, TxnResponse};
 use crate::state::machine::reply::{HasLists, ReplyReads};
@@ -51,7 +55,7 @@ impl KvReader {
         reply: M,
         reads: ReplyReads,
     ) -> Result<ListResponse<M>> {
-        if reads.later.is_empty() && reads.bytes <= IN_PLACE.bytes {
+        if reads.later.is_empty() && reads.bytes < LARGE_BYTES {
             let response = self.short_read(&(reply, reads), Self::read_values).await?;
             return Ok(self.memory.hold_anyway(response));
         }
@@ -62,23 +66,29 @@ impl KvReader {
         let read = Arc::new(move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
             reader.read_lists(reply.clone(), &reads, is_too_much)
         });
+        let deadline = Instant::now() + MAX_WAIT;
+        let reserving = timeout_at(deadline, self.reply_memory.reserve(IN_POOL.bytes));
+        let mut held = reserving.await.map_err(|_| HoldError::Busy)?;
         let holds_much = |so_far: RangeProgress| so_far.held_bytes > IN_POOL.bytes;
         if let Some(response) = self.read_until(holds_much, estimate, &read).await? {
-            let response = self.memory.hold_anyway(response);
-            return Ok(match response.memory.is_unbounded {
-                // It must not read ahead for a slow client, because that memory is not reserved.
-                true => response.holding_at_most(0),
-                false => response,
-            });
+            // A larger reply streams its values, and must not read them ahead for a slow client.
+            let mut response = response.holding_at_most(IN_POOL.bytes);
+            SideBudget::shrink(&mut held, response.bytes);
+            response.memory = Reservation {
+                permits: Some(held),
+                starved: None,
+                is_unbounded: true,
+            };
+            return Ok(response);
         }
+        drop(held);
         let estimate = Estimate {
-            bytes: estimate.bytes.max(IN_POOL.bytes),
+            bytes: estimate.bytes.max(OUTGROWN_BYTES),
             ..estimate
         };
-        let began = Instant::now();
         loop {
             match self.long_read(estimate, &read).await {
-                Err(HoldError::Busy) if began.elapsed() < MAX_WAIT => {}
+                Err(HoldError::Busy) if Instant::now() < deadline => {}
                 outcome => return Ok(outcome?),
             }
         }

@@ -2,26 +2,22 @@
 //! those of a very large revision.
 //!
 //! A stream holds one block of such events at a time, so a response may be larger than memory. A
-//! longer response is measured first, because a message begins with its length. If its client
-//! pauses, the rest is read into memory if the budget has room, so that a compaction cannot take it.
+//! longer response is measured first, because a message begins with its length. If a compaction
+//! overtakes a paused client, the rest is read into memory, provided that a budget has room.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 use tonic::Result;
 
 use super::fragments::{Fragment, Fragmenter};
 use crate::api::rpc::access::end_status;
 use crate::api::rpc::grpc::Pipe;
-use crate::api::rpc::responses::{
-    MAX_VIEW_WAIT, MemoryBudget, SharedReservation, field_bytes, in_turn, put_field_head,
-};
-use crate::api::rpc::status;
-use crate::net::h2::{HeldMemory as _, STALL_LIMIT};
+use crate::api::rpc::responses::{MAX_VIEW_WAIT, SideBudget, field_bytes, in_turn, put_field_head};
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::state::mvcc::ReadError;
 use crate::state::storage::if_cached;
@@ -45,7 +41,7 @@ const EVENTS_FIELD: u32 = 11;
 /// What all streams of a member share.
 pub(crate) struct EventBudgets {
     disk_turns: Arc<Semaphore>,
-    memory: Arc<MemoryBudget>,
+    memory: SideBudget,
 }
 
 /// The events of one response that are not sent yet.
@@ -56,11 +52,12 @@ pub(super) struct StoredEvents<'a> {
     unread: Option<Arc<UnreadEvents>>,
     read: VecDeque<Bytes>,
     /// Set once the rest was read for a paused client.
-    memory: Option<Arc<SharedReservation>>,
+    memory: Option<OwnedSemaphorePermit>,
 }
 
 impl EventBudgets {
-    pub(crate) fn new(memory: Arc<MemoryBudget>) -> EventBudgets {
+    pub(crate) fn new(max_inflight_bytes: usize) -> EventBudgets {
+        let memory = SideBudget::beside(max_inflight_bytes);
         let disk_turns = Arc::new(Semaphore::new(MAX_DISK_READS));
         EventBudgets { disk_turns, memory }
     }
@@ -181,19 +178,15 @@ impl<'a> StoredEvents<'a> {
         Ok(())
     }
 
-    /// Returns when the client can take another block. Like any stalled response, this one ends the
-    /// call only if it holds memory that another call needs.
+    /// Returns when the client can take another block, however long that takes.
     async fn wait_for_client(&mut self, unsent_bytes: usize, pipe: &Pipe) -> Result<()> {
-        let began = Instant::now();
         while timeout(MAX_VIEW_WAIT, pipe.writable()).await.is_err() {
-            if let Some(memory) = &self.memory {
-                if began.elapsed() >= STALL_LIMIT && memory.is_needed() {
-                    return Err(status::WATCH_STALLED.into());
-                }
-            } else if !self.is_all_read()
-                && let Some(memory) = self.budgets.memory.try_reserve_whole(unsent_bytes)
-            {
-                self.memory = Some(SharedReservation::new(memory));
+            let is_compacted = self
+                .unread
+                .as_deref()
+                .is_some_and(UnreadEvents::is_compacted);
+            if is_compacted && let Some(memory) = self.budgets.memory.try_reserve(unsent_bytes) {
+                self.memory = Some(memory);
                 while !self.is_all_read() {
                     self.read_more().await?;
                     tokio::task::yield_now().await;
