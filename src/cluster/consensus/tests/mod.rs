@@ -306,9 +306,11 @@ async fn after_a_failure_no_write_is_accepted() {
         // Failpoints are global, so the callback must ignore the threads of other tests.
         let drive = member.threads().drive.as_ref().unwrap().thread().id();
         let apply = member.threads().apply.as_ref().unwrap().thread().id();
+        // It takes over the log from the drive thread when the disk is slow.
+        let log_writer = member.threads().log_writer.as_ref().unwrap().thread().id();
         let fails = move || {
             let current = std::thread::current().id();
-            assert!(current != drive && current != apply, "injected");
+            assert!(![drive, apply, log_writer].contains(&current), "injected");
         };
         fail::cfg_callback(point, fails).unwrap();
         let outcome = member.propose(put("k/at", "v")).await;
