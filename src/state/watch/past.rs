@@ -28,7 +28,7 @@ const MAX_IDLE: Duration = Duration::from_secs(5);
 /// Enough to send the largest possible response at 4 MB/s.
 const MAX_AGE: Duration = Duration::from_secs(600);
 
-/// With this many views, a further one replaces the oldest.
+/// With this many views, a further one replaces the least recently used.
 const MAX_VIEWS: usize = 64;
 
 /// A revision with more events is not held in memory, but read while it is sent.
@@ -154,7 +154,8 @@ impl PastEvents {
         let now = Instant::now();
         let mut retained = self.retained.lock();
         if retained.len() == MAX_VIEWS {
-            retained.remove(0);
+            let least_used = (0..MAX_VIEWS).min_by_key(|&index| retained[index].last_read);
+            retained.remove(least_used.expect("there are views"));
         }
         retained.push(RetainedLog {
             log,

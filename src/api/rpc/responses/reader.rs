@@ -280,26 +280,37 @@ impl KvReader {
     /// Runs `read` in a pool, once there is memory for its response.
     pub(super) async fn long_read<M: Send + 'static>(
         &self,
-        mut estimate: Estimate,
+        estimate: Estimate,
         read: &Arc<impl LongRead<M>>,
     ) -> Result<ListResponse<M>, HoldError> {
-        // However long a read with a small response takes, it must not wait for other responses.
-        if estimate.bytes <= IN_POOL.free_bytes {
-            let is_large = |so_far: RangeProgress| so_far.bytes > IN_POOL.free_bytes;
-            let attempt = self.read_until(is_large, estimate, read).await;
-            estimate.bytes = match attempt.map_err(HoldError::Read)? {
-                None => OUTGROWN_BYTES,
-                Some(response) => match self.memory.try_hold(response) {
-                    Ok(response) => return Ok(response),
-                    Err(bytes) => bytes,
-                },
-            };
-        }
+        let attempt = self.try_without_waiting(estimate, read).await;
+        let estimate = match attempt.map_err(HoldError::Read)? {
+            Ok(response) => return Ok(response),
+            Err(better) => better,
+        };
         let reading = async {
             let response = self.read_until(|_| false, estimate, read).await?;
             Ok(response.expect("the attempt has no limit of its own"))
         };
         self.memory.hold(estimate.bytes, reading).await
+    }
+
+    /// Runs `read` in a pool if its response is small. However long such a read takes, it must not
+    /// wait for larger responses.
+    pub(super) async fn try_without_waiting<M: Send + 'static>(
+        &self,
+        estimate: Estimate,
+        read: &Arc<impl LongRead<M>>,
+    ) -> Result<Attempt<M>> {
+        if estimate.bytes > IN_POOL.free_bytes {
+            return Ok(Err(estimate));
+        }
+        let is_large = |so_far: RangeProgress| so_far.bytes > IN_POOL.free_bytes;
+        let held = match self.read_until(is_large, estimate, read).await? {
+            None => Err(OUTGROWN_BYTES),
+            Some(response) => self.memory.try_hold(response),
+        };
+        Ok(held.map_err(|bytes| Estimate { bytes, ..estimate }))
     }
 
     /// Runs `read` in a pool, and reserves no memory. Returns `None` once `is_beyond` is true. The

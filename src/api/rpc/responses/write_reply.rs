@@ -1,9 +1,9 @@
 //! Completes the reply to a write, within the budgets of a read.
 //!
 //! The apply thread leaves large values and long lists out of a reply. By the time they are read
-//! here, the write has taken effect. A failure would lose the old values, so replies have a budget
-//! that lists cannot take. Only one that holds several megabytes shares the lists' budget. A reply
-//! waits longer for memory than a read.
+//! here, the write has taken effect. A failure would lose the old values, so a reply waits longer
+//! for memory than a read, and in a budget that lists cannot take. A small reply first tries what a
+//! small list would. Only one that holds several megabytes has to wait in the lists' budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +66,9 @@ impl KvReader {
         let read = Arc::new(move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
             reader.read_lists(reply.clone(), &reads, is_too_much)
         });
+        if let Ok(response) = self.try_without_waiting(estimate, &read).await? {
+            return Ok(response);
+        }
         let deadline = Instant::now() + MAX_WAIT;
         let reserving = timeout_at(deadline, self.reply_memory.reserve(IN_POOL.bytes));
         let mut held = reserving.await.map_err(|_| HoldError::Busy)?;

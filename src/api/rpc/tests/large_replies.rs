@@ -63,6 +63,29 @@ async fn a_reply_beyond_the_budget_fails_and_says_that_the_write_took_effect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_small_reply_does_not_wait_for_large_ones_and_holds_little_before_it_is_read() {
+    let fixture = Fixture::alone();
+    let reader = KvReader {
+        reply_memory: SideBudget::beside(4 << 20),
+        ..fixture.services.api.kv.reader.clone()
+    };
+    let _taken = reader.reply_memory.try_reserve(1 << 20).unwrap();
+    for (keys, value_bytes, most_held) in [(1, 100_000, 1 << 10), (20, 900, 16 << 10)] {
+        fixture.fill("k", keys, value_bytes).await;
+        let write = txn::of(server::DeleteRangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            prev_kv: true,
+        });
+        let proposal = fixture.consensus.propose_reported(Origin::Member, write);
+        let (reply, report) = proposal.await.unwrap();
+        assert!(reply.encoded_len() < most_held);
+        let response = reader.complete(reply, report.unwrap().reads).await;
+        assert!(response.unwrap().bytes > keys * value_bytes);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_nested_transaction_without_writes_skips_the_log() {
     let fixture = Fixture::alone();
     fixture.fill("k", 3, 0).await;

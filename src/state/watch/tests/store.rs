@@ -310,6 +310,19 @@ fn a_compaction_takes_nothing_from_a_watcher_that_is_reading() {
 }
 
 #[test]
+fn many_compactions_leave_the_view_that_is_being_read() {
+    let (mut written, _handle, mut responses) = compact_unread_deletion(MANY_KEYS);
+    catch_up(&written.hub);
+    let past = Arc::clone(&written.hub.shared.past);
+    for revision in 5..75 {
+        written.change(&[], &["other"]);
+        written.compact(revision);
+        assert!(past.use_retained(3).is_some(), "{revision}");
+    }
+    assert_eq!(decoded(&responses.all()), written.events[&3]);
+}
+
+#[test]
 fn a_paused_watcher_does_not_keep_the_compacted_history() {
     let later = Instant::now() + Duration::from_secs(90);
     let (written, _handle, mut responses) = compact_unread_deletion(FEW_KEYS);

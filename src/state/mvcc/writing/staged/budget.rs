@@ -15,9 +15,11 @@ use crate::state::mvcc::reading::select;
 use crate::state::mvcc::rows::record;
 use crate::state::mvcc::{KeyRange, RangeProgress, RangeResult, ReadError, Reads as _};
 
-/// Reading this many cached keys, or copying this many bytes, takes under a millisecond.
+/// Reading this many cached keys takes under a millisecond.
 const MAX_KEYS: usize = if cfg!(test) { 24 } else { 1024 };
-const MAX_BYTES: usize = 256 << 10;
+
+/// No memory budget counts these records, and thousands of replies may wait with them.
+const MAX_BYTES: usize = 16 << 10;
 
 /// Opening a list costs about as much as reading this many keys.
 const KEYS_PER_LIST: usize = 16;
