@@ -20,9 +20,6 @@ const MAX_WITHOUT_UNIT: u64 = 16_384;
 /// Reserved for code, connections, queued writes, and freed memory that the allocator still holds.
 const OVERHEAD_BYTES: usize = 192 << 20;
 
-/// Below this limit, a busy member needs over half of its memory for other things than a response.
-const SMALL_LIMIT_BYTES: usize = 384 << 20;
-
 /// Version 1 of cgroups shows "no limit" as a number near 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 60;
 
@@ -83,10 +80,9 @@ fn divide(values: &FlagValues, cgroup_bytes: Option<usize>) -> Result<MemoryShar
         let unused = total
             .saturating_sub(cache_bytes.saturating_mul(2))
             .saturating_sub(OVERHEAD_BYTES);
-        let least = match total {
-            ..SMALL_LIMIT_BYTES => total / 4,
-            _ => total / 5 * 2,
-        };
+        // A small limit cannot spare two fifths: a busy member needs its overhead in any case.
+        let spare = total.saturating_sub(OVERHEAD_BYTES);
+        let least = spare.min(total / 5 * 2).max(total / 4);
         unused.max(least).max(max_inflight_bytes)
     };
     Ok(MemoryShares {
@@ -152,6 +148,15 @@ mod tests {
             Ok((1024, 2048))
         );
         assert!(mib("--stele-memory-bytes=384", None).is_err());
+    }
+
+    #[test]
+    fn one_response_leaves_the_overhead_of_a_small_limit() {
+        let values = FlagValues::from_args(std::iter::empty::<String>()).unwrap();
+        for (limit_mib, response_mib) in [(128, 32), (256, 64), (300, 108), (366, 146)] {
+            let shares = divide(&values, Some(limit_mib << 20)).unwrap();
+            assert_eq!(shares.max_response_bytes >> 20, response_mib);
+        }
     }
 
     #[test]
