@@ -38,7 +38,7 @@ const _: () = assert!(LARGE.bytes() + SMALL.bytes() >= 2 * CAP_BYTES);
 
 pub const SCRATCH: &str = "scratch/";
 
-/// A user who may read all keys, and write none. Auth is off until a case enables it.
+/// The name of a read-only user with access to all keys. Cases that use it must enable auth.
 pub const READER: &str = "reader";
 
 /// The fields drop in this order, so the watchdog never sees the members' end, and the cgroups
