@@ -60,9 +60,6 @@ pub struct Restored {
     pub keys: usize,
 }
 
-/// The number of lease rows in one write.
-const ROWS_PER_BATCH: usize = 10_000;
-
 /// The fraction of the progress bar for loading the history. Loading the live keys takes the rest.
 const HISTORY_PART: f64 = 0.8;
 
@@ -308,7 +305,7 @@ pub(super) fn all_of<M: Message + Default>(
 }
 
 fn write_if_large(engine: &Engine, rows: &mut Batch) -> Result<(), StorageError> {
-    if rows.len() < ROWS_PER_BATCH {
+    if !rows.is_full() {
         return Ok(());
     }
     engine.write(std::mem::take(rows))

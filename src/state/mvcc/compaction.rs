@@ -120,6 +120,9 @@ impl Compaction {
             batch.delete(Column::Deleted, row_key);
             batch.delete(Column::Deleted, &keys::deleted_by_key(user_key));
             self.next_deletion = keys::successor(row_key);
+            if batch.is_full() {
+                break;
+            }
             rows.step();
         }
         Ok(true)

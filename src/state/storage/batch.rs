@@ -117,6 +117,13 @@ impl Batch {
         self.buffer.len() + self.shared_bytes
     }
 
+    /// Whether work that writes in steps should end its step. A count of rows is no bound, because
+    /// a key may have a megabyte, and a batch is in memory three times while it is written.
+    pub(crate) fn is_full(&self) -> bool {
+        const FULL_BYTES: usize = 1 << 20;
+        self.byte_size() >= FULL_BYTES
+    }
+
     pub(super) fn deletes_values(&self) -> bool {
         use OperationKind::{Delete, DeleteRange};
         let mut operations = self.operations.iter();

@@ -1,11 +1,11 @@
 //! Deletions that return more than a member's memory, and transactions with many deletions.
 
 use anyhow::{Result, ensure};
-use stele::proto::client::etcdserverpb::DeleteRangeRequest;
+use stele::proto::client::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 
 use crate::keys::Keys;
 use crate::members::{LARGE, Members, SCRATCH, SMALL};
-use crate::meter::{Cost, Meter};
+use crate::meter::{Cost, Meter, wait_until_idle};
 use crate::requests::{Responses, check_took_effect, delete_op, nest};
 use crate::support::requests::{delete_request, txn_request};
 
@@ -85,7 +85,7 @@ async fn delete_repeatedly(members: &Members, count: usize, times: usize) -> Res
     delete_in_one_txn(members, vec![keys.delete_request(); times], &expected).await
 }
 
-/// Deletes `count` keys of 30 KB.
+/// Deletes `count` keys of 30 KB, and then compacts them.
 pub async fn long_keys(members: &Members, count: usize) -> Result<Cost> {
     let keys = Keys {
         padding_bytes: 30_000,
@@ -94,10 +94,20 @@ pub async fn long_keys(members: &Members, count: usize) -> Result<Cost> {
     let client = members.client();
     keys.write(&client).await?;
     let meter = Meter::start(members).await?;
-    let deleted = client.call(keys.delete_request()).await?.deleted;
+    let response = client.call(keys.delete_request()).await?;
+    let deleted = response.deleted;
     ensure!(deleted == count as i64, "{deleted} keys were deleted");
+    let revision = response.header.unwrap_or_default().revision;
     keys.check_deleted(&client).await?;
-    meter.finish().await
+    // The history index is merged in the background.
+    wait_until_idle(members).await?;
+    let cost = meter.finish().await?;
+    let compaction = CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client.call(compaction).await?;
+    Ok(cost)
 }
 
 /// `expected` is the number of keys that each request deletes.

@@ -350,3 +350,29 @@ fn sizes_are_updated_and_queried_without_a_scan() {
     fixture.compact(store.revision());
     assert_eq!(segment_rows(), 0);
 }
+
+#[test]
+fn background_work_on_long_keys_takes_small_steps() {
+    let mut fixture = Fixture::new();
+    let padding = "x".repeat(150_000);
+    // The old versions fill two segments of the history index, which make one merge.
+    for put in 0..48 {
+        fixture.put(&format!("{:02}{padding}", put % 24), "value");
+    }
+    let mut merge_steps = 0;
+    while fixture.writer.can_merge() {
+        fixture.writer.merge_step(usize::MAX).unwrap();
+        merge_steps += 1;
+    }
+    assert!(merge_steps > 3, "the merge took {merge_steps} steps");
+
+    fixture.delete("0", "9");
+    let revision = fixture.store.revision();
+    fixture.writer.compact(revision).unwrap();
+    fixture.commit();
+    let mut removal_steps = 0;
+    while fixture.writer.compaction_step(usize::MAX).unwrap() {
+        removal_steps += 1;
+    }
+    assert!(removal_steps >= 3, "the removal took {removal_steps} steps");
+}

@@ -59,7 +59,7 @@ impl SegmentMerge {
         self.builder.parts()
     }
 
-    /// Merges up to `max_keys` keys, and adds the full pages to `batch`.
+    /// Merges up to `max_keys` keys, and adds the full pages to `batch`. Stops at a full batch.
     pub(super) fn step(
         &mut self,
         max_keys: usize,
@@ -78,6 +78,9 @@ impl SegmentMerge {
                 self.advance(next, &mut pages)?;
             }
             self.builder.add(&key, size, batch);
+            if batch.is_full() {
+                break;
+            }
         }
         Ok(())
     }
