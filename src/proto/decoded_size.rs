@@ -4,10 +4,10 @@
 //! operation of a transaction has two bytes on the wire, and over a hundred in memory.
 
 use prost::Name;
-use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
 use super::codec::DecodeFailure;
 use super::etcdserverpb::{Compare, RequestOp};
+use super::fields;
 
 /// Bounds the recursion. The decoder gives up earlier.
 const MAX_DEPTH: usize = 64;
@@ -33,14 +33,15 @@ pub(crate) fn decoded_bytes<M: Name>(encoded: &[u8]) -> Result<usize, DecodeFail
     }
 }
 
-fn txn_bytes(mut encoded: &[u8], depth: usize) -> Result<usize, DecodeFailure> {
+fn txn_bytes(encoded: &[u8], depth: usize) -> Result<usize, DecodeFailure> {
     if depth > MAX_DEPTH {
         return Err(DecodeFailure::TooDeep);
     }
     let mut compares = 0;
     let mut branches = [0; 2];
     let mut bytes = 0;
-    while let Some((field, content)) = next_message(&mut encoded)? {
+    for found in fields::delimited(encoded) {
+        let (field, content) = found?;
         match field {
             1 => compares += 1,
             2 | 3 => {
@@ -57,10 +58,11 @@ fn txn_bytes(mut encoded: &[u8], depth: usize) -> Result<usize, DecodeFailure> {
     Ok(bytes)
 }
 
-fn op_bytes(mut encoded: &[u8], depth: usize) -> Result<usize, DecodeFailure> {
+fn op_bytes(encoded: &[u8], depth: usize) -> Result<usize, DecodeFailure> {
     let mut bytes = 0;
     // The decoder merges all occurrences of the field.
-    while let Some((field, content)) = next_message(&mut encoded)? {
+    for found in fields::delimited(encoded) {
+        let (field, content) = found?;
         if field == NESTED_TXN {
             bytes += txn_bytes(content, depth + 1)?;
         }
@@ -73,20 +75,6 @@ fn list_bytes<T>(len: usize) -> usize {
         0 => 0,
         _ => len.max(MIN_CAPACITY).next_power_of_two() * size_of::<T>(),
     }
-}
-
-/// Returns the number and the content of the next length-delimited field, and skips all others.
-fn next_message<'a>(rest: &mut &'a [u8]) -> Result<Option<(u32, &'a [u8])>, DecodeFailure> {
-    while !rest.is_empty() {
-        let (field, wire_type) = decode_key(rest)?;
-        let mut content = *rest;
-        skip_field(wire_type, field, rest, DecodeContext::default())?;
-        if wire_type == WireType::LengthDelimited {
-            let len = prost::decode_length_delimiter(&mut content)?;
-            return Ok(Some((field, &content[..len])));
-        }
-    }
-    Ok(None)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ pub mod codec;
 pub mod cost;
 mod decoded_size;
 mod field_tree;
+pub(crate) mod fields;
 mod json_member;
 mod methods;
 mod wire_types;

@@ -13,14 +13,14 @@ use super::messages::{
     ChangeContext, ClusterVersionSet, ConfChange, DowngradeInfo, InternalLogin, MemberAttributes,
     V2Request, field,
 };
-use super::{EntryError, fields, is_checked_at_apply, txn};
+use super::{EntryError, is_checked_at_apply, txn};
 use crate::formats::snapshot::parse_version;
 use crate::formats::wal::{Entry, EntryType};
 use crate::proto::JsonMember;
-use crate::proto::codec;
 use crate::proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, LeaseGrantRequest, Member,
 };
+use crate::proto::{codec, fields};
 use crate::state::auth::table::encode_hash;
 use crate::state::auth::{self};
 use crate::state::machine::command::{

@@ -1,10 +1,9 @@
 //! Finds the lease that an entry grants or revokes, without decoding other commands.
 
-use super::fields;
 use super::messages::field;
 use crate::formats::wal::{Entry, EntryType};
-use crate::proto::codec;
 use crate::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use crate::proto::{codec, fields};
 
 /// `Command.lease_expiry` of the first format. Its id has the field number of a revocation's id.
 const LEASE_EXPIRY: u32 = 1303;

@@ -28,7 +28,6 @@ mod beside_etcd;
 mod decode;
 mod encode;
 mod error;
-mod fields;
 mod leases;
 mod messages;
 mod proposing;

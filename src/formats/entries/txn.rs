@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{EntryError, MAX_ENTRY_TXN_DEPTH, fields};
-use crate::proto::codec;
+use super::{EntryError, MAX_ENTRY_TXN_DEPTH};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
+use crate::proto::{codec, fields};
 
 /// Decodes a transaction. etcd accepts deeper nesting than prost decodes, so a transaction that
 /// prost refuses is decoded level by level.

@@ -9,9 +9,10 @@ use prost::Message as _;
 
 use super::commands::check_shape;
 use crate::formats::entries::messages::field;
-use crate::formats::entries::{fields, txn};
+use crate::formats::entries::txn;
 use crate::formats::wal::{Entry, EntryType};
 use crate::proto::authpb::Permission;
+use crate::proto::fields;
 use crate::state::machine::Contents;
 use crate::state::machine::command::{AuthChange, AuthChangeKind, Body, Command, Header};
 

@@ -16,6 +16,7 @@ use crate::formats::wal::Entry;
 use crate::proto::authpb::Permission;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{self as pb, Member};
+use crate::proto::fields;
 use crate::proto::space::{Quota, QuotaRemoveRequest};
 use crate::state::auth::{self, AuthInfo, Denied, TokenChange};
 use crate::state::machine::command::{

@@ -5,7 +5,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
 /// The number and content of each length-delimited field. Fields of other wire types are skipped,
 /// just as Go's decoder skips a field with an unexpected wire type.
-pub(super) fn delimited(
+pub(crate) fn delimited(
     mut rest: &[u8],
 ) -> impl Iterator<Item = Result<(u32, &[u8]), DecodeError>> {
     std::iter::from_fn(move || next(&mut rest).inspect_err(|_| rest = &[]).transpose())
