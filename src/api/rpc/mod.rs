@@ -16,6 +16,7 @@
 
 mod access;
 mod api;
+mod byte_budget;
 pub(crate) mod faults;
 mod grpc;
 mod header;
@@ -61,7 +62,7 @@ pub use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
 #[doc(hidden)]
 pub use released::{services, services_with, services_within};
-use responses::{KvReader, MemoryBudget, SideBudget};
+use responses::{KvReader, MemoryBudget, side_budget};
 pub use responses::{max_readers, max_turns};
 use services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionRecorder, ContentionService,
@@ -286,7 +287,7 @@ impl Handles {
                 store: self.store.clone(),
                 header: self.header(),
                 memory,
-                reply_memory: SideBudget::beside(self.settings.max_inflight_bytes),
+                reply_memory: side_budget(self.settings.max_inflight_bytes),
                 max_response_bytes: self.settings.max_response_bytes,
                 long_reads: self.long_reads.clone(),
                 disk_turns: Arc::new(Semaphore::new(responses::MAX_DISK_READS)),

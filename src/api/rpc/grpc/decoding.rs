@@ -5,33 +5,30 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::api::rpc::byte_budget::ByteBudget;
 
 /// A request that grows by less needs no reservation. Its connection limits the number of calls.
 const FREE_BYTES: usize = 64 << 10;
 
-const BYTES_PER_PERMIT: usize = 1 << 10;
-
 /// What all calls of a member share.
 pub(super) struct DecodingBudget {
     turns: Arc<Semaphore>,
-    memory: Semaphore,
-    permits: usize,
+    memory: ByteBudget,
 }
 
 /// A request, and the reservation to keep for as long as the request is in memory.
 pub(in crate::api::rpc) struct Decoded<M> {
     pub(in crate::api::rpc) message: M,
-    pub(in crate::api::rpc) memory: Option<SemaphorePermit<'static>>,
+    pub(in crate::api::rpc) memory: Option<OwnedSemaphorePermit>,
 }
 
 impl DecodingBudget {
     pub(super) fn new(turns: usize, bytes: usize) -> DecodingBudget {
-        let permits = (bytes / BYTES_PER_PERMIT).clamp(1, u32::MAX as usize);
         DecodingBudget {
             turns: Arc::new(Semaphore::new(turns)),
-            memory: Semaphore::new(permits),
-            permits,
+            memory: ByteBudget::new(bytes),
         }
     }
 
@@ -46,13 +43,11 @@ impl DecodingBudget {
     }
 
     /// Waits for memory. A request that is larger than the budget takes all of it.
-    pub(super) async fn reserve(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         if DecodingBudget::is_free(bytes) {
             return None;
         }
-        let permits = bytes.div_ceil(BYTES_PER_PERMIT).min(self.permits);
-        let memory = self.memory.acquire_many(permits as u32).await;
-        Some(memory.expect("the semaphore is never closed"))
+        Some(self.memory.reserve(bytes).await)
     }
 }
 

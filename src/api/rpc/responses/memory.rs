@@ -8,25 +8,29 @@
 //! responses in its portion of the budget whose clients have stalled.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Result, Status};
 
 use super::list::ListResponse;
-use super::reservation::{LARGE_BYTES, Reservation, take_up_to};
+use super::reservation::{LARGE_BYTES, Reservation};
 use super::waiters::Waiters;
+use crate::api::rpc::byte_budget::ByteBudget;
 use crate::api::rpc::status;
 
 /// A quarter of the budget is kept for responses up to this size, so that they never wait
 /// behind lists of the whole store.
 const MEDIUM_BYTES: usize = 1 << 20;
 
-const BYTES_PER_PERMIT: usize = 1 << 10;
-
 /// A shorter wait is normal while other large responses are sent.
 const STARVED_AFTER: Duration = Duration::from_secs(1);
+
+/// A budget for one kind of response, in addition to the [`MemoryBudget`]. Lists cannot take it, and
+/// its holders cannot make lists wait. Replies to writes have one, and so do paused watchers.
+pub(crate) fn side_budget(max_inflight_bytes: usize) -> ByteBudget {
+    ByteBudget::new(max_inflight_bytes / 4)
+}
 
 pub(crate) struct MemoryBudget {
     medium: Portion,
@@ -37,8 +41,7 @@ pub(crate) struct MemoryBudget {
 
 struct Portion {
     turns: Semaphore,
-    free: Arc<Semaphore>,
-    permits: usize,
+    memory: ByteBudget,
     starved: Waiters,
 }
 
@@ -51,8 +54,8 @@ impl Portion {
         }
     }
 
-    async fn acquire(&self, permits: usize) -> Result<OwnedSemaphorePermit, AcquireError> {
-        let mut waiting = pin!(self.free.clone().acquire_many_owned(permits as u32));
+    async fn acquire(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let mut waiting = pin!(self.memory.reserve(bytes));
         if let Ok(held) = tokio::time::timeout(STARVED_AFTER, &mut waiting).await {
             return held;
         }
@@ -79,14 +82,10 @@ impl From<HoldError> for Status {
 
 impl MemoryBudget {
     pub(crate) fn new(bytes: usize, turns: usize, max_wait: Duration) -> MemoryBudget {
-        let portion = |bytes: usize| {
-            let permits = (bytes / BYTES_PER_PERMIT).clamp(1, u32::MAX as usize);
-            Portion {
-                turns: Semaphore::new(turns),
-                free: Arc::new(Semaphore::new(permits)),
-                permits,
-                starved: Waiters::default(),
-            }
+        let portion = |bytes: usize| Portion {
+            turns: Semaphore::new(turns),
+            memory: ByteBudget::new(bytes),
+            starved: Waiters::default(),
         };
         MemoryBudget {
             medium: portion(bytes / 4),
@@ -96,9 +95,9 @@ impl MemoryBudget {
     }
 
     pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
-        let (portion, permits) = self.portion(bytes);
-        let held = portion.free.clone().try_acquire_many_owned(permits as u32);
-        Some(portion.reservation(held.ok()?))
+        let portion = self.portion(bytes);
+        let held = portion.memory.try_reserve(bytes)?;
+        Some(portion.reservation(held))
     }
 
     /// Reserves memory for a response without waiting. If too little is free, drops the response
@@ -119,8 +118,9 @@ impl MemoryBudget {
         expected_bytes: usize,
         reading: impl Future<Output = Result<ListResponse<M>>>,
     ) -> Result<ListResponse<M>, HoldError> {
-        let (portion, _) = self.portion(expected_bytes);
-        let _turn = self.in_time(portion.turns.acquire()).await?;
+        let portion = self.portion(expected_bytes);
+        let turn = self.in_time(portion.turns.acquire()).await?;
+        let _turn = turn.expect("the semaphore is never closed");
         let memory = self.reserve(expected_bytes).await?;
         let mut response = reading.await.map_err(HoldError::Read)?;
         response.memory = memory;
@@ -149,9 +149,9 @@ impl MemoryBudget {
     /// refused nor repeated. If too little is free, reserves all that is left.
     pub(crate) fn hold_anyway<M>(&self, mut response: ListResponse<M>) -> ListResponse<M> {
         if response.bytes >= LARGE_BYTES {
-            let (portion, permits) = self.portion(response.bytes);
-            let held = take_up_to(&portion.free, permits);
-            let is_short = held.num_permits() < permits;
+            let portion = self.portion(response.bytes);
+            let held = portion.memory.reserve_up_to(response.bytes);
+            let is_short = !portion.memory.covers(&held, response.bytes);
             response.memory = portion.reservation(held);
             response.memory.is_unbounded = is_short;
         }
@@ -165,42 +165,34 @@ impl MemoryBudget {
         if response.bytes < LARGE_BYTES {
             return true;
         }
-        let (_, permits) = self.portion(response.bytes);
-        let Some(permits) = held.permits.and_then(|mut held| held.split(permits)) else {
+        let memory = &self.portion(response.bytes).memory;
+        let is_enough = |permits: &OwnedSemaphorePermit| memory.covers(permits, response.bytes);
+        let Some(mut permits) = held.permits.filter(is_enough) else {
             return false;
         };
+        memory.shrink(&mut permits, response.bytes);
         response.memory.permits = Some(permits);
         response.memory.starved = held.starved;
         true
     }
 
     async fn reserve(&self, bytes: usize) -> Result<Reservation, HoldError> {
-        let (portion, permits) = self.portion(bytes);
-        let held = self.in_time(portion.acquire(permits)).await?;
+        let portion = self.portion(bytes);
+        let held = self.in_time(portion.acquire(bytes)).await?;
         Ok(portion.reservation(held))
     }
 
-    /// Returns the portion of the budget that serves a response of this size, and the number of
-    /// permits to take. A response larger than the portion takes all of its permits.
-    fn portion(&self, bytes: usize) -> (&Portion, usize) {
-        let portion = match bytes {
+    /// Returns the portion of the budget that serves a response of this size.
+    fn portion(&self, bytes: usize) -> &Portion {
+        match bytes {
             ..=MEDIUM_BYTES => &self.medium,
             _ => &self.huge,
-        };
-        (
-            portion,
-            bytes.div_ceil(BYTES_PER_PERMIT).min(portion.permits),
-        )
+        }
     }
 
-    async fn in_time<T>(
-        &self,
-        waiting: impl Future<Output = Result<T, AcquireError>>,
-    ) -> Result<T, HoldError> {
-        match tokio::time::timeout(self.max_wait, waiting).await {
-            Ok(permit) => Ok(permit.expect("the semaphores are never closed")),
-            Err(_) => Err(HoldError::Busy),
-        }
+    async fn in_time<T>(&self, waiting: impl Future<Output = T>) -> Result<T, HoldError> {
+        let outcome = tokio::time::timeout(self.max_wait, waiting).await;
+        outcome.map_err(|_| HoldError::Busy)
     }
 }
 
@@ -270,7 +262,7 @@ mod tests {
         let _read = budget.try_hold(response(8)).unwrap();
         assert_eq!(budget.try_hold(response(8)).err(), Some(8 * MIB));
         let written = [2, 8].map(|mib| budget.hold_anyway(response(mib)));
-        assert_eq!(budget.huge.free.available_permits(), 0);
+        assert!(budget.huge.memory.try_reserve(1).is_none());
         let is_needed = written.map(|response| SharedReservation::new(response.memory).is_needed());
         assert_eq!(is_needed, [false, true]);
     }

@@ -4,8 +4,7 @@
 //! to a write with it. `metered` stops a transaction that reads too much, and `blocking` runs long
 //! work. A `list` is encoded from `fields` as the client reads
 //! it, and `deferred` fetches large values only then. Each response holds a `reservation` of
-//! `memory`. A stalled response gives that up only if it has `waiters`. Replies to writes have a
-//! `side_budget`.
+//! `memory`. A stalled response gives that up only if it has `waiters`.
 
 mod blocking;
 mod deferred;
@@ -16,7 +15,6 @@ mod memory;
 mod metered;
 mod reader;
 mod reservation;
-mod side_budget;
 mod waiters;
 mod write_reply;
 
@@ -25,9 +23,8 @@ pub use blocking::{max_readers, max_turns};
 pub(super) use deferred::MAX_VIEW_WAIT;
 pub(super) use fields::{field_bytes, put_field_head};
 pub(super) use list::{ListResponse, visit_records};
-pub(super) use memory::{HoldError, MemoryBudget};
+pub(super) use memory::{HoldError, MemoryBudget, side_budget};
 pub(super) use metered::stop_if;
 pub(super) use reader::{KvReader, MAX_DISK_READS};
 pub(super) use reservation::{Reservation, SharedReservation};
-pub(super) use side_budget::SideBudget;
 pub(super) use waiters::Waiters;

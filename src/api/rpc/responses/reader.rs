@@ -24,7 +24,7 @@ use super::estimate::{Estimate, stops_at_limit};
 use super::list::{ListResponse, Split};
 use super::memory::{HoldError, MemoryBudget};
 use super::metered::{Usage, read_txn, stop_if};
-use super::side_budget::SideBudget;
+use crate::api::rpc::byte_budget::ByteBudget;
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::api::rpc::timing::{Timer, read_clock};
@@ -91,7 +91,7 @@ pub(crate) struct KvReader {
     pub(crate) store: Store,
     pub(crate) header: HeaderSource,
     pub(crate) memory: Arc<MemoryBudget>,
-    pub(crate) reply_memory: SideBudget,
+    pub(crate) reply_memory: ByteBudget,
     pub(crate) max_response_bytes: usize,
     /// The pool for long reads. It has few threads, so its jobs must block on nothing but the disk.
     pub(crate) long_reads: Handle,

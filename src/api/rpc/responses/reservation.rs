@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::waiters::Waiters;
+use crate::api::rpc::byte_budget;
 use crate::net::h2::HeldMemory;
 
 /// Smaller responses need no reservation, because each connection limits how many it queues.
@@ -38,9 +39,8 @@ impl SharedReservation {
 
     /// Makes a second reservation of the same size, or of all free memory if that is less.
     pub(crate) fn duplicate(&self) -> Reservation {
-        let again = |held: &OwnedSemaphorePermit| take_up_to(held.semaphore(), held.num_permits());
         Reservation {
-            permits: self.0.lock().permits.as_ref().map(again),
+            permits: self.0.lock().permits.as_ref().map(byte_budget::duplicate),
             ..Reservation::default()
         }
     }
@@ -50,15 +50,5 @@ impl HeldMemory for SharedReservation {
     fn is_needed(&self) -> bool {
         let memory = self.0.lock();
         memory.is_unbounded || memory.starved.as_ref().is_some_and(Waiters::has_any)
-    }
-}
-
-pub(super) fn take_up_to(free: &Arc<Semaphore>, mut permits: usize) -> OwnedSemaphorePermit {
-    loop {
-        match Arc::clone(free).try_acquire_many_owned(permits as u32) {
-            Ok(held) => return held,
-            // The loop ends, because acquiring zero permits always succeeds.
-            Err(_) => permits = (permits - 1).min(free.available_permits()),
-        }
     }
 }

@@ -17,7 +17,6 @@ use super::memory::HoldError;
 use super::metered::stop_if;
 use super::reader::{IN_PLACE, IN_POOL, IsTooMuch, KvReader, OUTGROWN_BYTES};
 use super::reservation::{LARGE_BYTES, Reservation};
-use super::side_budget::SideBudget;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::proto::etcdserverpb::{DeleteRangeResponse, PutResponse, ResponseHeader, TxnResponse};
 use crate::state::machine::reply::{HasLists, ReplyReads};
@@ -76,7 +75,7 @@ impl KvReader {
         if let Some(response) = self.read_until(holds_much, estimate, &read).await? {
             // A larger reply streams its values, and must not read them ahead for a slow client.
             let mut response = response.holding_at_most(IN_POOL.bytes);
-            SideBudget::shrink(&mut held, response.bytes);
+            self.reply_memory.shrink(&mut held, response.bytes);
             response.memory = Reservation {
                 permits: Some(held),
                 starved: None,

@@ -66,7 +66,7 @@ async fn a_reply_beyond_the_budget_fails_and_says_that_the_write_took_effect() {
 async fn a_small_reply_does_not_wait_for_large_ones_and_holds_little_before_it_is_read() {
     let fixture = Fixture::alone();
     let reader = KvReader {
-        reply_memory: SideBudget::beside(4 << 20),
+        reply_memory: side_budget(4 << 20),
         ..fixture.services.api.kv.reader.clone()
     };
     let _taken = reader.reply_memory.try_reserve(1 << 20).unwrap();

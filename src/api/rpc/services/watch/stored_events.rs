@@ -16,8 +16,11 @@ use tonic::Result;
 
 use super::fragments::{Fragment, Fragmenter};
 use crate::api::rpc::access::end_status;
+use crate::api::rpc::byte_budget::ByteBudget;
 use crate::api::rpc::grpc::Pipe;
-use crate::api::rpc::responses::{MAX_VIEW_WAIT, SideBudget, field_bytes, in_turn, put_field_head};
+use crate::api::rpc::responses::{
+    MAX_VIEW_WAIT, field_bytes, in_turn, put_field_head, side_budget,
+};
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::state::mvcc::ReadError;
 use crate::state::storage::if_cached;
@@ -41,7 +44,7 @@ const EVENTS_FIELD: u32 = 11;
 /// What all streams of a member share.
 pub(crate) struct EventBudgets {
     disk_turns: Arc<Semaphore>,
-    memory: SideBudget,
+    memory: ByteBudget,
 }
 
 /// The events of one response that are not sent yet.
@@ -57,7 +60,7 @@ pub(super) struct StoredEvents<'a> {
 
 impl EventBudgets {
     pub(crate) fn new(max_inflight_bytes: usize) -> EventBudgets {
-        let memory = SideBudget::beside(max_inflight_bytes);
+        let memory = side_budget(max_inflight_bytes);
         let disk_turns = Arc::new(Semaphore::new(MAX_DISK_READS));
         EventBudgets { disk_turns, memory }
     }
@@ -185,7 +188,11 @@ impl<'a> StoredEvents<'a> {
                 .unread
                 .as_deref()
                 .is_some_and(UnreadEvents::is_compacted);
-            if is_compacted && let Some(memory) = self.budgets.memory.try_reserve(unsent_bytes) {
+            let budget = &self.budgets.memory;
+            if is_compacted
+                && unsent_bytes <= budget.bytes()
+                && let Some(memory) = budget.try_reserve(unsent_bytes)
+            {
                 self.memory = Some(memory);
                 while !self.is_all_read() {
                     self.read_more().await?;
