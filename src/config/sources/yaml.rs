@@ -78,8 +78,10 @@ pub(crate) fn check_depth(text: &str) -> Result<(), String> {
 
 /// Counts the brackets outside comments and outside quotes within one line.
 fn is_too_deep(text: &str) -> bool {
-    let (mut open, mut skipped_until, mut last) = (0_usize, None, b' ');
-    text.bytes().any(|byte| {
+    let mut open = 0_usize;
+    let mut skipped_until = None;
+    let mut last = b' ';
+    for byte in text.bytes() {
         match (skipped_until, byte) {
             (Some(end), _) if byte == b'\n' || (byte == end && last != b'\\') => {
                 skipped_until = None;
@@ -90,9 +92,12 @@ fn is_too_deep(text: &str) -> bool {
             (None, b']' | b'}') => open = open.saturating_sub(1),
             _ => {}
         }
+        if open > MAX_OPEN_BRACKETS {
+            return true;
+        }
         last = byte;
-        open > MAX_OPEN_BRACKETS
-    })
+    }
+    false
 }
 
 /// serde does not report anchors, so this searches the text. It may find a word within quotes.
