@@ -62,7 +62,7 @@ pub use grpc::{GrpcConnection, GrpcServices};
 use header::HeaderSource;
 #[doc(hidden)]
 pub use released::{services, services_with, services_within};
-use responses::{KvReader, MemoryBudget, side_budget};
+use responses::{KvReader, MemoryBudget, ReplyBudget};
 pub use responses::{max_readers, max_turns};
 use services::{
     AuthService, ClusterService, ConsoleService, Contenders, ContentionRecorder, ContentionService,
@@ -287,7 +287,7 @@ impl Handles {
                 store: self.store.clone(),
                 header: self.header(),
                 memory,
-                reply_memory: side_budget(self.settings.max_inflight_bytes),
+                reply_memory: ReplyBudget::beside(self.settings.max_inflight_bytes),
                 max_response_bytes: self.settings.max_response_bytes,
                 long_reads: self.long_reads.clone(),
                 disk_turns: Arc::new(Semaphore::new(responses::MAX_DISK_READS)),

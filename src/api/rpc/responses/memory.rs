@@ -26,10 +26,10 @@ const MEDIUM_BYTES: usize = 1 << 20;
 /// A shorter wait is normal while other large responses are sent.
 const STARVED_AFTER: Duration = Duration::from_secs(1);
 
-/// A budget for one kind of response, in addition to the [`MemoryBudget`]. Lists cannot take it, and
-/// its holders cannot make lists wait. Replies to writes have one, and so do paused watchers.
-pub(crate) fn side_budget(max_inflight_bytes: usize) -> ByteBudget {
-    ByteBudget::new(max_inflight_bytes / 4)
+/// The size of a budget for one kind of response, in addition to the [`MemoryBudget`]. Replies to
+/// writes have one, and so do paused watchers.
+pub(crate) fn side_budget_bytes(max_inflight_bytes: usize) -> usize {
+    max_inflight_bytes / 4
 }
 
 pub(crate) struct MemoryBudget {

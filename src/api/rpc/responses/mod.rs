@@ -4,7 +4,8 @@
 //! to a write with it. `metered` stops a transaction that reads too much, and `blocking` runs long
 //! work. A `list` is encoded from `fields` as the client reads
 //! it, and `deferred` fetches large values only then. Each response holds a `reservation` of
-//! `memory`. A stalled response gives that up only if it has `waiters`.
+//! `memory`. A stalled response gives that up only if it has `waiters`. Replies to writes have a
+//! `reply_budget`.
 
 mod blocking;
 mod deferred;
@@ -14,6 +15,7 @@ mod list;
 mod memory;
 mod metered;
 mod reader;
+mod reply_budget;
 mod reservation;
 mod waiters;
 mod write_reply;
@@ -23,8 +25,9 @@ pub use blocking::{max_readers, max_turns};
 pub(super) use deferred::MAX_VIEW_WAIT;
 pub(super) use fields::{field_bytes, put_field_head};
 pub(super) use list::{ListResponse, visit_records};
-pub(super) use memory::{HoldError, MemoryBudget, side_budget};
+pub(super) use memory::{HoldError, MemoryBudget, side_budget_bytes};
 pub(super) use metered::stop_if;
 pub(super) use reader::{KvReader, MAX_DISK_READS};
+pub(super) use reply_budget::ReplyBudget;
 pub(super) use reservation::{Reservation, SharedReservation};
 pub(super) use waiters::Waiters;

@@ -24,7 +24,7 @@ use super::estimate::{Estimate, stops_at_limit};
 use super::list::{ListResponse, Split};
 use super::memory::{HoldError, MemoryBudget};
 use super::metered::{Usage, read_txn, stop_if};
-use crate::api::rpc::byte_budget::ByteBudget;
+use super::reply_budget::ReplyBudget;
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::api::rpc::timing::{Timer, read_clock};
@@ -91,7 +91,7 @@ pub(crate) struct KvReader {
     pub(crate) store: Store,
     pub(crate) header: HeaderSource,
     pub(crate) memory: Arc<MemoryBudget>,
-    pub(crate) reply_memory: ByteBudget,
+    pub(crate) reply_memory: ReplyBudget,
     pub(crate) max_response_bytes: usize,
     /// The pool for long reads. It has few threads, so its jobs must block on nothing but the disk.
     pub(crate) long_reads: Handle,
@@ -295,9 +295,22 @@ impl KvReader {
         self.memory.hold(estimate.bytes, reading).await
     }
 
-    /// Runs `read` in a pool if its response is small. However long such a read takes, it must not
-    /// wait for larger responses.
-    pub(super) async fn try_without_waiting<M: Send + 'static>(
+    /// Runs `read` in a pool if its response is small, and reserves its memory if that is free.
+    async fn try_without_waiting<M: Send + 'static>(
+        &self,
+        estimate: Estimate,
+        read: &Arc<impl LongRead<M>>,
+    ) -> Result<Attempt<M>> {
+        let held = match self.read_if_small(estimate, read).await? {
+            Ok(response) => self.memory.try_hold(response),
+            Err(larger) => return Ok(Err(larger)),
+        };
+        Ok(held.map_err(|bytes| Estimate { bytes, ..estimate }))
+    }
+
+    /// Runs `read` in a pool if its response is small, and reserves no memory. However long such a
+    /// read takes, it must not wait for larger responses.
+    pub(super) async fn read_if_small<M: Send + 'static>(
         &self,
         estimate: Estimate,
         read: &Arc<impl LongRead<M>>,
@@ -306,11 +319,11 @@ impl KvReader {
             return Ok(Err(estimate));
         }
         let is_large = |so_far: RangeProgress| so_far.bytes > IN_POOL.free_bytes;
-        let held = match self.read_until(is_large, estimate, read).await? {
-            None => Err(OUTGROWN_BYTES),
-            Some(response) => self.memory.try_hold(response),
-        };
-        Ok(held.map_err(|bytes| Estimate { bytes, ..estimate }))
+        let response = self.read_until(is_large, estimate, read).await?;
+        Ok(response.ok_or(Estimate {
+            bytes: OUTGROWN_BYTES,
+            ..estimate
+        }))
     }
 
     /// Runs `read` in a pool, and reserves no memory. Returns `None` once `is_beyond` is true. The

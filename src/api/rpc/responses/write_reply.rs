@@ -2,8 +2,8 @@
 //!
 //! The apply thread leaves large values and long lists out of a reply. By the time they are read
 //! here, the write has taken effect. A failure would lose the old values, so a reply waits longer
-//! for memory than a read, and in a budget that lists cannot take. A small reply first tries what a
-//! small list would. Only one that holds several megabytes has to wait in the lists' budget.
+//! for memory than a read, and in a budget that lists cannot take. Only a reply that holds several
+//! megabytes has to wait in the lists' budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::list::{ListResponse, Split};
 use super::memory::HoldError;
 use super::metered::stop_if;
 use super::reader::{IN_PLACE, IN_POOL, IsTooMuch, KvReader, OUTGROWN_BYTES};
-use super::reservation::{LARGE_BYTES, Reservation};
+use super::reservation::LARGE_BYTES;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::proto::etcdserverpb::{DeleteRangeResponse, PutResponse, ResponseHeader, TxnResponse};
 use crate::state::machine::reply::{HasLists, ReplyReads};
@@ -65,22 +65,19 @@ impl KvReader {
         let read = Arc::new(move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
             reader.read_lists(reply.clone(), &reads, is_too_much)
         });
-        if let Ok(response) = self.try_without_waiting(estimate, &read).await? {
+        if let Ok(response) = self.read_if_small(estimate, &read).await?
+            && let Some(response) = self.reply_memory.try_hold_small(response)
+        {
             return Ok(response);
         }
         let deadline = Instant::now() + MAX_WAIT;
-        let reserving = timeout_at(deadline, self.reply_memory.reserve(IN_POOL.bytes));
-        let mut held = reserving.await.map_err(|_| HoldError::Busy)?;
+        let reserving = timeout_at(deadline, self.reply_memory.large.reserve(IN_POOL.bytes));
+        let held = reserving.await.map_err(|_| HoldError::Busy)?;
         let holds_much = |so_far: RangeProgress| so_far.held_bytes > IN_POOL.bytes;
         if let Some(response) = self.read_until(holds_much, estimate, &read).await? {
             // A larger reply streams its values, and must not read them ahead for a slow client.
             let mut response = response.holding_at_most(IN_POOL.bytes);
-            self.reply_memory.shrink(&mut held, response.bytes);
-            response.memory = Reservation {
-                permits: Some(held),
-                starved: None,
-                is_unbounded: true,
-            };
+            self.reply_memory.hold_large(&mut response, held);
             return Ok(response);
         }
         drop(held);

@@ -66,10 +66,11 @@ async fn a_reply_beyond_the_budget_fails_and_says_that_the_write_took_effect() {
 async fn a_small_reply_does_not_wait_for_large_ones_and_holds_little_before_it_is_read() {
     let fixture = Fixture::alone();
     let reader = KvReader {
-        reply_memory: side_budget(4 << 20),
+        reply_memory: ReplyBudget::beside(4 << 20),
+        memory: Arc::new(MemoryBudget::new(4 << 20, 1, Duration::ZERO)),
         ..fixture.services.api.kv.reader.clone()
     };
-    let _taken = reader.reply_memory.try_reserve(1 << 20).unwrap();
+    let _taken = reader.reply_memory.large.try_reserve(1 << 20).unwrap();
     for (keys, value_bytes, most_held) in [(1, 100_000, 1 << 10), (20, 900, 16 << 10)] {
         fixture.fill("k", keys, value_bytes).await;
         let write = txn::of(server::DeleteRangeRequest {
@@ -81,7 +82,10 @@ async fn a_small_reply_does_not_wait_for_large_ones_and_holds_little_before_it_i
         let (reply, report) = proposal.await.unwrap();
         assert!(reply.encoded_len() < most_held);
         let response = reader.complete(reply, report.unwrap().reads).await;
-        assert!(response.unwrap().bytes > keys * value_bytes);
+        let response = response.unwrap();
+        assert!(response.bytes > keys * value_bytes);
+        // The unsent reply leaves reads their whole budget.
+        assert!(reader.memory.try_reserve(1 << 20).is_some());
     }
 }
 

@@ -19,7 +19,7 @@ use crate::api::rpc::access::end_status;
 use crate::api::rpc::byte_budget::ByteBudget;
 use crate::api::rpc::grpc::Pipe;
 use crate::api::rpc::responses::{
-    MAX_VIEW_WAIT, field_bytes, in_turn, put_field_head, side_budget,
+    MAX_VIEW_WAIT, field_bytes, in_turn, put_field_head, side_budget_bytes,
 };
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::state::mvcc::ReadError;
@@ -60,7 +60,7 @@ pub(super) struct StoredEvents<'a> {
 
 impl EventBudgets {
     pub(crate) fn new(max_inflight_bytes: usize) -> EventBudgets {
-        let memory = side_budget(max_inflight_bytes);
+        let memory = ByteBudget::new(side_budget_bytes(max_inflight_bytes));
         let disk_turns = Arc::new(Semaphore::new(MAX_DISK_READS));
         EventBudgets { disk_turns, memory }
     }
