@@ -31,6 +31,9 @@ const ID_LEN: usize = 8;
 /// With at least this many keys, a lease's attachments are removed by one range deletion.
 const MANY_KEYS: usize = if cfg!(test) { 3 } else { 1000 };
 
+/// So are fewer keys with this total size. Deleting each would copy it into the commit's batch.
+const MANY_KEY_BYTES: usize = 1 << 20;
+
 /// Why a lease was not granted. Every member reaches the same result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum GrantError {
@@ -175,7 +178,8 @@ impl LeaseTable {
     pub fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {
         let lease = self.leases.remove(&id)?;
         rows.delete_meta(&lease_row(id));
-        if lease.keys.len() < MANY_KEYS {
+        let key_bytes: usize = lease.keys.iter().map(Bytes::len).sum();
+        if lease.keys.len() < MANY_KEYS && key_bytes < MANY_KEY_BYTES {
             for key in &lease.keys {
                 rows.delete_meta(&attach_row(id, key));
             }
