@@ -274,6 +274,10 @@ fn table_options(cache: &Cache) -> BlockBasedOptions {
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_optimize_filters_for_memory(true);
     table.set_format_version(6);
+    // An index cannot shorten keys that differ only at their end. By default it stores each of them
+    // whole, and a few long ones fill a partition, which takes several more copies while it is built.
+    table.set_index_block_restart_interval(16);
+    table.set_metadata_block_size(16 << 10);
     table
 }
 
