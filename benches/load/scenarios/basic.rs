@@ -28,7 +28,7 @@ pub fn points(sizes: Sizes) -> Suite {
             point("put-256B", put(256), 1),
             point("put-256B", put(256), 64),
             point("put-256B", put(256), 1000),
-            point("txn", Point::Txn, 64),
+            point("txn", Point::Txn { value_bytes: 256 }, 64),
             point("get-then-txn", Point::Update, 64),
             point("mix-80-20", Point::Mix, 64),
             point("put-4KB", put(4096), 1),

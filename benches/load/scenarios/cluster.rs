@@ -1,10 +1,11 @@
 //! Cluster scenarios: gets, puts, and a member that joins with an empty disk. The clients are
 //! spread over the members. Both etcd and stele use their default timeouts and sync their logs.
 
-use super::{Suite, Work, load, load_large, scenario};
+use super::{Headline, Step, Suite, Work, load, load_large, scenario};
 use crate::keys::short;
 use crate::sizes::Sizes;
 use crate::workloads::points::Point;
+use crate::workloads::progress::Askers;
 
 pub fn suite(sizes: Sizes) -> Suite {
     let get = Point::Get {
@@ -31,6 +32,44 @@ pub fn suite(sizes: Sizes) -> Suite {
         name: "clusters of three",
         members: 3,
         keys: sizes.points,
+        steps,
+    }
+}
+
+/// Kubernetes' update at the highest rate, also beside streams that ask for progress.
+pub fn saturation() -> Suite {
+    const CLIENTS: usize = 384;
+    const VALUE_BYTES: usize = 1024;
+    let txn = Point::Txn {
+        value_bytes: VALUE_BYTES,
+    };
+    let beside = |name: &str, streams, watchers_per_stream| {
+        let askers = Askers {
+            streams,
+            watchers_per_stream,
+        };
+        let name = format!("saturation-beside-{name}/{CLIENTS}");
+        scenario(name, Work::BesideAskers(txn, askers), CLIENTS)
+    };
+    let steps = vec![
+        Step::Load {
+            name: "cluster-load-30k-1KB".to_owned(),
+            times: 1,
+            value_bytes: VALUE_BYTES,
+            headline: Headline::None,
+        },
+        scenario(
+            format!("saturation-txn-1KB/{CLIENTS}"),
+            Work::Point(txn),
+            CLIENTS,
+        ),
+        beside("200-streams", 200, 1),
+        beside("10k-watchers", 1, 10_000),
+    ];
+    Suite {
+        name: "clusters of three at saturation",
+        members: 3,
+        keys: 30_000,
         steps,
     }
 }

@@ -25,6 +25,7 @@ use crate::workloads::history::{self, Scan};
 use crate::workloads::leases::{self, LeaseWork};
 use crate::workloads::lists::{self, List};
 use crate::workloads::points::{self, Point, VALUE_BYTES};
+use crate::workloads::progress::{self, Askers};
 use crate::workloads::rejoin;
 use crate::workloads::restarts::{self, Stop};
 use crate::workloads::saving;
@@ -92,6 +93,7 @@ pub enum Work {
     },
     Scan(Scan),
     Beside(Neighbour),
+    BesideAskers(Point, Askers),
     /// Compares the same load with and without auth.
     Authorised(Point),
     BesideWrongLogins {
@@ -105,7 +107,11 @@ pub enum Work {
 pub fn suites(options: &Options) -> Vec<Vec<Suite>> {
     let sizes = Sizes::of(options.mode);
     if options.is_cluster {
-        return vec![vec![cluster::suite(sizes)], vec![cluster::rejoin(sizes)]];
+        return vec![
+            vec![cluster::suite(sizes)],
+            vec![cluster::saturation()],
+            vec![cluster::rejoin(sizes)],
+        ];
     }
     match options.mode {
         Mode::Full | Mode::Quick => vec![
@@ -208,6 +214,9 @@ impl Scenario {
             Work::FirstVersion { versions } => history::get_first_version(target, versions).await,
             Work::Scan(scan) => history::scan_after_compaction(target, scan).await,
             Work::Beside(neighbour) => fairness::run(target, neighbour, clients, timing).await,
+            Work::BesideAskers(point, askers) => {
+                progress::run(target, point, askers, clients, timing).await
+            }
             Work::Authorised(point) => accounts::run(target, point, clients, timing).await,
             Work::BesideWrongLogins { logins } => {
                 accounts::beside_wrong_logins(target, logins, timing).await

@@ -10,6 +10,7 @@ pub mod history;
 pub mod leases;
 pub mod lists;
 pub mod points;
+pub mod progress;
 pub mod rejoin;
 pub mod restarts;
 pub mod saving;

@@ -28,7 +28,9 @@ pub enum Point {
     /// requests count as one operation.
     Update,
     /// Like `Update`, but without the read, and with a comparison that always succeeds.
-    Txn,
+    Txn {
+        value_bytes: usize,
+    },
     /// Four gets for each put.
     Mix,
 }
@@ -73,9 +75,10 @@ impl Client for PointClient {
         match self.point {
             Point::Put { value_bytes } => self.put(value_bytes).await,
             Point::Get { is_serializable } => self.get(is_serializable).await,
-            Point::Txn => {
+            Point::Txn { value_bytes } => {
                 let key = self.space.random_key(&mut self.random);
-                self.put_if(key, CompareResult::Greater, 0).await;
+                self.put_if(key, CompareResult::Greater, 0, value_bytes)
+                    .await;
             }
             Point::Update => self.update().await,
             Point::Mix if self.random.random_ratio(1, 5) => self.put(VALUE_BYTES).await,
@@ -120,18 +123,24 @@ impl PointClient {
         let found = self.wire.range(get).await;
         assert_eq!(found.kvs.len(), 1, "a get answers with its key");
         let read = decode_record(&found.kvs[0]);
-        self.put_if(key, CompareResult::Equal, read.mod_revision)
+        self.put_if(key, CompareResult::Equal, read.mod_revision, VALUE_BYTES)
             .await;
     }
 
-    async fn put_if(&mut self, key: Bytes, result: CompareResult, mod_revision: i64) {
+    async fn put_if(
+        &mut self,
+        key: Bytes,
+        result: CompareResult,
+        mod_revision: i64,
+        value_bytes: usize,
+    ) {
         let get = RangeRequest {
             key: key.clone(),
             ..RangeRequest::default()
         };
         let put = PutRequest {
             key: key.clone(),
-            value: random_value(&mut self.random, VALUE_BYTES),
+            value: random_value(&mut self.random, value_bytes),
             ..PutRequest::default()
         };
         let request = TxnRequest {
