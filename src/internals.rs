@@ -10,6 +10,12 @@ use crate::formats::wal::{Losses, Wal, WalError, WalSettings};
 use crate::state::machine::members::Identity;
 use crate::state::machine::{self, Machine};
 use crate::state::storage::{Engine, StorageError};
+use crate::state::watch::StreamHandle;
+
+/// Runs a round of eager progress, as a stream's task does.
+pub fn send_new_progress(stream: &StreamHandle) {
+    stream.send_new_progress();
+}
 
 /// Reports that a peer's port refuses connections, as the transport does.
 pub fn peer_gone(inbox: &consensus::PeerInbox, id: u64) {

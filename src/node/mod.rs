@@ -147,6 +147,7 @@ pub struct Node {
     /// See [`repair::running::Fetched`].
     fetched: value::Receiver<Option<Hold>>,
     hub: Arc<Hub>,
+    has_eager_progress: bool,
     client_addrs: Vec<SocketAddr>,
     /// Becomes true once clients are served.
     is_ready: value::Receiver<bool>,
@@ -234,7 +235,14 @@ impl Node {
         let archiving = Archiving::start(&config, bucket, &member).map_err(StartError::Threads)?;
         let archive_age = archiving.as_ref().map(|it| it.archiver.shown_age());
         let (memory_bytes, faults) = (config.memory.total_bytes, settings::faults(&config));
-        let (grpc, peer_service) = rpc::build_services(handles, memory_bytes, faults, archive_age);
+        let has_eager_progress = config.private().has_eager_progress;
+        let (grpc, peer_service) = rpc::build_services(
+            handles,
+            memory_bytes,
+            faults,
+            archive_age,
+            has_eager_progress,
+        );
         let (routes, for_etcd) = member
             .peers
             .routes(peer_service.clone(), member.incoming.clone());
@@ -283,6 +291,7 @@ impl Node {
             store: member.store,
             fetched,
             hub: member.hub,
+            has_eager_progress,
             client_addrs,
             is_ready,
             unfit,
@@ -346,6 +355,7 @@ impl Node {
             peers,
             outgoing,
             hub,
+            has_eager_progress,
             chores,
             archiving,
             listeners,
@@ -358,7 +368,11 @@ impl Node {
             ..
         } = self;
         listeners.shutdown.cancel();
-        hub.close();
+        if has_eager_progress {
+            hub.close_with_progress();
+        } else {
+            hub.close();
+        }
         // Drain client requests before closing the peer connections, which the requests need.
         listeners.drain().await;
         chores.stop().await;

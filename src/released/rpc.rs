@@ -25,5 +25,6 @@ pub fn services_with(
     faults: Option<FaultSettings>,
 ) -> (GrpcServices, Arc<LocalPeerCalls>) {
     let faults = faults.zip(Some(FaultPlan::default()));
-    build_services(handles, memory_bytes, faults, None)
+    let has_eager_progress = true;
+    build_services(handles, memory_bytes, faults, None, has_eager_progress)
 }

@@ -328,6 +328,7 @@ struct Stream {
     /// Watchers that a compaction ended and for which we then sent a cancel request. etcd responds
     /// to such a request and stele does not, so the response is ignored.
     forgotten: HashSet<i64>,
+    last_create_has_progress_notify: bool,
 }
 
 /// The asynchronous responses received so far.
@@ -345,6 +346,7 @@ struct Arrived {
     /// The store's revision when the watcher was created. A progress response at or below this
     /// revision may have been sent before the watcher existed.
     created_at: i64,
+    has_progress_notify: bool,
     /// The highest progress revision that applies to this watcher.
     promised: i64,
     events: Vec<Event>,
@@ -379,10 +381,14 @@ impl Stream {
             responses,
             received: Received::default(),
             forgotten: HashSet::new(),
+            last_create_has_progress_notify: false,
         }
     }
 
     async fn send(&mut self, union: RequestUnion) -> Result<(), String> {
+        if let RequestUnion::CreateRequest(create) = &union {
+            self.last_create_has_progress_notify = create.progress_notify;
+        }
         let request = WatchRequest {
             request_union: Some(union),
         };
@@ -476,6 +482,7 @@ impl Stream {
             if !response.canceled {
                 let arrived = Arrived {
                     created_at: revision,
+                    has_progress_notify: self.last_create_has_progress_notify,
                     ..Arrived::default()
                 };
                 self.received.watchers.insert(response.watch_id, arrived);
@@ -494,10 +501,16 @@ impl Stream {
             return Ok(Some(response));
         }
         if response.events.is_empty() {
-            if response.watch_id != ALL_WATCHERS {
-                return Err(format!("a response without content: {response:?}"));
+            if response.watch_id == ALL_WATCHERS {
+                self.received.record_progress(revision);
+                return Ok(None);
             }
-            self.received.record_progress(revision);
+            // Eager progress, which only stele sends.
+            let arrived = self.received.watchers.get_mut(&response.watch_id);
+            let Some(arrived) = arrived.filter(|arrived| arrived.has_progress_notify) else {
+                return Err(format!("a response without content: {response:?}"));
+            };
+            arrived.promised = arrived.promised.max(revision);
             return Ok(None);
         }
         self.received

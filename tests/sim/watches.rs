@@ -66,7 +66,7 @@ impl Watch {
         });
     }
 
-    /// Requests progress.
+    /// Triggers each kind of progress: eager, periodic and requested.
     pub fn ask_progress(&mut self, store: &Store, fault: Option<Fault>, oracle: &mut Oracle) {
         let Some(stream) = &self.stream else { return };
         if fault == Some(Fault::ProgressAhead) {
@@ -74,6 +74,7 @@ impl Watch {
             self.progress(store.revision(), oracle);
             return;
         }
+        stele::internals::send_new_progress(&stream.handle);
         stream.handle.tick();
         stream.handle.progress();
     }

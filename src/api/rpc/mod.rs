@@ -147,6 +147,7 @@ pub(crate) fn build_services(
     memory_bytes: Option<usize>,
     faults: Option<(FaultSettings, FaultPlan)>,
     archive_age: Option<watch::Receiver<Duration>>,
+    has_eager_progress: bool,
 ) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for (method, _) in api::METHODS.iter() {
         if faults.is_some() || !method.path.starts_with("/stele.faults.") {
@@ -157,7 +158,7 @@ pub(crate) fn build_services(
     }
     tokio::spawn(access::cancel_suspended(Arc::downgrade(&handles.hub)));
     let turns = max_turns(memory_bytes);
-    let api = Arc::new(handles.api(turns, faults, archive_age));
+    let api = Arc::new(handles.api(turns, faults, archive_age, has_eager_progress));
     let for_peers = LocalPeerCalls {
         times: api.lease.times.clone(),
         cluster: api.cluster.clone(),
@@ -175,6 +176,7 @@ impl Handles {
         turns: usize,
         faults: Option<(FaultSettings, FaultPlan)>,
         archive_age: Option<watch::Receiver<Duration>>,
+        has_eager_progress: bool,
     ) -> Api {
         let settings = &self.settings;
         let max_message_bytes = settings
@@ -223,6 +225,8 @@ impl Handles {
                 faults: faults.clone(),
                 fragment_bytes: max_message_bytes,
                 progress_interval: settings.progress_notify_interval,
+                has_eager_progress,
+                eager_streams: Default::default(),
                 future_warning: Default::default(),
             }),
             lease: contenders.lease.clone(),

@@ -393,6 +393,10 @@ flags! {
         /// this option only in its configuration file.
         STELE_CLIENT_CERT_ALLOWED_CN: Vec<String> = flag("stele-client-cert-allowed-cn", "")
             .file("client-transport-security/allowed-cn");
+        /// Send progress to watchers with progress_notify before they ask: while their stream
+        /// keeps requesting progress, after a compaction, and at a stop. Kubernetes' consistent
+        /// reads then do not wait.
+        STELE_EAGER_PROGRESS: bool = flag("stele-eager-progress", "true");
         /// The HTTP/2 server of the client and metrics ports: own, or tonic for tonic's stack
         /// (hyper and h2), which has fewer limits on clients.
         STELE_HTTP2_SERVER: String = flag("stele-http2-server", "own");

@@ -20,6 +20,7 @@ pub(crate) struct PrivateOptions {
     pub(crate) scrub_period: Duration,
     pub(crate) max_repairs: u64,
     pub(crate) restores_archive: bool,
+    pub(crate) has_eager_progress: bool,
     pub(crate) http2_server: Http2Server,
     pub(crate) fault_plan: FaultPlan,
 }
@@ -38,6 +39,7 @@ impl PrivateOptions {
             scrub_period: values.get(flags::STELE_SCRUB_PERIOD),
             max_repairs: values.get(flags::STELE_MAX_REPAIRS),
             restores_archive: values.get(flags::STELE_ARCHIVE_RESTORE),
+            has_eager_progress: values.get(flags::STELE_EAGER_PROGRESS),
             http2_server: http2_server(values)?,
             fault_plan: FaultPlan {
                 chaos_prefix: values.get(flags::STELE_CHAOS_PREFIX).into(),

@@ -100,7 +100,8 @@ impl Hub {
         for revision in revisions {
             self.shared.update(|state| state.publish(revision));
         }
-        self.shared.retain_if_compacted();
+        self.shared.signals.published.notify_waiters();
+        self.shared.notice_compaction();
     }
 
     /// Checks each watcher with `may_watch`, and suspends or resumes it accordingly. The apply
@@ -130,6 +131,7 @@ impl Hub {
     /// revisions were never published, so watchers read them from the store (WAT-49).
     pub fn replaced(&self, revision: i64) {
         self.shared.update(|state| state.replaced(revision));
+        self.shared.signals.published.notify_waiters();
     }
 
     /// Opens a stream. Returns a handle for the client's requests and a receiver for the responses.
@@ -141,6 +143,13 @@ impl Hub {
     /// Ends all current and future streams. Called at shutdown.
     pub fn close(&self) {
         self.shared.state.lock().close();
+    }
+
+    /// Like [`Hub::close`], but synced watchers with `progress_notify` first get progress.
+    pub(crate) fn close_with_progress(&self) {
+        let mut state = self.shared.state.lock();
+        state.end_streams_with_progress();
+        state.refuse_streams();
     }
 
     /// Resolves if the catch-up thread dies. Watchers that are behind can then never catch up, so

@@ -9,7 +9,7 @@
 //! The queue can exceed its size limit by one response. That response may be large, because a
 //! revision is never split (WAT-22).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
@@ -48,7 +48,7 @@ struct QueueState {
     sender: Option<Waker>,
     /// Wakes the task that reads requests when a control response is removed.
     reader: Option<Waker>,
-    /// At least one watcher is parked, or a round of periodic progress waits for room.
+    /// At least one watcher is parked, or a round of progress waits for room.
     has_parked: bool,
     end: Option<StreamEnd>,
 }
@@ -72,6 +72,13 @@ impl QueueState {
         if let Some(sender) = self.sender.take() {
             sender.wake();
         }
+    }
+
+    /// Accepts no further responses.
+    fn finish(&mut self, end: StreamEnd) {
+        self.end.get_or_insert(end);
+        let tasks = [self.reader.take(), self.sender.take()];
+        tasks.into_iter().flatten().for_each(Waker::wake);
     }
 
     fn pop(&mut self) -> Option<QueuedResponse> {
@@ -123,7 +130,7 @@ impl ResponseQueue {
         fits
     }
 
-    /// How many periodic progress notifications may be offered now. They use at most three quarters
+    /// How many progress responses a round may offer now. They use at most three quarters
     /// of the queue, to leave room for events. After a result of zero, [`Self::poll_pop`] reports
     /// when there is room again.
     pub(super) fn room_for_progress(&self) -> usize {
@@ -182,10 +189,26 @@ impl ResponseQueue {
     /// Ends the stream and drops the queued responses.
     pub(super) fn end(&self, end: StreamEnd) {
         let mut queue = self.queue.lock();
-        queue.end.get_or_insert(end);
         while queue.pop().is_some() {}
-        let tasks = [queue.reader.take(), queue.sender.take()];
-        tasks.into_iter().flatten().for_each(Waker::wake);
+        queue.finish(end);
+    }
+
+    /// Like [`Self::end`], but the stream first sends `progress`. A watcher whose responses are
+    /// dropped gets none, because progress would claim that it has them (invariant 6).
+    pub(super) fn end_after(&self, end: StreamEnd, progress: impl Iterator<Item = Response>) {
+        let mut queue = self.queue.lock();
+        let mut incomplete = BTreeSet::new();
+        while let Some(QueuedResponse { response, .. }) = queue.pop() {
+            if response.body != Body::Progress {
+                incomplete.insert(response.watch_id);
+            }
+        }
+        for response in progress {
+            if !incomplete.contains(&response.watch_id) {
+                queue.push(response, None);
+            }
+        }
+        queue.finish(end);
     }
 
     /// Ready when there is room for another control response.
@@ -204,10 +227,10 @@ impl ResponseQueue {
         context: &Context<'_>,
     ) -> Poll<Result<(QueuedResponse, bool), StreamEnd>> {
         let mut queue = self.queue.lock();
-        if let Some(end) = queue.end {
-            return Poll::Ready(Err(end));
-        }
         let Some(response) = queue.pop() else {
+            if let Some(end) = queue.end {
+                return Poll::Ready(Err(end));
+            }
             queue.sender = Some(context.waker().clone());
             return Poll::Pending;
         };

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
+use tokio::sync::Notify;
 
 use super::history::History;
 use super::past::PastEvents;
@@ -28,9 +29,17 @@ pub(super) struct HubShared {
     /// The limit of a stream's queue.
     pub(super) queue_bytes: usize,
     pub(super) state: Mutex<HubState>,
+    pub(super) signals: Arc<Signals>,
     /// Wakes the catch-up thread when a watcher needs to catch up, or when the thread must stop.
     work: Condvar,
     is_stopping: AtomicBool,
+}
+
+/// Wakes the streams that wait for something to send progress about.
+#[derive(Default)]
+pub(super) struct Signals {
+    pub(super) published: Notify,
+    pub(super) compacted: Notify,
 }
 
 impl HubShared {
@@ -44,6 +53,7 @@ impl HubShared {
             past,
             queue_bytes,
             state: Mutex::new(state),
+            signals: Arc::default(),
             work: Condvar::new(),
             is_stopping: false.into(),
         }
@@ -59,10 +69,15 @@ impl HubShared {
         result
     }
 
-    /// If the store has committed a compaction, keeps its history for the watchers that are reading.
-    pub(super) fn retain_if_compacted(&self) {
+    /// If the store has committed a compaction, tells the streams, and keeps its history for the
+    /// watchers that are reading.
+    pub(super) fn notice_compaction(&self) {
         let compacted = self.history.compacted_revision();
-        if !self.past.compacted(compacted) || !self.state.lock().is_reading_past() {
+        if !self.past.compacted(compacted) {
+            return;
+        }
+        self.signals.compacted.notify_waiters();
+        if !self.state.lock().is_reading_past() {
             return;
         }
         if let Err(error) = self.past.retain(compacted) {

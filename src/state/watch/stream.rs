@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 
 use super::messages::{Body, CreateRequest, NO_WATCHER, Response, StreamEnd};
 use super::queue::ResponseQueue;
-use super::shared::{HubShared, WATCHERS_PER_LOCK};
-use super::state::HubState;
+use super::shared::{HubShared, Signals, WATCHERS_PER_LOCK};
+use super::state::{HubState, Round};
 use super::unread::UnreadEvents;
 use crate::state::mvcc::{EventRun, ReadError};
 
@@ -19,6 +19,7 @@ pub(super) fn open(
         shared: Arc::downgrade(shared),
         stream: shared.state.lock().open_stream(queue.clone()),
         queue,
+        signals: Arc::clone(&shared.signals),
     };
     (handle.clone(), Responses(handle))
 }
@@ -30,6 +31,7 @@ pub struct StreamHandle {
     shared: Weak<HubShared>,
     stream: u64,
     queue: Arc<ResponseQueue>,
+    signals: Arc<Signals>,
 }
 
 impl StreamHandle {
@@ -59,8 +61,51 @@ impl StreamHandle {
     /// Begins a round of periodic progress notifications, unless the last one is unfinished. Call
     /// it once per progress interval. The round continues whenever the queue has room.
     pub fn tick(&self) {
-        self.update(|state, _| state.begin_tick(self.stream));
-        self.continue_tick();
+        self.update(|state, _| state.begin_round(self.stream, Round::Periodic));
+        self.continue_round(Round::Periodic);
+    }
+
+    /// Tells the published revision to the synced watchers with `progress_notify` that do not know
+    /// it yet. The round continues whenever the queue has room. Returns how many it has to visit.
+    pub(crate) fn send_new_progress(&self) -> usize {
+        let watchers = self.update(|state, _| {
+            if state.has_new_progress(self.stream) {
+                state.begin_round(self.stream, Round::Eager);
+            }
+            state.notified_count(self.stream)
+        });
+        self.continue_round(Round::Eager);
+        watchers.unwrap_or(0)
+    }
+
+    /// Waits until [`StreamHandle::send_new_progress`] may have something to send. While a watcher
+    /// is behind, it returns at once, so the caller must pause between calls.
+    pub(crate) async fn new_progress(&self) {
+        loop {
+            let published = self.signals.published.notified();
+            if self.update(|state, _| state.has_new_progress(self.stream)) == Some(true) {
+                return;
+            }
+            published.await;
+        }
+    }
+
+    /// Waits for a compaction beyond `revision`, and returns its revision.
+    pub(crate) async fn compaction_after(&self, revision: i64) -> i64 {
+        loop {
+            let signal = self.signals.compacted.notified();
+            let compacted = self.compacted_revision();
+            if compacted > revision {
+                return compacted;
+            }
+            signal.await;
+        }
+    }
+
+    /// The last compaction that was published. Returns 0 if the hub has been dropped.
+    pub(crate) fn compacted_revision(&self) -> i64 {
+        let shared = self.shared.upgrade();
+        shared.map_or(0, |shared| shared.past.compacted_revision())
     }
 
     /// Waits until the queue can take the response to another request. Call this before reading
@@ -70,8 +115,9 @@ impl StreamHandle {
         poll_fn(|context| self.queue.poll_room(context)).await;
     }
 
-    fn continue_tick(&self) {
-        let step = |state: &mut HubState, _| state.continue_tick(self.stream, WATCHERS_PER_LOCK);
+    fn continue_round(&self, round: Round) {
+        let step =
+            |state: &mut HubState, _| state.continue_round(self.stream, round, WATCHERS_PER_LOCK);
         while self.update(step) == Some(true) {}
     }
 
@@ -152,7 +198,8 @@ impl Responses {
         let (queued, unparks) = ready!(self.0.queue.poll_pop(context))?;
         if unparks {
             self.0.update(|state, _| state.unpark(self.0.stream));
-            self.0.continue_tick();
+            self.0.continue_round(Round::Periodic);
+            self.0.continue_round(Round::Eager);
         }
         self.0.queue.keep_history();
         let mut response = queued.response;

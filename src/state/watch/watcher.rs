@@ -42,6 +42,9 @@ pub(super) struct Watcher {
     pub(super) has_had_events: bool,
     /// No progress is reported to this watcher until this revision is published.
     pub(super) progress_from: i64,
+    /// The client can tell that it has all events up to this revision. The header of an event
+    /// response does not count, because etcd's client resumes after the last event.
+    pub(super) reported: i64,
     /// The next revision to deliver. For a synced watcher this is only a lower bound: it is not
     /// updated, so that publishing does no work for idle watchers.
     pub(super) next: i64,

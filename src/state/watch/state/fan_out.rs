@@ -88,7 +88,11 @@ impl HubState {
             }
         }
         let count = batch.events.len();
-        if count == 0 || watcher.offer_events(batch, revision.revision, &self.past) {
+        if count == 0 {
+            return 0;
+        }
+        if watcher.offer_events(batch, revision.revision, &self.past) {
+            watcher.reported = revision.revision;
             return count;
         }
         self.resume_at(slot, revision.revision);

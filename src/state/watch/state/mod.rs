@@ -30,9 +30,9 @@
 mod behind;
 mod denials;
 mod fan_out;
+mod progress;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -47,6 +47,7 @@ use super::ring::Ring;
 use super::watcher::{Phase, Watcher};
 use crate::metrics;
 pub(super) use behind::MAX_WINDOW;
+pub(super) use progress::Round;
 
 const STREAM_IS_OPEN: &str = "a stream is removed only after its watchers";
 
@@ -85,8 +86,7 @@ struct StreamWatchers {
     slots: BTreeMap<i64, u32>,
     /// The watchers that have `progress_notify` set.
     notified: BTreeMap<i64, u32>,
-    /// The id at which an unfinished round of periodic progress continues.
-    tick_from: Option<i64>,
+    rounds: progress::Rounds,
     /// The slots of the parked watchers, by their place in line.
     parked: BTreeMap<u64, u32>,
     window: usize,
@@ -132,7 +132,7 @@ impl HubState {
             next_id: 0,
             slots: BTreeMap::new(),
             notified: BTreeMap::new(),
-            tick_from: None,
+            rounds: progress::Rounds::default(),
             parked: BTreeMap::new(),
             window: MAX_WINDOW,
             in_window: 0,
@@ -162,9 +162,14 @@ impl HubState {
         has_more
     }
 
+    /// Ends all future streams at once.
+    pub(super) fn refuse_streams(&mut self) {
+        self.is_closed = true;
+    }
+
     /// Ends all current and future streams.
     pub(super) fn close(&mut self) {
-        self.is_closed = true;
+        self.refuse_streams();
         for stream in self.streams.values() {
             stream.queue.end(StreamEnd::Stopped);
         }
@@ -213,6 +218,7 @@ impl HubState {
         stream.slots.insert(id, slot);
         if request.progress_notify {
             stream.notified.insert(id, slot);
+            stream.rounds.eager_revision = None;
         }
         if progress_from > self.published {
             stream.future.insert((progress_from, slot));
@@ -234,6 +240,7 @@ impl HubState {
             compacted_revision,
             has_had_events: false,
             progress_from,
+            reported: next - 1,
             next,
             phase: Phase::Synced,
         });
@@ -263,52 +270,6 @@ impl HubState {
         {
             self.remove(slot);
         }
-    }
-
-    /// Responds to a progress request. The request is dropped if the stream has no watchers, or if
-    /// any watcher is behind or has not reached its start revision (WAT-39 to WAT-41).
-    pub(super) fn progress(&self, number: u64) {
-        let Some(stream) = self.streams.get(&number) else {
-            return;
-        };
-        let latest_start = stream.future.last().map_or(0, |(start, _)| *start);
-        if !stream.slots.is_empty() && stream.behind == 0 && latest_start <= self.published {
-            let progress = Response::new(NO_WATCHER, self.published, Body::Progress);
-            stream.queue.offer(progress);
-        }
-    }
-
-    pub(super) fn begin_tick(&mut self, number: u64) {
-        if let Some(stream) = self.streams.get_mut(&number) {
-            stream.tick_from.get_or_insert(i64::MIN);
-        }
-    }
-
-    /// Sends progress to each watcher that has `progress_notify` set and got no events since the
-    /// last tick (WAT-37). Visits at most `max_watchers` watchers. Returns false once the round is
-    /// finished or must wait for room in the queue.
-    pub(super) fn continue_tick(&mut self, number: u64, max_watchers: usize) -> bool {
-        let Some(stream) = self.streams.get_mut(&number) else {
-            return false;
-        };
-        let Some(from) = stream.tick_from else {
-            return false;
-        };
-        let count = stream.queue.room_for_progress().min(max_watchers);
-        let mut rest = stream.notified.range(from..);
-        for (id, slot) in rest.by_ref().take(count) {
-            let watcher = &mut self.watchers[*slot as usize];
-            let is_due = !mem::take(&mut watcher.has_had_events)
-                && watcher.phase == Phase::Synced
-                && watcher.progress_from <= self.published;
-            let progress = || Response::new(*id, self.published, Body::Progress);
-            if is_due && !stream.queue.offer(progress()) {
-                stream.tick_from = Some(*id);
-                return true;
-            }
-        }
-        stream.tick_from = rest.next().map(|(id, _)| *id);
-        count > 0 && stream.tick_from.is_some()
     }
 
     /// Removes a watcher from all indexes and frees its slot.

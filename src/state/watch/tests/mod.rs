@@ -3,6 +3,7 @@
 //! store.
 
 mod denials;
+mod progress;
 mod schedules;
 mod store;
 

@@ -1,9 +1,10 @@
 //! The Watch service: translates between the wire and the hub, the registry of all watchers.
 //!
-//! A stream runs three loops in its connection's task: one passes requests to the hub, one triggers
-//! periodic progress notifications, and one sends the hub's responses. Watchers stay active after
+//! A stream runs four loops in its connection's task: one passes requests to the hub, two trigger
+//! periodic and eager progress, and one sends the hub's responses. Watchers stay active after
 //! the client closes its sending side (WAT-16). `access::guarded_watch` checks the permissions.
 
+mod eager_progress;
 mod fragments;
 mod stored_events;
 
@@ -22,6 +23,7 @@ use crate::metrics;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use crate::state::watch::{self, Body, NO_WATCHER, Responses, StreamHandle};
+use eager_progress::{EagerProgress, EagerStreams};
 use fragments::cut;
 pub(crate) use stored_events::EventBudgets;
 use stored_events::StoredEvents;
@@ -50,6 +52,9 @@ pub(crate) struct WatchService {
     pub(crate) fragment_bytes: usize,
     /// The interval between progress notifications. Zero selects the default.
     pub(crate) progress_interval: Duration,
+    /// `--stele-eager-progress`.
+    pub(crate) has_eager_progress: bool,
+    pub(crate) eager_streams: EagerStreams,
     pub(crate) future_warning: OnceAMinute,
 }
 
@@ -58,8 +63,10 @@ impl WatchService {
         let (handle, responses) = self.watches.hub.open_stream();
         let service = Arc::clone(self);
         Ok(Streaming::new(|pipe| async move {
+            let eager = EagerProgress::default();
             let receiving = async {
-                if let Err(error) = service.receive_all(&handle, &call.caller, &pipe).await {
+                let received = service.receive_all(&handle, &eager, &call.caller, &pipe);
+                if let Err(error) = received.await {
                     tracing::debug!(%error, "failed to receive a watch request");
                     let failures = &metrics::NETWORK_SERVER_STREAM_FAILURES_TOTAL;
                     failures.with_label_values(&["receive", "watch"]).inc();
@@ -72,12 +79,19 @@ impl WatchService {
                 biased;
                 never = receiving => never,
                 never = service.tick(&handle) => never,
+                never = eager.run(&handle, &service.eager_streams) => never,
                 ended = service.send_all(responses, &call.caller, &pipe) => ended,
             }
         }))
     }
 
-    async fn receive_all(&self, handle: &StreamHandle, caller: &Caller, pipe: &Pipe) -> Result<()> {
+    async fn receive_all(
+        &self,
+        handle: &StreamHandle,
+        eager: &EagerProgress,
+        caller: &Caller,
+        pipe: &Pipe,
+    ) -> Result<()> {
         let auditor = self.auditor.as_ref();
         while let Some(WatchRequest { request_union }) = pipe.receive().await? {
             handle.room().await;
@@ -91,6 +105,9 @@ impl WatchService {
                         pipe.fail(fault);
                         break;
                     }
+                    if self.has_eager_progress && request.progress_notify {
+                        eager.enable();
+                    }
                     let start_revision = request.start_revision;
                     let outcome = self.watches.create(handle, caller, request).await;
                     if outcome.is_ok() {
@@ -103,7 +120,10 @@ impl WatchService {
                     }
                 }
                 Some(RequestUnion::CancelRequest(request)) => handle.cancel(request.watch_id),
-                Some(RequestUnion::ProgressRequest(_)) => handle.progress(),
+                Some(RequestUnion::ProgressRequest(_)) => {
+                    handle.progress();
+                    eager.record_request();
+                }
                 // An empty request is ignored (WAT-12).
                 None => {}
             }
