@@ -18,7 +18,9 @@ type mix struct {
 	*dataset
 	recorder *recorder
 	// Without a store, a response has the right form, but its content cannot be checked.
-	stores   bool
+	stores bool
+	// Whether reads go through the watch cache, as in Kubernetes 1.38.
+	hasCache bool
 	eventTTL time.Duration
 	watchers []*watcher
 	// The revision of a recent write, and the revision that the next compaction will use.
@@ -41,13 +43,19 @@ func (m *mix) activities(p profile) []activity {
 	if p.isPaged || !m.stores {
 		list = m.listPods
 	}
+	get := m.getPod
+	progress := func(c call) error { return m.watchers[c.turn%len(m.watchers)].requestProgress(c) }
+	if m.hasCache {
+		get = m.getPodFromCache
+		progress = m.listFromCache
+	}
 	return []activity{
 		every(p.interval(leaseWriteRate), inTurn(m.leases)),
 		every(p.interval(nodeWriteRate), inTurn(m.nodes)),
 		every(p.interval(podWriteRate), m.writePod),
 		every(p.interval(eventRate), m.createEvent),
-		every(p.interval(getRate), m.getPod),
-		every(p.interval(progressRate), func(c call) error { return m.watchers[c.turn%len(m.watchers)].requestProgress(c) }),
+		every(p.interval(getRate), get),
+		every(p.interval(progressRate), progress),
 		every(countInterval, m.countPods),
 		{p.list / 2, p.list, list},
 		{p.compaction, p.compaction, m.compact},

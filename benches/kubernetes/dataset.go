@@ -24,8 +24,9 @@ type resource struct {
 	samples          []*sample
 	// Empty for events, which are written once.
 	objects []object
-	// One connection for each API server.
-	clients []*clientv3.Client
+	// One connection and one watcher for each API server.
+	clients  []*clientv3.Client
+	watchers []*watcher
 	// The acknowledged changes, which each watcher must get.
 	changes tally
 }

@@ -68,6 +68,17 @@ func percentile(kind string, pick func(latency) float64) measure {
 func p50(kind string) measure { return percentile(kind, func(l latency) float64 { return l.P50 }) }
 func p99(kind string) measure { return percentile(kind, func(l latency) float64 { return l.P99 }) }
 
+// meanLatency is over all calls of the windows.
+func meanLatency(windows []window, kind string) float64 {
+	var sum, calls float64
+	for _, w := range windows {
+		l := w.Latencies[kind]
+		sum += l.Mean * float64(l.Calls)
+		calls += float64(l.Calls)
+	}
+	return ratio(sum, calls)
+}
+
 func serverCPU(w window) float64      { return w.ServerCPU }
 func memoryMB(w window) float64       { return w.MemoryBytes / megabyte }
 func filesMB(w window) float64        { return (w.StoreBytes + w.LogBytes) / megabyte }
@@ -114,6 +125,11 @@ func figuresOf(r *result) []figure {
 	}
 	all = append(all, costs(quiet, "call")...)
 	add := func(name string, value float64) { all = append(all, figure{name, value}) }
+	if r.Kubernetes == currentKubernetes {
+		add("consistent read, mean, ms", meanLatency(quiet, "get"))
+		add("consistent read, median, ms", median(each(quiet, p50("get"))))
+		add("consistent read, p99, ms", median(each(quiet, p99("get"))))
+	}
 	for _, kind := range allKinds {
 		add("p50 of "+kind+", ms", median(each(quiet, p50(kind))))
 	}

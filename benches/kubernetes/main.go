@@ -1,7 +1,7 @@
 // Command kubeload puts the load of a Kubernetes cluster on etcd and on stele, and compares them.
 //
 //	options ── run ─┬─ cluster, dataset     start the servers and load them
-//	                ├─ schedule, calls      the mix, with watchers and neighbour
+//	                ├─ schedule, calls      the mix, with watchers, cache and neighbour
 //	                ├─ sequential           or one client that waits for each response
 //	                ├─ windows, usage       what happened in each window
 //	                ├─ counts               system calls, peer traffic and syncs
@@ -65,7 +65,7 @@ func runAll(ctx context.Context, o options) error {
 				if ctx.Err() != nil {
 					break
 				}
-				r := &result{Target: t.name, Profile: p.name, Members: o.members, HasTLS: o.hasTLS, Run: number}
+				r := &result{Target: t.name, Profile: p.name, Members: o.members, HasTLS: o.hasTLS, Kubernetes: o.kubernetes, Run: number}
 				fmt.Printf("\n== %s, %s, %s, run %d of %d\n", t.name, o.title(p), o.setup(), number, o.runs)
 				if err := run(ctx, o, p, t, r); err != nil {
 					r.Failure = err.Error()

@@ -21,8 +21,10 @@ Without options: 1,500 nodes, on three members with client and peer TLS.
   --target LIST          etcd, former, stele, nothing (default: etcd,stele up to 1500, else stele)
                          Their binaries: STELE_REFERENCE_ETCD, STELE_FORMER_BINARY, STELE_BINARY,
                          STELE_NOTHING_BINARY. etcd and stele are also looked for in PATH.
-                         With nothing, all targets have one member and no TLS.
+                         With nothing, all targets have one member, no TLS and the calls of 1.37.
   --profile LIST         500, 1500, 5000, million (default 1500)
+  --kubernetes RELEASE   1.38: gets wait for the watch cache, and watches have no prev_kv (default)
+                         1.37: gets fetch their values, and watches have prev_kv
   --members 1|3          the size of the cluster (default 3)
   --no-tls               clients and peers connect without TLS
   --incompressible       values are random bytes, as with encryption in the API server
@@ -52,6 +54,7 @@ Without options: 1,500 nodes, on three members with client and peer TLS.
 type options struct {
 	targets                        map[string][]target
 	profiles                       []profile
+	kubernetes                     string
 	members, runs, port            int
 	duration, window, eventTTL     time.Duration
 	hasTLS, hasTracepoints         bool
@@ -85,6 +88,7 @@ func readOptions(arguments []string) (options, error) {
 	noTLS, noTracepoints := set.Bool("no-tls", false, ""), set.Bool("no-tracepoints", false, "")
 	isPaged, isIncompressible := set.Bool("paged", false, ""), set.Bool("incompressible", false, "")
 	set.BoolVar(&o.isSequential, "sequential", false, "")
+	set.StringVar(&o.kubernetes, "kubernetes", currentKubernetes, "")
 	set.IntVar(&o.members, "members", 3, "")
 	set.IntVar(&o.runs, "runs", 1, "")
 	set.IntVar(&o.port, "port", 12700, "")
@@ -160,11 +164,17 @@ func (o *options) adapt(given map[string]bool, hasNothing bool) error {
 		if o.hasTLS = false; !given["members"] {
 			o.members = 1
 		}
+		if !given["kubernetes"] {
+			o.kubernetes = olderKubernetes
+		}
+		if o.kubernetes == currentKubernetes {
+			return errors.New("the target nothing cannot keep a watch cache current: leave it out, or use --kubernetes 1.37")
+		}
 	}
 	if !o.isSequential {
 		return nil
 	}
-	const ofTheMix = "profile scale window compaction list paged incompressible event-ttl cold threads neighbour neighbour-rate afterwards keep"
+	const ofTheMix = "profile kubernetes scale window compaction list paged incompressible event-ttl cold threads neighbour neighbour-rate afterwards keep"
 	for name := range strings.FieldsSeq(ofTheMix) {
 		if given[name] {
 			return fmt.Errorf("--%s has no effect with --sequential: leave out one of them", name)
@@ -174,6 +184,7 @@ func (o *options) adapt(given map[string]bool, hasNothing bool) error {
 		o.duration = 5 * time.Second
 	}
 	o.window = o.duration
+	o.kubernetes = ""
 	return nil
 }
 
@@ -181,6 +192,8 @@ func (o options) check() error {
 	switch {
 	case o.members != 1 && o.members != 3:
 		return fmt.Errorf("--members %d: choose 1 or 3", o.members)
+	case !o.isSequential && o.kubernetes != currentKubernetes && o.kubernetes != olderKubernetes:
+		return fmt.Errorf("--kubernetes %q: choose 1.38 or 1.37", o.kubernetes)
 	case o.runs < 1:
 		return fmt.Errorf("--runs %d: choose at least 1", o.runs)
 	case o.port < 1 || o.port > 65528:
@@ -222,13 +235,14 @@ func (o options) targetsOf(p profile) []target { return o.targets[p.name] }
 func (o options) windows() int { return int(o.duration / o.window) }
 
 func (o options) title(p profile) string {
-	switch {
-	case o.isSequential:
+	if o.isSequential {
 		return "one sequential client"
-	case p.isIncompressible:
-		return p.title() + ", incompressible"
 	}
-	return p.title()
+	title := p.title() + ", Kubernetes " + o.kubernetes
+	if p.isIncompressible {
+		title += ", incompressible"
+	}
+	return title
 }
 
 func (o options) setup() string {

@@ -19,6 +19,12 @@ const (
 	pageSize          = 500
 )
 
+// The values of --kubernetes.
+const (
+	currentKubernetes = "1.38"
+	olderKubernetes   = "1.37"
+)
+
 // Calls per second for each node. At 5,000 nodes they are 500, 20, 600, 300, 900 and 100.
 const (
 	leaseWriteRate = 0.1

@@ -14,10 +14,12 @@ import (
 )
 
 type result struct {
-	Target     string      `json:"target"`
-	Profile    string      `json:"profile"`
-	Members    int         `json:"members"`
-	HasTLS     bool        `json:"tls"`
+	Target  string `json:"target"`
+	Profile string `json:"profile"`
+	Members int    `json:"members"`
+	HasTLS  bool   `json:"tls"`
+	// The release whose calls were played. A sequential run has none.
+	Kubernetes string      `json:"kubernetes,omitempty"`
 	Run        int         `json:"run"`
 	Failure    string      `json:"failure,omitempty"`
 	Windows    []window    `json:"windows"`
@@ -40,7 +42,7 @@ func run(ctx context.Context, o options, p profile, t target, out *result) (err 
 		abort(nil)
 		return err
 	}
-	m := &mix{recorder: newRecorder(), stores: t.stores(), eventTTL: o.eventTTL}
+	m := &mix{recorder: newRecorder(), stores: t.stores(), hasCache: o.kubernetes == currentKubernetes, eventTTL: o.eventTTL}
 	defer func() {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)

@@ -92,7 +92,7 @@ func TestPercentilesAreMeasuredValues(t *testing.T) {
 	for i := range 200 {
 		times = append(times, time.Duration(200-i)*time.Second)
 	}
-	if got := latencyOf(times); got != (latency{200, 100_000, 198_000, 200_000}) {
+	if got := latencyOf(times); got != (latency{200, 100_500, 100_000, 198_000, 200_000}) {
 		t.Errorf("%+v", got)
 	}
 }
@@ -120,16 +120,18 @@ func TestTheReportHasMediansAndRatios(t *testing.T) {
 
 func TestBadOptionsAreNamed(t *testing.T) {
 	for arguments, part := range map[string]string{
-		"--profile 7":                   `--profile "7"`,
-		"--members 2":                   "--members 2",
-		"--duration 45s":                "multiple of --window",
-		"--duration 0s":                 "at least 1s",
-		"--duration 20s --neighbour":    "two windows",
-		"--target other":                `--target "other"`,
-		"--target nothing --members 3":  "single server",
-		"--sequential --cold":           "--cold has no effect",
-		"--sequential --target nothing": "leave out the target",
-		"stele":                         "not an option",
+		"--profile 7":                        `--profile "7"`,
+		"--kubernetes 1.2":                   `--kubernetes "1.2"`,
+		"--kubernetes 1.38 --target nothing": "use --kubernetes 1.37",
+		"--members 2":                        "--members 2",
+		"--duration 45s":                     "multiple of --window",
+		"--duration 0s":                      "at least 1s",
+		"--duration 20s --neighbour":         "two windows",
+		"--target other":                     `--target "other"`,
+		"--target nothing --members 3":       "single server",
+		"--sequential --cold":                "--cold has no effect",
+		"--sequential --target nothing":      "leave out the target",
+		"stele":                              "not an option",
 	} {
 		if _, err := readOptions(strings.Fields(arguments)); err == nil || !strings.Contains(err.Error(), part) {
 			t.Errorf("%s: %v", arguments, err)

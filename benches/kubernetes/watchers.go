@@ -17,8 +17,11 @@ type watcher struct {
 	// Selects the stream, so a progress request needs the same one.
 	ctx  context.Context
 	seen tally
-	// The planned time of the oldest progress request without an answer, or zero. A server ignores
-	// the request while the watcher is behind, so the wait may last until a later one is answered.
+	// Only in the load of Kubernetes 1.38.
+	cache *cache
+	// Only in the older load: the planned time of the oldest progress request without an answer, or
+	// zero. A server ignores the request while the watcher is behind, so the wait may last until a
+	// later one is answered.
 	asked atomic.Int64
 }
 
@@ -27,19 +30,40 @@ func (m *mix) startWatchers(ctx context.Context) error {
 	ctx = clientv3.WithRequireLeader(ctx)
 	for _, r := range m.all() {
 		for _, client := range r.clients {
-			responses := client.Watch(ctx, r.prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
-			if first := <-responses; !first.Created || first.Err() != nil {
-				return fmt.Errorf("the watch of %s was not created: %v", r.prefix, first.Err())
+			if err := m.startWatcher(ctx, r, client); err != nil {
+				return err
 			}
-			w := &watcher{resource: r, client: client, ctx: ctx}
-			m.watchers = append(m.watchers, w)
-			go func() {
-				if err := w.follow(m, responses); ctx.Err() == nil {
-					m.recorder.fail(fmt.Errorf("the watch of %s: %w", r.prefix, err))
-				}
-			}()
 		}
 	}
+	return nil
+}
+
+func (m *mix) startWatcher(ctx context.Context, r *resource, client *clientv3.Client) error {
+	option := clientv3.WithPrevKV()
+	if m.hasCache {
+		option = clientv3.WithProgressNotify()
+	}
+	responses := client.Watch(ctx, r.prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify(), option)
+	first := <-responses
+	if !first.Created || first.Err() != nil {
+		return fmt.Errorf("the watch of %s was not created: %v", r.prefix, first.Err())
+	}
+	w := &watcher{resource: r, client: client, ctx: ctx}
+	m.watchers = append(m.watchers, w)
+	r.watchers = append(r.watchers, w)
+	if m.hasCache {
+		w.cache = newCache(first.Header.Revision)
+		go func() {
+			if err := w.cache.askForProgress(ctx, client.RequestProgress); ctx.Err() == nil {
+				m.recorder.fail(fmt.Errorf("requesting progress for %s: %w", r.prefix, err))
+			}
+		}()
+	}
+	go func() {
+		if err := w.follow(m, responses); ctx.Err() == nil {
+			m.recorder.fail(fmt.Errorf("the watch of %s: %w", r.prefix, err))
+		}
+	}()
 	return nil
 }
 
@@ -49,6 +73,11 @@ func (w *watcher) follow(m *mix, responses clientv3.WatchChan) error {
 	for response := range responses {
 		if err := response.Err(); err != nil {
 			return err
+		}
+		if m.hasCache {
+			if err := w.cache.apply(&response, w.resource == m.pods); err != nil {
+				m.recorder.fail(err)
+			}
 		}
 		if response.IsProgressNotify() {
 			if planned := w.asked.Swap(0); planned != 0 {
@@ -62,7 +91,7 @@ func (w *watcher) follow(m *mix, responses clientv3.WatchChan) error {
 			if m.stores && (revision < last || revision == last && !isExpiry) {
 				m.recorder.fail(fmt.Errorf("the event of %q at revision %d came after %d", event.Kv.Key, revision, last))
 			}
-			if !event.IsCreate() && len(event.PrevKv.GetValue()) == 0 {
+			if !m.hasCache && !event.IsCreate() && len(event.PrevKv.GetValue()) == 0 {
 				m.recorder.fail(fmt.Errorf("the event of %q at revision %d has no prev_kv", event.Kv.Key, revision))
 			}
 			if isPut {

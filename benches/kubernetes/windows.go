@@ -17,7 +17,8 @@ import (
 
 // The kinds of call, in the order of the report. The first ones are frequent enough for a p99 in
 // each window. "watch" is the time from a write's planned start to its event, and "start" is how
-// late the client itself began its calls.
+// late the client itself began its calls. "progress" lasts until a watcher is known to be current: in
+// the load of Kubernetes 1.38, that is a whole consistent list.
 var (
 	frequentKinds = []string{"lease", "node", "pod", "delete", "event", "get", "progress", "watch"}
 	allKinds      = slices.Concat(frequentKinds, []string{"count", "page", "list", "compact", "start"})
@@ -56,6 +57,7 @@ type window struct {
 // latency is in milliseconds.
 type latency struct {
 	Calls int     `json:"calls"`
+	Mean  float64 `json:"mean_ms"`
 	P50   float64 `json:"p50_ms"`
 	P99   float64 `json:"p99_ms"`
 	Max   float64 `json:"max_ms"`
@@ -66,7 +68,12 @@ func latencyOf(times []time.Duration) latency {
 	at := func(share float64) float64 {
 		return times[int(math.Ceil(share*float64(len(times))))-1].Seconds() * 1000
 	}
-	return latency{len(times), at(0.5), at(0.99), at(1)}
+	var sum time.Duration
+	for _, each := range times {
+		sum += each
+	}
+	mean := sum.Seconds() * 1000 / float64(len(times))
+	return latency{len(times), mean, at(0.5), at(0.99), at(1)}
 }
 
 type recorder struct {
