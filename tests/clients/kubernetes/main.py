@@ -18,7 +18,7 @@ from itertools import pairwise, product
 from pathlib import Path
 
 from servers import MEMBERS, Cluster, Failure, NotYet, Processes, start_apiserver
-from traffic import RESOURCES, Api, Change, Watcher, Writer
+from traffic import RESOURCES, Api, Change, Watcher, Writer, connect
 
 WRITERS = 8
 
@@ -47,17 +47,7 @@ def run(options: argparse.Namespace, processes: Processes) -> None:
     cluster.start()
     port = options.first_port + 2 * len(MEMBERS)
     token = start_apiserver(processes, options.apiserver, cluster, port)
-
-    def connect() -> Api:
-        try:
-            api = Api(port, processes.work / "apiserver.crt", token)
-        except OSError as error:
-            raise NotYet(f"kube-apiserver's certificate: {error}") from None
-        if api.call("GET", "")[0] != 200:
-            raise NotYet("the namespace default does not exist")
-        return api
-
-    load = Load(processes, lambda: processes.retry(connect))
+    load = Load(processes, lambda: connect(processes, port, token))
     load.check()
     started = time.monotonic()
     for round in range(1, options.rounds + 1):

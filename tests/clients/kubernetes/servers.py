@@ -5,7 +5,7 @@ import secrets
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -32,6 +32,8 @@ class Processes:
         self.running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, command: list[str]) -> None:
+        """Starts a process. The kernel kills it if the calling thread ends first."""
+        command = ["setpriv", "--pdeathsig", "KILL", *command]
         with (self.work / f"{name}.log").open("ab") as log:
             self.running[name] = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
@@ -45,14 +47,20 @@ class Processes:
             raise Failure(f"{name} does not stop") from None
         del self.running[name]
 
-    def kill_all(self) -> None:
-        for process in self.running.values():
-            process.kill()
-            process.wait()
+    def kill(self, name: str) -> None:
+        process = self.running.pop(name)
+        process.kill()
+        process.wait()
 
-    def retry(self, attempt: Callable[[], T], may_exit: str = "") -> T:
+    def kill_all(self) -> None:
+        for name in list(self.running):
+            self.kill(name)
+
+    def retry(
+        self, attempt: Callable[[], T], may_exit: str = "", seconds: float = PATIENCE_SECONDS
+    ) -> T:
         """Repeats the attempt until it succeeds. Fails at once if a server has exited."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + seconds
         while True:
             for name, process in self.running.items():
                 if name != may_exit and process.poll() is not None:
@@ -61,7 +69,7 @@ class Processes:
                 return attempt()
             except NotYet as reason:
                 if time.monotonic() > deadline:
-                    raise Failure(f"after {PATIENCE_SECONDS} s: {reason}") from None
+                    raise Failure(f"after {seconds} s: {reason}") from None
             time.sleep(0.5)
 
 
@@ -77,10 +85,26 @@ class Cluster:
         self.client_urls = [f"http://127.0.0.1:{first_port + 2 * i}" for i in MEMBERS]
         self.peer_urls = [f"http://127.0.0.1:{first_port + 2 * i + 1}" for i in MEMBERS]
         self.kinds = ["etcd" for _ in MEMBERS]
+        # Added to the command line of each member.
+        self.options: list[str] = []
 
-    def start(self) -> None:
+    def start(self, state: str = "new") -> None:
         for member in MEMBERS:
-            self._start_member(member, "new")
+            self.start_member(member, state)
+        self.wait_for_voters()
+
+    def wait_for_voters(self) -> None:
+        """Waits until each member serves reads, lists three voters and names the same leader."""
+
+        def attempt() -> None:
+            for member in MEMBERS:
+                self.ask([member], "get", "health")
+                listed = json.loads(self.ask([member], "member", "list"))["members"]
+                voters = [each for each in listed if not each.get("isLearner")]
+                if len(voters) != len(MEMBERS):
+                    raise NotYet(f"member-{member} lists these members: {listed}")
+
+        self.processes.retry(attempt)
         self.leader()
 
     def leader(self) -> int:
@@ -91,24 +115,27 @@ class Cluster:
         def attempt() -> None:
             leader = self._agreed_leader()
             if leader != to:
-                self._ask([leader], "move-leader", self._id(to, [leader]) or "")
+                self.ask([leader], "move-leader", self._id(to, [leader]) or "")
 
         self.processes.retry(attempt)
 
     def replace(self, member: int, kind: str) -> None:
-        """Removes a follower, adds a learner with an empty data directory, and promotes it."""
+        """Removes a follower, adds a learner with an empty data directory, and promotes it.
+
+        The follower may be running or not.
+        """
         others = [other for other in MEMBERS if other != member]
         name = f"member-{member}"
 
         # An attempt that reports an error may have taken effect, so each one first reads the list.
         def remove() -> None:
             if old := self._id(member, others):
-                self._ask(others, "member", "remove", old)
+                self.ask(others, "member", "remove", old)
 
         def add() -> None:
             if not self._id(member, others):
                 urls = f"--peer-urls={self.peer_urls[member]}"
-                self._ask(others, "member", "add", name, "--learner", urls)
+                self.ask(others, "member", "add", name, "--learner", urls)
 
         def has_learner() -> None:
             # The new member exits if the member that it asks has not applied the change yet.
@@ -121,17 +148,18 @@ class Cluster:
                 # An operator waits until the learner has started and published its name.
                 if not learner.get("name"):
                     raise NotYet(f"{name} has not published its name")
-                self._ask(others, "member", "promote", f"{learner['ID']:x}")
+                self.ask(others, "member", "promote", f"{learner['ID']:x}")
 
         self.processes.retry(remove, may_exit=name)
-        self.processes.stop(name)
+        if name in self.processes.running:
+            self.processes.stop(name)
         shutil.rmtree(self.processes.work / name)
         self.processes.retry(add)
         self.processes.retry(has_learner)
         self.kinds[member] = kind
-        self._start_member(member, "existing")
+        self.start_member(member, "existing")
         self.processes.retry(promote)
-        self.processes.retry(lambda: self._ask([member], "get", "health"))
+        self.processes.retry(lambda: self.ask([member], "get", "health"))
 
     def convert(self, member: int, kind: str) -> None:
         """Stops a member, and starts the other kind of server on its data directory."""
@@ -143,15 +171,15 @@ class Cluster:
             if result.returncode != 0:
                 raise Failure(f"stele convert: {result.stderr.strip()}")
         self.kinds[member] = kind
-        self._start_member(member, "new")
-        self.processes.retry(lambda: self._ask([member], "get", "health"))
+        self.start_member(member, "new")
+        self.processes.retry(lambda: self.ask([member], "get", "health"))
 
     def compare_hashes(self) -> int:
         """Requires the same hash from all members at the current revision, and returns that."""
 
         def attempt() -> int:
-            revision = int(json.loads(self._ask([0], "get", "health"))["header"]["revision"])
-            answers = json.loads(self._ask(list(MEMBERS), "endpoint", "hashkv", f"--rev={revision}"))
+            revision = int(json.loads(self.ask([0], "get", "health"))["header"]["revision"])
+            answers = json.loads(self.ask(list(MEMBERS), "endpoint", "hashkv", f"--rev={revision}"))
             hashes = [answer["HashKV"] for answer in answers]
             if len({each.get("compact_revision") for each in hashes}) > 1:
                 raise NotYet(f"the members have compacted to different revisions: {hashes}")
@@ -161,7 +189,7 @@ class Cluster:
 
         return self.processes.retry(attempt)
 
-    def _start_member(self, member: int, state: str) -> None:
+    def start_member(self, member: int, state: str) -> None:
         name = f"member-{member}"
         everyone = ",".join(f"member-{i}={self.peer_urls[i]}" for i in MEMBERS)
         command = [
@@ -177,11 +205,21 @@ class Cluster:
             # etcd keeps 5,000 entries behind a snapshot. So it sends its log to the learners of the
             # first rounds, and a snapshot to later ones.
             "--snapshot-count=1000",
+            *self.options,
         ]
         self.processes.start(name, command)
 
+    def ask(self, asked: list[int], *words: str) -> str:
+        """Runs etcdctl on these members, and returns its JSON."""
+        endpoints = ",".join(self.client_urls[member] for member in asked)
+        command = [self.etcdctl, f"--endpoints={endpoints}", "--write-out=json", *words]
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        if result.returncode != 0:
+            raise NotYet(f"etcdctl {' '.join(words)}: {result.stderr.strip()}")
+        return result.stdout
+
     def _agreed_leader(self) -> int:
-        answers = json.loads(self._ask(list(MEMBERS), "endpoint", "status"))
+        answers = json.loads(self.ask(list(MEMBERS), "endpoint", "status"))
         statuses = {answer["Endpoint"]: answer["Status"] for answer in answers}
         leaders = {status.get("leader") for status in statuses.values()}
         for member in MEMBERS:
@@ -194,19 +232,13 @@ class Cluster:
         return f"{found['ID']:x}" if found else None
 
     def _find(self, member: int, asked: list[int]) -> dict[str, Any]:
-        listed = json.loads(self._ask(asked, "member", "list"))["members"]
+        listed = json.loads(self.ask(asked, "member", "list"))["members"]
         return next((each for each in listed if each["peerURLs"] == [self.peer_urls[member]]), {})
 
-    def _ask(self, asked: list[int], *words: str) -> str:
-        endpoints = ",".join(self.client_urls[member] for member in asked)
-        command = [self.etcdctl, f"--endpoints={endpoints}", "--write-out=json", *words]
-        result = subprocess.run(command, capture_output=True, text=True, check=False)
-        if result.returncode != 0:
-            raise NotYet(f"etcdctl {' '.join(words)}: {result.stderr.strip()}")
-        return result.stdout
 
-
-def start_apiserver(processes: Processes, binary: str, cluster: Cluster, port: int) -> str:
+def start_apiserver(
+    processes: Processes, binary: str, cluster: Cluster, port: int, options: Sequence[str] = ()
+) -> str:
     """Starts kube-apiserver and returns an administrator's token. It writes `apiserver.crt`."""
     work = processes.work
     token = secrets.token_hex(16)
@@ -230,6 +262,7 @@ def start_apiserver(processes: Processes, binary: str, cluster: Cluster, port: i
         "--service-account-issuer=https://localhost",
         f"--service-account-key-file={key}",
         f"--service-account-signing-key-file={key}",
+        *options,
     ]
     processes.start("kube-apiserver", command)
     return token

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from servers import PATIENCE_SECONDS, Failure, NotYet
+from servers import PATIENCE_SECONDS, Failure, NotYet, Processes
 
 # kube-apiserver serves ConfigMaps from its watch cache. Events have no cache, so their lists and
 # watches go to the members. Events are also attached to leases.
@@ -56,8 +56,14 @@ class Api:
         )
 
     def open(self, method: str, path: str, body: object = None) -> http.client.HTTPResponse:
+        """Sends a request. A relative path names a core resource in the namespace `default`."""
+        if not path.startswith("/"):
+            path = f"/api/v1/namespaces/default/{path}"
+        headers = dict(self.headers)
+        if method == "PATCH":
+            headers["Content-Type"] = "application/merge-patch+json"
         text = None if body is None else json.dumps(body)
-        self.connection.request(method, f"/api/v1/namespaces/default/{path}", text, self.headers)
+        self.connection.request(method, path, text, headers)
         return self.connection.getresponse()
 
     def call(self, method: str, path: str, body: object = None) -> tuple[int, Any]:
@@ -71,6 +77,19 @@ class Api:
         if response.status >= 500 or response.status == 429:
             raise NotYet(f"{method} {path}: {response.status} {text!r}")
         return response.status, json.loads(text)
+
+    def require(self, method: str, path: str, body: object = None) -> Any:
+        """Like `call`, but returns only the body, and fails if the request is refused."""
+        status, answer = self.call(method, path, body)
+        if status not in (200, 201):
+            raise Failure(f"{method} {path}: {status} {answer}")
+        return answer
+
+    def ensure(self, path: str, body: object) -> None:
+        """Creates an object unless it exists, so the call can be repeated."""
+        status, answer = self.call("POST", path, body)
+        if status not in (201, 409):
+            raise Failure(f"POST {path}: {status} {answer}")
 
     def list_all(self, resource: str) -> tuple[int, dict[str, Change]]:
         """Returns the revision of a consistent list, and its objects by name."""
@@ -88,6 +107,21 @@ class Api:
         if len(objects) != len(items):
             raise Failure(f"a list of {resource} repeats an object: {items}")
         return int(page["metadata"]["resourceVersion"]), objects
+
+
+def connect(processes: Processes, port: int, token: str) -> Api:
+    """Waits until kube-apiserver serves the namespace `default`, and returns a new connection."""
+
+    def attempt() -> Api:
+        try:
+            api = Api(port, processes.work / "apiserver.crt", token)
+        except OSError as error:
+            raise NotYet(f"kube-apiserver's certificate: {error}") from None
+        if api.call("GET", "")[0] != 200:
+            raise NotYet("the namespace default does not exist")
+        return api
+
+    return processes.retry(attempt)
 
 
 class Client(threading.Thread):
