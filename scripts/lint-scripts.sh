@@ -21,6 +21,6 @@ git grep -lzE '^#!.*\b(ba)?sh$|^# shellcheck shell=' -- ':!*.md' ':!*.go' ':!*.r
     xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR --severity=warning
 git ls-files -z '*.py' | xargs -0 "$tools/python/bin/ruff" check --no-cache
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" scripts/*.py tests/clients/kubernetes/*.py \
-    benches/kubernetes/samples/*.py
+    tests/clients/kubernetes/control_plane/*.py benches/kubernetes/samples/*.py
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/promise/*.py tests/clients/alerts/*.py
 "$tools/bin/actionlint" .github/workflows/*
