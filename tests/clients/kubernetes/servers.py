@@ -62,7 +62,8 @@ class Processes:
         """Repeats the attempt until it succeeds. Fails at once if a server has exited."""
         deadline = time.monotonic() + seconds
         while True:
-            for name, process in self.running.items():
+            # A copy, because another thread may start or kill a process.
+            for name, process in self.running.copy().items():
                 if name != may_exit and process.poll() is not None:
                     raise Failure(f"{name} has exited with status {process.returncode}")
             try:
