@@ -52,6 +52,8 @@ scale := STELE_SCALE_CASES='$(OPTIONS)' STELE_BINARY=$${STELE_BINARY:-$(server)}
     $(cargo_test) --test scale -- --ignored --nocapture
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 kubeload_go := "$$(scripts/install-go.sh)/go" -C benches/kubernetes
+# k8s.io/apiserver v0.38.0 needs this Go.
+kubernetes_go := GOTOOLCHAIN=go1.27.3
 
 everyday := run test lint fmt diff sim compat bench-quick server install
 
@@ -226,6 +228,16 @@ kubernetes: etcd ## move etcd's members to stele and back under kube-apiserver; 
 	@[[ -n "$${STELE_BINARY:-}" ]] || $(MAKE) server
 	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/main.sh $(reference)
 
+.PHONY: kubernetes-storage
+kubernetes-storage: ## Kubernetes' storage and cacher suites on stele; STELE_KUBERNETES_TESTS=TestWatch for some
+	@[[ -n "$${STELE_BINARY:-}" ]] || $(MAKE) server
+	@go=$$(scripts/install-go.sh); PATH="$$go:$$PATH" $(kubernetes_go) CARGO_TARGET_DIR=$(target) \
+	    STELE_BINARY=$${STELE_BINARY:-$(server)} tests/clients/kubernetes/storage/main.sh
+
+.PHONY: control-plane
+control-plane: $(chosen_server) etcd ## a Kubernetes control plane on etcd and on stele under faults, 30 minutes each; OPTIONS=--help
+	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/control_plane/main.sh soak $(reference) $(OPTIONS)
+
 .PHONY: envtest
 envtest: ## controller-runtime's envtest on stele, with conda-forge's kube-apiserver
 	@[[ -n "$${STELE_BINARY:-}" ]] || $(MAKE) server
@@ -315,6 +327,16 @@ bench-kubernetes: server etcd ## the load of a Kubernetes cluster on etcd and st
 	    STELE_NOTHING_BINARY=$${STELE_NOTHING_BINARY:-$(target)/bench/nothing} \
 	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/kubernetes' $(OPTIONS)
 
+.PHONY: bench-consistent-reads
+bench-consistent-reads: $(chosen_server) etcd ## gets and lists through Kubernetes' watch cache, on etcd and stele: 2 minutes; OPTIONS=--help
+	$(kubernetes_go) "$$(scripts/install-go.sh)/go" -C benches/kubernetes/cacher build -o '$(abspath $(target))/bench/cacher' .
+	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
+	    '$(target)/bench/cacher' --data '$(target)/bench' --out '$(target)/bench/consistent-reads' $(OPTIONS)
+
+.PHONY: bench-apiserver
+bench-apiserver: $(chosen_server) etcd ## consistent lists through a real kube-apiserver, on etcd and stele: 3 minutes; OPTIONS=--help
+	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/control_plane/main.sh bench $(reference) $(OPTIONS)
+
 .PHONY: nothing
 nothing: prerequisites ## the benchmarks' server that stores nothing: bench/nothing in the target directory
 	built=$$($(cargo) bench $(cargo_flags) $(test_features) --bench load --no-run --message-format json-render-diagnostics | \
@@ -333,7 +355,8 @@ kubernetes-samples: etcd ## record the values of `make bench-kubernetes` from a 
 lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
 	scripts/lint-scripts.sh $(target)/tools
 	tests/clients/console/lint.sh $(target)/tools
-	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes tests/clients/go/failover | diff /dev/null -
+	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes tests/clients/go/failover \
+	    tests/clients/kubernetes/storage | diff /dev/null -
 	$(kubeload_go) vet .
 	$(kubeload_go) test .
 	$(failover_go) vet .
