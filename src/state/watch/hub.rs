@@ -100,7 +100,9 @@ impl Hub {
         for revision in revisions {
             self.shared.update(|state| state.publish(revision));
         }
-        self.shared.signals.published.notify_waiters();
+        if !revisions.is_empty() {
+            self.shared.signals.published.notify_waiters();
+        }
         self.shared.notice_compaction();
     }
 

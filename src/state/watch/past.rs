@@ -143,10 +143,6 @@ impl PastEvents {
         self.compacted_revision.load(Ordering::Relaxed)
     }
 
-    pub(super) fn compacted_revision(&self) -> i64 {
-        self.compacted_revision.load(Ordering::Relaxed)
-    }
-
     /// Returns whether the store's compacted revision is news.
     pub(super) fn compacted(&self, revision: i64) -> bool {
         self.compacted_revision.swap(revision, Ordering::Relaxed) != revision

@@ -78,14 +78,12 @@ impl StreamHandle {
         watchers.unwrap_or(0)
     }
 
-    /// Waits until [`StreamHandle::send_new_progress`] may have something to send. While a watcher
-    /// is behind, it returns at once, so the caller must pause between calls.
+    /// Waits for the next revision, unless [`StreamHandle::send_new_progress`] may already have
+    /// something to send. That is always so while a watcher is behind, so the caller must pause
+    /// between calls.
     pub(crate) async fn new_progress(&self) {
-        loop {
-            let published = self.signals.published.notified();
-            if self.update(|state, _| state.has_new_progress(self.stream)) == Some(true) {
-                return;
-            }
+        let published = self.signals.published.notified();
+        if self.update(|state, _| state.has_new_progress(self.stream)) != Some(true) {
             published.await;
         }
     }
@@ -105,7 +103,7 @@ impl StreamHandle {
     /// The last compaction that was published. Returns 0 if the hub has been dropped.
     pub(crate) fn compacted_revision(&self) -> i64 {
         let shared = self.shared.upgrade();
-        shared.map_or(0, |shared| shared.past.compacted_revision())
+        shared.map_or(0, |shared| shared.past.last_compaction())
     }
 
     /// Waits until the queue can take the response to another request. Call this before reading

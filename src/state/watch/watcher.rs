@@ -42,9 +42,12 @@ pub(super) struct Watcher {
     pub(super) has_had_events: bool,
     /// No progress is reported to this watcher until this revision is published.
     pub(super) progress_from: i64,
-    /// The client can tell that it has all events up to this revision. The header of an event
-    /// response does not count, because etcd's client resumes after the last event.
-    pub(super) reported: i64,
+    /// The revision of the last queued event, or the one before the watcher's start. Only periodic
+    /// and requested progress repeat it: etcd's Go client 3.5.0 would resume there, and get the event
+    /// twice.
+    pub(super) last_event: i64,
+    /// The revision of the last progress response for this watcher alone.
+    pub(super) last_progress: i64,
     /// The next revision to deliver. For a synced watcher this is only a lower bound: it is not
     /// updated, so that publishing does no work for idle watchers.
     pub(super) next: i64,

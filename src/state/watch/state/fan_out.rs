@@ -92,7 +92,7 @@ impl HubState {
             return 0;
         }
         if watcher.offer_events(batch, revision.revision, &self.past) {
-            watcher.reported = revision.revision;
+            watcher.last_event = revision.revision;
             return count;
         }
         self.resume_at(slot, revision.revision);

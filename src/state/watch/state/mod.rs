@@ -240,7 +240,8 @@ impl HubState {
             compacted_revision,
             has_had_events: false,
             progress_from,
-            reported: next - 1,
+            last_event: next - 1,
+            last_progress: 0,
             next,
             phase: Phase::Synced,
         });

@@ -15,6 +15,10 @@ use super::{HubState, StreamWatchers};
 use crate::state::watch::messages::{Body, NO_WATCHER, Response, StreamEnd};
 use crate::state::watch::watcher::{Phase, Watcher};
 
+/// This many responses fit HTTP/2's default window. With more, a client that does not read would
+/// delay the stop.
+const MAX_PROGRESS_AT_STOP: usize = 1000;
+
 #[derive(Clone, Copy)]
 pub(in crate::state::watch) enum Round {
     Periodic,
@@ -108,7 +112,7 @@ impl HubState {
             let watcher = &mut self.watchers[slot as usize];
             let is_due = match round {
                 Round::Periodic => !mem::take(&mut watcher.has_had_events),
-                Round::Eager => watcher.reported < self.published,
+                Round::Eager => watcher.last_event.max(watcher.last_progress) < self.published,
             };
             if watcher.phase != Phase::Synced {
                 rounds.eager_revision = None;
@@ -121,7 +125,7 @@ impl HubState {
                 *rounds.cursor(round) = Some(id);
                 return true;
             }
-            watcher.reported = self.published;
+            watcher.last_progress = self.published;
         }
         *rounds.cursor(round) = rest.next().map(|(&id, _)| id);
         if rounds.eager_from.is_none() && mem::take(&mut rounds.repeats_eager) {
@@ -138,6 +142,8 @@ impl HubState {
             let last = watchers
                 .map(|&slot| &self.watchers[slot as usize])
                 .filter(|watcher| has_reached(watcher, self.published))
+                .filter(|watcher| watcher.last_event < self.published)
+                .take(MAX_PROGRESS_AT_STOP)
                 .map(|watcher| Response::new(watcher.id, self.published, Body::Progress));
             stream.queue.end_after(StreamEnd::Stopped, last);
         }

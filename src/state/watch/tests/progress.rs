@@ -86,8 +86,58 @@ fn a_stop_tells_only_the_watchers_that_have_all_their_events() {
     handle.create(watch("idle", 0));
     responses.all();
     script.put(&hub, "unsent");
+    script.put(&hub, "other");
     hub.close_with_progress();
-    assert_eq!(brief(&responses.next().unwrap()), "0 Progress @3");
-    let end = responses.recv().now_or_never();
-    assert_eq!(end, Some(Err(StreamEnd::Stopped)));
+    assert_eq!(last_responses(responses), ["0 Progress @4"]);
+}
+
+#[test]
+fn the_revision_of_a_watchers_last_event_is_not_repeated() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    handle.create(notified("a", 0));
+    script.put(&hub, "a");
+    handle.create(notified("a", FIRST));
+    catch_up(&hub);
+    responses.all();
+    handle.send_new_progress();
+    responses.expect(&[]);
+    hub.close_with_progress();
+    assert_eq!(last_responses(responses).len(), 0);
+}
+
+#[test]
+fn a_stop_sends_no_more_than_a_paused_client_can_take() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    for _ in 0..5000 {
+        handle.create(notified("idle", 0));
+    }
+    responses.all();
+    script.put(&hub, "other");
+    hub.close_with_progress();
+    assert_eq!(last_responses(responses).len(), 1000);
+}
+
+/// Its caller pauses after each wait. A wait that went on would be woken by every write.
+#[test]
+fn the_wait_for_progress_ends_at_any_revision_and_at_no_other_commit() {
+    let (script, hub, handle, _responses) = start(HubSettings::default());
+    let mut waiting = Box::pin(handle.new_progress());
+    assert_eq!(waiting.as_mut().now_or_never(), None);
+    hub.publish(&[]);
+    assert_eq!(waiting.as_mut().now_or_never(), None);
+    script.put(&hub, "other");
+    assert_eq!(waiting.now_or_never(), Some(()));
+}
+
+fn last_responses(mut responses: Responses) -> Vec<String> {
+    let mut last = Vec::new();
+    loop {
+        match responses.recv().now_or_never().expect("the stream ends") {
+            Ok(response) => last.push(brief(&response)),
+            Err(end) => {
+                assert_eq!(end, StreamEnd::Stopped);
+                return last;
+            }
+        }
+    }
 }

@@ -203,6 +203,7 @@ impl<'a> Turn<'a> {
         if let Some(watcher) = state.claimed(claim)
             && watcher.offer_events(response.batch, served, &self.shared.past)
         {
+            watcher.last_event = response.last;
             claim.next = response.last + 1;
             // Update `watcher.next` at once. If the watcher is suspended, the claim ends, and the
             // watcher later resumes from that revision.

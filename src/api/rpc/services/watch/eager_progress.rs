@@ -115,12 +115,11 @@ impl EagerProgress {
             let _counted = streams.join();
             while let Some(end) = self.eager_until() {
                 if timeout_at(end, handle.new_progress()).await.is_ok() {
-                    let watchers = handle.send_new_progress();
-                    sleep(streams.pause(watchers)).await;
+                    send_and_pause(handle, streams).await;
                 }
             }
             // The revision may have advanced during the last pause.
-            handle.send_new_progress();
+            send_and_pause(handle, streams).await;
         }
     }
 
@@ -129,6 +128,11 @@ impl EagerProgress {
         let end = self.requests.lock().eager_until?;
         (Instant::now() < end).then_some(end)
     }
+}
+
+async fn send_and_pause(handle: &StreamHandle, streams: &EagerStreams) {
+    let watchers = handle.send_new_progress();
+    sleep(streams.pause(watchers)).await;
 }
 
 async fn follow_compactions(handle: &StreamHandle) -> ! {
