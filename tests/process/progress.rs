@@ -8,7 +8,7 @@ use stele::proto::client::etcdserverpb::{
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::support::cluster::Cluster;
@@ -21,13 +21,14 @@ const WHOLE_STREAM: i64 = -1;
 
 /// A stream with two watchers of a key that is never written.
 struct IdleStream {
-    requests: mpsc::UnboundedSender<WatchRequest>,
+    requests: mpsc::Sender<WatchRequest>,
     responses: Streaming<WatchResponse>,
 }
 
 impl IdleStream {
     async fn open(member: &Server) -> IdleStream {
-        let (requests, queue) = mpsc::unbounded_channel();
+        // The two create requests are queued before the call begins.
+        let (requests, queue) = mpsc::channel(2);
         for watch_id in [NOTIFIED, 2] {
             let create = WatchCreateRequest {
                 key: "idle".into(),
@@ -36,10 +37,10 @@ impl IdleStream {
                 ..WatchCreateRequest::default()
             };
             let request_union = Some(RequestUnion::CreateRequest(create));
-            requests.send(WatchRequest { request_union }).unwrap();
+            requests.try_send(WatchRequest { request_union }).unwrap();
         }
         let mut client = member.client().watch();
-        let call = client.watch(UnboundedReceiverStream::new(queue));
+        let call = client.watch(ReceiverStream::new(queue));
         let mut responses = call.await.unwrap().into_inner();
         for _ in 0..2 {
             assert!(responses.message().await.unwrap().unwrap().created);
@@ -52,7 +53,9 @@ impl IdleStream {
 
     fn request_progress(&self) {
         let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-        self.requests.send(WatchRequest { request_union }).unwrap();
+        self.requests
+            .try_send(WatchRequest { request_union })
+            .unwrap();
     }
 
     /// From its next request on, the stream counts as one that keeps asking.
