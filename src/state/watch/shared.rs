@@ -29,7 +29,7 @@ pub(super) struct HubShared {
     /// The limit of a stream's queue.
     pub(super) queue_bytes: usize,
     pub(super) state: Mutex<HubState>,
-    pub(super) signals: Arc<Signals>,
+    pub(super) signals: Arc<ProgressSignals>,
     /// Wakes the catch-up thread when a watcher needs to catch up, or when the thread must stop.
     work: Condvar,
     is_stopping: AtomicBool,
@@ -37,7 +37,7 @@ pub(super) struct HubShared {
 
 /// Wakes the streams that wait for something to send progress about.
 #[derive(Default)]
-pub(super) struct Signals {
+pub(super) struct ProgressSignals {
     pub(super) published: Notify,
     pub(super) compacted: Notify,
 }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use super::messages::{Body, CreateRequest, NO_WATCHER, Response, StreamEnd};
 use super::queue::ResponseQueue;
-use super::shared::{HubShared, Signals, WATCHERS_PER_LOCK};
+use super::shared::{HubShared, ProgressSignals, WATCHERS_PER_LOCK};
 use super::state::{HubState, Round};
 use super::unread::UnreadEvents;
 use crate::state::mvcc::{EventRun, ReadError};
@@ -31,7 +31,7 @@ pub struct StreamHandle {
     shared: Weak<HubShared>,
     stream: u64,
     queue: Arc<ResponseQueue>,
-    signals: Arc<Signals>,
+    signals: Arc<ProgressSignals>,
 }
 
 impl StreamHandle {
