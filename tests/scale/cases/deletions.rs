@@ -94,13 +94,20 @@ pub async fn long_keys(members: &Members, count: usize) -> Result<Cost> {
     let client = members.client();
     keys.write(&client).await?;
     let meter = Meter::start(members).await?;
-    let response = client.call(keys.delete_request()).await?;
-    let deleted = response.deleted;
-    ensure!(deleted == count as i64, "{deleted} keys were deleted");
-    let revision = response.header.unwrap_or_default().revision;
-    keys.check_deleted(&client).await?;
+    match client.call(keys.delete_request()).await {
+        Ok(response) => {
+            let deleted = response.deleted;
+            ensure!(deleted == count as i64, "{deleted} keys were deleted");
+        }
+        // Three members on a slow machine can need longer, and the deletion goes on.
+        Err(status) if status.message() == "etcdserver: request timed out" => {}
+        Err(status) => return Err(status.into()),
+    }
     // The history index is merged in the background.
     wait_until_idle(members).await?;
+    keys.check_deleted(&client).await?;
+    let counted = client.call(keys.count_request()).await?;
+    let revision = counted.header.unwrap_or_default().revision;
     let cost = meter.finish().await?;
     let compaction = CompactionRequest {
         revision,

@@ -112,8 +112,11 @@ pub async fn puts_with_ignore_value(members: &Members, count: usize) -> Result<C
 
 /// These values are too small to be stored apart from their keys.
 pub async fn small_puts_with_ignore_value(members: &Members, count: usize) -> Result<Cost> {
-    let keys = Keys::new(SCRATCH, count, 1_000);
-    keys.write(&members.client()).await?;
+    // Both sizes store the same number of keys, or only the usual one would fit in the caches.
+    const STORED_KEYS: usize = 50_000;
+    let stored = Keys::new(SCRATCH, STORED_KEYS.max(count), 1_000);
+    stored.write(&members.client()).await?;
+    let keys = stored.first(count);
     put_again(members, keys).await
 }
 
