@@ -1,6 +1,7 @@
 //! Runs a [`Node`] and sets up its process: logging, file descriptors, the runtime, signals and
 //! systemd. The exit code is 0 after a signal, 1 after an error, and 2 for a usage error.
 
+mod allocator;
 mod diagnosis;
 mod greeting;
 mod systemd;
@@ -112,6 +113,9 @@ fn serve(config: Config, parent: Option<Parent>) -> ExitCode {
     }
     let parent = parent.filter(|_| config.testing.exits_with_parent);
     if let Some(total_bytes) = config.memory.total_bytes {
+        if let Err(error) = allocator::fit_to(total_bytes) {
+            warn!(%error, "failed to make the allocator return freed memory sooner");
+        }
         info!(
             total_bytes,
             cache_bytes = config.memory.cache_bytes,

@@ -1,0 +1,78 @@
+//! Makes the allocator return freed memory sooner if the member has little.
+//!
+//! jemalloc keeps freed pages for ten seconds, because reusing them is cheaper than getting new ones.
+//! After a very large command they can amount to 70 MB, which a small limit cannot spare.
+
+#![allow(unsafe_code, reason = "jemalloc's settings have only a C interface")]
+
+use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
+use std::{io, ptr};
+
+use rustix::io::Errno;
+
+/// From this limit on, there is room for the freed pages.
+const AMPLE_BYTES: usize = 512 << 20;
+
+/// Under load, the memory of memtables and batches is needed again within this time.
+const DECAY_MS: isize = 1000;
+
+unsafe extern "C" {
+    /// RocksDB links jemalloc, so the library has this function even without `main.rs`.
+    fn mallctl(
+        name: *const c_char,
+        old: *mut c_void,
+        old_len: *mut usize,
+        new: *mut c_void,
+        new_len: usize,
+    ) -> c_int;
+}
+
+pub(super) fn fit_to(limit_bytes: usize) -> io::Result<()> {
+    if limit_bytes >= AMPLE_BYTES {
+        return Ok(());
+    }
+    set_decay(c"arenas.dirty_decay_ms")?;
+    for arena in 0..arena_count()? {
+        let name = CString::new(format!("arena.{arena}.dirty_decay_ms"))?;
+        match set_decay(&name) {
+            // The arena does not exist yet. It will get the default that was set above.
+            Err(Errno::FAULT) => {}
+            outcome => outcome?,
+        }
+    }
+    Ok(())
+}
+
+fn set_decay(name: &CStr) -> rustix::io::Result<()> {
+    let mut decay_ms = DECAY_MS;
+    let new = (&raw mut decay_ms).cast();
+    // SAFETY: the name ends with a zero byte, and `new` points to as many bytes as are stated.
+    let status = unsafe {
+        mallctl(
+            name.as_ptr(),
+            ptr::null_mut(),
+            ptr::null_mut(),
+            new,
+            size_of::<isize>(),
+        )
+    };
+    check(status)
+}
+
+fn arena_count() -> rustix::io::Result<c_uint> {
+    let mut count: c_uint = 0;
+    let mut len = size_of::<c_uint>();
+    let name = c"arenas.narenas";
+    let old = (&raw mut count).cast();
+    // SAFETY: the name ends with a zero byte, and `old` has room for `len` bytes.
+    let status = unsafe { mallctl(name.as_ptr(), old, &raw mut len, ptr::null_mut(), 0) };
+    check(status)?;
+    Ok(count)
+}
+
+fn check(status: c_int) -> rustix::io::Result<()> {
+    match status {
+        0 => Ok(()),
+        code => Err(Errno::from_raw_os_error(code)),
+    }
+}
