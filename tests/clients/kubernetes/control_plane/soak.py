@@ -171,7 +171,7 @@ class Soak:
 
     def _start(self, worker: Worker) -> None:
         self.workers.append(worker)
-        # Cleaning up does not wait for a call, which may hang on a frozen member.
+        # Signal the worker but do not join it: its call to a frozen member may never return.
         self.cleanup.callback(worker.stopping.set)
         worker.start()
 
