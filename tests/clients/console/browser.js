@@ -74,10 +74,14 @@ class Tab {
     await this.page.keyboard.press("Enter");
   }
 
-  /** Activates a control by keyboard, so every test also shows that its steps need no mouse. */
+  /**
+   * Activates a control by keyboard, so every test also shows that its steps need no mouse. Waits
+   * while the control is disabled, because the press would be ignored.
+   */
   async use(name, role = "button") {
     const scope = this.page.locator("body, dialog").last();
-    await scope.getByRole(role, { name, exact: true }).press(role === "checkbox" ? "Space" : "Enter");
+    const control = scope.getByRole(role, { name, exact: true, disabled: false });
+    await control.press(role === "checkbox" ? "Space" : "Enter");
   }
 
   expand(hasText) {

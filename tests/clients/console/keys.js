@@ -242,7 +242,7 @@ scenario("no undo is promised while the store is full", {}, async ({ tab, page, 
   await tab.checkAccessibility();
 });
 
-scenario("a prefix is deleted only as it was counted", {}, async ({ tab, server }) => {
+scenario("a prefix is deleted only as it was counted", {}, async ({ tab, page, server }) => {
   for (const key of ["a/1", "a/2", "a0"]) await server.put(key, "x");
   await tab.open("keys?prefix=a/");
   await tab.use("Delete all");
@@ -251,6 +251,8 @@ scenario("a prefix is deleted only as it was counted", {}, async ({ tab, server 
   await tab.use("Delete");
   await tab.sees("Not deleted");
   assert(await server.get("a/1"));
+  // The old button stays on the page until the prefix has been counted again.
+  await page.route("**/api/Space.Usage", (route) => setTimeout(() => route.continue(), 500));
   await tab.use("Cancel");
   await tab.use("Delete all");
   await tab.sees("This deletes 3 keys");

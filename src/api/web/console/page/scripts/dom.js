@@ -46,9 +46,22 @@ function oneAtATime(action) {
   };
 }
 
-/** @param {string} text @param {() => unknown} action */
-export const button = (text, action, className = "") =>
-  el("button", { type: "button", className, onclick: oneAtATime(action) }, text);
+/**
+ * While its action runs, the button ignores presses, and tells screen readers so. It keeps the focus.
+ * @param {string} text @param {() => unknown} action
+ */
+export function button(text, action, className = "") {
+  const element = el("button", { type: "button", className }, text);
+  element.onclick = oneAtATime(async () => {
+    element.ariaDisabled = "true";
+    try {
+      await action();
+    } finally {
+      element.ariaDisabled = null;
+    }
+  });
+  return element;
+}
 
 /** @param {string} className @param {() => unknown} action @param {...Content} children */
 export const form = (className, action, ...children) =>
