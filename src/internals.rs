@@ -4,8 +4,11 @@
 //! `pub(crate)` items, and re-exports of `pub` items from private modules.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use crate::cluster::consensus::{self, ConsensusSettings, ConsensusStartError};
+use crate::cluster::consensus::{
+    self, Consensus, ConsensusSettings, ConsensusStartError, ProposalBatch,
+};
 use crate::formats::wal::{Losses, Wal, WalError, WalSettings};
 use crate::state::machine::members::Identity;
 use crate::state::machine::{self, Machine};
@@ -20,6 +23,14 @@ pub fn send_new_progress(stream: &StreamHandle) {
 /// Reports that a peer's port refuses connections, as the transport does.
 pub fn peer_gone(inbox: &consensus::PeerInbox, id: u64) {
     inbox.gone(id);
+}
+
+/// Polls a call, and withdraws its command if raft does not have it, as a detour does.
+pub fn send_away(consensus: &Consensus, now: Instant, poll: impl FnOnce()) {
+    let mut batch = ProposalBatch::new(consensus.clone());
+    // The caller has its own timeout.
+    let _timeout = batch.send_away(now.into(), poll);
+    batch.flush();
 }
 
 /// Like [`Wal::open`], but refuses a log with any sign of lost writes.

@@ -83,6 +83,8 @@ pub enum Answer {
     /// The login was refused because auth is disabled.
     NoLogin,
     UnknownToken,
+    /// The operation has had no effect, and never will.
+    Withdrawn,
     Unknown,
 }
 

@@ -30,6 +30,10 @@ impl Clock {
         self.now.store(now, Ordering::Relaxed);
     }
 
+    pub fn start(&self) -> Instant {
+        self.base
+    }
+
     /// The simulated time as an `Instant`.
     pub fn instant(&self) -> Instant {
         self.base + Duration::from_micros(self.now())

@@ -106,6 +106,9 @@ impl Op {
             match op.answer(edge).await {
                 Ok(answer) => answer,
                 Err(Failure::Propose(ProposeError::Rejected(error))) => Answer::Refused(error),
+                Err(Failure::Propose(ProposeError::NoLeader | ProposeError::TooManyRequests)) => {
+                    Answer::Withdrawn
+                }
                 Err(Failure::Propose(_)) => Answer::Unknown,
                 Err(Failure::UnknownToken) => Answer::UnknownToken,
             }

@@ -51,6 +51,8 @@ pub struct Host {
     pub paused_until: u64,
     /// The longest time that a sync takes.
     pub max_sync: u64,
+    /// No sync ends.
+    pub is_disk_hung: bool,
     pub max_apply: u64,
     /// The apply thread is busy with one slow entry until this time.
     pub applies_from: u64,
@@ -59,6 +61,8 @@ pub struct Host {
     pub election_ticks: usize,
     /// The member was removed, never added or has lost its log, so it is not restarted.
     pub is_gone: bool,
+    /// The member is not restarted until a lasting fault ends.
+    pub is_kept_down: bool,
     pub is_wiped: bool,
     /// The store is a peer's, and the member has not started on it yet.
     pub is_adopting: bool,
@@ -129,12 +133,14 @@ impl Host {
             tick: HEARTBEAT.as_micros() as u64,
             paused_until: 0,
             max_sync: 2 * MILLISECOND,
+            is_disk_hung: false,
             max_apply: MILLISECOND,
             applies_from: 0,
             entries_per_flush: 100,
             catch_up_entries: None,
             election_ticks: 10,
             is_gone: false,
+            is_kept_down: false,
             is_wiped: false,
             is_adopting: false,
             known_index: 0,

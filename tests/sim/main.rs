@@ -8,6 +8,7 @@
 //! etcd ([`mixed`]). Members are up to 50 ms apart. In every sixth run slow applies are the only
 //! fault, and a client with many leases must get each renewal answered in time ([`holder`]).
 //! In half of the other runs, members also lose their store, their log's end or both ([`damage`]).
+//! In every fourth run, faults last until a sound majority has taken a write ([`lasting`]).
 //!
 //! [`oracle`] checks each response against the order of revisions. Planted faults
 //! ([`Fault`]) test the checks. [`cases`] plays fixed sequences of events, and [`log`] tests the
@@ -33,6 +34,7 @@ mod edge;
 mod ending;
 mod holder;
 mod host;
+mod lasting;
 mod log;
 mod mixed;
 mod network;
@@ -83,6 +85,10 @@ pub enum Fault {
     ForwardInAnyTerm,
     /// Requests do not tell a wiped member that it has started before.
     NoReminder,
+    /// A write whose deadline has passed is reported as not written.
+    WithdrawAtDeadline,
+    /// Heartbeat responses do not tell the leader of a late disk.
+    HideLateDisk,
 }
 
 fn seeds() -> Range<u64> {
@@ -165,6 +171,10 @@ fn no_seed_violates_anything() {
         seeds().count() < 200 || !damages.contains(&0),
         "a kind of damage never occurs"
     );
+    assert!(
+        seeds().count() < 200 || total.withdrawn > 0 && total.slowest_probe > 1000,
+        "no write is withdrawn, or no lasting fault needs an election"
+    );
 }
 
 /// A crash is the hardest thing to repeat, because what survives it must not depend on RocksDB's
@@ -203,27 +213,27 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 fn acknowledging_before_the_sync_is_found() {
     // This fault also makes raft panic when a follower loses acknowledged entries. Skip those runs,
     // and look for a loss that clients can see.
-    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 95);
+    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 159);
 }
 
 #[test]
 fn a_read_without_read_index_is_found() {
-    find(Fault::ReadWithoutIndex, "had been shown", 31);
+    find(Fault::ReadWithoutIndex, "had been shown", 38);
 }
 
 #[test]
 fn a_read_by_the_clock_is_found() {
-    find(Fault::LeaseReads, "had been shown", 242);
+    find(Fault::LeaseReads, "had been shown", 296);
 }
 
 #[test]
 fn a_deposed_leaders_revocation_is_found() {
-    find(Fault::ExpireInAnyTerm, "lease", 90);
+    find(Fault::ExpireInAnyTerm, "lease", 92);
 }
 
 #[test]
 fn an_unconfirmed_renewal_is_found() {
-    find(Fault::RenewUnconfirmed, "lease", 922);
+    find(Fault::RenewUnconfirmed, "lease", 947);
 }
 
 #[test]
@@ -244,6 +254,16 @@ fn a_command_that_commits_twice_is_found() {
 #[test]
 fn the_vote_of_a_wiped_member_is_found() {
     find(Fault::NoReminder, "sends MsgRequestVoteResponse", 0);
+}
+
+#[test]
+fn a_withdrawn_write_that_is_applied_is_found() {
+    find(Fault::WithdrawAtDeadline, "refused", 0);
+}
+
+#[test]
+fn a_leader_that_cannot_commit_is_found() {
+    find(Fault::HideLateDisk, "takes no write", 201);
 }
 
 #[test]

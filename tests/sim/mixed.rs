@@ -30,6 +30,11 @@ pub fn strip(message: &mut Message) {
     strip_reminder(message);
 }
 
+/// etcd sends nothing while it waits for its disk, and stele's transport sends etcd no such response.
+pub fn reports_late_disk(message: &Message) -> bool {
+    message.msg_type == MessageType::MsgHeartbeatResponse && message.reject
+}
+
 /// Clears the hint that the receiver has started before. Raft uses that field only in rejections.
 pub fn strip_reminder(message: &mut Message) {
     if !message.reject {

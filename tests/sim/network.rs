@@ -13,6 +13,8 @@ use super::clock::MILLISECOND;
 pub struct Network {
     /// The blocked directions, as (sender, receiver).
     blocked: BTreeSet<(u64, u64)>,
+    /// Like `blocked`, but only [`Network::mend_cuts`] ends these.
+    cuts: BTreeSet<(u64, u64)>,
     /// The least delay of every message. It is no fault, so healing keeps it.
     pub latency: u64,
     pub lost_per_mille: u32,
@@ -25,6 +27,7 @@ impl Network {
     pub fn new() -> Network {
         Network {
             blocked: BTreeSet::new(),
+            cuts: BTreeSet::new(),
             latency: 0,
             lost_per_mille: 0,
             max_delay: 5 * MILLISECOND,
@@ -34,6 +37,7 @@ impl Network {
 
     pub fn heal(&mut self) {
         *self = Network {
+            cuts: std::mem::take(&mut self.cuts),
             latency: self.latency,
             ..Network::new()
         };
@@ -47,8 +51,16 @@ impl Network {
         self.blocked.insert((from, to));
     }
 
+    pub fn cut(&mut self, from: u64, to: u64) {
+        self.cuts.insert((from, to));
+    }
+
+    pub fn mend_cuts(&mut self) {
+        self.cuts.clear();
+    }
+
     pub fn reaches(&self, from: u64, to: u64) -> bool {
-        !self.blocked.contains(&(from, to))
+        !self.blocked.contains(&(from, to)) && !self.cuts.contains(&(from, to))
     }
 
     /// Returns the delay of a message, or `None` if the message is lost.

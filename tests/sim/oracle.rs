@@ -56,6 +56,7 @@ pub struct Counts {
     pub writes: u64,
     pub reads: u64,
     pub unknown: u64,
+    pub withdrawn: u64,
     pub renewals: u64,
     pub expiries: u64,
     pub reloads: u64,
@@ -74,6 +75,8 @@ pub struct Counts {
     /// The longest time from the repair of all faults until all members served again, in
     /// milliseconds.
     pub slowest_recovery: u64,
+    /// The longest time until a sound majority took a write during lasting faults, in milliseconds.
+    pub slowest_probe: u64,
 }
 
 impl Counts {
@@ -82,6 +85,7 @@ impl Counts {
             (&mut self.writes, other.writes),
             (&mut self.reads, other.reads),
             (&mut self.unknown, other.unknown),
+            (&mut self.withdrawn, other.withdrawn),
             (&mut self.renewals, other.renewals),
             (&mut self.expiries, other.expiries),
             (&mut self.reloads, other.reloads),
@@ -98,6 +102,7 @@ impl Counts {
             (&mut self.messages, other.messages),
         ];
         self.slowest_recovery = self.slowest_recovery.max(other.slowest_recovery);
+        self.slowest_probe = self.slowest_probe.max(other.slowest_probe);
         for (sum, number) in pairs {
             *sum += number;
         }
@@ -264,6 +269,14 @@ impl Oracle {
             self.fail(text);
         }
         self.refused.insert(value);
+    }
+
+    /// Checks the values of a write that its client may repeat.
+    pub fn withdrawn(&mut self, values: Vec<Bytes>) {
+        self.counts.withdrawn += u64::from(!values.is_empty());
+        for value in values {
+            self.refused(value);
+        }
     }
 
     /// Checks a read of a key. `revision` is the requested past revision, or else the revision in

@@ -140,8 +140,14 @@ impl World {
         if self.around.fault == Some(Fault::NoReminder) {
             mixed::strip_reminder(&mut message);
         }
+        if self.around.fault == Some(Fault::HideLateDisk) && mixed::reports_late_disk(&message) {
+            message.reject = false;
+        }
         let from = message.from;
         if is_like_etcd(self.seed, from) || is_like_etcd(self.seed, message.to) {
+            if mixed::reports_late_disk(&message) {
+                return;
+            }
             mixed::strip(&mut message);
         }
         let Some(life) = &self.hosts[at].life else {
@@ -304,7 +310,7 @@ impl World {
 
     /// Some forwarded commands take so long that the leader may change meanwhile.
     fn outlasts_its_term(&mut self, message: &Message) -> bool {
-        let is_troubled = !self.troubles.is_steady && !self.is_healed();
+        let is_troubled = !self.troubles.is_steady && self.is_troubled();
         is_troubled && message.msg_type == MessageType::MsgPropose && self.rng.random_ratio(1, 50)
     }
 

@@ -9,7 +9,7 @@ use super::clients::{Answer, InFlight, Op};
 use super::clock::{MILLISECOND, SECOND};
 use super::edge::Edge;
 use super::sessions::next_change;
-use super::world::{Event, TROUBLED, World};
+use super::world::{Event, World};
 
 /// The timeout of an operation.
 const PATIENCE: u64 = 4 * SECOND;
@@ -49,14 +49,19 @@ impl World {
         }
     }
 
-    fn finish(&mut self, number: usize, answer: Answer) {
+    fn finish(&mut self, number: usize, mut answer: Answer) {
         let Some(asked) = self.clients[number].in_flight.take() else {
             return;
         };
         let text = self.is_traced().then(|| format!("{answer:?}"));
-        if self.is_healed() && matches!(answer, Answer::Done(..)) {
+        if matches!(answer, Answer::Withdrawn) {
+            self.around.oracle.lock().withdrawn(asked.op.values());
+            answer = Answer::Unknown;
+        }
+        let is_done = matches!(answer, Answer::Done(..));
+        if let Some(healed_at) = self.healed_at().filter(|_| is_done) {
             self.ending.answered.insert(number);
-            let after = (self.around.clock.now() - TROUBLED) / MILLISECOND;
+            let after = (self.now() - healed_at) / MILLISECOND;
             self.around.oracle.lock().counts.slowest_recovery = after;
         }
         if self.is_healed()
@@ -93,6 +98,9 @@ impl World {
         }
         let pause = self.rng.random_range(MILLISECOND..120 * MILLISECOND);
         self.plan(pause, Event::Client(number));
+        if is_done && self.lasting.is_probe(number) && !self.is_healed() {
+            self.probe_succeeded();
+        }
     }
 
     pub fn client(&mut self, number: usize) {
@@ -111,6 +119,13 @@ impl World {
             if !self.ask(number, at, op) {
                 self.plan(100 * MILLISECOND, Event::Client(number));
             }
+            return;
+        }
+        if self.lasting.is_probe(number) {
+            assert!(self.ask(number, at, self.probe_op(number)));
+            return;
+        }
+        if self.lasting.are_clients_silent {
             return;
         }
         if self.hosts[at].life.is_none() || self.rng.random_ratio(1, 20) {
@@ -208,6 +223,12 @@ impl World {
             states_floor: if is_stale { 0 } else { shown_state },
         });
         self.plan(PATIENCE, Event::GiveUp(number, count));
+        if !self.is_healed() && self.rng.random_ratio(1, 3) {
+            // Some withdrawals race with the drive loop, and others meet an election.
+            let latest = [MILLISECOND, 2 * SECOND][self.rng.random_range(0..2)];
+            let after = self.rng.random_range(0..latest);
+            self.plan(after, Event::Withdraw(number, count));
+        }
         if self.hosts[host].paused_until > now {
             self.put_off(host, Event::Drive(host, life));
         } else {
@@ -217,13 +238,43 @@ impl World {
         true
     }
 
+    /// Sends an operation away, as a member does that cannot serve. That may fail.
+    pub fn withdraw(&mut self, number: usize, asked: u64) {
+        let in_flight = self.clients[number].in_flight.as_mut();
+        let Some(in_flight) = in_flight.filter(|in_flight| in_flight.number == asked) else {
+            return;
+        };
+        let at = in_flight.host;
+        if self.hosts[at].paused_until > self.around.clock.now() {
+            return;
+        }
+        let life = self.hosts[at]
+            .life
+            .as_ref()
+            .expect("a crash ends its calls");
+        let mut polled = Poll::Pending;
+        // At the clock's start, no timeout has passed.
+        stele::internals::send_away(&life.consensus, self.around.clock.start(), || {
+            let mut context = Context::from_waker(Waker::noop());
+            polled = in_flight.asking.as_mut().poll(&mut context);
+        });
+        if let Poll::Ready(answer) = polled {
+            self.finish(number, answer);
+        }
+        self.settle_soon(at);
+    }
+
     pub fn give_up(&mut self, number: usize, asked: u64) {
         let is_same = |in_flight: &InFlight| in_flight.number == asked;
         if self.clients[number].in_flight.as_ref().is_some_and(is_same) {
-            if !self.is_healed() {
+            if !self.is_healed() && !self.lasting.is_probe(number) {
                 self.clients[number].host = self.rng.random_range(0..self.hosts.len());
             }
-            self.finish(number, Answer::Unknown);
+            let answer = match self.around.fault {
+                Some(Fault::WithdrawAtDeadline) => Answer::Withdrawn,
+                _ => Answer::Unknown,
+            };
+            self.finish(number, answer);
         } else if self.clients[number].count == asked {
             // The operation was lost in a crash, and the client's next step is not scheduled yet.
             self.plan(MILLISECOND, Event::Client(number));

@@ -80,8 +80,7 @@ impl Troubles {
 impl World {
     pub fn trouble(&mut self, trouble: Trouble) {
         match trouble {
-            // No new fault starts after `World::heal`.
-            Trouble::Next if self.is_healed() => {}
+            Trouble::Next if !self.is_troubled() => {}
             Trouble::Next => {
                 self.choose_trouble();
                 let mean = self.troubles.mean_gap;
@@ -89,7 +88,7 @@ impl World {
                 self.plan(after, Event::Trouble(Trouble::Next));
             }
             Trouble::Crash(at) => {
-                if !self.is_healed() {
+                if self.is_troubled() {
                     self.crash_for_a_while(at);
                 }
             }
@@ -98,7 +97,7 @@ impl World {
             Trouble::Unblock => self.network.unblock(),
             Trouble::Flap(left, at) => {
                 self.network.unblock();
-                if left > 0 && !self.is_healed() {
+                if left > 0 && self.is_troubled() {
                     if left % 2 == 1 {
                         self.cut_off(at, true);
                     }

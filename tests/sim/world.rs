@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use stele::proto::etcdserverpb::Member;
@@ -23,6 +23,7 @@ use super::clock::{Clock, MILLISECOND, SECOND};
 use super::ending::Ending;
 use super::holder::Holder;
 use super::host::{Host, Surroundings};
+use super::lasting::{Lasting, Step};
 use super::mixed::MemberList;
 use super::network::Network;
 use super::oracle::{Counts, Oracle};
@@ -63,10 +64,13 @@ pub enum Event {
     Gone(usize, u64, u64),
     Deliver(usize, Box<Message>),
     Client(usize),
+    /// The client tries to withdraw its operation with this number.
+    Withdraw(usize, u64),
     GiveUp(usize, u64),
     Watch(usize),
     Holder,
     Trouble(Trouble),
+    Lasting(Step),
     Heal,
 }
 
@@ -80,6 +84,7 @@ pub struct World {
     pub watches: Vec<Watch>,
     pub holder: Holder,
     pub troubles: Troubles,
+    pub lasting: Lasting,
     pub root: PathBuf,
     pub ending: Ending,
     events: BTreeMap<(u64, u64), Event>,
@@ -87,7 +92,7 @@ pub struct World {
     trace: Option<VecDeque<String>>,
     /// A hash of all events, to compare two runs.
     digest: u64,
-    is_healed: bool,
+    healed_at: Option<u64>,
     pub traffic: Traffic,
     /// Which client changes users and roles.
     pub administrator: Option<usize>,
@@ -104,10 +109,20 @@ pub struct Outcome {
     pub counts: Counts,
 }
 
+/// Every fourth run has [lasting](super::lasting) faults. A seed's low bits decide other things.
+fn has_lasting_faults(seed: u64, fault: Option<Fault>) -> bool {
+    match fault {
+        None => seed / 16 % 4 == 3,
+        Some(fault) => fault == Fault::HideLateDisk,
+    }
+}
+
 /// Runs a seed to its end.
 pub fn run(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
-    let mut world = World::new(seed, None, fault, is_traced);
-    world.plan_clients_and_troubles();
+    let mut world = match has_lasting_faults(seed, fault) {
+        true => World::with_lasting_faults(seed, fault, is_traced),
+        false => World::with_passing_faults(seed, fault, is_traced),
+    };
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
@@ -126,7 +141,27 @@ impl World {
     /// Creates a cluster without clients or faults, for a test that controls the members itself.
     pub fn calm(seed: u64, members: u64) -> World {
         let mut world = World::new(seed, Some(members), None, false);
-        world.is_healed = true;
+        world.healed_at = Some(0);
+        world
+    }
+
+    fn with_passing_faults(seed: u64, fault: Option<Fault>, is_traced: bool) -> World {
+        let mut world = World::new(seed, None, fault, is_traced);
+        world.plan_clients_and_troubles();
+        world.plan(TROUBLED, Event::Heal);
+        world
+    }
+
+    /// The voters stay the same, so that a majority is well defined. Every write is permitted.
+    fn with_lasting_faults(seed: u64, fault: Option<Fault>, is_traced: bool) -> World {
+        let members = [3, 5][seed as usize % 2];
+        let mut world = World::new(seed, Some(members), fault, is_traced);
+        world.traffic.has_accounts = false;
+        world.troubles.has_conf_changes = false;
+        world.troubles.has_damage = false;
+        world.troubles.is_steady = false;
+        world.plan_clients_and_troubles();
+        world.plan_lasting_faults();
         world
     }
 
@@ -203,13 +238,14 @@ impl World {
             watches: Vec::new(),
             holder: Holder::default(),
             troubles,
+            lasting: Lasting::default(),
             root,
             ending: Ending::default(),
             events: BTreeMap::new(),
             event_count: 0,
             trace: is_traced.then(VecDeque::new),
             digest: 0,
-            is_healed: false,
+            healed_at: None,
             traffic,
             administrator: None,
             skipped: None,
@@ -248,7 +284,6 @@ impl World {
             self.plan(3 * SECOND, Event::Holder);
         }
         self.plan(2 * SECOND, Event::Trouble(Trouble::Next));
-        self.plan(TROUBLED, Event::Heal);
     }
 
     /// Bootstraps and starts a member.
@@ -266,7 +301,7 @@ impl World {
 
     pub fn start_host(&mut self, at: usize) {
         let host = &mut self.hosts[at];
-        if host.life.is_some() || host.is_gone {
+        if host.life.is_some() || host.is_gone || host.is_kept_down {
             return;
         }
         let started = host.start(&self.around);
@@ -345,7 +380,7 @@ impl World {
             if self.has_failed() {
                 return;
             }
-            if self.is_healed && at > TROUBLED + RECOVERY {
+            if self.healed_at.is_some_and(|healed| at > healed + RECOVERY) {
                 break;
             }
             self.around.clock.set(at);
@@ -372,6 +407,7 @@ impl World {
             | Event::SnapshotSent { host, life, .. } => (*host, Some(*life)),
             Event::Deliver(host, _) => (*host, None),
             Event::Client(client) => return self.client(*client),
+            Event::Withdraw(client, number) => return self.withdraw(*client, *number),
             Event::GiveUp(client, number) => return self.give_up(*client, *number),
             Event::Watch(watch) => return self.watch(*watch),
             Event::Holder => return self.hold_leases(),
@@ -379,6 +415,7 @@ impl World {
                 let trouble = trouble.clone();
                 return self.trouble(trouble);
             }
+            Event::Lasting(step) => return self.take_step(*step),
             Event::Heal => return self.heal(),
         };
         let member = &self.hosts[host];
@@ -391,7 +428,10 @@ impl World {
         if member.paused_until > self.now() {
             return self.put_off(host, event);
         }
-        if self.troubles.crashes_now(&mut self.rng) && !self.is_healed {
+        if self.waits_for_hung_disk(&event) {
+            return self.plan(100 * MILLISECOND, event);
+        }
+        if self.troubles.crashes_now(&mut self.rng) && self.is_troubled() {
             if let Event::Deliver(_, message) = &event {
                 self.lose(host, message);
             }
@@ -417,10 +457,32 @@ impl World {
         self.plan(after + late, event);
     }
 
+    /// A hung disk finishes no sync and no flush, and its member cannot send a snapshot.
+    fn waits_for_hung_disk(&self, event: &Event) -> bool {
+        let at = match event {
+            Event::Synced(at, _) | Event::Flushed(at, _) => *at,
+            Event::Deliver(_, message) if message.msg_type == MessageType::MsgSnapshot => {
+                message.from as usize - 1
+            }
+            _ => return false,
+        };
+        self.hosts[at].is_disk_hung
+    }
+
     /// Repairs everything. The members must recover.
-    fn heal(&mut self) {
+    pub fn heal(&mut self) {
         self.note(|| "all is repaired".to_owned());
-        self.is_healed = true;
+        self.healed_at = Some(self.now());
+        self.network.mend_cuts();
+        for host in &mut self.hosts {
+            host.is_disk_hung = false;
+            host.is_kept_down = false;
+        }
+        self.end_passing_faults();
+        self.begin_ending();
+    }
+
+    pub fn end_passing_faults(&mut self) {
         self.network.heal();
         for at in 0..self.hosts.len() {
             let host = &mut self.hosts[at];
@@ -430,7 +492,6 @@ impl World {
             host.applies_from = 0;
             self.start_host(at);
         }
-        self.begin_ending();
     }
 
     pub fn is_traced(&self) -> bool {
@@ -438,7 +499,16 @@ impl World {
     }
 
     pub fn is_healed(&self) -> bool {
-        self.is_healed
+        self.healed_at.is_some()
+    }
+
+    pub fn healed_at(&self) -> Option<u64> {
+        self.healed_at
+    }
+
+    /// Whether new passing faults may begin.
+    pub fn is_troubled(&self) -> bool {
+        !self.is_healed() && !self.lasting.is_frozen
     }
 }
 
