@@ -1,8 +1,9 @@
-//! The log writes that the disk has not finished: their size, and what they reveal about the disk.
+//! The log writes that the disk has not finished: their size, and the one measure of the disk.
 //!
-//! A long sync alone proves nothing, because all disks may be as slow. The disk is *overtaken* if
-//! the other members have committed an entry that is no older than the running sync. A majority has
-//! then done in less time what this member is still doing.
+//! The running sync is *overdue* by as much as it has taken longer than the previous one. So a disk
+//! that is always slow is not overdue, and a disk that hangs soon is. Every rule about a bad disk
+//! compares [`Backlog::overdue_ticks`] with a threshold. From a quarter of an election timeout on,
+//! the disk is *late*.
 
 use std::collections::VecDeque;
 
@@ -16,15 +17,19 @@ const MAX_BYTES: usize = 256 << 20;
 const WRITE_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 256;
 
+/// No sync of more than this many election timeouts counts as usual. Most writes would time out.
+const MAX_USUAL_TIMEOUTS: u64 = 3;
+
 /// A full backlog has at most this many writes, apart from later votes.
 pub(in crate::cluster::consensus) const MAX_WRITES: usize = MAX_BYTES / WRITE_BYTES;
 
-/// Invariants: `bytes` is the sum of `writes`, and `sync` is set exactly while there are writes.
+/// Invariants: `bytes` is the sum of `writes`, and `sync_ticks` is 0 while there are no writes.
 #[derive(Default)]
 pub(super) struct Backlog {
     writes: VecDeque<Unfinished>,
     bytes: usize,
-    sync: Option<RunningSync>,
+    /// The age of the running sync.
+    sync_ticks: u64,
     last_sync_ticks: u64,
 }
 
@@ -33,14 +38,6 @@ struct Unfinished {
     bytes: usize,
     /// False if the write only carries messages.
     needs_sync: bool,
-}
-
-#[derive(Default)]
-struct RunningSync {
-    ticks: u64,
-    /// The first entry that has arrived since the sync began.
-    first_new_index: Option<u64>,
-    overtaken_ticks: u64,
 }
 
 impl Backlog {
@@ -56,29 +53,23 @@ impl Backlog {
             needs_sync: !write.entries.is_empty() || write.hard_state.is_some(),
         });
         self.bytes += bytes;
-        let sync = self.sync.get_or_insert_default();
-        let first = write.entries.first().map(|entry| entry.index);
-        sync.first_new_index = sync.first_new_index.or(first);
     }
 
     /// Records that the write with this number is durable, along with all earlier writes.
     pub(super) fn finish(&mut self, number: u64) {
         let count = self.writes.partition_point(|write| write.number <= number);
-        let ticks = self.sync_ticks();
+        let ticks = std::mem::take(&mut self.sync_ticks);
         for write in self.writes.drain(..count) {
             self.bytes -= write.bytes;
             if write.needs_sync {
                 self.last_sync_ticks = ticks;
             }
         }
-        self.sync = (!self.writes.is_empty()).then(RunningSync::default);
     }
 
-    pub(super) fn tick(&mut self, committed: u64) {
-        if let Some(sync) = &mut self.sync {
-            let is_overtaken = sync.first_new_index.is_some_and(|index| index <= committed);
-            sync.ticks += 1;
-            sync.overtaken_ticks += u64::from(is_overtaken);
+    pub(super) fn tick(&mut self) {
+        if !self.writes.is_empty() {
+            self.sync_ticks += 1;
         }
     }
 
@@ -88,15 +79,17 @@ impl Backlog {
 
     /// The age of the running sync, or 0.
     pub(super) fn sync_ticks(&self) -> u64 {
-        self.sync.as_ref().map_or(0, |sync| sync.ticks)
+        self.sync_ticks
     }
 
     pub(super) fn last_sync_ticks(&self) -> u64 {
         self.last_sync_ticks
     }
 
-    /// For how long the running sync has been overtaken, or 0.
-    pub(super) fn overtaken_ticks(&self) -> u64 {
-        self.sync.as_ref().map_or(0, |sync| sync.overtaken_ticks)
+    pub(super) fn overdue_ticks(&self, election_ticks: u64) -> u64 {
+        let usual = self
+            .last_sync_ticks
+            .min(MAX_USUAL_TIMEOUTS * election_ticks);
+        self.sync_ticks.saturating_sub(usual)
     }
 }

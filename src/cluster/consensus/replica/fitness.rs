@@ -3,18 +3,19 @@
 //! There are three kinds of trouble:
 //!
 //! - It is *out of touch* with its leader or its majority.
-//! - Its disk is *stalled*: a committed entry has waited for it longer than the previous sync took.
-//! - The log is *stuck*: no further entry becomes both committed and durable. The cause may be the
-//!   other members' disks.
+//! - Its disk is [overdue](super::backlog).
+//! - The log is *stuck*: an entry waits, and nothing commits. The cause may be on other members.
 //!
 //! The longer the trouble lasts, the more the member does. Times are in election timeouts:
 //!
-//! | the member | out of touch | stalled | stuck |
+//! | the member | out of touch | overdue | stuck |
 //! |---|---|---|---|
 //! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 | 4 |
-//! | sends clients to other members | 2 | 1 | |
-//! | ends streams that require a leader | 3 | 3 | |
-//! | is not ready | 3 | 3 | 4 |
+//! | sends clients to other members | 2 | 1 (a) | |
+//! | ends streams that require a leader | 3 | | |
+//! | is not ready | 3 | 3 (a) | 4 |
+//!
+//! (a) Only if the others have committed an entry that this disk lacks.
 //!
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
 //! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
@@ -48,15 +49,12 @@ impl Fitness {
     }
 }
 
-/// For how long the log has not advanced.
+/// For how long nothing has committed. No change of the leader depends on this.
 #[derive(Default)]
 pub(super) struct Standstill {
-    /// The last entry that is both committed and durable.
-    index: u64,
+    committed: u64,
     /// The ticks for which a later entry has been waiting.
     ticks: u64,
-    /// Those of them at which that entry was committed already.
-    disk_ticks: u64,
 }
 
 #[derive(Default)]
@@ -71,7 +69,11 @@ pub(super) struct Contact {
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(in crate::cluster::consensus) fn fitness(&self) -> Fitness {
         let out_of_touch = (self.tick - self.contact.last_tick) / self.election_ticks;
-        let stalled = self.stalled_ticks() / self.election_ticks;
+        let log = &self.node.raft.raft_log;
+        let stalled = match log.persisted < log.committed {
+            true => self.backlog.overdue_ticks(self.election_ticks) / self.election_ticks,
+            false => 0,
+        };
         Fitness {
             sends_away: out_of_touch >= self.election.longest_timeouts() || stalled >= 1,
             is_cut_off: out_of_touch >= TIMEOUTS_UNTIL_UNFIT,
@@ -85,7 +87,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         // A new leader counts only after `note_leader`.
         self.node.raft.leader_id == self.last_role.leader
             && self.is_in_touch()
-            && self.stalled_ticks() <= self.pause_ticks()
+            && !self.is_disk_late()
             && self.has_room_for_entries()
     }
 
@@ -94,22 +96,27 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         !self.backlog.is_full() && !self.is_stuck()
     }
 
-    fn is_stuck(&self) -> bool {
-        self.standstill.ticks >= TIMEOUTS_UNTIL_STUCK * self.election_ticks
+    pub(super) fn is_disk_late(&self) -> bool {
+        self.backlog.overdue_ticks(self.election_ticks) > self.pause_ticks()
     }
 
-    /// Ends the standstill if the log has advanced, and then adds `ticks` to it.
-    pub(super) fn note_standstill(&mut self, ticks: u64) {
+    fn is_stuck(&self) -> bool {
+        self.standstill.committed == self.node.raft.raft_log.committed
+            && self.standstill.ticks >= TIMEOUTS_UNTIL_STUCK * self.election_ticks
+    }
+
+    pub(super) fn tick_standstill(&mut self) {
         let log = &self.node.raft.raft_log;
-        let index = log.committed.min(log.persisted);
-        if index != self.standstill.index {
+        let committed = log.committed;
+        if committed != self.standstill.committed {
             self.standstill = Standstill {
-                index,
-                ..Standstill::default()
+                committed,
+                ticks: 0,
             };
         }
-        self.standstill.ticks += ticks * u64::from(index < log.last_index());
-        self.standstill.disk_ticks += ticks * u64::from(index < log.committed);
+        if committed < log.last_index() {
+            self.standstill.ticks += 1;
+        }
     }
 
     /// The longest pause that is no sign of trouble.
@@ -153,12 +160,5 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.node.raft.leader_id != 0
             && !self.needs_probe()
             && self.is_in_contact(self.pause_ticks())
-    }
-
-    /// A disk that is always slow still serves, up to a point.
-    fn stalled_ticks(&self) -> u64 {
-        let usual = self.backlog.last_sync_ticks();
-        let usual = usual.min(TIMEOUTS_UNTIL_UNFIT * self.election_ticks);
-        self.standstill.disk_ticks.saturating_sub(usual)
     }
 }

@@ -137,28 +137,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         others.into_iter().map(|(&id, _)| id).collect()
     }
 
-    /// A leader whose disk has been overtaken for an election timeout transfers its leadership, and
-    /// steps down if that fails. Otherwise it would lead forever, because heartbeats need no disk.
-    pub(super) fn step_down_if_overtaken(&mut self) {
-        if !self.is_leader() {
-            return;
-        }
-        let overtaken = self.backlog.overtaken_ticks();
-        if overtaken == self.election_ticks {
-            tracing::warn!(
-                "the log has not been written for an election timeout (slow disk); transferring \
-                 the leadership"
-            );
-            self.step_aside();
-        } else if overtaken >= 2 * self.election_ticks {
-            tracing::warn!("the log is still not written (slow disk); stepping down as leader");
-            self.step_down();
-        }
-    }
-
     /// Becomes a follower. The messages that this member queued as leader are sent at once. A
     /// follower's messages would have to wait for pending log writes.
-    fn step_down(&mut self) {
+    pub(super) fn step_down(&mut self) {
         self.urgent.append(&mut self.node.raft.msgs);
         let term = self.node.raft.term;
         self.node.raft.become_follower(term, 0);

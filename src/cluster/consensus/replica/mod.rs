@@ -26,7 +26,7 @@
 //!   by itself would forward the proposal to the next leader instead.
 //! - A command that was lost with its leader is proposed again, and a read is repeated.
 //! - Elections start earlier when the leader's process is gone, and later on slow disks.
-//! - A leader hands over when the other members write faster by an election timeout.
+//! - A leader resigns if it is not part of a sound majority, and the other voters may be one.
 //! - Messages that promise nothing do not wait for the disk.
 //! - Some messages that tell nothing new are left out (`shortcuts`).
 //! - A removed leader repeats its commit index for an election timeout.
@@ -48,6 +48,7 @@
 //! | `writes` | which log writes are durable; the term and the vote |
 //! | `backlog` | the size and the age of the unfinished writes |
 //! | `elections` | what has happened since the leader was lost |
+//! | `resigning` | which voters respond to the leader, and whose disks are late |
 //! | `amnesia` | whether this member has forgotten what its peers remember |
 //! | `fitness` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
@@ -66,6 +67,7 @@ mod output;
 mod proposals;
 pub(super) mod raft_logger;
 mod reads;
+mod resigning;
 mod shortcuts;
 mod step;
 #[cfg(test)]
@@ -100,6 +102,7 @@ pub use output::{ApplyWork, ReadyOutput, Role};
 use proposals::Proposals;
 pub use proposals::{Cancellable, Proposal};
 use reads::{ForwardedReads, ReadRounds};
+use resigning::Resigning;
 use transfers::Transfers;
 use trimming::Trimming;
 pub use writes::LogWrite;
@@ -143,6 +146,7 @@ pub struct Replica<L: StoredLog, W, R> {
     has_pre_vote: bool,
     tick: u64,
     election: Election,
+    resigning: Resigning,
     contact: Contact,
     standstill: Standstill,
     recollection: Recollection,
@@ -203,6 +207,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             has_pre_vote: config.pre_vote,
             tick: 0,
             election: Election::default(),
+            resigning: Resigning::default(),
             contact: Contact::default(),
             standstill: Standstill::default(),
             recollection,
@@ -291,12 +296,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if let Some(context) = context {
             self.request_read_index(context);
         }
-        self.backlog.tick(self.node.raft.raft_log.committed);
-        self.note_standstill(1);
+        self.backlog.tick();
+        self.tick_standstill();
         self.tick_raft();
         self.tick_contact();
         self.urgent.extend(self.late_response.take());
-        self.step_down_if_overtaken();
+        self.tick_resigning();
         self.send_farewell();
         self.note_transfers();
         self.check_indexes();

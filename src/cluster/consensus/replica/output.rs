@@ -122,21 +122,23 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// claim that anything is durable. Pre-votes stay, so that a stalled member starts no election.
     ///
     /// Each heartbeat response makes the leader send an append, and each read causes a heartbeat.
-    /// So a member that cannot write sends only its last response of each tick, which confirms the
-    /// earlier reads too.
+    /// So a member whose disk is late sends only its last response of each tick, which confirms the
+    /// earlier reads too. That response tells the leader of the late disk (`resigning`).
     fn let_messages_pass_the_disk(&mut self) {
         use MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex};
-        let is_slow = self.writes.is_installing() || self.backlog.sync_ticks() > self.pause_ticks();
+        let is_late = self.is_disk_late();
         let passing = self.node.raft.msgs.extract_if(.., |message| {
             matches!(
                 message.msg_type,
                 MsgHeartbeatResponse | MsgPropose | MsgReadIndex
             )
         });
-        for message in passing {
-            match is_slow && message.msg_type == MsgHeartbeatResponse {
-                true => self.late_response = Some(message),
-                false => self.urgent.push(message),
+        for mut message in passing {
+            if is_late && message.msg_type == MsgHeartbeatResponse {
+                message.reject = true;
+                self.late_response = Some(message);
+            } else {
+                self.urgent.push(message);
             }
         }
     }

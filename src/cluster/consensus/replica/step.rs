@@ -40,6 +40,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             // The leader sends the entries again after a heartbeat.
             MessageType::MsgAppend if self.backlog.is_full() => {}
             MessageType::MsgAppend if message.entries.is_empty() => self.step_empty_append(message),
+            MessageType::MsgHeartbeatResponse => self.step_heartbeat_response(message),
             MessageType::MsgRequestPreVote => self.step_pre_vote(message),
             MessageType::MsgRequestVoteResponse if message.reject => {
                 self.step_refused_vote(message);
@@ -55,7 +56,6 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Gives raft the queued messages, proposals and reads that it can take now.
     pub fn feed_raft(&mut self) {
         if !self.writes.is_installing() {
-            self.note_standstill(0);
             self.release_held();
             self.propose_queued();
             self.propose_as_leader();

@@ -14,7 +14,7 @@
 //! a small group of entries itself if waking the apply thread would gain nothing.
 //!
 //! While a leader syncs its log, new proposals stay queued and wake no thread. They form the next
-//! group commit. A tick takes them all the same, so that the followers can overtake a stalled disk.
+//! group commit. A tick takes them all the same, so that they do not wait for a disk that hangs.
 //!
 //! The loop never waits for the log writer or the apply thread, because they may be waiting for it.
 //! While the apply queue is full, committed entries stay in the log, and everything else goes on.

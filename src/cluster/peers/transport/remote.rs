@@ -160,6 +160,7 @@ impl Remote {
 
     fn handle(&self, withheld: Withheld) {
         match withheld {
+            Withheld::LateDisk => {}
             Withheld::Answered(request) => {
                 if self.inbox.step(request).is_err() {
                     self.report_dropped();

@@ -4,6 +4,7 @@
 mod elections;
 mod fitness;
 mod lost_commands;
+mod resigning;
 mod shortcuts;
 
 use std::cell::RefCell;
@@ -767,27 +768,6 @@ fn proposals_during_a_leadership_transfer_are_not_lost() {
     let mut texts = group.at(1).texts();
     texts.sort_unstable();
     assert_eq!(texts, ["here", "there"]);
-}
-
-#[test]
-fn a_leader_whose_disk_stalls_hands_over() {
-    let mut group = Group::led(3);
-    group.at(1).is_disk_fast = false;
-    group.write(1);
-    group.ticks(1, ELECTION_TICKS);
-    assert!(!group.at(1).replica.is_leader());
-    assert!(group.at(2).replica.is_leader() || group.at(3).replica.is_leader());
-}
-
-#[test]
-fn a_leader_whose_disk_stalls_steps_down_without_a_successor() {
-    let mut group = Group::led(3);
-    group.at(1).is_disk_fast = false;
-    group.write(1);
-    // The followers respond, but never get the message that tells them to take over.
-    group.lost = Some(MsgTimeoutNow);
-    group.ticks(1, 3 * ELECTION_TICKS);
-    assert!(!group.at(1).replica.is_leader());
 }
 
 #[test]

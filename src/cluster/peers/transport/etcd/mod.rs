@@ -24,7 +24,7 @@
 //! | `stream` | a stream that a peer has opened to this member |
 //! | `releases` | refusing etcd below 3.5, and new members with an old patch release |
 //! | `tunnel` | stele's own calls, to a peer that runs stele behind an HTTP/1.1 proxy |
-//! | `withholding` | the entries that etcd must not get |
+//! | `withholding` | the entries and responses that etcd must not get |
 //! | `codec` | the encoding of messages in streams |
 //! | `body_reader` | reading a body in parts |
 //! | `call_encoding` | the JSON and protobuf bodies of calls |

@@ -6,22 +6,31 @@
 //!
 //! No snapshot contains an uncommitted entry, and the commit may need this very peer. An entry that
 //! is rarely a problem therefore passes until it is committed. Any other waits for the commit.
+//!
+//! etcd also gets no heartbeat response of a member whose disk is late. It would not understand
+//! that mark, and could go on leading without a majority that writes. Its own members are silent too
+//! while they wait for their disks.
 
 use raft::eraftpb::{Message, MessageType};
 
 use crate::formats::entries::{EtcdHazard, etcd_hazard};
 
-/// What happens to an append that etcd must not get.
+/// What happens to a message that etcd must not get.
 #[derive(Debug, PartialEq)]
 pub(in crate::cluster::peers::transport) enum Withheld {
     /// It is dropped, because the entry with this index is not committed yet.
     Uncommitted(u64),
     /// raft gets this response in etcd's name: a request for a snapshot.
     Answered(Message),
+    /// It is dropped, because it reports a late disk.
+    LateDisk,
 }
 
 /// `None` if etcd may get the message.
 pub(in crate::cluster::peers::transport) fn withhold(message: &Message) -> Option<Withheld> {
+    if message.msg_type == MessageType::MsgHeartbeatResponse && message.reject {
+        return Some(Withheld::LateDisk);
+    }
     if message.msg_type != MessageType::MsgAppend {
         return None;
     }
@@ -72,10 +81,21 @@ mod tests {
             };
             match withhold(&append) {
                 None => "sent",
-                Some(Withheld::Uncommitted(_)) => "dropped",
+                Some(Withheld::Uncommitted(_) | Withheld::LateDisk) => "dropped",
                 Some(Withheld::Answered(_)) => "snapshot",
             }
         })
+    }
+
+    #[test]
+    fn etcd_hears_nothing_of_a_member_whose_disk_is_late() {
+        let response = |reject| Message {
+            msg_type: MessageType::MsgHeartbeatResponse,
+            reject,
+            ..Message::default()
+        };
+        assert_eq!(withhold(&response(false)), None);
+        assert_eq!(withhold(&response(true)), Some(Withheld::LateDisk));
     }
 
     #[test]

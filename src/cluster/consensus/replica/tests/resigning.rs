@@ -1,0 +1,74 @@
+//! Leaders that are not part of a sound majority.
+
+use super::*;
+
+/// A quarter of an election timeout until the disk is late, and a whole one with that reason.
+const UNTIL_HANDOVER: usize = ELECTION_TICKS + 3;
+
+#[test]
+fn a_leader_whose_disk_hangs_hands_over() {
+    let mut group = Group::led(3);
+    group.at(1).is_disk_fast = false;
+    group.write(1);
+    group.tick_all(ELECTION_TICKS);
+    assert!(group.at(1).replica.is_leader());
+    group.tick_all(UNTIL_HANDOVER - ELECTION_TICKS);
+    assert_eq!(group.leader_at(2), (3, 3));
+}
+
+#[test]
+fn it_hands_over_if_no_entry_follows_the_sync_that_hangs() {
+    let mut group = Group::led(3);
+    group.at(1).is_disk_fast = false;
+    group.write(2);
+    let _hung = group.at(1).writes.split_off(1);
+    group.sync(1);
+    group.tick_all(UNTIL_HANDOVER);
+    assert_eq!(group.leader_at(2), (3, 3));
+}
+
+#[test]
+fn it_steps_down_if_the_handover_fails() {
+    let mut group = Group::led(3);
+    group.at(1).is_disk_fast = false;
+    group.write(1);
+    group.lost = Some(MsgTimeoutNow);
+    group.ticks(1, UNTIL_HANDOVER + ELECTION_TICKS);
+    assert!(!group.at(1).replica.is_leader());
+}
+
+#[test]
+fn it_resigns_if_silent_voters_may_complete_a_sound_majority() {
+    for (voters, hung, silent) in [(3, 1, vec![3]), (5, 3, vec![4, 5])] {
+        let mut group = Group::led(voters);
+        group.cut = silent;
+        group.at(hung).is_disk_fast = false;
+        group.write(1);
+        group.tick_all(UNTIL_HANDOVER + ELECTION_TICKS);
+        assert!(!group.at(1).replica.is_leader(), "{voters} voters");
+    }
+}
+
+#[test]
+fn it_stays_and_confirms_reads_if_no_sound_majority_can_exist() {
+    let cases = [
+        (3, vec![1, 2, 3], vec![]),
+        (3, vec![1, 2], vec![]),
+        (3, vec![2, 3], vec![]),
+        (3, vec![2], vec![3]),
+        (5, vec![2, 3], vec![4, 5]),
+    ];
+    for (voters, hung, silent) in cases {
+        let mut group = Group::led(voters);
+        group.cut.clone_from(&silent);
+        for id in &hung {
+            group.at(*id).is_disk_fast = false;
+        }
+        group.write(1);
+        group.tick_all(10 * ELECTION_TICKS);
+        group.at(1).replica.read(vec![Name(9)]);
+        group.tick_all(2);
+        assert_eq!(group.leader_at(2), (1, 2), "{hung:?} {silent:?}");
+        assert_eq!(group.at(1).reads.len(), 1, "{hung:?} {silent:?}");
+    }
+}
