@@ -254,9 +254,9 @@ robustness: prerequisites etcd ## clusters of real processes under faults; STELE
 	    $(cargo_test) --test robustness -- --ignored --nocapture random_faults
 
 .PHONY: robustness-short
-robustness-short: prerequisites ## six robustness trials, in about two minutes
+robustness-short: prerequisites ## seven robustness trials, in about two minutes
 	STELE_ROBUSTNESS=short $(cargo_test) --test robustness -- --ignored --test-threads 1 \
-	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375
+	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375 locks::failed_calls
 
 .PHONY: conditions
 conditions: $(chosen_server) etcd failover-client ## etcd and stele on slow networks and disks, in 20 minutes; tests/robustness/conditions/mod.rs lists the settings

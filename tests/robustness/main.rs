@@ -5,7 +5,8 @@
 //! Then every response and event is compared with a single history ([`check`]). [`scenarios`]
 //! reproduces known bugs of etcd, by issue number. [`conditions`] compares stele with etcd on slow
 //! networks and disks, and [`failover`] measures what their clients feel when a member fails.
-//! [`power`] cuts the power under a real file system, and [`repair`] damages files.
+//! [`power`] cuts the power under a real file system, [`repair`] damages files, and [`locks`] fails
+//! waiting Lock and Campaign calls.
 //!
 //! `make test` runs the [`crash`] faults and the checkers' own tests. The other trials take
 //! minutes; `make robustness` runs them, one at a time.
@@ -34,6 +35,7 @@ mod failover;
 mod fault;
 mod links;
 mod load;
+mod locks;
 mod plan;
 mod power;
 mod record;

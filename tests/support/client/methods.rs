@@ -1,7 +1,7 @@
 //! The gRPC method and the response of each type of request.
 
 use prost::Message;
-use stele::proto::client::{etcdserverpb as api, v3lockpb};
+use stele::proto::client::{etcdserverpb as api, v3electionpb, v3lockpb};
 
 /// A request, with its method and the type of its response.
 pub trait Rpc: Message + Clone + 'static {
@@ -67,4 +67,9 @@ methods! {
     v3lockpb:
     LockRequest => LockResponse, "/v3lockpb.Lock/Lock";
     UnlockRequest => UnlockResponse, "/v3lockpb.Lock/Unlock";
+}
+
+methods! {
+    v3electionpb:
+    CampaignRequest => CampaignResponse, "/v3electionpb.Election/Campaign";
 }

@@ -6,8 +6,11 @@
 //! with these services. The keys are read and written by ordinary calls with the caller's
 //! permissions (LCK-11).
 //!
-//! If a caller disconnects while it waits, its key is deleted. If a waiting caller's key is deleted
-//! or its lease expires, that caller never wins.
+//! If a call fails or is cancelled while it waits, its key is removed, with one attempt. That
+//! removal may be applied late, after the client has called again with the same lease and won. So a
+//! call that takes over a key which has had to wait writes the key again, and the removal misses it.
+//!
+//! If a waiting caller's key is deleted or its lease expires, that caller never wins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,10 +42,6 @@ use crate::state::machine::command::Origin;
 /// TTL of the lease that we grant when the caller passes none (LCK-4).
 const LEASE_SECONDS: i64 = 60;
 
-/// The number of attempts to delete a disconnected caller's key. Lease expiry is the fallback.
-const REMOVALS: usize = 10;
-const REMOVAL_RETRY: Duration = Duration::from_secs(1);
-
 /// Delay before retrying a read that failed because no leader was available.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 
@@ -55,73 +54,84 @@ pub(crate) struct Contenders {
     pub(crate) shutdown: CancellationToken,
 }
 
-/// A caller in the queue. Dropping a waiting contender before [`Contenders::turn`] finishes deletes
+/// A caller in the queue. Dropping a waiting contender before [`Contenders::turn`] finishes removes
 /// the contender's key.
 pub(crate) struct Contender {
     pub(crate) key: Bytes,
     /// The key's create revision, which is its position in the queue.
     pub(super) created: i64,
     pub(crate) lease: i64,
-    /// The key's value, if the key already existed.
-    pub(crate) previous: Option<Bytes>,
     /// Header of the transaction that created or found the key.
     pub(crate) header: Option<ResponseHeader>,
-    /// Deletes the key on drop. `None` if the caller did not have to wait, or has finished waiting.
-    removal: Option<(Consensus, TxnRequest)>,
+    /// `None` if the caller did not have to wait, or has finished waiting.
+    removal: Option<Removal>,
 }
 
 impl Drop for Contender {
     fn drop(&mut self) {
-        // There is no runtime during shutdown. The key is then deleted when its lease expires.
-        if let Some((consensus, txn)) = self.removal.take()
+        // Without a runtime, the key stays until its lease expires.
+        if let Some(removal) = self.removal.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(remove(consensus, txn));
+            runtime.spawn(removal.run());
         }
     }
 }
 
-/// Proposes the deletion with the member's own identity, as the caller's token may have expired.
-async fn remove(consensus: Consensus, txn: TxnRequest) {
-    for _ in 0..REMOVALS {
-        match consensus.propose(Origin::Member, txn.clone()).await {
-            Ok(_) => return,
-            Err(error) => {
-                tracing::debug!(%error, "cannot delete a cancelled waiter's key; retrying");
-            }
+/// The cleanup after a call that has failed while it waited.
+struct Removal {
+    consensus: Consensus,
+    txn: TxnRequest,
+}
+
+impl Removal {
+    /// Uses the member's own identity, because the caller's token may have expired.
+    async fn run(self) {
+        if let Err(error) = self.consensus.propose(Origin::Member, self.txn).await {
+            tracing::info!(
+                %error,
+                "cannot remove the key of a failed Lock or Campaign; it may stay until its lease ends"
+            );
         }
-        tokio::time::sleep(REMOVAL_RETRY).await;
     }
 }
 
-/// Builds the transaction that deletes a contender's key. If `was_there` is true, another call with
-/// the same lease created the key and may hold the lock by now. In that case the key is deleted
-/// only if an older key still exists, which proves that the other call does not hold the lock.
-fn removal(name: &Bytes, key: &Bytes, created: i64, was_there: bool) -> TxnRequest {
+/// Deletes a key that this call has created, unless another call has taken it over.
+fn delete_own(key: &Bytes, created: i64) -> TxnRequest {
+    let is_untouched = Compare {
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(created)),
+        ..is_created_at(key, created)
+    };
+    TxnRequest {
+        compare: vec![is_untouched],
+        success: vec![op(Op::RequestDeleteRange(delete(key)))],
+        failure: Vec::new(),
+    }
+}
+
+/// Deletes a key that another call has created, unless that call may have won with it.
+fn delete_unless_first(name: &Bytes, key: &Bytes, created: i64) -> TxnRequest {
     let delete = if_created_at(key, created, Op::RequestDeleteRange(delete(key)));
-    match was_there {
-        false => delete,
-        true => TxnRequest {
-            compare: vec![none_is_before(name, created)],
-            success: Vec::new(),
-            failure: vec![op(Op::RequestTxn(delete))],
-        },
+    TxnRequest {
+        compare: vec![none_is_before(name, created)],
+        success: Vec::new(),
+        failure: vec![op(Op::RequestTxn(delete))],
     }
 }
 
 impl Contenders {
-    /// Joins the queue under `name`, or finds the lease's existing key (LCK-1 to LCK-4). The same
-    /// transaction finds the head of the queue.
+    /// Joins the queue under `name`, or takes over the lease's existing key (LCK-1 to LCK-4). That
+    /// key gets `value`, if there is one (ELE-2).
     ///
-    /// If the future is dropped, the transaction still runs, and the key is deleted afterwards.
-    /// But a key at the head of the queue is kept, because the caller may have retried with the
-    /// same lease and won.
+    /// If the future is dropped, the work goes on, and a key that has to wait is removed afterwards.
+    /// As in etcd, a key that wins at once is kept.
     pub(super) async fn enter(
         self: &Arc<Self>,
         caller: &Caller,
         name: &Bytes,
         lease: i64,
-        value: Bytes,
+        value: Option<Bytes>,
     ) -> Result<Contender> {
         let joining = Arc::clone(self).join(caller.clone(), name.clone(), lease, value);
         // The task fails if it panics or the runtime shuts down.
@@ -133,37 +143,80 @@ impl Contenders {
         caller: Caller,
         name: Bytes,
         mut lease: i64,
-        value: Bytes,
+        value: Option<Bytes>,
     ) -> Result<Contender> {
         if lease == 0 {
             let (caller, ttl) = (caller.clone(), LEASE_SECONDS);
             let message = LeaseGrantRequest { ttl, id: 0 };
             lease = self.lease.lease_grant(Call { caller, message }).await?.id;
         }
+        loop {
+            let first_value = value.clone().unwrap_or_default();
+            let (contender, present) = self.create(&caller, &name, lease, first_value).await?;
+            let Some(present) = present else {
+                return Ok(contender);
+            };
+            let value = value.clone().unwrap_or_else(|| present.value.clone());
+            if value == present.value && self.has_won_at_once(&caller, &name, &present).await {
+                return Ok(contender);
+            }
+            let key = &contender.key;
+            let take_over = if_created_at(key, contender.created, put(key, value, lease));
+            // The compare fails if the earlier call's removal has come first.
+            if self.txn(&caller, take_over).await?.succeeded {
+                return Ok(contender);
+            }
+        }
+    }
+
+    /// Creates the lease's key. If the key exists already, also returns it as it is.
+    async fn create(
+        &self,
+        caller: &Caller,
+        name: &Bytes,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<(Contender, Option<KeyValue>)> {
         let key = Bytes::from([&name[..], b"/", hex(lease).as_bytes()].concat());
-        let head = op(Op::RequestRange(first(&name)));
+        let head = op(Op::RequestRange(first(name)));
         let txn = TxnRequest {
             compare: vec![is_created_at(&key, 0)],
             success: vec![op(put(&key, value, lease)), head.clone()],
             failure: vec![op(Op::RequestRange(one(&key))), head],
         };
-        let reply = self.txn(&caller, txn).await?;
+        let reply = self.txn(caller, txn).await?;
         let revision = reply.header.as_ref().map_or(0, |header| header.revision);
         let present = found(&reply, 0)?;
         let created = present.as_ref().map_or(revision, |kv| kv.create_revision);
         let is_first = found(&reply, 1)?.is_some_and(|first| first.create_revision == created);
-        let removal = (!is_first).then(|| {
-            let txn = removal(&name, &key, created, present.is_some());
-            (self.consensus.clone(), txn)
+        let removal = (!is_first).then(|| Removal {
+            consensus: self.consensus.clone(),
+            txn: match present {
+                None => delete_own(&key, created),
+                Some(_) => delete_unless_first(name, &key, created),
+            },
         });
-        Ok(Contender {
+        let contender = Contender {
             key,
             created,
             lease,
-            previous: present.map(|kv| kv.value),
             header: reply.header,
             removal,
-        })
+        };
+        Ok((contender, present))
+    }
+
+    /// Whether the key was the oldest from its creation on. No removal exists for such a key, so a
+    /// repeated call needs no new revision (LCK-3). False if that revision cannot be read any more.
+    async fn has_won_at_once(&self, caller: &Caller, name: &Bytes, own: &KeyValue) -> bool {
+        let message = RangeRequest {
+            revision: own.create_revision,
+            // This member has applied that revision.
+            serializable: true,
+            ..first(name)
+        };
+        let oldest = self.read_one(caller, message).await;
+        matches!(oldest, Ok((Some(oldest), _)) if oldest.create_revision == own.create_revision)
     }
 
     /// Waits until the contender's key is the oldest, and returns the header of the response that
@@ -181,13 +234,17 @@ impl Contenders {
         if contender.removal.is_none() {
             return Ok(contender.header);
         }
-        let outcome = tokio::select! {
-            waited = self.wait(caller, name, contender) => waited?.ok_or(gone),
-            // Keep the key queued, so the caller can retry on another member with the same lease.
-            () = self.shutdown.cancelled() => Err(status::STOPPED),
+        let waited = tokio::select! {
+            waited = self.wait(caller, name, contender) => waited,
+            () = self.shutdown.cancelled() => Err(status::STOPPED.into()),
         };
-        contender.removal = None;
-        Ok(Some(outcome?))
+        let removal = contender.removal.take();
+        if let (Err(_), Some(removal)) = (&waited, removal) {
+            // The key goes before the reply, and even if the caller leaves meanwhile.
+            let removing = tokio::spawn(removal.run());
+            removing.await.map_err(|_| status::STOPPED)?;
+        }
+        Ok(Some(waited?.ok_or(gone)?))
     }
 
     /// Returns `None` if the contender's own key has been deleted.
@@ -227,7 +284,15 @@ impl Contenders {
         caller: &Caller,
         name: &Bytes,
     ) -> Result<(Option<KeyValue>, Option<ResponseHeader>)> {
-        let (caller, message) = (caller.clone(), first(name));
+        self.read_one(caller, first(name)).await
+    }
+
+    async fn read_one(
+        &self,
+        caller: &Caller,
+        message: RangeRequest,
+    ) -> Result<(Option<KeyValue>, Option<ResponseHeader>)> {
+        let caller = caller.clone();
         let reply = self.kv.range(Call { caller, message }).await?;
         let mut reply = reply.whole().await?.message;
         let kv = reply.kvs.pop().map(decode).transpose()?;

@@ -26,7 +26,7 @@ impl Contenders {
     ) -> Result<CampaignResponse> {
         let Call { caller, message } = call;
         let CampaignRequest { name, lease, value } = message;
-        let contender = self.enter(&caller, &name, lease, value.clone());
+        let contender = self.enter(&caller, &name, lease, Some(value));
         let mut contender = contender.await.map_err(outer)?;
         let leader = LeaderKey {
             name: name.clone(),
@@ -34,9 +34,6 @@ impl Contenders {
             rev: contender.created,
             lease: contender.lease,
         };
-        if contender.previous.as_ref().is_some_and(|old| *old != value) {
-            self.put_value(&caller, &leader, value).await?;
-        }
         // Unlike etcd, we fail if the caller's key is deleted while it waits.
         let turn = self.turn(&caller, &name, &mut contender, status::NOT_ELECTED);
         turn.await.map_err(outer)?;
@@ -50,21 +47,12 @@ impl Contenders {
     pub(crate) async fn proclaim(&self, call: Call<ProclaimRequest>) -> Result<ProclaimResponse> {
         let Call { caller, message } = call;
         let leader = message.leader.ok_or(status::NO_LEADER_KEY)?;
-        let header = self.put_value(&caller, &leader, message.value).await?;
-        Ok(ProclaimResponse { header })
-    }
-
-    async fn put_value(
-        &self,
-        caller: &Caller,
-        leader: &LeaderKey,
-        value: Bytes,
-    ) -> Result<Option<ResponseHeader>> {
-        let put = put(&leader.key, value, leader.lease);
+        let put = put(&leader.key, message.value, leader.lease);
         let txn = if_created_at(&leader.key, leader.rev, put);
-        let reply = self.txn(caller, txn).await.map_err(outer)?;
+        let reply = self.txn(&caller, txn).await.map_err(outer)?;
         refuse_if(!reply.succeeded, status::NOT_ELECTED)?;
-        Ok(reply.header)
+        let header = reply.header;
+        Ok(ProclaimResponse { header })
     }
 
     /// Returns the leader's key and value (ELE-5).

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tonic::Result;
 
 use super::contenders::{Contenders, delete, outer};
@@ -16,7 +15,7 @@ impl Contenders {
     pub(crate) async fn lock(self: &Arc<Self>, call: Call<LockRequest>) -> Result<LockResponse> {
         let Call { caller, message } = call;
         let LockRequest { name, lease } = message;
-        let contender = self.enter(&caller, &name, lease, Bytes::new());
+        let contender = self.enter(&caller, &name, lease, None);
         let mut contender = contender.await.map_err(outer)?;
         let expired = status::SESSION_EXPIRED;
         let turn = self.turn(&caller, &name, &mut contender, expired);

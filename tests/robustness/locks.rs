@@ -1,0 +1,206 @@
+//! Lock and Campaign calls that fail while they wait, because their member has a fault.
+//!
+//! Half of the clients then call again through another member, with the same lease, and win. Their
+//! keys must stay, or a second client would hold the lock too. The other clients give up but keep
+//! their lease. Their keys must go, or they would win unknowingly, and block everybody.
+//!
+//! stele must never lose a winner's key. It may strand a key only after a fault where etcd does too.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stele::proto::client::v3electionpb::CampaignRequest;
+use stele::proto::client::v3lockpb::LockRequest;
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Status;
+
+use crate::columns::align;
+use crate::stage::{BYSTANDER, FOLLOWER, LEADER, SERVERS, Stage, Target, measure_all};
+use crate::support::client::Client;
+use crate::support::process::Program;
+use crate::support::proxy::Mode::Hold;
+use crate::support::requests::get_request;
+use crate::support::wait::Wait;
+
+/// The leases of the first holder and of the waiter, in every queue.
+const HOLDER: i64 = 1;
+const WAITER: i64 = 2;
+
+const QUEUES: usize = 16;
+
+/// Longer than the request timeout, so that every cleanup has ended.
+const SETTLING: Duration = Duration::from_secs(8);
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    Nothing,
+    StopFollower,
+    StopLeader,
+    Kill,
+    /// These last for so many seconds.
+    Freeze(u64),
+    CutOff(u64),
+}
+
+const FAULTS: [Fault; 9] = [
+    Fault::Nothing,
+    Fault::StopFollower,
+    Fault::StopLeader,
+    Fault::Kill,
+    Fault::Freeze(3),
+    Fault::Freeze(12),
+    Fault::CutOff(2),
+    Fault::CutOff(5),
+    Fault::CutOff(20),
+];
+
+/// The numbers of queues with a wrong result.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Outcome {
+    lost: usize,
+    stranded: usize,
+}
+
+#[derive(Clone)]
+struct Queue {
+    name: String,
+    is_election: bool,
+    calls_again: bool,
+}
+
+#[test]
+#[ignore = "slow, and needs real etcd; `make robustness` runs it"]
+fn side_by_side() {
+    let with_servers = |fault| SERVERS.map(|(_, program)| (fault, program));
+    let jobs: Vec<_> = FAULTS.into_iter().flat_map(with_servers).collect();
+    let outcomes = measure_all(&jobs, 6, async |&(fault, program)| {
+        run(fault, program).await
+    });
+    let mut lines = vec!["fault|winners' keys lost|keys stranded".to_owned()];
+    let mut failed = Vec::new();
+    for (fault, pair) in FAULTS.iter().zip(outcomes.chunks(SERVERS.len())) {
+        let [Some(etcd), Some(stele)] = pair else {
+            panic!("{fault:?}: see the panic above");
+        };
+        let lost = format!("{} / {}", stele.lost, etcd.lost);
+        let stranded = format!("{} / {}", stele.stranded, etcd.stranded);
+        lines.push(format!("{fault:?}|{lost}|{stranded}"));
+        if stele.lost > 0 || (stele.stranded > 0 && etcd.stranded == 0) {
+            failed.push(fault);
+        }
+    }
+    println!("Of {} keys, stele / etcd.\n{}", QUEUES / 2, align(&lines));
+    assert!(failed.is_empty(), "stele fails under {failed:?}");
+}
+
+#[test]
+#[ignore = "slow; `make robustness-short` runs it"]
+fn failed_calls_neither_win_nor_unlock() {
+    let faults = [Fault::StopFollower, Fault::Freeze(3)];
+    let outcomes = measure_all(&faults, 2, async |fault| run(*fault, Program::Stele).await);
+    for (fault, outcome) in faults.iter().zip(outcomes) {
+        assert_eq!(outcome, Some(Outcome::default()), "{fault:?}");
+    }
+}
+
+async fn run(fault: Fault, program: Program) -> Outcome {
+    let mut stage = Stage::start(program, Target::Links).await;
+    let victim = match fault {
+        Fault::StopLeader => LEADER,
+        _ => FOLLOWER,
+    };
+    let healthy = stage.cluster.servers[BYSTANDER].client();
+    healthy.grant(HOLDER, 600).await;
+    healthy.grant(WAITER, 600).await;
+    let queues: Vec<Queue> = (0..QUEUES).map(Queue::new).collect();
+    let mut calls = Vec::new();
+    for queue in &queues {
+        queue.contend(&healthy, HOLDER).await.unwrap();
+        let waiting = queue.clone();
+        let client = stage.cluster.servers[victim].client();
+        calls.push(tokio::spawn(async move {
+            waiting.contend(&client, WAITER).await
+        }));
+        let wait = Wait::until("the waiter has joined");
+        while !queue.has_waiters_key(&healthy).await {
+            wait.again(&queue.name).await;
+        }
+    }
+
+    let seconds = fault.inject(&mut stage, victim).await;
+    let fault_ends = Instant::now() + Duration::from_secs(seconds);
+    for call in calls {
+        call.abort();
+        assert!(!matches!(call.await, Ok(Ok(()))), "a waiter has won early");
+    }
+    let repeating = queues.iter().filter(|queue| queue.calls_again);
+    join_all(repeating.map(|queue| queue.pass_to_waiter(&healthy))).await;
+    sleep_until(fault_ends).await;
+    if let Fault::Freeze(_) = fault {
+        stage.cluster.servers[victim].resume();
+    }
+    stage.mend();
+    sleep(SETTLING).await;
+
+    let mut outcome = Outcome::default();
+    for queue in &queues {
+        match (queue.calls_again, queue.has_waiters_key(&healthy).await) {
+            (true, false) => outcome.lost += 1,
+            (false, true) => outcome.stranded += 1,
+            _ => {}
+        }
+    }
+    outcome
+}
+
+impl Fault {
+    /// Returns for how many more seconds the fault must last.
+    async fn inject(self, stage: &mut Stage, victim: usize) -> u64 {
+        match self {
+            Fault::Nothing => {}
+            Fault::StopFollower | Fault::StopLeader => stage.cluster.servers[victim].stop().await,
+            Fault::Kill => stage.kill(victim),
+            Fault::Freeze(_) => stage.cluster.servers[victim].pause(),
+            Fault::CutOff(_) => stage.cluster.set_links(victim, Hold, Hold),
+        }
+        match self {
+            Fault::Freeze(seconds) | Fault::CutOff(seconds) => seconds,
+            _ => 0,
+        }
+    }
+}
+
+impl Queue {
+    fn new(number: usize) -> Queue {
+        Queue {
+            name: format!("queue-{number}"),
+            is_election: number % 2 == 1,
+            calls_again: number < QUEUES / 2,
+        }
+    }
+
+    async fn contend(&self, client: &Client, lease: i64) -> Result<(), Status> {
+        let name = self.name.clone().into();
+        if self.is_election {
+            let value = "value".into();
+            let request = CampaignRequest { name, lease, value };
+            client.call(request).await.map(drop)
+        } else {
+            client.call(LockRequest { name, lease }).await.map(drop)
+        }
+    }
+
+    /// The holder leaves, and the waiter calls until it has won.
+    async fn pass_to_waiter(&self, client: &Client) {
+        client.delete(format!("{}/{HOLDER}", self.name), "").await;
+        let wait = Wait::until("the waiter has won");
+        while let Err(error) = self.contend(client, WAITER).await {
+            wait.again(error).await;
+        }
+    }
+
+    async fn has_waiters_key(&self, client: &Client) -> bool {
+        let request = get_request(format!("{}/{WAITER}", self.name));
+        client.insist(request).await.unwrap().count > 0
+    }
+}
