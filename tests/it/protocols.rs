@@ -158,6 +158,25 @@ async fn a_deadline_inside_a_watch_response_resets_the_stream() {
     panic!("the stream was never cancelled");
 }
 
+/// The status `DeadlineExceeded` would tell etcd's Go client to repeat a write (GEN-13).
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_reaches_its_deadline_is_reset() {
+    const LOCK_A: &[u8] = b"\0\0\0\0\x03\x0a\x01a";
+    for http2_server in [OWN, TONIC] {
+        let mut server = Target::single(&[http2_server]).await;
+        // An older key makes the call wait.
+        Client::on(server.channel()).put("a/0", "").await;
+        let mut client = RawClient::connect(&server).await;
+        let fields = [("grpc-timeout", "200m")];
+        let id = client.open("/v3lockpb.Lock/Lock", &fields).await;
+        client.send(&frame(DATA, END_STREAM, id, LOCK_A)).await;
+        let code = frames::number(&client.wait_for(RST_STREAM).await);
+        assert_ne!(code, 0, "{http2_server} has sent a status");
+        drop(client);
+        server.stop(false).await.unwrap();
+    }
+}
+
 /// A client that pings too often gets a GOAWAY (LIM-8), but not from tonic's stack.
 #[tokio::test(flavor = "multi_thread")]
 async fn flags_limit_streams_and_pings() {

@@ -233,6 +233,10 @@ impl CallIo for Buffers {
         Instant::now()
     }
 
+    fn is_native(&self) -> bool {
+        self.is_native
+    }
+
     fn received(&self) -> &[u8] {
         &self.received
     }
@@ -289,6 +293,8 @@ impl CallIo for Buffers {
     }
 
     fn abort(&mut self, status: &Status) {
+        // Only a body can fail, so the response needs a head. If one was sent, this one is unused.
+        self.head.get_or_insert_default();
         self.frames.push_back(Err(status.clone()));
         self.is_finished = true;
     }

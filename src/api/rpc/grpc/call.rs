@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::select;
 use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::{Code, Result, Status};
@@ -89,12 +91,17 @@ impl ActiveCall {
             deadline: metadata
                 .timeout
                 .and_then(|timeout| now.checked_add(timeout)),
-            leader_lost: follows_leader.then(|| {
-                api.faults
-                    .or_outage(leadership::lost(&api.consensus, method))
-            }),
+            leader_lost: follows_leader
+                .then(|| api.faults.or_outage(leadership::lost(&api.consensus))),
             detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
         })
+    }
+
+    /// Makes `event` end the stream too, as the loss of the leader does.
+    pub(super) fn also_end_on(&mut self, event: BoxFuture<()>) {
+        if let Some(leader_lost) = self.leader_lost.take() {
+            self.leader_lost = Some(Box::pin(select(leader_lost, event).map(drop)));
+        }
     }
 
     /// The call has no timer, so its owner must poll it when this deadline passes.
@@ -114,9 +121,13 @@ impl ActiveCall {
         if matches!(self.stage, CallStage::Finished) {
             return;
         }
-        let outcome = match self.advance(api, transport, tally, cx) {
+        let advanced = self.advance(api, transport, tally, cx);
+        let has_expired =
+            advanced.is_pending() && self.deadline.is_some_and(|time| time <= transport.now());
+        let outcome = match advanced {
             Poll::Ready(outcome) => outcome,
-            Poll::Pending => match self.interruption(transport, cx) {
+            Poll::Pending if has_expired => Err(status::DEADLINE_EXCEEDED.into()),
+            Poll::Pending => match self.interruption(cx) {
                 Some(refusal) => Err(refusal.into()),
                 None => return,
             },
@@ -130,7 +141,12 @@ impl ActiveCall {
             Err(status) => {
                 self.record
                     .answered(api.tracer.as_ref(), &api.console.slow_calls, status.code());
-                refuse(transport, 200, &self.content_type, status);
+                // To a gRPC client, the status would mean that nothing was written (GEN-13). But a
+                // proxy may have shortened the deadline, and the write may be in the log.
+                match has_expired && transport.is_native() {
+                    true => transport.abort(status),
+                    false => refuse(transport, 200, &self.content_type, status),
+                }
             }
         }
         if let Err(status) = outcome {
@@ -204,10 +220,7 @@ impl ActiveCall {
         transport.send(encoded.into());
     }
 
-    fn interruption(&mut self, transport: &impl CallIo, cx: &mut Context<'_>) -> Option<Refusal> {
-        if self.deadline.is_some_and(|time| time <= transport.now()) {
-            return Some(status::DEADLINE_EXCEEDED);
-        }
+    fn interruption(&mut self, cx: &mut Context<'_>) -> Option<Refusal> {
         if self.leader_lost.as_mut()?.as_mut().poll(cx).is_pending() {
             return None;
         }

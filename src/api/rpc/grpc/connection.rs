@@ -15,7 +15,7 @@ use super::call::ActiveCall;
 use super::decoding::DecodingBudget;
 use super::detour::{CHECK_PERIOD, Detours};
 use super::io::{CallIo, Headers};
-use super::leadership::{self, KEEP_ALIVE, WATCH};
+use super::leadership::{Alternative, KEEP_ALIVE, WATCH};
 use super::metadata::CallMetadata;
 use super::record::Tally;
 use crate::api::rpc::api::Api;
@@ -31,6 +31,7 @@ pub struct GrpcConnection {
     tally: Tally,
     /// Set while the member sends calls away.
     detours: Option<Detours>,
+    alternative: Alternative,
 }
 
 /// All gRPC services. Cheap to clone.
@@ -63,7 +64,32 @@ impl GrpcServices {
             batch: ProposalBatch::new(self.api.consensus.clone()),
             tally: Tally::default(),
             detours: None,
+            alternative: Alternative::default(),
         }
+    }
+}
+
+impl GrpcConnection {
+    /// Whether to send a waiting call to another member.
+    fn grants_detour(&mut self, call: &mut ActiveCall, now: Instant) -> bool {
+        let consensus = &self.services.api.consensus;
+        let cannot_serve = consensus.sends_away();
+        if !cannot_serve && !consensus.prefers_others() {
+            if self.detours.take().is_some() {
+                self.alternative.set_known(false);
+            }
+            return false;
+        }
+        let detours = self.detours.get_or_insert_with(|| Detours::new(now));
+        if detours.is_paused(now) || (!cannot_serve && detours.has_failed) {
+            return false;
+        }
+        let Some(request) = call.detour.take() else {
+            return false;
+        };
+        let is_granted = detours.grant(&request, call.deadline(), now);
+        self.alternative.set_known(detours.have_succeeded());
+        is_granted
     }
 }
 
@@ -75,30 +101,27 @@ impl Service for GrpcConnection {
         let metadata = CallMetadata::read(head.method(), head.path(), head.fields());
         let connection = Some(Arc::clone(&self.connection));
         let api = &self.services.api;
-        if api.consensus.sends_away()
-            && metadata.requires_leader
-            && metadata.is_of_go_client()
-            && let Ok((method, _)) = metadata.check()
-            && leadership::is_lost(&api.consensus, method)
-        {
-            let now = stream.now();
+        let is_go_stream = metadata.requires_leader && metadata.is_of_go_client();
+        let is_go_watch = is_go_stream && head.path() == WATCH.as_bytes();
+        if is_go_stream && api.consensus.sends_away() {
+            let (fitness, now) = (api.consensus.fitness(), stream.now());
             let detours = self.detours.get_or_insert_with(|| Detours::new(now));
-            if method.path == KEEP_ALIVE {
+            if fitness.is_cut_off && head.path() == KEEP_ALIVE.as_bytes() {
                 detours.pause(now);
-            } else if method.path == WATCH && detours.grant_watch() {
+            }
+            let ends_watches = fitness.is_cut_off || self.alternative.is_better(fitness);
+            if is_go_watch && ends_watches && detours.grant_watch() {
                 stream.reset(ErrorCode::RefusedStream);
                 return None;
             }
         }
         let decoding = self.services.decoding;
-        ActiveCall::open(
-            api,
-            decoding,
-            &metadata,
-            connection,
-            stream,
-            &mut self.tally,
-        )
+        let tally = &mut self.tally;
+        let mut call = ActiveCall::open(api, decoding, &metadata, connection, stream, tally)?;
+        if is_go_watch {
+            call.also_end_on(self.alternative.when_better(&api.consensus));
+        }
+        Some(call)
     }
 
     fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
@@ -110,15 +133,8 @@ impl Service for GrpcConnection {
         // Only a call that waits for consensus has a timeout.
         if timeout.is_some() && call.detour.is_some() {
             timeout = timeout.min(Some(now + CHECK_PERIOD));
-            let cannot_serve = api.consensus.sends_away();
-            if !cannot_serve && !api.consensus.prefers_others() {
-                self.detours = None;
-            } else if let detours = self.detours.get_or_insert_with(|| Detours::new(now))
-                && !detours.is_paused(now)
-                && (cannot_serve || !detours.has_failed)
-                && let Some(request) = call.detour.take()
-                && detours.grant(&request, call.deadline(), now)
-            {
+            if self.grants_detour(call, now) {
+                let (api, tally) = (&self.services.api, &mut self.tally);
                 timeout = self
                     .batch
                     .send_away(now, || call.poll(api, stream, tally, cx));
@@ -166,6 +182,10 @@ impl Service for GrpcConnection {
 impl CallIo for Stream<'_> {
     fn now(&self) -> Instant {
         self.now()
+    }
+
+    fn is_native(&self) -> bool {
+        true
     }
 
     fn received(&self) -> &[u8] {

@@ -10,6 +10,8 @@
 //! Detours shift the client's round robin, so that each new stream could land on this member. A new
 //! watch is therefore reset with `REFUSED_STREAM`, which gRPC retries on its next endpoint. That
 //! does not work for keep-alives, so detours pause while the client reopens that stream.
+//! Both rules depend on that client's timings. Without them, `make failover` shows lost leases and
+//! watches that are silent for twice as long.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -42,6 +44,8 @@ pub(super) struct Detours {
     calls: HashMap<u64, Detour>,
     pause_ends: Instant,
     has_reset_watch: bool,
+    /// Whether some call has not come back.
+    has_found_member: bool,
     /// Whether some call has found no other member.
     pub(super) has_failed: bool,
 }
@@ -59,6 +63,7 @@ impl Detours {
             calls: HashMap::new(),
             pause_ends: now,
             has_reset_watch: false,
+            has_found_member: false,
             has_failed: false,
         }
     }
@@ -79,6 +84,11 @@ impl Detours {
         now < self.pause_ends
     }
 
+    /// Whether the calls so far show that the client has a member that serves it.
+    pub(super) fn have_succeeded(&self) -> bool {
+        self.has_found_member && !self.has_failed
+    }
+
     /// Whether to send this call away.
     pub(super) fn grant(
         &mut self,
@@ -88,10 +98,12 @@ impl Detours {
     ) -> bool {
         if now >= self.last_cleanup + FORGET_AFTER {
             self.last_cleanup = now;
+            let before = self.calls.len();
             self.calls.retain(|_, detour| match detour {
                 Detour::Since(first) => now < *first + FORGET_AFTER,
                 Detour::Failed => true,
             });
+            self.has_found_member |= self.calls.len() < before;
         }
         if self.calls.len() >= MAX_CALLS {
             return false;
@@ -123,6 +135,8 @@ mod tests {
             let granted = (0..1000).filter(|n| detours.grant(b"a", deadline, began + *n * BACKOFF));
             assert_eq!(granted.count(), 12);
             assert!(detours.grant(b"b", deadline, began + 1000 * BACKOFF));
+            assert!(detours.grant(b"c", deadline, began + 2000 * BACKOFF));
+            assert!(!detours.have_succeeded());
         }
     }
 
@@ -133,6 +147,6 @@ mod tests {
         for now in (0..10_000).map(|millis| began + Duration::from_millis(millis)) {
             assert!(detours.grant(b"a", Some(now + Duration::from_secs(5)), now));
         }
-        assert!(detours.calls.len() <= 21);
+        assert!(detours.calls.len() <= 21 && detours.have_succeeded());
     }
 }

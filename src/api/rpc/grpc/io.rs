@@ -13,6 +13,8 @@ pub(super) type Headers<'a> = [(&'static str, &'a [u8])];
 /// The HTTP stream of a call. See [`crate::net::h2::Stream`] for the rules.
 pub(super) trait CallIo {
     fn now(&self) -> Instant;
+    /// False for the JSON gateway, WebSockets and gRPC-Web.
+    fn is_native(&self) -> bool;
     fn received(&self) -> &[u8];
     fn is_request_complete(&self) -> bool;
     fn want(&mut self, len: usize);
@@ -28,7 +30,7 @@ pub(super) trait CallIo {
     fn is_flushed(&self) -> bool;
     fn send(&mut self, data: Bytes);
     fn finish(&mut self, trailers: &Headers<'_>);
-    /// Aborts the response. Used when a message is only partly sent, because the client would not
-    /// read trailers at that point.
+    /// Resets the stream. Used at the deadline, and when a message is only partly sent, because the
+    /// client would not read trailers at that point.
     fn abort(&mut self, status: &Status);
 }

@@ -1,25 +1,60 @@
-//! Refuses and ends `require-leader` streams on a member that cannot serve them (GEN-19).
+//! Refuses and ends `require-leader` streams on a member that is cut off (GEN-19).
+//!
+//! A stalled disk only delays a watch, as on etcd. Ending the watch would make a client without
+//! another member list everything again. So that needs evidence of an [`Alternative`].
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::detour::CHECK_PERIOD;
 use super::{BoxFuture, Method};
 use crate::cluster::consensus::{Consensus, Fitness};
 
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// Resolves when a stream of this method must end.
-pub(super) fn lost(consensus: &Consensus, method: &Method) -> BoxFuture<()> {
-    let (consensus, is_lost) = (consensus.clone(), rule(method));
-    Box::pin(async move { consensus.wait_for_fitness(is_lost).await })
+/// Resolves when the streams must end.
+pub(super) fn lost(consensus: &Consensus) -> BoxFuture<()> {
+    let consensus = consensus.clone();
+    Box::pin(async move {
+        consensus
+            .wait_for_fitness(|fitness| fitness.is_cut_off)
+            .await;
+    })
 }
 
 pub(super) fn is_lost(consensus: &Consensus, method: &Method) -> bool {
-    !method.is_unary() && rule(method)(consensus.fitness())
+    !method.is_unary() && consensus.fitness().is_cut_off
 }
 
-fn rule(method: &Method) -> fn(Fitness) -> bool {
-    match method.path {
-        // Renewals need no disk, and a client that knows no other member would lose its leases.
-        KEEP_ALIVE => |fitness| fitness.is_cut_off,
-        _ => |fitness| fitness.is_cut_off || fitness.is_stalled,
+/// Another member that serves the client of one connection. It is known once the calls that were
+/// sent away have stayed away.
+#[derive(Clone, Default)]
+pub(super) struct Alternative {
+    is_known: Arc<AtomicBool>,
+}
+
+impl Alternative {
+    pub(super) fn set_known(&self, is_known: bool) {
+        self.is_known.store(is_known, Ordering::Relaxed);
+    }
+
+    /// Whether the client's watches should move there.
+    pub(super) fn is_better(&self, fitness: Fitness) -> bool {
+        fitness.is_stalled && self.is_known.load(Ordering::Relaxed)
+    }
+
+    /// Resolves when [`Alternative::is_better`] holds.
+    pub(super) fn when_better(&self, consensus: &Consensus) -> BoxFuture<()> {
+        let alternative = self.clone();
+        let consensus = consensus.clone();
+        Box::pin(async move {
+            while !alternative.is_better(consensus.fitness()) {
+                consensus
+                    .wait_for_fitness(|fitness| fitness.is_stalled)
+                    .await;
+                tokio::time::sleep(CHECK_PERIOD).await;
+            }
+        })
     }
 }
