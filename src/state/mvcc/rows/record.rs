@@ -88,6 +88,7 @@ pub(crate) fn key_of(stored: &[u8]) -> Option<&[u8]> {
 /// Appends the stub of a valid record that was put at sub-revision `sub`.
 pub(crate) fn encode_stub(record: &[u8], sub: u32, out: &mut Vec<u8>) {
     let fields = Fields::parse(record).expect("only sound records have stubs");
+    out.reserve(STUB_HEAD_LEN + record.len() - (fields.after_value - fields.before_value));
     out.put_u8(STUB_MARK);
     out.put_u32(sub);
     out.put_u32(u32::try_from(record.len()).expect("a command is smaller than 4 GiB"));

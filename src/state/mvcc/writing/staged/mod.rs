@@ -57,8 +57,8 @@ pub struct Staged<'a> {
     events: Option<Vec<Event>>,
     /// Ranges that this command has deleted, less the keys that it has put since.
     emptied: RangeSet<RangeBound>,
-    /// Remembers the key last read from RocksDB, because a transaction usually changes the key that
-    /// it has just compared. The key cache does not help if the key does not exist yet.
+    /// The committed state that was read last. A transaction usually changes the key that it has
+    /// just compared.
     last_loaded: Cell<Option<(Vec<u8>, KeyState)>>,
     is_finished: bool,
 }
@@ -189,15 +189,20 @@ impl<'a> Staged<'a> {
         if self.pending.swept_until(key).is_some() {
             return KeyState::swept(&committed.generation, key);
         }
-        if let Some((at, stored)) = committed.key_cache.get(key, committed.revision) {
-            return Ok(KeyState::stored_at(at, stored));
-        }
         let (key, state) = match self.last_loaded.take() {
             Some(last) if last.0 == key => last,
-            _ => (key.to_vec(), KeyState::load(&committed.generation, key)?),
+            _ => (key.to_vec(), self.committed_state(key)?),
         };
         self.last_loaded.set(Some((key, state.clone())));
         Ok(state)
+    }
+
+    fn committed_state(&self, key: &[u8]) -> Result<KeyState, StorageError> {
+        let committed = self.committed;
+        match committed.key_cache.get(key, committed.revision) {
+            Some((at, stored)) => Ok(KeyState::stored_at(at, stored)),
+            None => KeyState::load(&committed.generation, key),
+        }
     }
 
     /// Reads a live pair. A large value is left out unless `needs_value` is true.
