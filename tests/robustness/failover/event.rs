@@ -22,6 +22,7 @@ const FAULT: Duration = Duration::from_secs(12);
 /// How long the clients go on after a fault or a restart.
 const RECOVERY: Duration = Duration::from_secs(3);
 const PERIOD_MS: u64 = 100;
+const IDLE_PERIOD_MS: u64 = 5_000;
 const SLOW_MS: u64 = 300;
 /// A sync that ends only when the disk is mended.
 const STALLED_MS: u64 = 600_000;
@@ -56,13 +57,17 @@ enum Fault {
     /// The time of the victim's syncs, in milliseconds.
     Syncs(u64),
     StallUnderLoad,
+    /// The clients call rarely, so no new entry shows that the disk hangs.
+    StallWhileIdle,
+    StallWithoutLink,
+    StallDuringCatchUp,
     AllSlow,
     AllStallBriefly,
     AllSlowAndKill,
 }
 
 #[rustfmt::skip]
-pub const EVENTS: [Event; 17] = [
+pub const EVENTS: [Event; 20] = [
     event("nothing", LEADER, Fault::Nothing),
     event("rolling-restart", LEADER, Fault::RollingRestart),
     event("leader-killed", LEADER, Fault::Kill).with(Promise::OthersGoOn),
@@ -75,6 +80,9 @@ pub const EVENTS: [Event; 17] = [
     event("leader-disk-slow", LEADER, Fault::Syncs(SLOW_MS)),
     event("leader-disk-stalled", LEADER, Fault::Syncs(STALLED_MS)),
     event("busy-leader-stalled", LEADER, Fault::StallUnderLoad),
+    event("idle-leader-stalled", LEADER, Fault::StallWhileIdle).with(Promise::OthersGoOn),
+    event("leader-stalled-link-cut", LEADER, Fault::StallWithoutLink).with(Promise::OthersGoOn),
+    event("leader-stalled-catch-up", LEADER, Fault::StallDuringCatchUp),
     event("follower-disk-stalled", FOLLOWER, Fault::Syncs(STALLED_MS)).with(Promise::ClientsMove),
     event("all-disks-slow", LEADER, Fault::AllSlow),
     event("all-disks-stalled-3s", LEADER, Fault::AllStallBriefly),
@@ -109,7 +117,11 @@ impl Event {
         ) {
             endpoints.push(urls[self.victim].clone());
         }
-        let mut clients = Clients::start(&endpoints, PERIOD_MS, 0);
+        let period_ms = match self.fault {
+            Fault::StallWhileIdle => IDLE_PERIOD_MS,
+            _ => PERIOD_MS,
+        };
+        let mut clients = Clients::start(&endpoints, period_ms, 0);
         // The random part keeps the fault from always meeting the same phase of the calls.
         sleep(Duration::from_millis(
             1_500 + rand::random_range(0..PERIOD_MS),
@@ -147,15 +159,24 @@ impl Event {
                 stage.cluster.servers[victim].spawn();
             }
             Fault::Links(outgoing, incoming) => stage.cluster.set_links(victim, outgoing, incoming),
-            Fault::LinkToLeader => {
-                stage.cluster.network.set(victim, LEADER, Hold);
-                stage.cluster.network.set(LEADER, victim, Hold);
-            }
+            Fault::LinkToLeader => cut_link_to_leader(stage, victim),
             Fault::Syncs(milliseconds) => stage.delay_syncs(&[victim], milliseconds),
             Fault::StallUnderLoad => {
                 let (writers, seconds) = (1, 2);
                 stage.delay_syncs(&[victim], STALLED_MS);
                 clients.flood(&stage.cluster.servers[FOLLOWER].url(), writers, seconds);
+            }
+            Fault::StallWhileIdle => stage.delay_syncs(&[victim], STALLED_MS),
+            Fault::StallWithoutLink => {
+                cut_link_to_leader(stage, FOLLOWER);
+                sleep(RECOVERY).await;
+                stage.delay_syncs(&[victim], STALLED_MS);
+            }
+            Fault::StallDuringCatchUp => {
+                stage.cluster.servers[FOLLOWER].stop().await;
+                sleep(FAULT).await;
+                stage.delay_syncs(&[victim], STALLED_MS);
+                stage.cluster.servers[FOLLOWER].spawn();
             }
             Fault::AllSlow => stage.delay_syncs(&MEMBERS, SLOW_MS),
             Fault::AllStallBriefly => {
@@ -178,7 +199,15 @@ impl Fault {
         match self {
             Nothing | RollingRestart | Kill | Freeze | Wipe => Target::Processes,
             Links(..) | LinkToLeader => Target::Links,
-            Syncs(_) | StallUnderLoad | AllSlow | AllStallBriefly | AllSlowAndKill => Target::Disks,
+            Syncs(_) | StallUnderLoad | StallWhileIdle => Target::Disks,
+            AllSlow | AllStallBriefly | AllSlowAndKill => Target::Disks,
+            StallWithoutLink => Target::DisksAndLinks,
+            StallDuringCatchUp => Target::DisksWithShortLogs,
         }
     }
+}
+
+fn cut_link_to_leader(stage: &Stage, member: usize) {
+    stage.cluster.network.set(member, LEADER, Hold);
+    stage.cluster.network.set(LEADER, member, Hold);
 }

@@ -28,6 +28,9 @@ pub enum Target {
     Processes,
     Links,
     Disks,
+    DisksAndLinks,
+    /// The members keep few entries, so that a follower soon needs a snapshot.
+    DisksWithShortLogs,
 }
 
 pub struct Stage {
@@ -43,6 +46,16 @@ impl Stage {
             Target::Processes => {}
             Target::Links => settings = settings.behind_proxy(),
             Target::Disks => disks.resize_with(MEMBERS.len(), SlowDisk::mount),
+            Target::DisksAndLinks => {
+                disks.resize_with(MEMBERS.len(), SlowDisk::mount);
+                settings = settings.behind_proxy();
+            }
+            Target::DisksWithShortLogs => {
+                disks.resize_with(MEMBERS.len(), SlowDisk::mount);
+                settings = settings
+                    .argument("--snapshot-count=50")
+                    .argument("--snapshot-catchup-entries=10");
+            }
         }
         let programs = MEMBERS.map(|_| program);
         let cluster = Cluster::start_with(&programs, settings, |member, server| {
