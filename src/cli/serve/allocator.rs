@@ -16,6 +16,9 @@ const AMPLE_BYTES: usize = 512 << 20;
 /// Under load, the memory of memtables and batches is needed again within this time.
 const DECAY_MS: isize = 1000;
 
+/// The setting for arenas that do not exist yet.
+const DEFAULT_DECAY: &CStr = c"arenas.dirty_decay_ms";
+
 unsafe extern "C" {
     /// RocksDB links jemalloc, so the library has this function even without `main.rs`.
     fn mallctl(
@@ -31,8 +34,14 @@ pub(super) fn fit_to(limit_bytes: usize) -> io::Result<()> {
     if limit_bytes >= AMPLE_BYTES {
         return Ok(());
     }
-    set_decay(c"arenas.dirty_decay_ms")?;
-    for arena in 0..arena_count()? {
+    // `MALLOC_CONF` may have set a shorter time. -1 means never.
+    let configured: isize = read(DEFAULT_DECAY)?;
+    if (0..=DECAY_MS).contains(&configured) {
+        return Ok(());
+    }
+    set_decay(DEFAULT_DECAY)?;
+    let arenas: c_uint = read(c"arenas.narenas")?;
+    for arena in 0..arenas {
         let name = CString::new(format!("arena.{arena}.dirty_decay_ms"))?;
         match set_decay(&name) {
             // The arena does not exist yet. It will get the default that was set above.
@@ -59,15 +68,15 @@ fn set_decay(name: &CStr) -> rustix::io::Result<()> {
     check(status)
 }
 
-fn arena_count() -> rustix::io::Result<c_uint> {
-    let mut count: c_uint = 0;
-    let mut len = size_of::<c_uint>();
-    let name = c"arenas.narenas";
-    let old = (&raw mut count).cast();
-    // SAFETY: the name ends with a zero byte, and `old` has room for `len` bytes.
+/// `T` must be an integer type. jemalloc refuses one of the wrong size.
+fn read<T: Default>(name: &CStr) -> rustix::io::Result<T> {
+    let mut value = T::default();
+    let mut len = size_of::<T>();
+    let old = (&raw mut value).cast();
+    // SAFETY: the name ends with a zero byte, and `old` has room for `len` bytes of any content.
     let status = unsafe { mallctl(name.as_ptr(), old, &raw mut len, ptr::null_mut(), 0) };
     check(status)?;
-    Ok(count)
+    Ok(value)
 }
 
 fn check(status: c_int) -> rustix::io::Result<()> {

@@ -16,7 +16,7 @@ use crate::state::watch::messages::{Body, NO_WATCHER, Response, StreamEnd};
 use crate::state::watch::watcher::{Phase, Watcher};
 
 /// This many responses fit HTTP/2's default window. With more, a client that does not read would
-/// delay the stop.
+/// delay the stop even if nothing else waits for it.
 const MAX_PROGRESS_AT_STOP: usize = 1000;
 
 #[derive(Clone, Copy)]
