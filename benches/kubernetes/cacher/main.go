@@ -35,7 +35,11 @@ func main() {
 	}
 	// A closed stdout must not end the program before it has removed the servers' data.
 	signal.Ignore(syscall.SIGPIPE)
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	signals := []os.Signal{syscall.SIGINT, syscall.SIGTERM}
+	if !signal.Ignored(syscall.SIGHUP) {
+		signals = append(signals, syscall.SIGHUP)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), signals...)
 	err = runAll(ctx, o)
 	stop()
 	if err != nil {
@@ -47,6 +51,11 @@ func main() {
 // runAll lets the targets take turns, and stops at the first failure.
 func runAll(ctx context.Context, o options) error {
 	if err := errors.Join(os.MkdirAll(o.out, 0o755), os.MkdirAll(o.data, 0o755)); err != nil {
+		return err
+	}
+	// After a failure, an earlier summary must not be taken for this run's.
+	summary := filepath.Join(o.out, "summary.txt")
+	if err := os.RemoveAll(summary); err != nil {
 		return err
 	}
 	log, err := os.Create(filepath.Join(o.out, "apiserver.log"))
@@ -69,5 +78,5 @@ func runAll(ctx context.Context, o options) error {
 	}
 	text := all.summary(o)
 	fmt.Print("\n", text)
-	return os.WriteFile(filepath.Join(o.out, "summary.txt"), []byte(text), 0o644)
+	return os.WriteFile(summary, []byte(text), 0o644)
 }

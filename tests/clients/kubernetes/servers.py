@@ -39,13 +39,14 @@ class Processes:
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
-    def stop(self, name: str) -> None:
+    def stop(self, name: str) -> int:
+        """Returns the exit status, or the negative number of the signal that ended the process."""
         self.running[name].terminate()
         try:
             self.running[name].wait(PATIENCE_SECONDS)
         except subprocess.TimeoutExpired:
             raise Failure(f"{name} does not stop") from None
-        del self.running[name]
+        return self.running.pop(name).returncode
 
     def kill(self, name: str) -> None:
         process = self.running.pop(name)

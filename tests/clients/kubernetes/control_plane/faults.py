@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from servers import MEMBERS
+from servers import MEMBERS, Failure
 from target import Target
 
 ACTIONS = ("kill", "freeze", "wipe", "restart")
@@ -54,7 +54,9 @@ def inject(fault: Fault, target: Target) -> None:
     if fault.action == "freeze":
         target.processes.running[name].send_signal(signal.SIGSTOP)
     elif fault.action == "restart":
-        target.processes.stop(name)
+        status = target.processes.stop(name)
+        if status not in (0, -signal.SIGTERM):
+            raise Failure(f"{name} has stopped with status {status}")
     else:
         target.processes.kill(name)
     time.sleep(fault.down_seconds)

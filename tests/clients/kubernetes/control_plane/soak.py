@@ -2,11 +2,11 @@
 
 Deployments roll all the time, and two clients write ConfigMaps. After each fault it checks that
 - each member's store has every acknowledged write, and all members have the same hash,
-- the open rollouts end.
+- the open rollouts end, and both clients have written since the previous fault.
 At the end it checks that the members' memory and files have levelled off.
 
-Latencies, failed calls, relists and lost leaderships are printed but not judged, because they
-depend on the machine's load.
+Latencies, failed calls, relists, lost leaderships and other exits of components are printed but
+not judged, because they depend on the machine's load.
 """
 
 import argparse
@@ -31,6 +31,9 @@ from writers import Creator, Updater
 
 # Faults begin at this interval, so both targets get the same number unless one is slow to recover.
 FAULT_INTERVAL_SECONDS = 40
+# With these defaults, a run writes twice as much as the check of growth needs.
+MINUTES = 30
+VALUE_KIB = 96
 
 
 def main() -> None:
@@ -39,9 +42,9 @@ def main() -> None:
     parser.add_argument(
         "--targets", nargs="+", choices=KINDS, default=KINDS, help="the servers (default both)"
     )
-    add_count(parser, "--minutes", 30, "the duration for each target")
+    add_count(parser, "--minutes", MINUTES, "the duration for each target")
     add_count(parser, "--seed", 1, "chooses the faults")
-    add_count(parser, "--value-kib", 96, "the size of the objects that are overwritten, below 1024")
+    add_count(parser, "--value-kib", VALUE_KIB, "the size of the overwritten objects, below 1024")
     add_count(parser, "--patience", 600, "seconds after which a rollout counts as stuck")
     execute(parser, run)
 
@@ -63,6 +66,9 @@ def run(options: argparse.Namespace) -> None:
         growth = Growth(soak.footprint.samples)
         columns[kind] = soak.describe() | describe_growth(growth)
         failures += [f"{kind}: {violation}" for violation in growth.violations()]
+        is_full_run = options.minutes >= MINUTES and options.value_kib >= VALUE_KIB
+        if is_full_run and not growth.can_be_judged():
+            failures.append(f"{kind}: too few writes have succeeded to judge the growth")
     if columns:
         print_table(columns)
     if failures:
@@ -112,9 +118,6 @@ class Soak:
         self.rollouts.stop()
         self._check()
         self.counters = self._read_counters() - before
-        for writer in (self.creator, self.updater):
-            if not writer.revisions:
-                raise Failure(f"no write of the {type(writer).__name__} was acknowledged")
 
     def describe(self) -> dict[str, str]:
         rows = {
@@ -151,6 +154,8 @@ class Soak:
             faults.inject(fault, self.target)
             self.faults += 1
             revision = self._check()
+            self.creator.require_new_write()
+            self.updater.require_new_write()
             print(
                 f"{self.target.kind}: {time.monotonic() - begun:4.0f} s: {fault};",
                 f"{len(self.creator.revisions)} objects, {len(self.rollouts.seconds)} rollouts,",

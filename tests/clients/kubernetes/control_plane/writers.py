@@ -6,7 +6,7 @@ import random
 from functools import partial
 
 from calls import Calls
-from servers import MEMBERS, Failure
+from servers import MEMBERS, Failure, NotYet
 from target import Target
 from worker import Worker
 
@@ -22,6 +22,11 @@ class Writer(Worker):
         self.target = target
         self.calls = Calls(target.connect())
         self.revisions: dict[str, int] = {}
+        self.checked_revision = 0
+
+    def require_new_write(self) -> None:
+        """Waits until a write has been acknowledged since the previous call."""
+        self.checked_revision = self.target.processes.retry(self._new_revision)
 
     def verify(self) -> None:
         """Reads each member's store directly, because kube-apiserver's cache could hide a loss."""
@@ -39,6 +44,12 @@ class Writer(Worker):
 
     def accepts(self, acknowledged: int, stored: int) -> bool:
         raise NotImplementedError
+
+    def _new_revision(self) -> int:
+        newest = max(self.revisions.copy().values(), default=0)
+        if newest <= self.checked_revision:
+            raise NotYet(f"no new write of the {type(self).__name__} was acknowledged")
+        return newest
 
     def _read_store(self, member: int) -> dict[str, int]:
         answer = self.target.cluster.ask([member], "get", "--prefix", "--keys-only", KEY_PREFIX)
