@@ -9,8 +9,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use stele::proto::client::etcdserverpb::PutRequest;
 use stele::proto::client::v3electionpb::CampaignRequest;
 use stele::proto::client::v3lockpb::LockRequest;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
@@ -66,6 +68,8 @@ struct Queue {
     name: String,
     is_election: bool,
     calls_again: bool,
+    /// The waiter's call finds a key of its lease, as after an earlier call whose member died.
+    has_old_key: bool,
 }
 
 #[test]
@@ -96,7 +100,7 @@ fn side_by_side() {
 #[test]
 #[ignore = "slow; `make robustness-short` runs it"]
 fn failed_calls_neither_win_nor_unlock() {
-    let faults = [Fault::StopFollower, Fault::Freeze(3)];
+    let faults = [Fault::StopFollower, Fault::CutOff(2)];
     let outcomes = measure_all(&faults, 2, async |fault| run(*fault, Program::Stele).await);
     for (fault, outcome) in faults.iter().zip(outcomes) {
         assert_eq!(outcome, Some(Outcome::default()), "{fault:?}");
@@ -116,16 +120,12 @@ async fn run(fault: Fault, program: Program) -> Outcome {
     let mut calls = Vec::new();
     for queue in &queues {
         queue.contend(&healthy, HOLDER).await.unwrap();
-        let waiting = queue.clone();
         let client = stage.cluster.servers[victim].client();
-        calls.push(tokio::spawn(async move {
-            waiting.contend(&client, WAITER).await
-        }));
-        let wait = Wait::until("the waiter has joined");
-        while !queue.has_waiters_key(&healthy).await {
-            wait.again(&queue.name).await;
-        }
+        calls.push(queue.join_as_waiter(client).await);
     }
+
+    // A call that has found an old key leaves no trace on etcd, so there is nothing to wait for.
+    sleep(Duration::from_secs(2)).await;
 
     let seconds = fault.inject(&mut stage, victim).await;
     let fault_ends = Instant::now() + Duration::from_secs(seconds);
@@ -133,13 +133,23 @@ async fn run(fault: Fault, program: Program) -> Outcome {
         call.abort();
         assert!(!matches!(call.await, Ok(Ok(()))), "a waiter has won early");
     }
-    let repeating = queues.iter().filter(|queue| queue.calls_again);
-    join_all(repeating.map(|queue| queue.pass_to_waiter(&healthy))).await;
-    sleep_until(fault_ends).await;
-    if let Fault::Freeze(_) = fault {
-        stage.cluster.servers[victim].resume();
-    }
-    stage.mend();
+    let pass_on = async |queue: &Queue| {
+        // Only a member that is cut off is sure to notice the cancellation before the holder leaves.
+        if queue.calls_again || matches!(fault, Fault::CutOff(_)) {
+            healthy.delete(format!("{}/{HOLDER}", queue.name), "").await;
+        }
+        if queue.calls_again {
+            queue.call_until_won(&healthy).await;
+        }
+    };
+    let end_fault = async {
+        sleep_until(fault_ends).await;
+        if let Fault::Freeze(_) = fault {
+            stage.cluster.servers[victim].resume();
+        }
+        stage.mend();
+    };
+    tokio::join!(join_all(queues.iter().map(pass_on)), end_fault);
     sleep(SETTLING).await;
 
     let mut outcome = Outcome::default();
@@ -176,6 +186,7 @@ impl Queue {
             name: format!("queue-{number}"),
             is_election: number % 2 == 1,
             calls_again: number < QUEUES / 2,
+            has_old_key: number % 4 >= 2,
         }
     }
 
@@ -190,9 +201,30 @@ impl Queue {
         }
     }
 
-    /// The holder leaves, and the waiter calls until it has won.
-    async fn pass_to_waiter(&self, client: &Client) {
-        client.delete(format!("{}/{HOLDER}", self.name), "").await;
+    /// Returns the waiting call.
+    async fn join_as_waiter(&self, client: Client) -> JoinHandle<Result<(), Status>> {
+        if self.has_old_key {
+            let old = PutRequest {
+                key: self.waiters_key().into(),
+                lease: WAITER,
+                ..PutRequest::default()
+            };
+            client.must(old).await;
+        }
+        let (queue, caller) = (self.clone(), client.clone());
+        let call = tokio::spawn(async move { queue.contend(&caller, WAITER).await });
+        let wait = Wait::until("the waiter has joined");
+        while !self.has_waiters_key(&client).await {
+            wait.again(&self.name).await;
+        }
+        call
+    }
+
+    fn waiters_key(&self) -> String {
+        format!("{}/{WAITER}", self.name)
+    }
+
+    async fn call_until_won(&self, client: &Client) {
         let wait = Wait::until("the waiter has won");
         while let Err(error) = self.contend(client, WAITER).await {
             wait.again(error).await;
@@ -200,7 +232,7 @@ impl Queue {
     }
 
     async fn has_waiters_key(&self, client: &Client) -> bool {
-        let request = get_request(format!("{}/{WAITER}", self.name));
+        let request = get_request(self.waiters_key());
         client.insist(request).await.unwrap().count > 0
     }
 }

@@ -7,8 +7,9 @@
 //! permissions (LCK-11).
 //!
 //! If a call fails or is cancelled while it waits, its key is removed, with one attempt. That
-//! removal may be applied late, after the client has called again with the same lease and won. So a
-//! call that takes over a key which has had to wait writes the key again, and the removal misses it.
+//! removal may be applied late, after the client has won through another call with the same lease.
+//! So a removal deletes the key only as its own call has written it, and a call wins with a key that
+//! has had to wait only if it has written that key last.
 //!
 //! If a waiting caller's key is deleted or its lease expires, that caller never wins.
 
@@ -60,6 +61,8 @@ pub(crate) struct Contender {
     pub(crate) key: Bytes,
     /// The key's create revision, which is its position in the queue.
     pub(super) created: i64,
+    /// The revision at which this call has written the key.
+    written: i64,
     pub(crate) lease: i64,
     /// Header of the transaction that created or found the key.
     pub(crate) header: Option<ResponseHeader>,
@@ -96,30 +99,6 @@ impl Removal {
     }
 }
 
-/// Deletes a key that this call has created, unless another call has taken it over.
-fn delete_own(key: &Bytes, created: i64) -> TxnRequest {
-    let is_untouched = Compare {
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(created)),
-        ..is_created_at(key, created)
-    };
-    TxnRequest {
-        compare: vec![is_untouched],
-        success: vec![op(Op::RequestDeleteRange(delete(key)))],
-        failure: Vec::new(),
-    }
-}
-
-/// Deletes a key that another call has created, unless that call may have won with it.
-fn delete_unless_first(name: &Bytes, key: &Bytes, created: i64) -> TxnRequest {
-    let delete = if_created_at(key, created, Op::RequestDeleteRange(delete(key)));
-    TxnRequest {
-        compare: vec![none_is_before(name, created)],
-        success: Vec::new(),
-        failure: vec![op(Op::RequestTxn(delete))],
-    }
-}
-
 impl Contenders {
     /// Joins the queue under `name`, or takes over the lease's existing key (LCK-1 to LCK-4). That
     /// key gets `value`, if there is one (ELE-2).
@@ -150,60 +129,54 @@ impl Contenders {
             let message = LeaseGrantRequest { ttl, id: 0 };
             lease = self.lease.lease_grant(Call { caller, message }).await?.id;
         }
+        let key = Bytes::from([&name[..], b"/", hex(lease).as_bytes()].concat());
+        let head = op(Op::RequestRange(first(&name)));
         loop {
-            let first_value = value.clone().unwrap_or_default();
-            let (contender, present) = self.create(&caller, &name, lease, first_value).await?;
-            let Some(present) = present else {
-                return Ok(contender);
+            let new = put(&key, value.clone().unwrap_or_default(), lease);
+            let create = TxnRequest {
+                compare: vec![is_created_at(&key, 0)],
+                success: vec![op(new), head.clone()],
+                failure: vec![op(Op::RequestRange(one(&key)))],
             };
-            let value = value.clone().unwrap_or_else(|| present.value.clone());
-            if value == present.value && self.has_won_at_once(&caller, &name, &present).await {
+            let reply = self.txn(&caller, create).await?;
+            let mut contender = Contender {
+                key: key.clone(),
+                created: revision_of(&reply),
+                written: revision_of(&reply),
+                lease,
+                header: reply.header,
+                removal: None,
+            };
+            let Some(present) = found(&reply, 0)? else {
+                return self.after_write(contender, &reply);
+            };
+            contender.created = present.create_revision;
+            let value = value.clone().filter(|value| *value != present.value);
+            if value.is_none() && self.has_won_at_once(&caller, &name, &present).await {
                 return Ok(contender);
             }
-            let key = &contender.key;
-            let take_over = if_created_at(key, contender.created, put(key, value, lease));
+            let write = value.map_or_else(|| touch(&key), |value| put(&key, value, lease));
+            let mut take_over = if_created_at(&key, contender.created, write);
+            take_over.success.push(head.clone());
+            let reply = self.txn(&caller, take_over).await?;
             // The compare fails if the earlier call's removal has come first.
-            if self.txn(&caller, take_over).await?.succeeded {
-                return Ok(contender);
+            if reply.succeeded {
+                return self.after_write(contender, &reply);
             }
         }
     }
 
-    /// Creates the lease's key. If the key exists already, also returns it as it is.
-    async fn create(
-        &self,
-        caller: &Caller,
-        name: &Bytes,
-        lease: i64,
-        value: Bytes,
-    ) -> Result<(Contender, Option<KeyValue>)> {
-        let key = Bytes::from([&name[..], b"/", hex(lease).as_bytes()].concat());
-        let head = op(Op::RequestRange(first(name)));
-        let txn = TxnRequest {
-            compare: vec![is_created_at(&key, 0)],
-            success: vec![op(put(&key, value, lease)), head.clone()],
-            failure: vec![op(Op::RequestRange(one(&key))), head],
-        };
-        let reply = self.txn(caller, txn).await?;
-        let revision = reply.header.as_ref().map_or(0, |header| header.revision);
-        let present = found(&reply, 0)?;
-        let created = present.as_ref().map_or(revision, |kv| kv.create_revision);
-        let is_first = found(&reply, 1)?.is_some_and(|first| first.create_revision == created);
-        let removal = (!is_first).then(|| Removal {
-            consensus: self.consensus.clone(),
-            txn: match present {
-                None => delete_own(&key, created),
-                Some(_) => delete_unless_first(name, &key, created),
-            },
-        });
-        let contender = Contender {
-            key,
-            created,
-            lease,
-            header: reply.header,
-            removal,
-        };
-        Ok((contender, present))
+    /// `reply` answers a put of the contender's key, and then a read of the oldest key.
+    fn after_write(&self, mut contender: Contender, reply: &TxnResponse) -> Result<Contender> {
+        contender.written = revision_of(reply);
+        let oldest = found(reply, 1)?;
+        if oldest.is_none_or(|oldest| oldest.create_revision != contender.created) {
+            contender.removal = Some(Removal {
+                consensus: self.consensus.clone(),
+                txn: delete_if_written_at(&contender.key, contender.written),
+            });
+        }
+        Ok(contender)
     }
 
     /// Whether the key was the oldest from its creation on. No removal exists for such a key, so a
@@ -257,15 +230,21 @@ impl Contenders {
         loop {
             // In one transaction, check that our key exists and find the key queued just before it.
             let predecessor = Op::RequestRange(last_before(name, own.created));
-            let read = if_created_at(&own.key, own.created, predecessor);
+            let mut read = if_created_at(&own.key, own.created, predecessor);
+            read.success.push(op(Op::RequestRange(one(&own.key))));
             let reply = self.read(caller, read).await?;
             if !reply.succeeded {
                 return Ok(None);
             }
             let Some(before) = found(&reply, 0)? else {
-                return Ok(reply.header);
+                if found(&reply, 1)?.is_some_and(|kv| kv.mod_revision == own.written) {
+                    return Ok(reply.header);
+                }
+                let take_back = if_created_at(&own.key, own.created, touch(&own.key));
+                let reply = self.txn(caller, take_back).await?;
+                return Ok(reply.header.filter(|_| reply.succeeded));
             };
-            let from = reply.header.map_or(0, |header| header.revision) + 1;
+            let from = revision_of(&reply) + 1;
             // A compaction also ends the wait, and the loop reads the keys again.
             let deletion = |key| async move {
                 let watch = self.watches.range(caller, (key, Bytes::new()), from).await;
@@ -404,14 +383,31 @@ fn is_created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// A compare that is true if no key under the name was created before revision `created`.
-fn none_is_before(name: &Bytes, created: i64) -> Compare {
-    let (key, range_end) = range(name);
-    Compare {
-        result: CompareResult::Greater.into(),
-        range_end,
-        ..is_created_at(&key, created - 1)
+fn delete_if_written_at(key: &Bytes, revision: i64) -> TxnRequest {
+    let is_unchanged = Compare {
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..is_created_at(key, 0)
+    };
+    TxnRequest {
+        compare: vec![is_unchanged],
+        success: vec![op(Op::RequestDeleteRange(delete(key)))],
+        failure: Vec::new(),
     }
+}
+
+/// A put that changes only the key's revision.
+fn touch(key: &Bytes) -> Op {
+    Op::RequestPut(PutRequest {
+        key: key.clone(),
+        ignore_value: true,
+        ignore_lease: true,
+        ..PutRequest::default()
+    })
+}
+
+fn revision_of(reply: &TxnResponse) -> i64 {
+    reply.header.map_or(0, |header| header.revision)
 }
 
 fn op(request: Op) -> RequestOp {
