@@ -12,10 +12,11 @@
 //! |---|---|---|---|
 //! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 | 4 |
 //! | sends clients to other members | 2 | 1 (a) | |
-//! | ends streams that require a leader | 3 | | |
+//! | ends streams that require a leader | 3 (b) | | |
 //! | is not ready | 3 | 3 (a) | 4 |
 //!
 //! (a) Only if the others have committed an entry that this disk lacks.
+//! (b) Time with a late disk does not count. The election may only be waiting for this member's vote.
 //!
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
 //! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
@@ -61,6 +62,8 @@ pub(super) struct Standstill {
 pub(super) struct Contact {
     /// The last tick at which this member was in touch.
     last_tick: u64,
+    /// The ticks since then at which this member's disk was not late.
+    timely_ticks: u64,
     /// Messages to the leader may be getting lost, even if the leader's messages arrive. The
     /// response to a read index request ends the doubt.
     pub(super) is_in_doubt: bool,
@@ -76,7 +79,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         };
         Fitness {
             sends_away: out_of_touch >= self.election.longest_timeouts() || stalled >= 1,
-            is_cut_off: out_of_touch >= TIMEOUTS_UNTIL_UNFIT,
+            is_cut_off: self.contact.timely_ticks >= TIMEOUTS_UNTIL_UNFIT * self.election_ticks,
             is_stalled: stalled >= TIMEOUTS_UNTIL_UNFIT,
             is_stuck: self.is_stuck(),
         }
@@ -129,6 +132,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(super) fn note_leader(&mut self, has_elected: bool) {
         self.contact = Contact {
             last_tick: self.tick,
+            timely_ticks: 0,
             is_in_doubt: !has_elected,
         };
         self.probe_leader();
@@ -137,6 +141,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(super) fn tick_contact(&mut self) {
         if self.is_in_touch() {
             self.contact.last_tick = self.tick;
+            self.contact.timely_ticks = 0;
+        } else if !self.is_disk_late() {
+            self.contact.timely_ticks += 1;
         }
         self.contact.is_in_doubt |= self.reads.round_ticks(self.tick) >= self.election_ticks;
         self.probe_leader();

@@ -72,3 +72,17 @@ fn it_stays_and_confirms_reads_if_no_sound_majority_can_exist() {
         assert_eq!(group.at(1).reads.len(), 1, "{hung:?} {silent:?}");
     }
 }
+
+/// The leader cannot tell a dead voter from one that only it does not reach.
+#[test]
+fn after_resigning_in_vain_it_keeps_its_streams_and_helps_to_elect() {
+    let mut group = Group::led(3);
+    group.cut = vec![3];
+    group.at(1).is_disk_fast = false;
+    group.write(1);
+    group.tick_all(10 * ELECTION_TICKS);
+    let fitness = group.at(1).replica.fitness();
+    assert!(fitness.is_unfit() && !fitness.is_cut_off);
+    group.tick_with_syncs(&[0, 0, 0], 10 * ELECTION_TICKS);
+    assert_eq!(group.at(2).texts(), ["x"]);
+}
