@@ -29,6 +29,9 @@ const GET_A_JSON: &[u8] = br#"{"key":"YQ=="}"#;
 const GRPC_WEB: (&str, &str) = ("content-type", "application/grpc-web+proto");
 const ORIGIN: (&str, &str) = ("origin", "https://a.example:1");
 
+/// The error code of a stream that has reached its deadline.
+const CANCEL: u32 = 8;
+
 /// Only a test that hangs reaches this timeout.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
 
@@ -136,7 +139,6 @@ async fn metadata_beyond_1_mib_fails_only_its_call() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadline_inside_a_watch_response_resets_the_stream() {
     const WATCH_A_FROM_1: &[u8] = b"\0\0\0\0\x07\x0a\x05\x0a\x01a\x18\x01";
-    const CANCEL: u32 = 8;
     let mut server = Target::single(&[]).await;
     let clients = Client::on(server.channel());
     clients.put("a", vec![0; 100_000]).await;
@@ -171,7 +173,7 @@ async fn a_call_that_reaches_its_deadline_is_reset() {
         let id = client.open("/v3lockpb.Lock/Lock", &fields).await;
         client.send(&frame(DATA, END_STREAM, id, LOCK_A)).await;
         let code = frames::number(&client.wait_for(RST_STREAM).await);
-        assert_ne!(code, 0, "{http2_server} has sent a status");
+        assert_eq!(code, CANCEL, "{http2_server}");
         drop(client);
         server.stop(false).await.unwrap();
     }

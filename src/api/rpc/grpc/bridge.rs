@@ -295,7 +295,12 @@ impl CallIo for Buffers {
     fn abort(&mut self, status: &Status) {
         // Only a body can fail, so the response needs a head. If one was sent, this one is unused.
         self.head.get_or_insert_default();
-        self.frames.push_back(Err(status.clone()));
+        let mut status = status.clone();
+        if status.code() == Code::DeadlineExceeded {
+            // hyper takes the reset's code from here. Its default is INTERNAL_ERROR.
+            status.set_source(Arc::new(h2::Error::from(h2::Reason::CANCEL)));
+        }
+        self.frames.push_back(Err(status));
         self.is_finished = true;
     }
 }

@@ -31,6 +31,9 @@ const DEADLINE_MILLIS: u128 = 100;
 /// A call that has not come back within this time has found another member.
 const FORGET_AFTER: Duration = Duration::from_secs(1);
 
+/// So many such calls show that the client has another member. One may just have been cancelled.
+const MIN_DEPARTED: usize = 3;
+
 /// The Go client reopens a failed keep-alive stream after 500 ms.
 const PAUSE: Duration = Duration::from_millis(750);
 
@@ -44,13 +47,15 @@ pub(super) struct Detours {
     calls: HashMap<u64, Detour>,
     pause_ends: Instant,
     has_reset_watch: bool,
-    /// Whether some call has not come back.
-    has_found_member: bool,
+    /// The calls that were sent away once, had time to come back, and did not.
+    departed: usize,
     /// Whether some call has found no other member.
     pub(super) has_failed: bool,
 }
 
 enum Detour {
+    /// The call was sent away once, and its deadline leaves it time to come back.
+    Once(Instant),
     Since(Instant),
     Failed,
 }
@@ -63,7 +68,7 @@ impl Detours {
             calls: HashMap::new(),
             pause_ends: now,
             has_reset_watch: false,
-            has_found_member: false,
+            departed: 0,
             has_failed: false,
         }
     }
@@ -86,7 +91,7 @@ impl Detours {
 
     /// Whether the calls so far show that the client has a member that serves it.
     pub(super) fn have_succeeded(&self) -> bool {
-        self.has_found_member && !self.has_failed
+        self.departed >= MIN_DEPARTED && !self.has_failed
     }
 
     /// Whether to send this call away.
@@ -97,26 +102,40 @@ impl Detours {
         now: Instant,
     ) -> bool {
         if now >= self.last_cleanup + FORGET_AFTER {
-            self.last_cleanup = now;
-            let before = self.calls.len();
-            self.calls.retain(|_, detour| match detour {
-                Detour::Since(first) => now < *first + FORGET_AFTER,
-                Detour::Failed => true,
-            });
-            self.has_found_member |= self.calls.len() < before;
+            self.forget_old_calls(now);
         }
         if self.calls.len() >= MAX_CALLS {
             return false;
         }
+        let new = match deadline.is_none_or(|time| time > now + SEARCH_TIME) {
+            true => Detour::Once(now),
+            false => Detour::Since(now),
+        };
         let deadline = deadline.map(|time| (time - self.began).as_millis() / DEADLINE_MILLIS);
         let key = self.calls.hasher().hash_one((request, deadline));
-        let detour = self.calls.entry(key).or_insert(Detour::Since(now));
-        let is_searching = matches!(detour, Detour::Since(first) if now < *first + SEARCH_TIME);
-        if !is_searching {
-            *detour = Detour::Failed;
-            self.has_failed = true;
-        }
+        let detour = match self.calls.get(&key) {
+            None => new,
+            Some(&(Detour::Once(first) | Detour::Since(first))) if now < first + SEARCH_TIME => {
+                Detour::Since(first)
+            }
+            Some(_) => Detour::Failed,
+        };
+        let is_searching = !matches!(detour, Detour::Failed);
+        self.has_failed |= !is_searching;
+        self.calls.insert(key, detour);
         is_searching
+    }
+
+    fn forget_old_calls(&mut self, now: Instant) {
+        self.last_cleanup = now;
+        self.calls.retain(|_, detour| match *detour {
+            Detour::Once(first) if now >= first + FORGET_AFTER => {
+                self.departed += 1;
+                false
+            }
+            Detour::Once(_) | Detour::Failed => true,
+            Detour::Since(first) => now < first + FORGET_AFTER,
+        });
     }
 }
 
@@ -147,6 +166,24 @@ mod tests {
         for now in (0..10_000).map(|millis| began + Duration::from_millis(millis)) {
             assert!(detours.grant(b"a", Some(now + Duration::from_secs(5)), now));
         }
-        assert!(detours.calls.len() <= 21 && detours.have_succeeded());
+        assert!(detours.calls.len() <= 21);
+    }
+
+    #[test]
+    fn only_calls_that_could_have_come_back_show_another_member() {
+        let second = Duration::from_secs(1);
+        // The timeout of each call, and how often it arrives before it ends.
+        for (timeout, attempts, expected) in
+            [(second, 1, true), (second, 4, false), (BACKOFF, 1, false)]
+        {
+            let began = Instant::now();
+            let mut detours = Detours::new(began);
+            for first in (0..10).map(|number| began + number * second) {
+                for attempt in 0..attempts {
+                    assert!(detours.grant(b"a", Some(first + timeout), first + attempt * BACKOFF));
+                }
+            }
+            assert_eq!(detours.have_succeeded(), expected, "{timeout:?} {attempts}");
+        }
     }
 }
