@@ -254,7 +254,7 @@ robustness: prerequisites etcd ## clusters of real processes under faults; STELE
 	    $(cargo_test) --test robustness -- --ignored --nocapture random_faults
 
 .PHONY: robustness-short
-robustness-short: prerequisites ## seven robustness trials, in about two minutes
+robustness-short: prerequisites ## eight robustness trials, in about two minutes
 	STELE_ROBUSTNESS=short $(cargo_test) --test robustness -- --ignored --test-threads 1 \
 	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375 locks::failed_calls
 

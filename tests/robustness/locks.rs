@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stele::proto::client::etcdserverpb::PutRequest;
+use stele::proto::client::etcdserverpb::{PutRequest, StatusRequest};
 use stele::proto::client::v3electionpb::CampaignRequest;
 use stele::proto::client::v3lockpb::LockRequest;
 use tokio::task::JoinHandle;
@@ -105,6 +105,34 @@ fn failed_calls_neither_win_nor_unlock() {
     for (fault, outcome) in faults.iter().zip(outcomes) {
         assert_eq!(outcome, Some(Outcome::default()), "{fault:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make robustness-short` runs it"]
+async fn failed_calls_that_raft_never_had_create_no_key() {
+    let stage = Stage::start(Program::Stele, Target::Links).await;
+    let client = stage.cluster.servers[FOLLOWER].client();
+    client.grant(WAITER, 600).await;
+    stage.cluster.set_links(FOLLOWER, Hold, Hold);
+    let wait = Wait::until("the follower has no leader");
+    while client.must(StatusRequest {}).await.leader != 0 {
+        wait.again("it has one").await;
+    }
+    let queue = Queue::new(0);
+    let impatient = stage.cluster.servers[FOLLOWER]
+        .client()
+        .timeout(Duration::from_millis(500));
+    queue.contend(&impatient, WAITER).await.unwrap_err();
+    // The member must notice the cancellation first.
+    sleep(Duration::from_secs(1)).await;
+    stage.mend();
+    // A command that the member had kept would come before this one.
+    let later = PutRequest {
+        key: "later".into(),
+        ..PutRequest::default()
+    };
+    client.insist(later).await.unwrap();
+    assert!(!queue.has_waiters_key(&client).await);
 }
 
 async fn run(fault: Fault, program: Program) -> Outcome {

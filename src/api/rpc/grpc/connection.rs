@@ -88,7 +88,7 @@ impl GrpcConnection {
             return false;
         };
         let is_granted = detours.grant(&request, call.deadline(), now);
-        self.alternative.set_known(detours.have_succeeded());
+        self.alternative.set_known(detours.have_succeeded(now));
         is_granted
     }
 }

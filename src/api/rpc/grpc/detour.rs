@@ -49,6 +49,8 @@ pub(super) struct Detours {
     has_reset_watch: bool,
     /// The calls that were sent away once, had time to come back, and did not.
     departed: usize,
+    /// When they had become [`MIN_DEPARTED`].
+    convinced_at: Option<Instant>,
     /// Whether some call has found no other member.
     pub(super) has_failed: bool,
 }
@@ -69,6 +71,7 @@ impl Detours {
             pause_ends: now,
             has_reset_watch: false,
             departed: 0,
+            convinced_at: None,
             has_failed: false,
         }
     }
@@ -89,9 +92,11 @@ impl Detours {
         now < self.pause_ends
     }
 
-    /// Whether the calls so far show that the client has a member that serves it.
-    pub(super) fn have_succeeded(&self) -> bool {
-        self.departed >= MIN_DEPARTED && !self.has_failed
+    /// Whether the calls so far show that the client has a member that serves it. The calls that
+    /// are still searching get the time to disprove that.
+    pub(super) fn have_succeeded(&self, now: Instant) -> bool {
+        let has_lasted = |since: Instant| now >= since + SEARCH_TIME;
+        self.convinced_at.is_some_and(has_lasted) && !self.has_failed
     }
 
     /// Whether to send this call away.
@@ -101,7 +106,7 @@ impl Detours {
         deadline: Option<Instant>,
         now: Instant,
     ) -> bool {
-        if now >= self.last_cleanup + FORGET_AFTER {
+        if now >= self.last_cleanup + SEARCH_TIME {
             self.forget_old_calls(now);
         }
         if self.calls.len() >= MAX_CALLS {
@@ -136,6 +141,9 @@ impl Detours {
             Detour::Once(_) | Detour::Failed => true,
             Detour::Since(first) => now < first + FORGET_AFTER,
         });
+        if self.departed >= MIN_DEPARTED {
+            self.convinced_at.get_or_insert(now);
+        }
     }
 }
 
@@ -155,7 +163,7 @@ mod tests {
             assert_eq!(granted.count(), 12);
             assert!(detours.grant(b"b", deadline, began + 1000 * BACKOFF));
             assert!(detours.grant(b"c", deadline, began + 2000 * BACKOFF));
-            assert!(!detours.have_succeeded());
+            assert!(!detours.have_succeeded(began + 3000 * BACKOFF));
         }
     }
 
@@ -183,7 +191,8 @@ mod tests {
                     assert!(detours.grant(b"a", Some(first + timeout), first + attempt * BACKOFF));
                 }
             }
-            assert_eq!(detours.have_succeeded(), expected, "{timeout:?} {attempts}");
+            let found = detours.have_succeeded(began + 10 * second);
+            assert_eq!(found, expected, "{timeout:?} {attempts}");
         }
     }
 }

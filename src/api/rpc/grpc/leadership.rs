@@ -41,7 +41,7 @@ impl Alternative {
 
     /// Whether the client's watches should move there.
     pub(super) fn is_better(&self, fitness: Fitness) -> bool {
-        fitness.is_stalled && self.is_known.load(Ordering::Relaxed)
+        fitness.is_unfit() && self.is_known.load(Ordering::Relaxed)
     }
 
     /// Resolves when [`Alternative::is_better`] holds.
@@ -50,9 +50,7 @@ impl Alternative {
         let consensus = consensus.clone();
         Box::pin(async move {
             while !alternative.is_better(consensus.fitness()) {
-                consensus
-                    .wait_for_fitness(|fitness| fitness.is_stalled)
-                    .await;
+                consensus.wait_for_fitness(Fitness::is_unfit).await;
                 tokio::time::sleep(CHECK_PERIOD).await;
             }
         })

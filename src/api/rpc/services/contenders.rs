@@ -8,8 +8,8 @@
 //!
 //! If a call fails or is cancelled while it waits, its key is removed, with one attempt. That
 //! removal may be applied late, after the client has won through another call with the same lease.
-//! So a removal deletes the key only as its own call has written it, and a call wins with a key that
-//! has had to wait only if it has written that key last.
+//! So a call wins with a key that has had to wait only if it has written that key last, and a removal
+//! spares the oldest key if another call has written it.
 //!
 //! If a waiting caller's key is deleted or its lease expires, that caller never wins.
 
@@ -24,6 +24,7 @@ use tonic::{Code, Result, Status};
 
 use super::kv::KvService;
 use super::lease::LeaseService;
+use super::withdrawal::withdraw_after;
 use crate::api::rpc::access::{Call, Caller, Watches};
 use crate::api::rpc::services::WriteSource;
 use crate::api::rpc::status::{self, Refusal};
@@ -103,8 +104,8 @@ impl Contenders {
     /// Joins the queue under `name`, or takes over the lease's existing key (LCK-1 to LCK-4). That
     /// key gets `value`, if there is one (ELE-2).
     ///
-    /// If the future is dropped, the work goes on, and a key that has to wait is removed afterwards.
-    /// As in etcd, a key that wins at once is kept.
+    /// If the future is dropped, only a write that raft has already goes on. Its key is removed
+    /// afterwards if it has to wait. As in etcd, a key that wins at once is kept.
     pub(super) async fn enter(
         self: &Arc<Self>,
         caller: &Caller,
@@ -113,6 +114,9 @@ impl Contenders {
         value: Option<Bytes>,
     ) -> Result<Contender> {
         let joining = Arc::clone(self).join(caller.clone(), name.clone(), lease, value);
+        let caller_left = CancellationToken::new();
+        let _cancels_on_drop = caller_left.clone().drop_guard();
+        let joining = withdraw_after(self.consensus.clone(), caller_left, joining);
         // The task fails if it panics or the runtime shuts down.
         tokio::spawn(joining).await.map_err(|_| status::STOPPED)?
     }
@@ -148,7 +152,7 @@ impl Contenders {
                 removal: None,
             };
             let Some(present) = found(&reply, 0)? else {
-                return self.after_write(contender, &reply);
+                return self.after_write(&name, contender, &reply);
             };
             contender.created = present.create_revision;
             let value = value.clone().filter(|value| *value != present.value);
@@ -161,19 +165,24 @@ impl Contenders {
             let reply = self.txn(&caller, take_over).await?;
             // The compare fails if the earlier call's removal has come first.
             if reply.succeeded {
-                return self.after_write(contender, &reply);
+                return self.after_write(&name, contender, &reply);
             }
         }
     }
 
     /// `reply` answers a put of the contender's key, and then a read of the oldest key.
-    fn after_write(&self, mut contender: Contender, reply: &TxnResponse) -> Result<Contender> {
+    fn after_write(
+        &self,
+        name: &Bytes,
+        mut contender: Contender,
+        reply: &TxnResponse,
+    ) -> Result<Contender> {
         contender.written = revision_of(reply);
         let oldest = found(reply, 1)?;
         if oldest.is_none_or(|oldest| oldest.create_revision != contender.created) {
             contender.removal = Some(Removal {
                 consensus: self.consensus.clone(),
-                txn: delete_if_written_at(&contender.key, contender.written),
+                txn: delete_unless_won(name, &contender),
             });
         }
         Ok(contender)
@@ -383,16 +392,34 @@ fn is_created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-fn delete_if_written_at(key: &Bytes, revision: i64) -> TxnRequest {
+/// Deletes the contender's key if nobody else has written it, or if an older key still exists.
+fn delete_unless_won(name: &Bytes, own: &Contender) -> TxnRequest {
+    let delete = Op::RequestDeleteRange(delete(&own.key));
     let is_unchanged = Compare {
         target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-        ..is_created_at(key, 0)
+        target_union: Some(TargetUnion::ModRevision(own.written)),
+        ..is_created_at(&own.key, own.created)
+    };
+    let delete_same_key = if_created_at(&own.key, own.created, delete.clone());
+    let delete_unless_oldest = TxnRequest {
+        compare: vec![none_is_before(name, own.created)],
+        success: Vec::new(),
+        failure: vec![op(Op::RequestTxn(delete_same_key))],
     };
     TxnRequest {
         compare: vec![is_unchanged],
-        success: vec![op(Op::RequestDeleteRange(delete(key)))],
-        failure: Vec::new(),
+        success: vec![op(delete)],
+        failure: vec![op(Op::RequestTxn(delete_unless_oldest))],
+    }
+}
+
+/// A compare that is true if no key under the name was created before revision `created`.
+fn none_is_before(name: &Bytes, created: i64) -> Compare {
+    let (key, range_end) = range(name);
+    Compare {
+        result: CompareResult::Greater.into(),
+        range_end,
+        ..is_created_at(&key, created - 1)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A method validates its request, authorizes the caller, calls a lower layer and wraps the result.
 //! `contenders` is the queue behind both `lock` and `election`. `peer_calls` answers other members.
-//! `local_undo` puts keys back to an earlier state.
+//! `local_undo` puts keys back to an earlier state. `withdrawal` ends the work of a cancelled call.
 
 mod auth;
 mod cluster;
@@ -21,6 +21,7 @@ mod peer_calls;
 mod reflection;
 mod space;
 mod watch;
+mod withdrawal;
 
 pub(super) use auth::AuthService;
 pub(super) use cluster::ClusterService;
