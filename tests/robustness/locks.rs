@@ -4,7 +4,8 @@
 //! keys must stay, or a second client would hold the lock too. The other clients give up but keep
 //! their lease. Their keys must go, or they would win unknowingly, and block everybody.
 //!
-//! stele must never lose a winner's key. It may strand a key only after a fault where etcd does too.
+//! stele must never lose a winner's key. It may strand a key only if the member dies or is cut off
+//! for longer than the request timeout, and only if etcd loses or strands keys then too.
 
 use std::time::Duration;
 
@@ -89,7 +90,8 @@ fn side_by_side() {
         let lost = format!("{} / {}", stele.lost, etcd.lost);
         let stranded = format!("{} / {}", stele.stranded, etcd.stranded);
         lines.push(format!("{fault:?}|{lost}|{stranded}"));
-        if stele.lost > 0 || (stele.stranded > 0 && etcd.stranded == 0) {
+        let may_strand = fault.prevents_cleanup() && *etcd != Outcome::default();
+        if stele.lost > 0 || (stele.stranded > 0 && !may_strand) {
             failed.push(fault);
         }
     }
@@ -192,6 +194,10 @@ async fn run(fault: Fault, program: Program) -> Outcome {
 }
 
 impl Fault {
+    fn prevents_cleanup(self) -> bool {
+        matches!(self, Fault::Kill | Fault::CutOff(7..))
+    }
+
     /// Returns for how many more seconds the fault must last.
     async fn inject(self, stage: &mut Stage, victim: usize) -> u64 {
         match self {
