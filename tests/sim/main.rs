@@ -191,6 +191,12 @@ fn a_seed_repeats_exactly() {
     }
 }
 
+/// Two of five candidates had the same retry delay, and split the vote again and again.
+#[test]
+fn candidates_do_not_keep_splitting_the_vote() {
+    assert_eq!(run_seed(825, None, false).violation, None);
+}
+
 /// How many seeds `find` tries: enough to find even the rarest fault several times.
 const FAULTY_SEEDS: u64 = 1000;
 

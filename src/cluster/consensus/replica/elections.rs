@@ -157,9 +157,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         is_writing || self.tick <= self.election.pause_ends
     }
 
-    /// Makes a pre-candidate or a refused candidate retry after 0.4, 0.6 or 0.8 election timeouts,
-    /// depending on its rank by id. Raft would wait for up to two. This helps after a split vote,
+    /// Makes a pre-candidate or a refused candidate retry after 0.4 election timeouts, plus 0.2 for
+    /// each voter with a lower id. Raft would wait for up to two. This helps after a split vote,
     /// and when the voters ignored a request because they had recently heard from the old leader.
+    /// No two delays may be equal, or the same vote would split again and again.
     /// Without pre-vote, each retry would raise the term and reset the other voters' timers.
     fn hurry_candidate(&mut self) {
         let raft = &mut self.node.raft;
@@ -173,7 +174,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             return;
         }
         let voters = raft.prs().conf().voters().ids();
-        let rank = voters.iter().filter(|voter| *voter < self.id).count() % 3;
+        let rank = voters.iter().filter(|voter| *voter < self.id).count();
         let wait = raft.election_timeout() * (4 + 2 * rank) / 10;
         let until = raft.randomized_election_timeout();
         let waited = until.saturating_sub(wait.max(1));
