@@ -245,7 +245,8 @@ impl Queue {
             };
             client.must(old).await;
         }
-        let (queue, caller) = (self.clone(), client.clone());
+        let queue = self.clone();
+        let caller = client.clone();
         let call = tokio::spawn(async move { queue.contend(&caller, WAITER).await });
         let wait = Wait::until("the waiter has joined");
         while !self.has_waiters_key(&client).await {

@@ -104,7 +104,8 @@ impl Service for GrpcConnection {
         let is_go_stream = metadata.requires_leader && metadata.is_of_go_client();
         let is_go_watch = is_go_stream && head.path() == WATCH.as_bytes();
         if is_go_stream && api.consensus.sends_away() {
-            let (fitness, now) = (api.consensus.fitness(), stream.now());
+            let fitness = api.consensus.fitness();
+            let now = stream.now();
             let detours = self.detours.get_or_insert_with(|| Detours::new(now));
             if fitness.is_cut_off && head.path() == KEEP_ALIVE.as_bytes() {
                 detours.pause(now);
@@ -134,7 +135,8 @@ impl Service for GrpcConnection {
         if timeout.is_some() && call.detour.is_some() {
             timeout = timeout.min(Some(now + CHECK_PERIOD));
             if self.grants_detour(call, now) {
-                let (api, tally) = (&self.services.api, &mut self.tally);
+                let api = &self.services.api;
+                let tally = &mut self.tally;
                 timeout = self
                     .batch
                     .send_away(now, || call.poll(api, stream, tally, cx));

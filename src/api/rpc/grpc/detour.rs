@@ -49,7 +49,7 @@ pub(super) struct Detours {
     has_reset_watch: bool,
     /// The calls that were sent away once, had time to come back, and did not.
     departed: usize,
-    /// When they had become [`MIN_DEPARTED`].
+    /// When `departed` reached [`MIN_DEPARTED`].
     convinced_at: Option<Instant>,
     /// Whether some call has found no other member.
     pub(super) has_failed: bool,
