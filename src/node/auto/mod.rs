@@ -145,7 +145,7 @@ async fn prepare_founding(config: &Config, own: Seat) -> Result<FirstState, NotR
     ];
     Ok(FirstState {
         start: Start::NewCluster,
-        restored: restoring::attempt(config, identity, &members).await?,
+        restored: restoring::attempt(config, &config.data_dir, identity, &members).await?,
         identity,
         members,
     })

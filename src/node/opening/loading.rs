@@ -61,7 +61,12 @@ pub(in crate::node) fn load(
         examine(config, &dir)?;
     }
     let restored = first.as_mut().and_then(|first| first.restored.take());
-    let installed = restored.map_or(Ok(()), |store| store.install(&dir));
+    let installed = restored.map_or(Ok(()), |store| {
+        if dir.state_dir().try_exists()? {
+            std::fs::remove_dir_all(dir.state_dir())?;
+        }
+        store.install(&dir)
+    });
     let cleaned = installed.and_then(|()| restoring::clean_up(dir.path()));
     cleaned.map_err(|source| OpenError::Io {
         path: dir.path().to_owned(),

@@ -103,7 +103,9 @@ async fn plan(config: &Config, waiting: &CancellationToken) -> Result<FirstState
         }
         true => loop {
             waiting.cancel();
-            if let Ok(store) = restoring::attempt(config, identity, &members).await {
+            if let Ok(store) =
+                restoring::attempt(config, &config.data_dir, identity, &members).await
+            {
                 break store;
             }
         },

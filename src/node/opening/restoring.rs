@@ -33,9 +33,8 @@ pub(in crate::node) struct RestoredStore {
 }
 
 impl RestoredStore {
-    /// `dir` must have no data.
-    pub(super) fn install(self, dir: &DataDir) -> io::Result<()> {
-        remove(&dir.state_dir())?;
+    /// Renames the store into `dir`, which must have no state folder. Deletes nothing.
+    pub(in crate::node) fn install(self, dir: &DataDir) -> io::Result<()> {
         rename_durably(&self.state_dir, &dir.state_dir())?;
         warn!(
             line = self.line.name,
@@ -49,7 +48,7 @@ impl RestoredStore {
 }
 
 /// Removes what an attempt has left.
-pub(super) fn clean_up(data_dir: &Path) -> io::Result<()> {
+pub(in crate::node) fn clean_up(data_dir: &Path) -> io::Result<()> {
     remove(&scratch_in(data_dir))
 }
 
@@ -67,9 +66,11 @@ fn remove(dir: &Path) -> io::Result<()> {
 /// The founder must try again. The reason is logged, and a pause has passed.
 pub(in crate::node) struct NotRestored;
 
-/// `None` without the option, or if the archive is empty.
+/// `None` without the option, or if the archive is empty. Writes only below `data_dir`, and never to
+/// the archive. Dropping the future ends the work.
 pub(in crate::node) async fn attempt(
     config: &Config,
+    data_dir: &Path,
     identity: Identity,
     members: &[Member],
 ) -> Result<Option<RestoredStore>, NotRestored> {
@@ -85,7 +86,7 @@ pub(in crate::node) async fn attempt(
         members: members.to_vec(),
         raise_revision_by: 0,
     };
-    let (scratch, began) = (scratch_in(&config.data_dir), Instant::now());
+    let (scratch, began) = (scratch_in(data_dir), Instant::now());
     let reason = match on_own_thread(archive, scratch, founding).await {
         Ok(store) => return Ok(store),
         Err(error) => error.to_string(),
