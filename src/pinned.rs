@@ -5,7 +5,7 @@
 //! So the server opens its folders once, and reaches them through their descriptors in `/proc`.
 
 use std::borrow::Cow;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -23,9 +23,21 @@ static FOLDERS: RwLock<Vec<File>> = RwLock::new(Vec::new());
 pub(crate) fn pin(dir: &Path) -> io::Result<PathBuf> {
     let flags = libc::O_PATH | libc::O_DIRECTORY;
     let folder = File::options().read(true).custom_flags(flags).open(dir)?;
-    let path = PathBuf::from(format!("{PREFIX}{}", folder.as_raw_fd()));
-    let (opened, found) = (folder.metadata()?, fs::metadata(path.join("."))?);
-    if (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
+    let opened = folder.metadata()?;
+    let is_same = |other: Metadata| other.dev() == opened.dev() && other.ino() == opened.ino();
+    let path_of = |folder: &File| PathBuf::from(format!("{PREFIX}{}", folder.as_raw_fd()));
+
+    // A member that waits opens its folders again and again.
+    let known: Vec<_> = FOLDERS.read().iter().map(path_of).collect();
+    if let Some(path) = known
+        .into_iter()
+        .find(|path| fs::metadata(path).is_ok_and(is_same))
+    {
+        return Ok(path);
+    }
+
+    let path = path_of(&folder);
+    if !is_same(fs::metadata(path.join("."))?) {
         return Err(io::Error::other(format!(
             "{PREFIX} leads to another folder"
         )));
@@ -70,6 +82,7 @@ mod tests {
         fs::rename(&old, &new).unwrap();
         fs::write(pinned.join("file"), "").unwrap();
         assert!(new.join("file").exists());
+        assert_eq!(pin(&new).unwrap(), pinned);
         let text = |dir: &Path| format!("{0}/file, /proc/self/fd/1, {0}", dir.display());
         assert_eq!(with_real_paths(&text(&pinned)), text(&new));
     }

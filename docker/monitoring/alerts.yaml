@@ -67,6 +67,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has a damaged file and is not repaired yet: see its log"
+      - alert: SteleDataDirReplaced
+        expr: stele_data_dir_replaced == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} writes to files that its next start will not see: see its log"
       # A repair during the start can precede the first scrape, so `increase` alone would miss it.
       - alert: SteleMemberRepaired
         expr: >-

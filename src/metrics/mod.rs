@@ -536,6 +536,10 @@ metrics! {
         "stele_member_damaged",
         "1 while this member's store or raft log is known to be damaged.",
     );
+    STELE_DATA_DIR_REPLACED: IntGauge = metric(
+        "stele_data_dir_replaced",
+        "1 while the path of the data directory leads to other files than this member uses.",
+    );
     STELE_REPAIRS_TOTAL: IntCounterVec = metric(
         "stele_repairs_total",
         "Repairs by this process: of its store, its log, or the whole member under a new id.",

@@ -9,7 +9,7 @@ use tracing::error;
 
 use super::participant::Participant;
 use super::repair::running::{Fetched, Repairer};
-use super::repair::{containing, records, scrub};
+use super::repair::{containing, late_volume, records, scrub};
 use super::{divergence, live_copy, settings};
 use crate::api::rpc::LocalPeerCalls;
 use crate::cluster::chores::{
@@ -24,6 +24,8 @@ pub(super) struct Chores {
     stopping: CancellationToken,
     /// Cancelled when a chore panics.
     pub(super) broken: CancellationToken,
+    /// Cancelled when the member should restart on a volume that was mounted late.
+    pub(super) volume_mounted: CancellationToken,
 }
 
 impl Chores {
@@ -94,8 +96,20 @@ impl Chores {
         }
         running.spawn(records::record_peers(data.clone()));
         running.spawn(containing::run(data.clone()));
+        let volume_mounted = CancellationToken::new();
+        let restart = fetched.as_ref().map(|_| volume_mounted.clone());
+        let location = member.location.clone();
+        running.spawn(late_volume::watch(
+            config.clone(),
+            data.clone(),
+            location,
+            restart,
+        ));
         running.spawn(Repairer::new(config, &member.data_dir, data, fetched).run());
-        Chores::supervise(running)
+        Chores {
+            volume_mounted,
+            ..Chores::supervise(running)
+        }
     }
 
     pub(super) fn supervise(mut running: JoinSet<()>) -> Chores {
@@ -115,6 +129,7 @@ impl Chores {
             supervisor,
             stopping,
             broken,
+            volume_mounted: CancellationToken::new(),
         }
     }
 

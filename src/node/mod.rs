@@ -51,7 +51,7 @@ use crate::api::web;
 use crate::cluster::consensus::{self, Consensus, DriveRuntime, ProposeError};
 use crate::cluster::peers::Peers;
 use crate::cluster::peers::transfer::OutgoingSnapshots;
-use crate::config::{AutoTls, Config, ConfigError};
+use crate::config::{Config, ConfigError};
 use crate::formats::import::ImportError;
 use crate::logging::AuditLog;
 use crate::net::listener::{BindError, PortServices};
@@ -68,8 +68,9 @@ use chores::Chores;
 use clients::Clients;
 pub use discovery::DiscoveryError;
 use listeners::{Listeners, Ports, bind};
+pub(crate) use opening::NotStarted;
 use participant::Participant;
-pub(crate) use repair::restart::Occasion;
+pub(crate) use repair::restart::StartMode;
 use side_runtime::SideRuntime;
 
 /// Why a node did not start.
@@ -138,6 +139,7 @@ pub enum Ending {
 
 /// A running server.
 pub struct Node {
+    member_id: u64,
     consensus: Consensus,
     threads: consensus::Threads,
     peers: Peers,
@@ -184,15 +186,19 @@ impl Node {
     /// When a port, a certificate or the data directory cannot be used, or
     /// when the options do not fit the data or the cluster.
     pub async fn open(config: Config) -> Result<Node, StartError> {
-        Node::open_for(config, Occasion::Embedded, CancellationToken::new()).await
+        let opening = Node::open_for(config, StartMode::Embedded, CancellationToken::new());
+        opening.await.map_err(|reason| match reason {
+            NotStarted::Failed(error) => error,
+            NotStarted::Removed => unreachable!("an embedded node is not restarted"),
+        })
     }
 
     /// Cancels `waiting` when the start begins to depend on other members.
     pub(crate) async fn open_for(
         config: Config,
-        occasion: Occasion,
+        mode: StartMode,
         waiting: CancellationToken,
-    ) -> Result<Node, StartError> {
+    ) -> Result<Node, NotStarted> {
         repair::records::show_counters();
         // Detect bad certificates, bad keys and busy ports before any data is converted. Lock the
         // directory before binding, because Unix sockets may be in it.
@@ -209,7 +215,7 @@ impl Node {
         probes.waiting = waiting.clone();
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
-        let opened = opening::open(&config, data_dir, &occasion, &waiting).await?;
+        let opened = opening::open(&config, data_dir, &mode, &waiting).await?;
         // Bind the peer port only after `opening::open`, in which the members of a new cluster
         // query each other. If our port were bound but not served yet, their queries would hang
         // instead of failing.
@@ -255,7 +261,7 @@ impl Node {
         let unfit = CancellationToken::new();
         let (ready, is_ready) = value::channel(false);
         let (on_fetched, fetched) = value::channel(None);
-        let on_fetched = (occasion != Occasion::Embedded).then_some(on_fetched);
+        let on_fetched = mode.owns_process().then_some(on_fetched);
         let chores = Chores::start(
             &config,
             &member,
@@ -283,6 +289,7 @@ impl Node {
         let serving = clients.serve(config, consensus, published, member_id, settling, ready);
         listeners.serving.spawn(serving);
         Ok(Node {
+            member_id,
             consensus: member.consensus,
             threads: member.threads,
             peers: member.peers,
@@ -459,15 +466,11 @@ fn open_audit_log(config: &Config) -> Result<Option<Arc<AuditLog>>, StartError> 
     }
 }
 
-/// Locks the data directory, and creates the certificates of `--auto-tls` in it.
+/// Locks the data directory, and checks the certificates, some of which may be in it.
 async fn lock_directory(config: &Config) -> Result<LockedDir, StartError> {
     let config = config.clone();
     let opening = move || -> Result<LockedDir, StartError> {
-        let data_dir = LockedDir::new(&config.data_dir)?;
-        let AutoTls { client, peer } = &config.self_made;
-        for self_made in [client, peer].into_iter().flatten() {
-            self_made.make_if_missing()?;
-        }
+        let data_dir = opening::directory::lock(&config)?;
         check_key_files(&config)?;
         Ok(data_dir)
     };

@@ -31,13 +31,14 @@ use crate::state::machine::members::Identity;
 use crate::state::machine::{Effects, Published};
 use crate::state::mvcc::Store;
 use crate::state::storage::Engine;
-use crate::state::storage::data_dir::DataDir;
+use crate::state::storage::data_dir::{DataDir, DirLocation};
 use crate::state::watch::Hub;
 
 /// A member that runs raft but does not serve requests yet.
 pub(super) struct Participant {
     pub(super) identity: Identity,
     pub(super) data_dir: Arc<DataDir>,
+    pub(super) location: DirLocation,
     pub(super) engine: Arc<Engine>,
     pub(super) store: Store,
     pub(super) limit: Arc<StoreLimit>,
@@ -70,6 +71,7 @@ impl Participant {
             store,
             log,
         } = opened;
+        let location = data_dir.location(config.wal_dir.as_deref())?;
         let published = machine.published();
         let hub = Hub::new(store.clone(), settings::watch(config));
         let lessor = Arc::new(Lessor::new(
@@ -130,6 +132,7 @@ impl Participant {
         );
         Ok(Participant {
             limit,
+            location,
             identity,
             data_dir,
             engine,

@@ -7,6 +7,7 @@ use tracing::{info, warn};
 
 use super::priority;
 use crate::api::rpc::max_turns;
+use crate::state::storage::workers;
 
 const USUAL_PRIORITY: &str = "cannot lower the thread priority of long range requests";
 
@@ -26,6 +27,7 @@ impl SideRuntime {
     fn of_one_thread(name: &str) -> io::Result<SideRuntime> {
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(1).thread_name(name).enable_all();
+        builder.on_thread_start(workers::track_this_thread);
         Ok(SideRuntime(Some(builder.build()?)))
     }
 
@@ -36,13 +38,14 @@ impl SideRuntime {
         builder
             .max_blocking_threads(max_turns(memory_bytes))
             .thread_name("stele-lists");
-        if priority::may_lower() {
-            builder.on_thread_start(|| {
-                if let Err(error) = priority::lower() {
-                    warn!(%error, "{USUAL_PRIORITY}");
-                }
-            });
-        } else {
+        let may_lower = priority::may_lower();
+        builder.on_thread_start(move || {
+            workers::track_this_thread();
+            if may_lower && let Err(error) = priority::lower() {
+                warn!(%error, "{USUAL_PRIORITY}");
+            }
+        });
+        if !may_lower {
             info!("{USUAL_PRIORITY}, because a system call filter may forbid setpriority");
         }
         let runtime = builder.build()?;

@@ -16,6 +16,7 @@ use crate::archive::format::{BaseName, Moment, Sealer, Time};
 use crate::formats::snapshot::{self, Piece, SaveError};
 use crate::metrics;
 use crate::state::mvcc::Changes;
+use crate::state::storage::workers;
 
 /// S3 takes at most 10,000 parts of at least 5 MiB.
 const MIN_PART_BYTES: u64 = 5 << 20;
@@ -53,9 +54,9 @@ async fn write_base(run: &OpenRun<'_>, last: Moment) -> Result<BaseName, Archive
     let sealer = run.bucket.sealer(&name);
     let mut upload = run.patient_bucket.begin_upload(name).await?;
     let ((parts, mut queue), (done, outcome)) = (mpsc::channel(1), oneshot::channel());
-    // Use a plain thread, because a runtime would wait for a blocking task at shutdown.
-    let thread = thread::Builder::new().name("stele-base".into());
-    thread.spawn(move || done.send(encode(&state, sealer, &parts)))?;
+    workers::spawn("stele-base", move || {
+        done.send(encode(&state, sealer, &parts))
+    })?;
     let (mut bytes, mut free_at_first) = (0, None);
     while let Some(part) = queue.recv().await {
         // The state that is being read keeps deleted data on disk, and a slow bucket prolongs that.

@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
@@ -24,13 +25,22 @@ use super::parent::Parent;
 use super::signals::{Signals, Stop};
 use super::{print, restore, tools, variables};
 use crate::config::{self, Action, Config, ConfigError};
-use crate::node::{Ending, Node, Occasion, SERVER_VERSION, StartError, priority};
-use crate::state::storage::OpenError;
+use crate::node::{Ending, Node, NotStarted, SERVER_VERSION, StartError, StartMode, priority};
+use crate::state::storage::{OpenError, workers};
 use crate::{logging, metrics};
 
 /// How long the runtime waits for threads that are still busy after the node
 /// has stopped. All data is durable by then.
 const RUNTIME_LIMIT: Duration = Duration::from_secs(1);
+
+/// How long a restart waits for a long read or a verification that keeps the old store open.
+const CLOSE_LIMIT: Duration = Duration::from_secs(60);
+
+/// Keeps a node that fails again and again from using a whole core.
+const RESTART_PAUSE: Duration = Duration::from_millis(250);
+
+const REMOVED: &str =
+    "the member has been permanently removed from the cluster; its data directory must be deleted";
 
 /// How long to wait for the cluster before telling systemd that the member is ready anyway. The
 /// unit must not fail just because the other members have not started yet. etcd waits forever.
@@ -131,20 +141,10 @@ fn serve(config: Config, parent: Option<Parent>) -> ExitCode {
         return ExitCode::FAILURE;
     }
 
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .thread_name("stele-rpc")
-        .enable_all()
-        .build();
-    let runtime = match runtime {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            error!(target: logging::FATAL, %error, "cannot start the runtime");
-            return ExitCode::FAILURE;
-        }
-    };
-    let code = runtime.block_on(run_member(config, parent));
-    runtime.shutdown_timeout(RUNTIME_LIMIT);
-    code
+    run_member(config, parent).unwrap_or_else(|error| {
+        error!(target: logging::FATAL, %error, "cannot start the runtime");
+        ExitCode::FAILURE
+    })
 }
 
 /// Each connection and each table file needs a descriptor. The usual soft limit of 1024 exists only
@@ -172,21 +172,34 @@ fn measure_options(config: &Config) {
 }
 
 /// Runs the member until a signal, until `parent` exits, or until it fails for good.
-async fn run_member(mut config: Config, parent: Option<Parent>) -> ExitCode {
-    // Install the signal handlers before the node starts, so that no signal is missed.
-    let mut signals = match listen(parent) {
-        Ok(signals) => signals,
-        Err(error) => {
-            error!(%error, "cannot listen for signals");
-            return ExitCode::FAILURE;
-        }
-    };
-    let mut occasion = Occasion::Process;
+///
+/// Each node has a runtime of its own, so no task can keep its files open after a restart.
+fn run_member(mut config: Config, parent: Option<Parent>) -> std::io::Result<ExitCode> {
+    // The signal handlers exist before the first node and outlast it, so that no signal is missed.
+    let signal_runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("stele-signals")
+        .enable_all()
+        .build()?;
+    let mut signals = signal_runtime.block_on(async { listen(parent) })?;
+    let mut mode = StartMode::Process;
     loop {
-        occasion = match run_node(&config, occasion, &mut signals).await {
-            Break(code) => return code,
-            Continue(occasion) => occasion,
+        let runtime = Builder::new_multi_thread()
+            .thread_name("stele-rpc")
+            .on_thread_start(workers::track_this_thread)
+            .enable_all()
+            .build()?;
+        let next = runtime.block_on(run_node(&config, mode, &mut signals));
+        runtime.shutdown_timeout(RUNTIME_LIMIT);
+        mode = match next {
+            Break(code) => return Ok(code),
+            Continue(mode) => mode,
         };
+        std::thread::sleep(RESTART_PAUSE);
+        if !workers::wait_for_all(CLOSE_LIMIT) {
+            error!("the store is still in use; start this member again to finish its repair");
+            return Ok(ExitCode::FAILURE);
+        }
         // Members may have been added since this option took effect.
         config.cluster.is_forced_new = false;
     }
@@ -195,15 +208,15 @@ async fn run_member(mut config: Config, parent: Option<Parent>) -> ExitCode {
 /// Runs one node. Continues if a repair needs another.
 async fn run_node(
     config: &Config,
-    occasion: Occasion,
+    mode: StartMode,
     signals: &mut Signals,
-) -> ControlFlow<ExitCode, Occasion> {
+) -> ControlFlow<ExitCode, StartMode> {
     let dirs = [Some(config.data_dir.clone()), config.wal_dir.clone()];
     let find_cause = || dirs.iter().flatten().find_map(|dir| diagnose(dir));
     let greeting = greeting(config);
     let waiting = CancellationToken::new();
     let opened = tokio::select! {
-        opened = Node::open_for(config.clone(), occasion, waiting.clone()) => opened,
+        opened = Node::open_for(config.clone(), mode, waiting.clone()) => opened,
         never = report_waiting(waiting) => match never {},
         stop = signals.next() => {
             info!(signal = name(stop), "stopped while starting");
@@ -212,7 +225,11 @@ async fn run_node(
     };
     let node = match opened {
         Ok(node) => node,
-        Err(error) => {
+        Err(NotStarted::Removed) => {
+            error!("{REMOVED}");
+            return Break(ExitCode::SUCCESS);
+        }
+        Err(NotStarted::Failed(error)) => {
             let cause = is_about_files(&error).then(find_cause).flatten();
             error!(target: logging::FATAL, cause, %error, "cannot start");
             return Break(ExitCode::FAILURE);
@@ -228,35 +245,37 @@ async fn run_node(
         }
         std::future::pending().await
     };
-    let code = tokio::select! {
+    let ending = tokio::select! {
         stop = signals.next() => {
             info!(signal = name(stop), "stopping");
-            ExitCode::SUCCESS
+            stop_node(node, signals).await;
+            return Break(ExitCode::SUCCESS);
         }
-        ending = node.wait() => match ending {
-            Ending::Failed => {
-                error!(cause = find_cause().or_else(|| node.last_resort()), "stopping after a fatal error");
-                ExitCode::FAILURE
-            }
-            Ending::Removed => {
-                error!("the member has been permanently removed from the cluster; its data directory must be deleted");
-                ExitCode::SUCCESS
-            }
-        },
-        () = node.repaired() => ExitCode::FAILURE,
+        ending = node.wait() => Some(ending),
+        () = node.wants_restart() => None,
         never = serving => never,
     };
-    if code == ExitCode::FAILURE
-        && let Some(occasion) = node.next_occasion(config)
-    {
+    if ending == Some(Ending::Failed) {
+        let cause = find_cause().or_else(|| node.last_resort());
+        error!(cause, "stopping after a fatal error");
+    }
+    if let Some(mode) = node.next_start(config, ending) {
         info!("restarting within this process");
         // A signal waits meanwhile, and then stops the next start.
-        return if node.close().await {
-            Continue(occasion)
-        } else {
-            Break(code)
-        };
+        node.stop().await;
+        return Continue(mode);
     }
+    let code = if ending == Some(Ending::Removed) {
+        error!("{REMOVED}");
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    };
+    stop_node(node, signals).await;
+    Break(code)
+}
+
+async fn stop_node(node: Node, signals: &mut Signals) {
     systemd::notify("STOPPING=1");
     let mut stopping = std::pin::pin!(node.stop());
     loop {
@@ -268,7 +287,6 @@ async fn run_node(
             }
         }
     }
-    Break(code)
 }
 
 fn is_about_files(error: &StartError) -> bool {

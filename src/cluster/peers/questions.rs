@@ -92,7 +92,7 @@ pub(crate) enum PeerStanding {
     Empty {
         plan: u32,
     },
-    /// It has data, but cannot use its log.
+    /// It has data, but cannot use it.
     Lost,
     /// It has asked a cluster to add it under this id.
     Joining {
@@ -193,13 +193,16 @@ where
 /// The peer port of a server that is no member. It tells only its `standing`. If a member calls,
 /// `on_caller` gets that member's URLs.
 pub(crate) fn waiting_service(
-    standing: watch::Receiver<PeerStanding>,
+    standing: watch::Receiver<Option<PeerStanding>>,
     on_caller: impl Fn(Vec<String>) + Clone + Send + Sync + 'static,
 ) -> GrpcChannel {
     const NO_MEMBER: &str = "this server is not a member yet";
     let answer = move |question| {
         ready(match question {
-            Question::Standing => Ok(json(&*standing.borrow())),
+            Question::Standing => match &*standing.borrow() {
+                Some(standing) => Ok(json(standing)),
+                None => Err("this server is starting, and its volume may be late".to_owned()),
+            },
             _ => Err(NO_MEMBER.to_owned()),
         })
     };

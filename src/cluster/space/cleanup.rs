@@ -15,6 +15,7 @@ use crate::proto::etcdserverpb::CompactionRequest;
 use crate::state::machine::CommandError;
 use crate::state::machine::command::Origin;
 use crate::state::mvcc::Store;
+use crate::state::storage::workers;
 use crate::state::storage::{DiskUse, RewriteError, RewriteScope};
 
 /// The polling interval while a cleanup waits for a compaction or for running reads to finish.
@@ -111,9 +112,7 @@ pub(super) async fn after_earlier_reads<T: Send + 'static>(
         );
     }
     let (store, (done, finished)) = (store.clone(), oneshot::channel());
-    // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
-    let thread = std::thread::Builder::new().name("stele-cleanup".into());
-    thread.spawn(move || done.send(rewrite(&store)))?;
+    workers::spawn("stele-cleanup", move || done.send(rewrite(&store)))?;
     Ok(finished.await??)
 }
 

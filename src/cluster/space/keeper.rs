@@ -16,7 +16,7 @@ use super::disk::{DiskReserve, DiskSpace, Disks};
 use super::forecast::Forecast;
 use super::limit::{SpaceOutlook, StoreLimit};
 use super::rules::{
-    CompactWhenFull, Decision, Fill, Measured, WORTHWHILE_PERCENT, decide, percent,
+    CompactWhenFull, Fill, Measured, SpaceDecision, WORTHWHILE_PERCENT, decide, percent,
 };
 use crate::metrics;
 use crate::state::storage::DiskBudget;
@@ -203,7 +203,7 @@ impl SpaceKeeper {
         })
     }
 
-    async fn act(&mut self, measured: &Measured, decision: Decision) {
+    async fn act(&mut self, measured: &Measured, decision: SpaceDecision) {
         let limit = self.limit.clone();
         self.outlook.fill = decision.fill;
         self.outlook.file_ceiling_bytes = decision.file_ceiling_bytes;

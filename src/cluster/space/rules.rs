@@ -60,7 +60,7 @@ pub(super) struct Measured {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Decision {
+pub(super) struct SpaceDecision {
     pub(super) fill: Fill,
     /// The size of the files at which the disk or its reserve refuses writes.
     pub(super) file_ceiling_bytes: u64,
@@ -78,7 +78,7 @@ pub(super) enum Discard {
     OlderHalf,
 }
 
-pub(super) fn decide(now: &Measured) -> Decision {
+pub(super) fn decide(now: &Measured) -> SpaceDecision {
     // 1 and 7.
     let by_quota = Fill {
         used_bytes: now.file_bytes.min(now.exact_bytes),
@@ -118,7 +118,7 @@ pub(super) fn decide(now: &Measured) -> Decision {
         (CompactWhenFull::Always, None) => halves.then_some(Discard::OlderHalf),
         (CompactWhenFull::Auto, None) => None,
     };
-    Decision {
+    SpaceDecision {
         fill,
         file_ceiling_bytes: if refuses_writes { 0 } else { ceiling_bytes },
         has_alarm: is_full || refuses_writes,
@@ -150,8 +150,8 @@ mod tests {
         }
     }
 
-    fn in_words(decision: Decision) -> String {
-        let Decision { fill, discard, .. } = decision;
+    fn in_words(decision: SpaceDecision) -> String {
+        let SpaceDecision { fill, discard, .. } = decision;
         let word = |is_said, word| if is_said { word } else { "" };
         [
             &format!("{}/{}", fill.used_bytes, fill.limit_bytes),

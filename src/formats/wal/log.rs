@@ -21,6 +21,7 @@ use super::spares::{self, Spares};
 use super::writer::{SegmentWriter, WalSettings};
 use crate::proto::peer::RaftSnapshotMetadata;
 use crate::state::log_id::LogId;
+use crate::state::storage::is_io_error;
 
 /// The index of this many entries takes 20 MB of memory.
 pub(crate) const MAX_KEPT_ENTRIES: u64 = 400_000;
@@ -265,7 +266,7 @@ impl Wal {
     /// other entries.
     pub fn read(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError> {
         let locations = self.locate(low, high, max_bytes)?;
-        let entries = self.read_at(&locations, low);
+        let entries = retry_io_error(|| self.read_at(&locations, low));
         entries.inspect_err(|error| self.note_damage(locations[0].sequence, error))
     }
 
@@ -296,6 +297,7 @@ impl Wal {
     }
 
     /// Reads all segments, and notes any [damage](Wal::damage). Returns only other errors.
+    /// If all are sound, an earlier I/O error no longer counts as damage.
     pub(crate) fn verify(&self) -> Result<(), WalError> {
         let durable = self.durable.lock();
         let ids = durable.ids[segment::after_last_gap(&durable.ids)..].to_vec();
@@ -311,20 +313,26 @@ impl Wal {
             scan::verify(&last, crc, Some(end))
         };
         let mut crc = None;
+        let mut is_sound = true;
         for id in ids {
-            let verified = match id == last.id {
+            let verified = retry_io_error(|| match id == last.id {
                 true => verify_last(crc),
                 false => Segment::open(&*self.dir, id).and_then(|it| scan::verify(&it, crc, None)),
-            };
+            });
             crc = match verified {
                 // A segment that is purged meanwhile may end in zeros too early.
                 Ok(crc) => crc.filter(|_| self.durable.lock().ids[0] <= id),
                 Err(error) if error.is_damage() => {
                     self.note_damage(id.sequence, &error);
+                    is_sound = false;
                     None
                 }
                 Err(error) => return Err(error),
             };
+        }
+        if is_sound {
+            let mut durable = self.durable.lock();
+            durable.damage.take_if(|(finding, _)| is_io_error(finding));
         }
         Ok(())
     }
@@ -483,6 +491,14 @@ impl Durable {
         debug_assert!(next.term > now.term || now.vote == 0 || next.vote == now.vote);
         let last = entries.last().map_or(last, |entry| entry.index);
         debug_assert!((now.commit..=last).contains(&next.commit));
+    }
+}
+
+/// An I/O error shows damage only if it repeats.
+fn retry_io_error<T>(read: impl Fn() -> Result<T, WalError>) -> Result<T, WalError> {
+    match read() {
+        Err(error) if is_io_error(&error.to_string()) => read(),
+        outcome => outcome,
     }
 }
 

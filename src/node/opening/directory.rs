@@ -1,13 +1,23 @@
-//! Opens a locked data directory. If necessary, it first imports etcd's data, or upgrades an earlier
-//! format.
+//! Locks and opens a data directory. If necessary, it first imports etcd's data, or upgrades an
+//! earlier format.
 
-use crate::config::Config;
+use crate::config::{AutoTls, Config};
 use crate::formats::import::Import;
 use crate::node::admission::Admission;
 use crate::node::side_runtime::SideRuntime;
 use crate::node::{StartError, divergence, settings};
 use crate::state::mvcc;
 use crate::state::storage::data_dir::{DataDir, DirContent, LockedDir};
+
+/// Locks the data directory, and creates the certificates of `--auto-tls` in it.
+pub(in crate::node) fn lock(config: &Config) -> Result<LockedDir, StartError> {
+    let dir = LockedDir::new(&config.data_dir)?;
+    let AutoTls { client, peer } = &config.self_made;
+    for self_made in [client, peer].into_iter().flatten() {
+        self_made.make_if_missing()?;
+    }
+    Ok(dir)
+}
 
 pub(super) fn open(
     config: &Config,

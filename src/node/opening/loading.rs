@@ -8,19 +8,21 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use super::restoring::{self, RestoredStore};
+use super::decision::FaultKind;
+use super::restoring;
 use crate::archive::kept_log_segments;
 use crate::cluster::consensus::{self, ConsensusStartError};
 use crate::config::Config;
 use crate::formats::wal::{self, Losses, Metadata, Wal, WalError};
 use crate::node::repair::records::{self, KnownPeers, Repaired};
 use crate::node::{StartError, settings};
-use crate::proto::etcdserverpb::Member;
 use crate::state::machine::Machine;
-use crate::state::machine::members::{FIRST_ENTRY, Identity, Start};
+use crate::state::machine::members::{FIRST_ENTRY, Identity};
 use crate::state::mvcc::{self, Store};
 use crate::state::storage::data_dir::{DataDir, Note};
-use crate::state::storage::{Engine, IncompleteState, OpenError, Settings, StorageError};
+use crate::state::storage::{
+    Engine, IncompleteState, OpenError, Settings, StorageError, is_io_error,
+};
 
 /// A member's open data.
 pub(in crate::node) struct Opened {
@@ -32,56 +34,44 @@ pub(in crate::node) struct Opened {
     pub(in crate::node) log: Arc<Wal>,
 }
 
-/// How a member without data begins.
-pub(in crate::node) struct FirstState {
-    pub(in crate::node) start: Start,
-    pub(in crate::node) identity: Identity,
-    pub(in crate::node) members: Vec<Member>,
-    /// The store of a founder that does not begin empty.
-    pub(in crate::node) restored: Option<RestoredStore>,
-}
-
-pub(in crate::node) enum Unusable {
+pub(super) enum Unusable {
     /// No member has ever run here.
     Empty,
     /// A peer's state would do in its place.
-    Store(StartError),
+    Store(FaultKind, StartError),
     /// The member may have forgotten a vote or an entry that it has acknowledged.
-    Log(StartError),
+    Log(FaultKind, StartError),
     Other(StartError),
 }
 
-/// Opens the data. With `first`, the directory must have none.
-pub(in crate::node) fn load(
+/// Examines and opens the data. After a `read_error`, it verifies the whole store first.
+pub(super) fn load(
     config: &Config,
     dir: Arc<DataDir>,
-    mut first: Option<FirstState>,
+    read_error: Option<&str>,
 ) -> Result<Opened, Unusable> {
-    if first.is_none() {
-        examine(config, &dir)?;
-    }
-    let restored = first.as_mut().and_then(|first| first.restored.take());
-    let installed = restored.map_or(Ok(()), |store| {
-        if dir.state_dir().try_exists()? {
-            std::fs::remove_dir_all(dir.state_dir())?;
-        }
-        store.install(&dir)
-    });
-    let cleaned = installed.and_then(|()| restoring::clean_up(dir.path()));
-    cleaned.map_err(|source| OpenError::Io {
-        path: dir.path().to_owned(),
-        source,
-    })?;
-    let engine = Arc::new(Engine::open(&dir.state_dir(), &settings::storage(config))?);
-    if let Some(first) = first {
-        first
-            .identity
-            .bootstrap(&engine, &first.members, first.start)?;
-    }
+    examine(config, &dir, read_error)?;
+    let engine = Engine::open(&dir.state_dir(), &settings::storage(config))?;
+    open(config, dir, engine)
+}
+
+pub(super) fn is_empty(config: &Config, dir: &Arc<DataDir>) -> bool {
+    matches!(load(config, dir.clone(), None), Err(Unusable::Empty))
+}
+
+/// Opens the rest of the data, and creates the log of a new member.
+pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result<Opened, Unusable> {
+    let engine = Arc::new(engine);
     let identity = Identity::load(&engine)?.ok_or(Unusable::Empty)?;
     let (machine, store) = Machine::open(engine.clone())?;
 
-    let (raft, notes) = (settings::consensus(config, &dir, identity), dir.notes());
+    restoring::clean_up(dir.path()).map_err(|source| OpenError::Io {
+        path: dir.path().to_owned(),
+        source,
+    })?;
+
+    let raft = settings::consensus(config, &dir, identity);
+    let notes = dir.notes();
     // A list of one is out of date if the log has added a member since the last flush.
     let is_alone = machine.conf().voters == [identity.member_id]
         && KnownPeers::read(&notes)
@@ -111,36 +101,56 @@ pub(in crate::node) fn load(
     })
 }
 
-fn examine(config: &Config, dir: &DataDir) -> Result<(), Unusable> {
-    let (notes, wal_dir) = (dir.notes(), dir.wal_dir(config.wal_dir.as_deref()));
-    let forgot = notes.path(Note::Forgot);
-    if forgot.exists() && !config.cluster.is_forced_new {
+fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Result<(), Unusable> {
+    let notes = dir.notes();
+    if notes.exists(Note::Forgot)? && !config.cluster.is_forced_new {
         let proof = notes.read(Note::Forgot).unwrap_or_default();
         let problem = format!("the raft log has lost writes ({proof})");
-        return Err(Unusable::Log(refused(&forgot, problem).into()));
+        // The real log may be on a volume that is not mounted.
+        let error = refused(&notes.path(Note::Forgot), problem);
+        return Err(Unusable::Log(FaultKind::Unreadable, error.into()));
     }
+
+    let wal_dir = dir.wal_dir(config.wal_dir.as_deref());
     let owner = wal::metadata(&wal_dir)?;
     if owner.is_some() {
         // The log of a running member must not make this one fetch a store under its id.
         wal::WalReader::open(&wal_dir)?;
     }
+    let has_run = notes.exists(Note::Origin)?;
     match owner {
-        None if notes.path(Note::Origin).exists() => Err(WalError::NoLog(wal_dir).into()),
-        None if !dir.has_tables()? => Ok(()),
-        Some(owner) if !owner.is_stele => Err(WalError::WrittenByEtcd(wal_dir).into()),
-        _ => {
-            if dir.take_repaired()? {
-                records::count(&notes, Repaired::Store);
-            }
-            examine_store(config, dir, owner)
-        }
+        None if has_run => return Err(WalError::NoLog(wal_dir).into()),
+        None if !dir.has_store()? => return Err(Unusable::Empty),
+        None if !dir.has_tables()? => return Ok(()),
+        Some(owner) if !owner.is_stele => return Err(WalError::WrittenByEtcd(wal_dir).into()),
+        _ => {}
     }
+
+    if dir.take_repaired()? {
+        records::count(&notes, Repaired::Store);
+        // The new store was verified when it arrived.
+        read_error = None;
+    }
+    if !has_run && !dir.has_store()? {
+        let problem = format!("it has no store, but {} has a raft log", wal_dir.display());
+        return Err(Unusable::Store(
+            FaultKind::Unreadable,
+            refused(dir.path(), problem).into(),
+        ));
+    }
+    examine_store(config, dir, owner, read_error)
 }
 
 /// `owner` is the member that the log names, if there is a log.
-fn examine_store(config: &Config, dir: &DataDir, owner: Option<Metadata>) -> Result<(), Unusable> {
+fn examine_store(
+    config: &Config,
+    dir: &DataDir,
+    owner: Option<Metadata>,
+    read_error: Option<&str>,
+) -> Result<(), Unusable> {
     let wal_dir = &dir.wal_dir(config.wal_dir.as_deref());
-    let (path, first) = (dir.state_dir(), wal::first_index(wal_dir)?);
+    let path = dir.state_dir();
+    let first = wal::first_index(wal_dir)?;
     if let Some(state) = IncompleteState::find(&path)? {
         state.roll_back(|earlier| {
             let applied = mvcc::applied_in(earlier)?.index;
@@ -149,14 +159,20 @@ fn examine_store(config: &Config, dir: &DataDir, owner: Option<Metadata>) -> Res
         })?;
     }
     let state = Engine::open_read_only(&path, &Settings::default())?;
-    let Some((owner, first)) = owner.map(|owner| owner.member_id).zip(first) else {
+    if let Some(error) = read_error {
+        state.verify_unchanging_after(error)?;
+    }
+    let Some((owner, first)) = owner.zip(first) else {
         return Ok(());
     };
     // A shortened manifest can bring back the id of the peer that has sent the state.
-    let is_own_log = || KnownPeers::read(&dir.notes()).is_some_and(|it| it.member_id == owner);
+    let known = KnownPeers::read(&dir.notes());
+    let is_own_log = known
+        .as_ref()
+        .is_some_and(|known| known.member_id == owner.member_id);
     let applied = mvcc::applied_in(&state)?.index;
     let member_id = Identity::load(&state)?.map(|identity| identity.member_id);
-    let has_never_run = applied == FIRST_ENTRY.index && !dir.notes().path(Note::Origin).exists();
+    let has_never_run = applied == FIRST_ENTRY.index && !dir.notes().exists(Note::Origin)?;
     if has_never_run
         && config.wal_dir.is_some()
         && Store::open_read_only(Arc::new(state))?.revision() > 1
@@ -168,21 +184,47 @@ fn examine_store(config: &Config, dir: &DataDir, owner: Option<Metadata>) -> Res
         return Err(Unusable::Other(refused(dir.path(), problem).into()));
     }
     let problem = match member_id {
-        Some(id) if id == owner && first <= applied => return Ok(()),
-        Some(id) if id == owner => format!(
+        Some(id) if id == owner.member_id && first <= applied => return Ok(()),
+        Some(id) if id == owner.member_id => format!(
             "the store ends at entry {applied}, but the raft log in {} begins at {first}, so a \
              segment is missing or the MANIFEST is truncated",
             wal_dir.display()
         ),
-        Some(member_id) if !is_own_log() => {
-            return Err(WalError::OtherMember { owner, member_id }.into());
-        }
+        Some(member_id) if !is_own_log => return Err(foreign_log(owner, member_id, known)),
         _ => "the store has lost its data, or the end of its MANIFEST".to_owned(),
     };
     Err(refused(&path, problem).into())
 }
 
-pub(in crate::node) fn refused(path: &Path, problem: String) -> OpenError {
+/// A member that has replaced itself while --wal-dir was not mounted finds the log of its former id
+/// there. Any other foreign log is a mistake in the options.
+fn foreign_log(owner: Metadata, member_id: u64, known: Option<KnownPeers>) -> Unusable {
+    let error = ConsensusStartError::Log(WalError::OtherMember {
+        owner: owner.member_id,
+        member_id,
+    });
+    let is_former_member = known.is_some_and(|known| {
+        known.cluster_id == owner.cluster_id
+            && known.peers.iter().all(|peer| peer.id != owner.member_id)
+    });
+    match is_former_member {
+        true => Unusable::Log(FaultKind::Unreadable, error.into()),
+        false => Unusable::Other(error.into()),
+    }
+}
+
+/// The text of an error, without the advice for a caller that cannot repair.
+pub(super) fn without_advice(error: &StartError) -> String {
+    match error {
+        StartError::Consensus(ConsensusStartError::Log(error)) => error.finding(),
+        StartError::Open(OpenError::Refused { path, problem }) => {
+            format!("{}: {problem}", path.display())
+        }
+        _ => error.to_string(),
+    }
+}
+
+pub(super) fn refused(path: &Path, problem: String) -> OpenError {
     OpenError::Refused {
         path: path.to_owned(),
         problem,
@@ -192,7 +234,7 @@ pub(in crate::node) fn refused(path: &Path, problem: String) -> OpenError {
 impl From<StorageError> for Unusable {
     fn from(error: StorageError) -> Unusable {
         match shows_damage(&error) {
-            true => Unusable::Store(error.into()),
+            true => Unusable::Store(fault_kind(&error), error.into()),
             false => Unusable::Other(error.into()),
         }
     }
@@ -201,8 +243,10 @@ impl From<StorageError> for Unusable {
 impl From<OpenError> for Unusable {
     fn from(error: OpenError) -> Unusable {
         match &error {
-            OpenError::Refused { .. } => Unusable::Store(error.into()),
-            OpenError::Storage(cause) if shows_damage(cause) => Unusable::Store(error.into()),
+            OpenError::Refused { .. } => Unusable::Store(fault_kind(&error), error.into()),
+            OpenError::Storage(cause) if shows_damage(cause) => {
+                Unusable::Store(fault_kind(&error), error.into())
+            }
             _ => Unusable::Other(error.into()),
         }
     }
@@ -214,9 +258,13 @@ impl From<WalError> for Unusable {
             // A newer state does not need the log's beginning.
             WalError::MissingSegment(_) | WalError::MissingEntry { .. } => Unusable::Store,
             _ if error.is_damage() => Unusable::Log,
-            _ => Unusable::Other,
+            _ => return Unusable::Other(ConsensusStartError::Log(error).into()),
         };
-        kind(ConsensusStartError::Log(error).into())
+        let fault = match &error {
+            WalError::NoLog(_) => FaultKind::Unreadable,
+            _ => fault_kind(&error),
+        };
+        kind(fault, ConsensusStartError::Log(error).into())
     }
 }
 
@@ -233,4 +281,11 @@ impl From<ConsensusStartError> for Unusable {
 /// A manifest that was cut near its beginning lacks whole columns.
 fn shows_damage(error: &StorageError) -> bool {
     error.is_damage() || error.to_string().contains("Column family not found")
+}
+
+fn fault_kind(error: &impl ToString) -> FaultKind {
+    match is_io_error(&error.to_string()) {
+        true => FaultKind::Unreadable,
+        false => FaultKind::Corrupt,
+    }
 }

@@ -1,75 +1,126 @@
-//! Gets a member its data: it opens what is there, has it repaired, or founds or joins a cluster.
+//! A member's start: it opens its data, has it repaired, or founds or joins a cluster.
+//!
+//! A *pass* locks the directory, proves that it can write, reads it, and asks the peers. Then it
+//! acts, or drops everything and begins again. It does something irreversible only on a finding that
+//! two passes have made, and as its last step. It moves files aside and never deletes them.
+//!
+//! | step | files |
+//! |---|---|
+//! | read the disk | `inspection`, with `directory` and `loading` |
+//! | ask the peers | `asking`, with `survey` |
+//! | decide | `decision` |
+//! | act | `actions`, with `bootstrap`, `restoring`, `creation` and `advice` |
 
-mod directory;
+mod actions;
+mod advice;
+mod asking;
+mod bootstrap;
+pub(super) mod creation;
+mod decision;
+pub(super) mod directory;
+mod inspection;
 pub(super) mod loading;
 pub(super) mod restoring;
+mod survey;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
-use super::admission::Admission;
-use super::discovery::first_start;
-use super::repair::at_start;
-use super::{Occasion, StartError, auto};
+use super::repair::fetching::FetchRetries;
+use super::repair::{Reminder, grace_period, late_volume};
+use super::{StartError, StartMode};
 use crate::api::rpc::SERVER_VERSION;
-use crate::cluster::consensus::ConsensusStartError;
-use crate::cluster::peers;
-use crate::config::{Bootstrap, Config, ConfigError, FirstStart, Joining, SEVERAL_FOUNDERS};
-use crate::formats::wal;
+use crate::config::Config;
 use crate::metrics;
-use crate::proto::etcdserverpb::Member;
-use crate::state::machine::members::{Identity, Start};
-use crate::state::storage::data_dir::{DirContent, LockedDir};
-use loading::{FirstState, Opened, Unusable, load};
+use crate::state::storage::data_dir::{DirLocation, LockedDir};
+use asking::PeerContact;
+use creation::NewMember;
+use decision::{ClusterState, Evidence, PassFinding, PassHistory, decide};
+use inspection::{Inspection, MemberFiles, inspect};
+use loading::Opened;
+use restoring::RestoredStore;
+use survey::ClusterView;
 
-/// How long to wait for the other initial members to answer. A running member answers at once. But
-/// a proxy in front of a member that has not started may accept the connection and never respond.
-const FOUNDERS_LIMIT: Duration = Duration::from_secs(1);
+/// Why a start has ended without a node.
+pub(crate) enum NotStarted {
+    Failed(StartError),
+    /// Occurs only with [`StartMode::AfterRemoval`].
+    Removed,
+}
 
+impl<E: Into<StartError>> From<E> for NotStarted {
+    fn from(error: E) -> NotStarted {
+        NotStarted::Failed(error.into())
+    }
+}
+
+/// All that outlasts a pass.
+struct Startup {
+    config: Arc<Config>,
+    mode: StartMode,
+    /// Cancelled when the start begins to depend on other members or on the archive.
+    waiting: CancellationToken,
+    history: PassHistory,
+    /// Where and when the previous pass has read the disk.
+    last_read: Option<(DirLocation, Instant)>,
+    contact: Option<PeerContact>,
+    /// Determined only once, because a discovery service must not register the member twice.
+    planned: Option<NewMember>,
+    /// What the previous pass has got from the archive.
+    from_archive: Option<FromArchive>,
+    /// A request to join removes the old id first, and may fail after that.
+    has_asked_to_replace: bool,
+    fetch_retries: FetchRetries,
+    damage_log: Reminder,
+    wait_log: Reminder,
+}
+
+/// `None` if the archive is empty.
+struct FromArchive(Option<RestoredStore>);
+
+/// What one pass has seen.
+struct Pass {
+    inspection: Inspection,
+    inspection_time: Duration,
+    view: ClusterView,
+    finding: PassFinding,
+    evidence: Evidence,
+    from_archive: Option<FromArchive>,
+}
+
+/// The first pass uses `dir`. Each later one locks the directory again.
 pub(super) async fn open(
     config: &Config,
     dir: LockedDir,
-    occasion: &Occasion,
+    mode: &StartMode,
     waiting: &CancellationToken,
-) -> Result<Opened, StartError> {
-    let first_index = config.wal_dir.as_deref().map_or(Ok(None), wal::first_index);
-    // Ask the peers before anything is written, so that etcd can use the directory after a refusal.
-    let mut first = match (
-        dir.content(),
-        first_index.map_err(ConsensusStartError::from)?,
-    ) {
-        (DirContent::Empty, None) => Some(plan(config, waiting).await?),
-        _ => None,
+) -> Result<Opened, NotStarted> {
+    let mut startup = Startup {
+        config: Arc::new(config.clone()),
+        mode: mode.clone(),
+        waiting: waiting.clone(),
+        history: PassHistory::default(),
+        last_read: None,
+        contact: None,
+        planned: None,
+        from_archive: None,
+        has_asked_to_replace: false,
+        fetch_retries: FetchRetries::default(),
+        damage_log: Reminder::default(),
+        wait_log: Reminder::default(),
     };
-    let (opening, repairs) = (config.clone(), *occasion != Occasion::Embedded);
-    let dir = Arc::new(spawn_blocking(move || directory::open(&opening, dir, repairs)).await??);
-    if let Occasion::AfterDamage(finding) = occasion {
-        waiting.cancel();
-        at_start::fetch_store(config, &dir, finding).await?;
+    let opened = startup.run(dir).await;
+    if let Some(contact) = startup.contact {
+        contact.close().await;
     }
-    let opened = loop {
-        // The task shares `dir`, so the lock is held even if this future is dropped.
-        let (opening, shared, planned) = (config.clone(), dir.clone(), first.take());
-        match spawn_blocking(move || load(&opening, shared, planned)).await? {
-            Ok(opened) => break opened,
-            Err(Unusable::Empty) => first = Some(plan(config, waiting).await?),
-            Err(Unusable::Store(error)) if repairs => {
-                waiting.cancel();
-                at_start::fetch_store(config, &dir, &at_start::finding(&error)).await?;
-            }
-            Err(Unusable::Log(error)) if repairs => {
-                waiting.cancel();
-                first = Some(at_start::replace(config, &dir, &at_start::finding(&error)).await?);
-            }
-            Err(Unusable::Store(error) | Unusable::Log(error) | Unusable::Other(error)) => {
-                return Err(error);
-            }
-        }
-    };
+    let opened = opened?;
+
     let identity = opened.identity;
     metrics::set_identity(SERVER_VERSION, identity.member_id);
     info!(
@@ -82,79 +133,97 @@ pub(super) async fn open(
     Ok(opened)
 }
 
-/// Determines this member's ids and its peers.
-async fn plan(config: &Config, waiting: &CancellationToken) -> Result<FirstState, StartError> {
-    if config.private().is_auto {
-        waiting.cancel();
-        return auto::enter(config, None).await;
-    }
-    let (start, (identity, members)) = match first_start(config).await? {
-        FirstStart::New(new) => {
-            check_founders(config, &new).await?;
-            (Start::NewCluster, (new.identity, new.members))
-        }
-        FirstStart::Existing(joining) => (Start::Joining, join(config, joining).await?),
-    };
-    let restores = start == Start::NewCluster && config.private().restores_archive;
-    let restored = match restores {
-        false => None,
-        true if members.len() > 1 => {
-            return Err(ConfigError::Invalid(SEVERAL_FOUNDERS.into()).into());
-        }
-        true => loop {
-            waiting.cancel();
-            if let Ok(store) =
-                restoring::attempt(config, &config.data_dir, identity, &members).await
-            {
-                break store;
+impl Startup {
+    async fn run(&mut self, mut dir: LockedDir) -> Result<Opened, NotStarted> {
+        loop {
+            let pass = self.look(dir).await?;
+            let decision = decide(pass.finding, pass.evidence);
+            if let Some(opened) = self.act(decision, pass).await? {
+                return Ok(opened);
             }
-        },
-    };
-    Ok(FirstState {
-        start,
-        identity,
-        members,
-        restored,
-    })
-}
-
-/// Asks the other founders that are reachable for their releases, and whether this member has
-/// started before.
-async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartError> {
-    let admission = Admission::new(config);
-    // A founder that does not answer now tells raft later; see `replica::amnesia`.
-    let (mut peers, _) = admission.ask(new.other_urls(), FOUNDERS_LIMIT).await;
-    let own = new.identity.cluster_id;
-    // Another cluster runs at the peers' URLs. This is not an error, because the operator may be
-    // replacing it one member at a time.
-    if let Some(foreign) = peers.iter().find(|peer| peer.cluster_id != own) {
-        warn!(
-            found = format!("{:x}", foreign.cluster_id),
-            own = format!("{own:x}"),
-            "cluster ID mismatch: other members run at the URLs of --initial-cluster"
-        );
+            dir = self.blocking(|config, _| directory::lock(config)).await?;
+        }
     }
-    peers.retain(|peer| peer.cluster_id == own);
-    for peer in &peers {
-        new.check_not_started(&peer.members)?;
-    }
-    Ok(admission.check_releases(&peers)?)
-}
 
-async fn join(config: &Config, joining: Joining) -> Result<(Identity, Vec<Member>), StartError> {
-    let urls = joining.other_urls();
-    let tls = config.peer_tls.dial.as_ref();
-    let asking = peers::members_of(&urls, tls, config.peer_local_address);
-    let (cluster_id, members) = asking.await.map_err(|reason| {
-        warn!(reason, "no member of the cluster has answered");
-        StartError::NoCluster
-    })?;
-    let existing = members.clone();
-    let identity = Identity {
-        cluster_id,
-        member_id: spawn_blocking(move || joining.find_id(&existing)).await??,
-    };
-    let admission = Admission::new(config);
-    admission.check_releases(&admission.ask_cluster(cluster_id, urls).await)?;
-    Ok((identity, members))
+    async fn look(&mut self, dir: LockedDir) -> Result<Pass, StartError> {
+        // Reading a volume that has just appeared takes time. The peers must not hear "empty" meanwhile.
+        if let Some(contact) = &self.contact
+            && let Some((location, _)) = &self.last_read
+            && late_volume::replaced_path(location).await.is_some()
+        {
+            contact.reply.send_replace(None);
+        }
+
+        let began = Instant::now();
+        let inspection = self
+            .blocking(|config, mode| inspect(config, mode, dir))
+            .await?;
+        let inspection_time = began.elapsed();
+        let mut elapsed = Duration::ZERO;
+        if let Some((location, read_at)) =
+            self.last_read.replace((inspection.location.clone(), began))
+        {
+            elapsed = began - read_at;
+            if location.differs_from(&inspection.location) {
+                info!("the data directory has changed, as it does when a volume is mounted");
+                self.history = PassHistory::default();
+                self.from_archive = None;
+            }
+        }
+
+        let view = self.ask_peers(&inspection.files).await?;
+        let finding = PassFinding {
+            disk: inspection.files.state(),
+            cluster: match view.state {
+                ClusterState::ListsNeither if self.has_asked_to_replace => ClusterState::ListsUrl,
+                state => state,
+            },
+            is_auto: self.config.private().is_auto,
+        };
+        let evidence = self
+            .history
+            .add(finding, elapsed, grace_period(&self.config));
+        if let Some(contact) = &self.contact {
+            contact.update_reply(&self.history);
+        }
+        Ok(Pass {
+            inspection,
+            inspection_time,
+            view,
+            finding,
+            evidence,
+            from_archive: self.from_archive.take(),
+        })
+    }
+
+    /// Asks nobody if the decision does not depend on the peers.
+    async fn ask_peers(&mut self, files: &MemberFiles) -> Result<ClusterView, StartError> {
+        let not_asked = ClusterView::without_leader(ClusterState::Unknown, Vec::new());
+        let data = match files {
+            MemberFiles::Sound(_) => return Ok(not_asked),
+            MemberFiles::Unusable(data) => Some(data),
+            _ if self.config.private().is_auto => None,
+            _ => return Ok(not_asked),
+        };
+        self.waiting.cancel();
+        let contact = match &mut self.contact {
+            Some(contact) => contact,
+            absent => absent.insert(PeerContact::open(&self.config).await?),
+        };
+        match data {
+            Some(data) => Ok(contact.ask_about(&self.config, data).await),
+            None => contact.ask_as_empty().await,
+        }
+    }
+
+    /// Runs `work` on a thread that may block. It keeps any lock that it owns, even if the start is
+    /// cancelled.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Config, &StartMode) -> Result<T, StartError> + Send + 'static,
+    ) -> Result<T, StartError> {
+        let config = self.config.clone();
+        let mode = self.mode.clone();
+        spawn_blocking(move || work(&config, &mode)).await?
+    }
 }

@@ -10,7 +10,7 @@ use bytesize::ByteSize;
 use rand::seq::IndexedRandom as _;
 use tracing::{info, warn};
 
-use super::{REPLACE_BY_HAND, Reminder, blocking};
+use super::{Reminder, blocking};
 use crate::cluster::peers::PeerInquiry;
 use crate::cluster::peers::questions::{Heard, PeerStanding};
 use crate::cluster::peers::transfer::lending;
@@ -27,24 +27,25 @@ use crate::state::storage::{self, DiskBudget, DiskReservation, DiskUse, Engine};
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
-pub(super) struct Fetcher {
-    target: Target,
-    inquiry: PeerInquiry,
+/// Paces the attempts and the log lines of a [`Fetcher`].
+#[derive(Default)]
+pub(in crate::node) struct FetchRetries {
     reminder: Reminder,
     backoff: Duration,
-    not_before: Instant,
+    failed_at: Option<Instant>,
 }
 
 /// A peer whose store would do. The newest store is the greatest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct StoreSource {
+pub(in crate::node) struct StoreSource {
     applied_index: u64,
     url: String,
     bytes: u64,
 }
 
 #[derive(Clone)]
-struct Target {
+pub(in crate::node) struct Fetcher {
+    inquiry: PeerInquiry,
     identity: Identity,
     storage: storage::Settings,
     snap_dir: PathBuf,
@@ -54,75 +55,83 @@ struct Target {
 }
 
 impl Fetcher {
-    pub(super) fn new(config: &Config, dir: &DataDir, identity: Identity) -> Fetcher {
-        let target = Target {
+    pub(in crate::node) fn new(config: &Config, dir: &DataDir, identity: Identity) -> Fetcher {
+        Fetcher {
+            inquiry: settings::inquiry(config),
             identity,
             storage: settings::storage(config),
             snap_dir: dir.snap_dir(),
             incoming_dir: dir.incoming_dir(),
             repaired_dir: dir.repaired_dir(),
             wal_dir: dir.wal_dir(config.wal_dir.as_deref()),
-        };
-        Fetcher {
-            target,
-            inquiry: settings::inquiry(config),
-            reminder: Reminder::default(),
-            backoff: MIN_BACKOFF,
-            not_before: Instant::now(),
         }
     }
 
     /// Chooses a peer. If there is none, the log says why.
-    pub(super) async fn find_source(&mut self, peers: &[Vec<String>]) -> Option<StoreSource> {
-        if Instant::now() < self.not_before {
+    pub(in crate::node) async fn find_source(
+        &self,
+        peers: &[Vec<String>],
+        retries: &mut FetchRetries,
+    ) -> Option<StoreSource> {
+        if retries
+            .failed_at
+            .is_some_and(|at| at.elapsed() < retries.backoff)
+        {
             return None;
         }
-        let (heard, target) = (self.inquiry.standings(peers).await, self.target.clone());
-        let judged =
-            blocking(move || Vec::from_iter(heard.into_iter().map(|it| target.judge(it)))).await;
-        let sources = Vec::from_iter(judged.iter().flatten().cloned());
-        let reasons = Vec::from_iter(judged.into_iter().filter_map(Result::err)).join("; ");
-        if sources.is_empty() && self.reminder.is_due(&reasons) {
+        let mut sources = Vec::new();
+        let mut reasons = Vec::new();
+        for reply in self.inquiry.standings(peers).await {
+            let fetcher = self.clone();
+            match blocking(move || fetcher.judge(reply)).await {
+                Ok(source) => sources.push(source),
+                Err(reason) => reasons.push(reason),
+            }
+        }
+        let reasons = reasons.join("; ");
+        if sources.is_empty() && retries.reminder.is_due(&reasons) {
             warn!(
                 reasons,
-                "waiting for a sound store from a peer; if none will come, {REPLACE_BY_HAND}, or \
-                 without a quorum run `stele snapshot restore` on a data directory"
+                "waiting for a sound store from a peer; see docs/operate/repair.md"
             );
         }
         // The newest store fits best, but its member must not be the only one that is ever tried.
-        let source = match self.backoff {
-            MIN_BACKOFF => sources.iter().max(),
-            _ => sources.choose(&mut rand::rng()),
+        let source = match retries.failed_at {
+            None => sources.iter().max(),
+            Some(_) => sources.choose(&mut rand::rng()),
         };
         source.cloned()
     }
 
     /// Returns whether the store is in place. If not, the log says why.
-    pub(super) async fn fetch(&mut self, source: &StoreSource) -> bool {
-        let url = source.url.as_str();
-        info!(from = url, "fetching a sound store");
-        let (inquiry, target) = (&self.inquiry, self.target.clone());
-        let fetching = async move {
-            let _room = target.reserve(url, source.bytes)?;
-            let dir =
-                lending::fetch(inquiry, url, target.identity, target.incoming_dir.clone()).await?;
-            blocking(move || {
-                let dir = dir;
-                target.keep(&dir.path).map_err(|error| error.to_string())
-            })
-            .await
-        };
-        let Err(error) = fetching.await else {
+    pub(in crate::node) async fn fetch(
+        &self,
+        source: &StoreSource,
+        retries: &mut FetchRetries,
+    ) -> bool {
+        info!(from = source.url, "fetching a sound store");
+        let Err(error) = self.transfer(source).await else {
             return true;
         };
-        warn!(error, retry_in = ?self.backoff, "cannot fetch a sound store");
-        self.not_before = Instant::now() + self.backoff;
-        self.backoff = MAX_BACKOFF.min(2 * self.backoff);
+        retries.backoff = (2 * retries.backoff).clamp(MIN_BACKOFF, MAX_BACKOFF);
+        retries.failed_at = Some(Instant::now());
+        warn!(error, retry_in = ?retries.backoff, "cannot fetch a sound store");
         false
     }
-}
 
-impl Target {
+    async fn transfer(&self, source: &StoreSource) -> Result<(), String> {
+        let _room = self.reserve(&source.url, source.bytes)?;
+        let parent = self.incoming_dir.clone();
+        let dir = lending::fetch(&self.inquiry, &source.url, self.identity, parent).await?;
+        let fetcher = self.clone();
+        blocking(move || {
+            let kept = fetcher.keep(&dir.path);
+            drop(dir);
+            kept.map_err(|error| error.to_string())
+        })
+        .await
+    }
+
     fn judge(&self, heard: Heard) -> Result<StoreSource, String> {
         let (url, standing) = heard?;
         let PeerStanding::Member(report) = standing else {
@@ -160,7 +169,10 @@ impl Target {
         let budget = DiskBudget::of(&self.snap_dir).map_err(|error| error.to_string())?;
         budget.reserve(DiskUse::Repair, bytes).ok_or_else(|| {
             let needed = ByteSize(bytes + DiskUse::Repair.margin_bytes(0));
-            format!("{url} has a store for which this disk lacks room; make {needed} free")
+            format!(
+                "not enough disk space to copy the store of {url}; make {needed} free, and \
+                 delete any folder member/snap/set-aside*"
+            )
         })
     }
 

@@ -12,27 +12,30 @@
 //! |---|---|
 //! | `scrub` | reads all files, slowly |
 //! | `containing` | reports damage, and moves the leadership and the clients away |
-//! | `running`, `at_start` | the two columns above |
+//! | `running` | the first column above; the second is in `opening` |
+//! | `late_volume` | notices a volume that is mounted over the directory |
 //! | `fetching` | gets a verified store from a peer |
 //! | `answering` | the peer's side, also of `auto` |
-//! | `restart` | closes the node, so that its process can open another |
+//! | `restart` | decides whether the process opens another node |
 //! | `records` | the known peers, and the count of repairs |
 
 pub(super) mod answering;
-pub(super) mod at_start;
 pub(super) mod containing;
-mod fetching;
+pub(super) mod fetching;
+pub(super) mod late_volume;
 pub(super) mod records;
 pub(super) mod restart;
 pub(super) mod running;
 pub(super) mod scrub;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::cluster::consensus::Consensus;
 use crate::cluster::peers::PeerInquiry;
 use crate::cluster::peers::questions::Seat;
+use crate::config::Config;
 use crate::formats::wal::Wal;
 use crate::state::machine::Published;
 use crate::state::machine::members::Identity;
@@ -42,7 +45,27 @@ use crate::state::storage::data_dir::Notes;
 /// How often a member looks for a change. Asking the peers this often costs them little.
 pub(super) const ROUND: Duration = Duration::from_millis(250);
 
-const REPLACE_BY_HAND: &str = "remove this member and add it again with empty directories";
+pub(super) const REPLACE_BY_HAND: &str =
+    "remove this member and add it again with empty directories";
+
+pub(super) const CHECK_DISK: &str = "check the disk and that all volumes are mounted; if the \
+     error remains, see docs/operate/repair.md";
+
+/// How long a late volume or an I/O error has to last before a member acts on it. By default that
+/// is 10 s, so a wiped member is still back within half a minute.
+pub(super) fn grace_period(config: &Config) -> Duration {
+    /// A founder must also hear from members that its list lacks. They dial it twice a second.
+    const MIN: Duration = Duration::from_secs(2);
+    MIN.max(10 * config.election_timeout)
+}
+
+pub(super) fn salvage_advice(data_dir: &Path) -> String {
+    format!(
+        "check that all volumes are mounted; then save what is sound with `stele snapshot restore \
+         {} --data-dir NEW`, or restore a snapshot",
+        data_dir.display()
+    )
+}
 
 /// The parts of a running member that the tasks of this module use.
 #[derive(Clone)]

@@ -8,6 +8,7 @@ use tracing::warn;
 use super::{MemberData, ROUND, Reminder};
 use crate::cluster::peers::questions::Seat;
 use crate::metrics;
+use crate::state::machine::members::Identity;
 use crate::state::storage::data_dir::{Note, Notes};
 
 /// The period for which `--stele-max-repairs` counts.
@@ -24,6 +25,13 @@ pub(in crate::node) struct KnownPeers {
 impl KnownPeers {
     pub(in crate::node) fn read(notes: &Notes) -> Option<KnownPeers> {
         serde_json::from_str(&notes.read(Note::Peers)?).ok()
+    }
+
+    pub(in crate::node) fn identity(&self) -> Identity {
+        Identity {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+        }
     }
 }
 
@@ -63,11 +71,14 @@ pub(in crate::node) enum Repaired {
 
 /// The labels of the metric and the log lines, in the order of [`Repaired`].
 const KINDS: [(&str, &str); 3] = [
-    ("store", "repaired the store"),
+    (
+        "store",
+        "repaired the store; the old one stays in member/snap/set-aside* until you delete it",
+    ),
     ("log", "repaired the raft log"),
     (
         "member",
-        "replaced this member; its old files are in the folders set-aside",
+        "replaced this member; its old files stay in the folders set-aside* until you delete them",
     ),
 ];
 
@@ -102,7 +113,7 @@ pub(in crate::node) fn count(notes: &Notes, repaired: Repaired) {
 }
 
 /// Fails if the member has used up its repairs.
-pub(super) fn check_limit(notes: &Notes, max_repairs: u64) -> Result<(), String> {
+pub(in crate::node) fn check_limit(notes: &Notes, max_repairs: u64) -> Result<(), String> {
     match recent(notes).len() as u64 {
         count if count < max_repairs => Ok(()),
         count => Err(format!(

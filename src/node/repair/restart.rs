@@ -1,43 +1,56 @@
-//! Stops a node so that its process can open another, on a repaired store or under a new id.
-
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+//! Decides whether a process opens another node after this one has stopped.
 
 use tracing::error;
 
+use super::{CHECK_DISK, salvage_advice};
 use crate::config::Config;
-use crate::node::Node;
-use crate::node::repair::at_start::salvage;
+use crate::node::{Ending, Node};
 use crate::state::storage::data_dir::Note;
+use crate::state::storage::is_io_error;
 
-/// How long a long read or a verification may keep the old store open.
-const CLOSE_LIMIT: Duration = Duration::from_secs(60);
-const CLOSE_CHECK: Duration = Duration::from_millis(20);
-
-/// In what circumstances a node opens.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Occasion {
-    /// Inside another program. It reports a damaged store, but does not replace it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum StartMode {
+    /// Inside another program. The node reports a damaged store, but does not replace it.
     Embedded,
     /// As the only node of its process, which can therefore keep its folders open for good
     /// ([`crate::pinned`]), and restart it.
     Process,
-    /// Like `Process`, after this damage has stopped the previous node.
-    AfterDamage(String),
+    /// Like `Process`, after this error has stopped the previous node. The whole store is verified.
+    AfterFailedRead(String),
+    /// Like `Process`, after the cluster has refused the member with this id.
+    AfterRemoval(u64),
+}
+
+impl StartMode {
+    pub(in crate::node) fn owns_process(&self) -> bool {
+        *self != StartMode::Embedded
+    }
 }
 
 impl Node {
-    /// Resolves when a sound store waits for the next start.
-    pub(crate) async fn repaired(&self) {
-        let is_fetched = self.fetched.clone().wait_for(Option::is_some).await.is_ok();
-        if !is_fetched {
-            std::future::pending::<()>().await;
+    /// Resolves when better data is ready for the next start: a peer's store, or a late volume.
+    pub(crate) async fn wants_restart(&self) {
+        let mut fetched = self.fetched.clone();
+        let is_fetched = async { fetched.wait_for(Option::is_some).await.is_ok() };
+        tokio::select! {
+            true = is_fetched => {}
+            () = self.chores.volume_mounted.cancelled() => {}
         }
     }
 
-    /// After a failure or a repair: how the next node should open, or `None` if it would be no use.
-    pub(crate) fn next_occasion(&self, config: &Config) -> Option<Occasion> {
+    /// How the next node should start, or `None` if the process should exit. `ending` is `None`
+    /// after [`Node::wants_restart`].
+    pub(crate) fn next_start(&self, config: &Config, ending: Option<Ending>) -> Option<StartMode> {
+        if self.chores.volume_mounted.is_cancelled() {
+            return Some(StartMode::Process);
+        }
         let is_auto = config.private().is_auto;
+        if ending == Some(Ending::Removed) {
+            // It may have replaced itself while its volume was late.
+            let has_served = *self.is_ready.borrow();
+            return (is_auto && !has_served).then_some(StartMode::AfterRemoval(self.member_id));
+        }
+
         // A log that is never synced is expected to lose its end.
         let proof = self
             .consensus
@@ -52,37 +65,24 @@ impl Node {
         if self.published.members().len() < 2 || !self.data_dir.is_in_place() {
             None
         } else if proof.is_some() || self.fetched.borrow().is_some() {
-            Some(Occasion::Process)
+            Some(StartMode::Process)
         } else {
-            self.engine.damage().map(Occasion::AfterDamage)
+            self.engine
+                .last_read_error()
+                .map(StartMode::AfterFailedRead)
         }
     }
 
     /// The advice for a damaged member without peers.
     pub(crate) fn last_resort(&self) -> Option<String> {
-        let finding = self
-            .engine
-            .damage()
-            .filter(|_| self.published.members().len() < 2)?;
-        Some(format!("{finding}; {}", salvage(&self.data_dir)))
-    }
-
-    /// Like [`Node::stop`], and waits until no thread uses the files. Returns false if one still does.
-    pub(crate) async fn close(self) -> bool {
-        let (state, log) = (self.engine.generation(), self.threads.log());
-        let retirements = self.engine.retirements();
-        self.stop().await;
-        let began = Instant::now();
-        while Arc::strong_count(&state) > 1
-            || Arc::strong_count(&log) > 1
-            || Arc::strong_count(&retirements) > 1
-        {
-            if began.elapsed() > CLOSE_LIMIT {
-                error!("the store is still in use; start this member again to finish its repair");
-                return false;
-            }
-            tokio::time::sleep(CLOSE_CHECK).await;
+        if self.published.members().len() > 1 {
+            return None;
         }
-        true
+        let finding = self.engine.last_read_error()?;
+        let advice = match is_io_error(&finding) {
+            true => CHECK_DISK.to_owned(),
+            false => salvage_advice(self.data_dir.path()),
+        };
+        Some(format!("{finding}; {advice}"))
     }
 }

@@ -19,7 +19,7 @@ use super::generation::Generation;
 use super::options::Memory;
 use super::rewrite::{Rewrite, RewriteError, RewriteScope};
 use super::sizes::{EngineStats, Sizes};
-use super::{Batch, Column, OpenError, Settings, StorageError};
+use super::{Batch, Column, OpenError, Settings, StorageError, workers};
 
 /// The state of a member. Any thread may read it, and the apply thread writes it.
 ///
@@ -34,7 +34,6 @@ pub struct Engine {
     /// A manual compaction holds this mutex while it runs. The flag inside is true once the
     /// engine is closed.
     compacting: Mutex<bool>,
-    retirements: Arc<()>,
     /// Counts the batches that delete large values. It is locked while such a batch is written, so
     /// that the collection of garbage cannot bring a deleted value back.
     pub(super) value_deletions: Mutex<u64>,
@@ -82,7 +81,6 @@ impl Engine {
             write_options,
             failure: OnceLock::new(),
             compacting: Mutex::new(false),
-            retirements: Arc::default(),
             value_deletions: Mutex::new(0),
             sizes: Sizes::new(),
             unflushed_bytes: AtomicU64::new(0),
@@ -287,7 +285,7 @@ impl Engine {
         // Unflushed writes were discarded with the old state.
         self.unflushed_bytes.store(0, Ordering::Relaxed);
         self.sizes.flushed(self.sizes.buffered_bytes());
-        retire(replaced, replaced_dir, self.retirements());
+        retire(replaced, replaced_dir);
         Ok(())
     }
 
@@ -376,12 +374,6 @@ impl Engine {
         *self.compacting.lock() = true;
     }
 
-    /// Shared by this engine and by each thread that has yet to remove a replaced generation. Such a
-    /// thread would also remove a new store that has got the same path.
-    pub(crate) fn retirements(&self) -> Arc<()> {
-        self.retirements.clone()
-    }
-
     fn check_not_failed(&self) -> Result<(), StorageError> {
         self.failure
             .get()
@@ -393,7 +385,9 @@ impl Engine {
         // A merge that reads a damaged file makes the next write fail.
         match &error {
             StorageError::Engine(text)
-                if text.starts_with("Corruption") || text.contains("random read") =>
+                if text.starts_with("Corruption")
+                    || text.contains("random read")
+                    || text.contains("While pread") =>
             {
                 self.present().damage.note(error)
             }
@@ -411,7 +405,7 @@ impl NextState {
 /// Waits for the last reader of a replaced generation, then closes it and removes its files. A
 /// separate thread does this, so that no client request pays for it. After a crash, the next start
 /// removes the files.
-fn retire(generation: Arc<Generation>, dir: PathBuf, running: Arc<()>) {
+fn retire(generation: Arc<Generation>, dir: PathBuf) {
     /// Polling is enough: readers hold a generation for one request, and late cleanup is harmless.
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
     let close = move || {
@@ -422,10 +416,7 @@ fn retire(generation: Arc<Generation>, dir: PathBuf, running: Arc<()>) {
         drop(generation);
         // If the removal fails, the files are removed when the member next starts.
         let _ = remove_dir(&dir);
-        drop(running);
     };
     // If the thread cannot be spawned, the next start removes the files.
-    let _ = thread::Builder::new()
-        .name("stele-retire".into())
-        .spawn(close);
+    let _ = workers::spawn("stele-retire", close);
 }

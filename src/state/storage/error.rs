@@ -8,6 +8,13 @@ use thiserror::Error;
 use super::Column;
 use crate::pinned::with_real_paths;
 
+const IO_ERROR: &str = "Input/output error";
+
+/// Whether this is the text of an error with EIO. Unlike wrong content, that may pass.
+pub(crate) fn is_io_error(text: &str) -> bool {
+    text.contains(IO_ERROR)
+}
+
 /// An I/O failure or corrupt data. These errors are local to one member, so they must never become
 /// a command's reply. During apply they stop the member.
 #[derive(Error, Debug, Clone, PartialEq, Eq)]
@@ -41,11 +48,7 @@ impl StorageError {
     /// Whether a read has failed because a file has lost its content. RocksDB's C API tells the kind
     /// of an error only in its text.
     pub(crate) fn is_damage(&self) -> bool {
-        const SIGNS: [&str; 3] = [
-            "Corruption: ",
-            "No such file or directory",
-            "Input/output error",
-        ];
+        const SIGNS: [&str; 3] = ["Corruption: ", "No such file or directory", IO_ERROR];
         let (StorageError::Engine(text) | StorageError::Files { problem: text, .. }) = self else {
             return false;
         };

@@ -28,6 +28,7 @@ mod sizes;
 mod tests;
 #[cfg(test)]
 mod work;
+pub(crate) mod workers;
 
 pub use batch::{Batch, MetaRows};
 pub(crate) use cached::if_cached;
@@ -42,6 +43,7 @@ pub(crate) use disk::{
 };
 pub use engine::Engine;
 pub(crate) use engine::NextState;
+pub(crate) use error::is_io_error;
 pub use error::{OpenError, StorageError};
 pub(crate) use garbage::Collection;
 pub(crate) use generation::Generation;

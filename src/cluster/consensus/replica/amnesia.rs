@@ -18,10 +18,10 @@ const HAS_STARTED: u64 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(in crate::cluster::consensus) enum Amnesia {
     #[error(
-        "member {0:x} has already been bootstrapped, but its data is not here; empty the data \
-         directory and any --wal-dir, and then start with --initial-cluster-state auto, or run \
-         `etcdctl member remove {0:x}` and add the member again; if no quorum is left, start the \
-         member with the newest data with --force-new-cluster, which accepts the loss"
+        "member {0:x} has already been bootstrapped, but its data is not here; check that its \
+         volume is mounted; if the data is gone, empty the data directory and any --wal-dir, and \
+         then start with --initial-cluster-state auto, or run `etcdctl member remove {0:x}` and \
+         add the member again"
     )]
     Wiped(u64),
     #[error("this member has acknowledged entry {acknowledged}, but its raft log ends at {last}")]

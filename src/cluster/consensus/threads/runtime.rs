@@ -10,6 +10,8 @@ use std::panic::resume_unwind;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use crate::state::storage::workers;
+
 /// Its tasks run from the start of consensus until the drive loop ends. Async code may drop it.
 pub(crate) struct DriveRuntime(Option<Runtime>);
 
@@ -18,6 +20,7 @@ impl DriveRuntime {
         let mut builder = Builder::new_current_thread();
         // Only the threads for blocking work get this name.
         builder.thread_name("stele-peers").enable_all();
+        builder.on_thread_start(workers::track_this_thread);
         Ok(DriveRuntime(Some(builder.build()?)))
     }
 

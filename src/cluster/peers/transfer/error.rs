@@ -66,7 +66,7 @@ pub(super) enum ReceiveError {
     #[error("the sender ended the call before the snapshot was complete")]
     Short,
     #[error(
-        "no space left on the receiver's disk for the snapshot; make room, and delete any folder member/snap/set-aside"
+        "no space left on the receiver's disk for the snapshot; make room, and delete any folder member/snap/set-aside*"
     )]
     NoSpace,
     #[error("cannot write the snapshot: {0}")]

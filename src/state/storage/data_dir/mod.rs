@@ -17,6 +17,7 @@ mod conversion;
 mod damaged;
 mod files;
 mod kept;
+mod location;
 mod notes;
 mod repairs;
 mod replacement;
@@ -38,6 +39,7 @@ pub(super) use files::refused;
 use files::{at, exists, has_entries, lock, lock_file, names_in, write_durably};
 pub(crate) use files::{create_dir_durably, parent_of, remove_dir, rename_durably, sync_dir};
 use kept::KeptLock;
+pub(crate) use location::DirLocation;
 pub(crate) use notes::{Note, Notes};
 pub use replacement::Replacement;
 pub use restoring::NewDataDir;
@@ -173,7 +175,7 @@ pub struct LockedDir {
     path: PathBuf,
     content: DirContent,
     /// Locks the directory itself, because `member/` may be missing or get replaced.
-    _lock: File,
+    lock: File,
     /// Set by an import.
     kept_lock: Option<KeptLock>,
 }
@@ -183,7 +185,7 @@ impl LockedDir {
     pub fn new(path: &Path) -> Result<LockedDir, OpenError> {
         create_dir_durably(path).map_err(at(path))?;
         Ok(LockedDir {
-            _lock: lock(path, path)?,
+            lock: lock(path, path)?,
             content: DirContent::of(path)?,
             path: path.to_path_buf(),
             kept_lock: None,
@@ -196,6 +198,11 @@ impl LockedDir {
 
     pub fn content(&self) -> DirContent {
         self.content
+    }
+
+    /// Whether the content has changed since the directory was locked. Not every program locks it.
+    pub(crate) fn has_other_content(&self) -> Result<bool, OpenError> {
+        Ok(DirContent::of(&self.path)? != self.content)
     }
 
     /// Opens the directory for a server. `wal_dir` is the value of `--wal-dir`. Creates the layout,

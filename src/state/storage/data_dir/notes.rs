@@ -5,11 +5,11 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use super::DataDir;
-use super::files::{remove_durably, sync_dir, write_beside};
+use super::files::{exists, remove_durably, sync_dir, write_beside};
+use super::{DataDir, MEMBER, SNAP};
 use crate::state::storage::OpenError;
 
 #[derive(Debug, Clone, Copy)]
@@ -44,12 +44,30 @@ impl DataDir {
 }
 
 impl Notes {
+    /// The notes that this path leads to, in a directory that need not be open.
+    pub(crate) fn in_data_dir(path: &Path) -> Notes {
+        Notes {
+            dir: path.join(MEMBER).join(SNAP),
+        }
+    }
+
+    /// False if the open folder has been deleted, or its volume unmounted.
+    pub(crate) fn is_mounted(&self) -> bool {
+        self.dir.canonicalize().is_ok()
+    }
+
+    pub(crate) fn exists(&self, note: Note) -> Result<bool, OpenError> {
+        exists(&self.path(note))
+    }
+
     pub(crate) fn path(&self, note: Note) -> PathBuf {
         self.dir.join(NOTES[note as usize])
     }
 
     pub(crate) fn read(&self, note: Note) -> Option<String> {
-        let content = fs::read_to_string(self.path(note)).ok()?;
+        // An I/O error shows damage only if it repeats.
+        let read = || fs::read_to_string(self.path(note));
+        let content = read().or_else(|_| read()).ok()?;
         let (text, _) = content.strip_suffix('\n')?.rsplit_once('\n')?;
         (content == with_checksum(text)).then(|| text.to_owned())
     }

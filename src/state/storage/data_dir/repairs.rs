@@ -1,10 +1,10 @@
-//! Puts a peer's state in place of a damaged one, or moves all data aside.
+//! Puts a peer's state in place of a damaged one, or moves all data aside. It deletes nothing.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::files::{at, exists, move_entries, names_in, remove_durably};
+use super::files::{at, exists, move_entries, names_in, rename_durably};
 use super::state_dirs::StateDirs;
 use super::{ALARM, DataDir, SNAP, is_state_file};
 use crate::state::storage::OpenError;
@@ -23,9 +23,15 @@ impl DataDir {
         let dir = self.repaired_dir();
         let is_there = exists(&dir)?;
         if is_there {
-            StateDirs::replace(&self.state_dir, &dir).map_err(at(&dir))?;
+            self.set_store_aside()?;
+            rename_durably(&dir, &self.state_dir).map_err(at(&dir))?;
         }
         Ok(is_there)
+    }
+
+    pub(crate) fn has_store(&self) -> Result<bool, OpenError> {
+        let names = names_in(&self.snap_dir())?;
+        Ok(names.iter().any(|name| is_state_file(name)))
     }
 
     /// Whether the current state has any table file, which a state with an identity does.
@@ -34,21 +40,20 @@ impl DataDir {
         Ok(names.iter().any(|name| name.ends_with(".sst")))
     }
 
-    /// Moves the state and the log into a subfolder each, in place of what was moved there before.
-    pub(crate) fn set_aside(&self, wal_dir: &Path) -> Result<(), OpenError> {
+    pub(crate) fn set_store_aside(&self) -> Result<(), OpenError> {
+        set_aside(&self.snap_dir(), is_state_file)
+    }
+
+    /// The state goes first. Without it, a part of the log is never taken for a sound member's.
+    pub(crate) fn set_all_aside(&self, wal_dir: &Path) -> Result<(), OpenError> {
         let is_data = |name: &str| {
             is_state_file(name)
                 || [REPAIRED, ALARM].contains(&name)
                 || name.contains(".wal")
                 || name.ends_with(".tmp")
         };
-        for dir in [&self.snap_dir(), wal_dir] {
-            if names_in(dir)?.iter().any(|name| is_data(name)) {
-                remove_durably(&dir.join(SET_ASIDE))?;
-                move_entries(dir, &dir.join(SET_ASIDE), is_data)?;
-            }
-        }
-        Ok(())
+        set_aside(&self.snap_dir(), is_data)?;
+        set_aside(wal_dir, is_data)
     }
 
     /// Whether the directory's path still leads to the folder that was opened.
@@ -56,4 +61,15 @@ impl DataDir {
         let inode = |dir| fs::metadata(dir).ok().map(|it| (it.dev(), it.ino()));
         inode(self.member_dir().join(SNAP)).is_some_and(|it| Some(it) == inode(self.snap_dir()))
     }
+}
+
+/// Moves entries of `dir` into the first unused subfolder of `set-aside`, `set-aside-2`, and so on.
+fn set_aside(dir: &Path, is_moved: impl Fn(&str) -> bool) -> Result<(), OpenError> {
+    let mut folder = dir.join(SET_ASIDE);
+    let mut number = 1;
+    while exists(&folder)? {
+        number += 1;
+        folder = dir.join(format!("{SET_ASIDE}-{number}"));
+    }
+    move_entries(dir, &folder, is_moved)
 }

@@ -133,17 +133,6 @@ impl StateDirs {
         Ok(numbers)
     }
 
-    /// Makes `dir` the current state of a closed engine, whatever the marker says.
-    pub(crate) fn replace(first: &Path, dir: &Path) -> io::Result<()> {
-        let mut dirs = StateDirs {
-            first: first.to_path_buf(),
-            current: FIRST,
-        };
-        dirs.current = dirs.numbers()?.pop().unwrap_or(FIRST);
-        dirs.move_to_next(dir)?;
-        dirs.switch()
-    }
-
     /// Fails if the next start would not find the current directory.
     pub(crate) fn verify(&self) -> Result<(), StorageError> {
         match StateDirs::find(&self.first) {

@@ -1,6 +1,7 @@
 //! The mark of a state in which damage was found.
 //!
-//! It is a file among the state's own, so it outlasts a restart and disappears with the state.
+//! It is a file among the state's own, so it outlasts a restart and disappears with the state. An
+//! I/O error sets the mark only if it repeats before the state has been verified.
 
 use std::fs;
 use std::io;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use crate::state::storage::StorageError;
+use crate::state::storage::{StorageError, is_io_error};
 
 const FILE: &str = "DAMAGED";
 
@@ -16,34 +17,58 @@ const FILE: &str = "DAMAGED";
 #[derive(Default)]
 pub(in crate::state::storage) struct DamageMark {
     file: Option<PathBuf>,
-    finding: Mutex<Option<String>>,
+    last: Mutex<Option<FailedRead>>,
+}
+
+#[derive(Clone)]
+struct FailedRead {
+    error: String,
+    is_damage: bool,
 }
 
 impl DamageMark {
     pub(super) fn of(dir: &Path) -> DamageMark {
         let file = dir.join(FILE);
-        let finding = fs::read(&file).ok();
+        let last = fs::read(&file).ok().map(|text| FailedRead {
+            error: String::from_utf8_lossy(&text).into_owned(),
+            is_damage: true,
+        });
         DamageMark {
             file: Some(file),
-            finding: Mutex::new(finding.map(|text| String::from_utf8_lossy(&text).into_owned())),
+            last: Mutex::new(last),
         }
     }
 
     pub(in crate::state::storage) fn get(&self) -> Option<String> {
-        self.finding.lock().clone()
+        let last = self.last.lock().clone()?;
+        last.is_damage.then_some(last.error)
     }
 
-    /// Sets the mark if the error shows damage. Returns the error.
+    /// The last error, even if it has not set the mark.
+    pub(super) fn last_error(&self) -> Option<String> {
+        self.last.lock().clone().map(|last| last.error)
+    }
+
+    /// Records the error if it may show damage. Returns the error.
     pub(in crate::state::storage) fn note(&self, error: StorageError) -> StorageError {
-        if error.is_damage() && self.get().is_none() {
-            *self.finding.lock() = Some(error.to_string());
-            if let Some(Err(error)) = self
-                .file
-                .as_ref()
-                .map(|file| fs::write(file, error.to_string()))
-            {
-                tracing::warn!(%error, "cannot record that the store is damaged; a restart forgets it");
-            }
+        if !error.is_damage() {
+            return error;
+        }
+        let text = error.to_string();
+        let mut last = self.last.lock();
+        let was_marked = last.as_ref().is_some_and(|last| last.is_damage);
+        let is_damage = last.is_some() || !is_io_error(&text);
+        *last = Some(FailedRead {
+            error: text.clone(),
+            is_damage,
+        });
+        drop(last);
+        if is_damage
+            && !was_marked
+            && let Some(file) = &self.file
+            && let Err(error) = fs::write(file, text)
+        {
+            tracing::warn!(%error, "cannot record that the store is damaged; a restart forgets it");
         }
         error
     }
@@ -55,7 +80,28 @@ impl DamageMark {
         {
             return Err(StorageError::files(file, &error));
         }
-        *self.finding.lock() = None;
+        *self.last.lock() = None;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_io_error_is_damage_only_if_it_repeats() {
+        let dir = tempfile::tempdir().unwrap();
+        let failure = StorageError::files(dir.path(), &rustix::io::Errno::IO.into());
+        let mark = DamageMark::of(dir.path());
+        for _ in 0..2 {
+            mark.note(failure.clone());
+            assert_eq!(mark.get(), None);
+            assert_eq!(DamageMark::of(dir.path()).get(), None);
+            mark.note(failure.clone());
+            assert_eq!(mark.get(), Some(failure.to_string()));
+            assert_eq!(DamageMark::of(dir.path()).get(), mark.get());
+            mark.clear().unwrap();
+        }
     }
 }

@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 
 use super::Generation;
 use crate::state::storage::copies::manifest::{self, Listing, StateFile};
-use crate::state::storage::{Bounds, Column, Engine, StorageError};
+use crate::state::storage::{Bounds, Column, Engine, StorageError, is_io_error};
 
 /// The size of one read. A sync of the log waits for at most this much.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -35,6 +35,11 @@ impl Engine {
         self.present().damage.get()
     }
 
+    /// The error of the last failed read since [`Engine::verify`] passed. It need not be damage yet.
+    pub(crate) fn last_read_error(&self) -> Option<String> {
+        self.present().damage.last_error()
+    }
+
     /// Asks for [`Engine::verify`]: a copy of the state was damaged, perhaps only on its way.
     pub(crate) fn suspect(&self) {
         self.is_suspected.store(true, Relaxed);
@@ -47,10 +52,11 @@ impl Engine {
     /// Verifies the whole state, and sets or clears [`Engine::damage`].
     pub(crate) fn verify(&self) -> Result<(), StorageError> {
         let generation = self.generation();
-        for file in self.files()? {
+        let read_error = self.last_read_error().unwrap_or_default();
+        for file in failed_first(self.files()?, &read_error) {
             self.verify_file(&file)?;
         }
-        self.verify_old_files()?;
+        generation.verify_live_blocks(&read_error)?;
         generation.damage.clear()
     }
 
@@ -77,22 +83,23 @@ impl Engine {
 
     /// Verifies the files that [`Engine::files`] leaves out.
     pub(crate) fn verify_old_files(&self) -> Result<(), StorageError> {
-        let generation = self.generation();
-        let verified = generation
-            .live_files()
-            .and_then(|files| generation.verify_old(&files));
-        verified.map_err(|error| generation.damage.note(error))
+        self.generation().verify_live_blocks("")
     }
 
     /// Verifies a state that is opened read-only.
     pub(crate) fn verify_unchanging(&self) -> Result<(), StorageError> {
+        self.verify_unchanging_after("")
+    }
+
+    /// Like [`Engine::verify_unchanging`], for a state in which a read has failed with this error.
+    pub(crate) fn verify_unchanging_after(&self, read_error: &str) -> Result<(), StorageError> {
         let generation = self.generation();
         let dir = generation.db.path();
-        let files = read_manifest(dir)?.files;
+        let files = failed_first(read_manifest(dir)?.files, read_error);
         for file in files.iter().filter(|file| file.checksum.is_some()) {
             verify_file(dir, file, |path| File::open(path))?;
         }
-        generation.verify_old(&files)
+        generation.verify_blocks(&files, read_error)
     }
 }
 
@@ -124,17 +131,27 @@ impl Generation {
         })
     }
 
-    /// Verifies all tables if one has no checksum, and likewise all blob files.
-    fn verify_old(&self, files: &[StateFile]) -> Result<(), StorageError> {
-        let has_old = |kind| {
-            files
-                .iter()
-                .any(|file| file.checksum.is_none() && file.name.ends_with(kind))
+    fn verify_live_blocks(&self, read_error: &str) -> Result<(), StorageError> {
+        let verified = self
+            .live_files()
+            .and_then(|files| self.verify_blocks(&files, read_error));
+        verified.map_err(|error| self.damage.note(error))
+    }
+
+    /// Verifies the blocks of all tables if one has no checksum, and likewise all blob files. It
+    /// also does so after a read has found wrong content, which a file's checksum may include.
+    fn verify_blocks(&self, files: &[StateFile], read_error: &str) -> Result<(), StorageError> {
+        let was_corrupt = !read_error.is_empty() && !is_io_error(read_error);
+        let is_due = |kind| {
+            was_corrupt
+                || files
+                    .iter()
+                    .any(|file| file.checksum.is_none() && file.name.ends_with(kind))
         };
-        if has_old(".sst") {
+        if is_due(".sst") {
             self.verify_tables()?;
         }
-        if has_old(".blob") {
+        if is_due(".blob") {
             // Format 1 kept its large values in `Current`.
             for column in [Column::Values, Column::Current]
                 .into_iter()
@@ -165,6 +182,12 @@ impl Generation {
             Err(StorageError::Engine(text))
         }
     }
+}
+
+/// Puts the file that the error names first, so that damage is confirmed without reading the rest.
+fn failed_first(mut files: Vec<StateFile>, read_error: &str) -> Vec<StateFile> {
+    files.sort_by_key(|file| !read_error.contains(&file.name));
+    files
 }
 
 fn read_manifest(dir: &Path) -> Result<Listing, StorageError> {
@@ -280,12 +303,12 @@ mod tests {
             let mut files = engine.files().unwrap();
             files.retain(|file| file.name.ends_with(kind));
             files[0].checksum = None;
-            assert_eq!(engine.generation().verify_old(&files), Ok(()));
+            assert_eq!(engine.generation().verify_blocks(&files, ""), Ok(()));
             flip(&engine.files_dir().join(&files[0].name), offset);
             assert!(
                 engine
                     .generation()
-                    .verify_old(&files)
+                    .verify_blocks(&files, "")
                     .unwrap_err()
                     .is_damage()
             );

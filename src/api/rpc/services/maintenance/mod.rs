@@ -26,6 +26,7 @@ use crate::proto::etcdserverpb::{
 use crate::state::machine::Published;
 use crate::state::mvcc::Store;
 use crate::state::storage::RewriteScope;
+use crate::state::storage::workers;
 use hashing::Hashing;
 use snapshot::Snapshots;
 
@@ -87,11 +88,14 @@ impl MaintenanceService {
     ) -> Result<DefragmentResponse> {
         if let Ok(guard) = self.defragmenting.clone().try_lock_owned() {
             let store = self.store.clone();
-            // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
-            std::thread::spawn(move || {
+            let work = move || {
                 defragment(&store);
                 drop(guard);
-            });
+            };
+            if let Err(error) = workers::spawn("stele-defrag", work) {
+                tracing::warn!(%error, "cannot start a thread for a defragmentation");
+                return Err(status::TOO_MANY_REQUESTS.into());
+            }
         }
         Ok(DefragmentResponse { header: None })
     }

@@ -20,6 +20,7 @@ use crate::formats::snapshot::{self, Piece, SaveError};
 use crate::metrics;
 use crate::proto::etcdserverpb::SnapshotResponse;
 use crate::state::mvcc::Store;
+use crate::state::storage::workers;
 
 /// How many 32 KiB pieces may be queued for the client, so that producing and sending overlap.
 const PIECES_AHEAD: usize = 16;
@@ -65,16 +66,14 @@ impl Snapshots {
         let failure = responses.clone().try_reserve_owned();
         let failure = failure.expect("the queue is empty");
         let (snapshots, runtime) = (self.clone(), Handle::current());
-        // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
         let work = move || {
             let _turn = turn;
             if let Err(status) = snapshots.send(&responses, &runtime) {
                 failure.send(Err(status));
             }
         };
-        let thread = thread::Builder::new().name("stele-snapshot".into());
-        match thread.spawn(work) {
-            Ok(_) => Ok(stream),
+        match workers::spawn("stele-snapshot", work) {
+            Ok(()) => Ok(stream),
             Err(error) => {
                 warn!(%error, "cannot start a thread for a snapshot");
                 Err(status::TOO_MANY_REQUESTS.into())

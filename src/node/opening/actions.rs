@@ -1,0 +1,220 @@
+//! The last step of a pass: carries out its decision.
+//!
+//! Long work, a restore or a fetch, only fills a folder of its own. The next pass puts that in place.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+
+use super::asking::PeerContact;
+use super::creation::{Destination, NewMember};
+use super::decision::{ClusterState, Decision, DiskState, Evidence};
+use super::inspection::{Inspection, MemberFiles};
+use super::loading::Opened;
+use super::restoring::{self, NotRestored, RestoredStore};
+use super::{FromArchive, NotStarted, Pass, Startup, advice, bootstrap};
+use crate::node::repair::fetching::Fetcher;
+use crate::node::repair::records::{self, Repaired};
+use crate::node::repair::{ROUND, late_volume};
+use crate::node::{StartError, auto};
+use crate::state::machine::members::Start;
+use crate::state::storage::remove_dir;
+use crate::{metrics, pinned};
+
+/// A member that waits reads its disk for at most a fifth of the time, but at least this often.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// `None` asks for another pass.
+type PassResult = Result<Option<Opened>, NotStarted>;
+
+impl Startup {
+    pub(super) async fn act(&mut self, decision: Decision, pass: Pass) -> PassResult {
+        if decision != Decision::Exit {
+            self.report_damage(&pass);
+        }
+        match decision {
+            Decision::Start => match pass.inspection.files {
+                MemberFiles::Sound(opened) => Ok(Some(opened)),
+                _ => unreachable!("only sound data is started"),
+            },
+            Decision::Bootstrap | Decision::Found => self.first_start(decision, pass).await,
+            Decision::Join => self.join(pass).await,
+            Decision::FetchStore => self.fetch_store(pass).await,
+            Decision::Exit => Err(self.refusal(&pass)),
+            Decision::Wait => self.wait(pass).await,
+        }
+    }
+
+    async fn first_start(&mut self, decision: Decision, pass: Pass) -> PassResult {
+        assert_eq!(pass.finding.disk, DiskState::Empty);
+        let member = match self.planned.clone() {
+            Some(member) => member,
+            None if decision == Decision::Found => auto::founder(&self.contact().own),
+            None => bootstrap::plan(&self.config).await?,
+        };
+        self.planned = Some(member.clone());
+
+        let restores = member.start == Start::NewCluster && self.config.private().restores_archive;
+        let restored = match pass.from_archive {
+            Some(FromArchive(restored)) => restored,
+            None if restores => return self.restore(&member, pass.inspection).await,
+            None => None,
+        };
+        let Some(destination) = self.destination(pass.inspection).await? else {
+            return Ok(None);
+        };
+        if decision == Decision::Found {
+            info!("founding a cluster, because all listed members are empty");
+        }
+        self.create(destination, member, restored).await
+    }
+
+    async fn restore(&mut self, member: &NewMember, inspection: Inspection) -> PassResult {
+        self.waiting.cancel();
+        let mut dir = self.config.data_dir.clone();
+        if self.mode.owns_process() {
+            // `DataDir::pin` warns if /proc is missing.
+            dir = pinned::pin(&dir).unwrap_or(dir);
+        }
+        if late_volume::replaced_path(&inspection.location)
+            .await
+            .is_some()
+        {
+            return Ok(None);
+        }
+        let restoring = restoring::attempt(&self.config, &dir, member.identity, &member.members);
+        self.from_archive =
+            match late_volume::unless_replaced(&inspection.location, restoring).await {
+                Some(Ok(restored)) => Some(FromArchive(restored)),
+                Some(Err(NotRestored)) | None => None,
+            };
+        Ok(None)
+    }
+
+    async fn join(&mut self, pass: Pass) -> PassResult {
+        assert!(pass.evidence >= Evidence::Twice, "a join cannot be undone");
+        let Some(destination) = self.destination(pass.inspection).await? else {
+            return Ok(None);
+        };
+        let is_replacement = pass.finding.cluster != ClusterState::ListsNeither;
+        self.has_asked_to_replace = is_replacement;
+        let contact = self.contact();
+        let joining = auto::join(
+            &self.config,
+            &contact.own,
+            &contact.inquiry,
+            &contact.reply,
+            &pass.view.serving,
+        );
+        match joining.await {
+            Ok(member) => {
+                if is_replacement && !destination.has_old_data {
+                    warn!("replaced this member, whose directory was empty");
+                    records::measure(Repaired::Member);
+                }
+                // Old data stays in place until now, because it may have been the last copy.
+                self.create(destination, member, None).await
+            }
+            Err(refusals) => {
+                self.report_waiting(&refusals.join("; "));
+                pause(pass.inspection_time).await;
+                Ok(None)
+            }
+        }
+    }
+
+    async fn fetch_store(&mut self, pass: Pass) -> PassResult {
+        let MemberFiles::Unusable(data) = &pass.inspection.files else {
+            unreachable!("only a bad store is replaced");
+        };
+        let identity = data
+            .identity
+            .expect("no peer can help a member without an id");
+        let peers = self.contact().peers();
+        remove_dir(&data.dir.incoming_dir()).map_err(StartError::Transfer)?;
+        let fetcher = Fetcher::new(&self.config, &data.dir, identity);
+        let retries = &mut self.fetch_retries;
+        match fetcher.find_source(&peers, retries).await {
+            Some(source) => {
+                let fetching = fetcher.fetch(&source, retries);
+                late_volume::unless_replaced(&pass.inspection.location, fetching).await;
+            }
+            None => pause(pass.inspection_time).await,
+        }
+        Ok(None)
+    }
+
+    fn refusal(&self, pass: &Pass) -> NotStarted {
+        match &pass.inspection.files {
+            MemberFiles::Unusable(data) if data.state == DiskState::Removed => NotStarted::Removed,
+            MemberFiles::Unusable(data) => advice::refusal(
+                &self.config,
+                pass.finding,
+                &data.problem,
+                &pass.view.reasons,
+            )
+            .into(),
+            _ => unreachable!("only unusable data is refused"),
+        }
+    }
+
+    /// Holds the directory's lock during the pause, so that a second server is still refused.
+    async fn wait(&mut self, pass: Pass) -> PassResult {
+        if pass.evidence >= Evidence::Twice {
+            match pass.view.reasons.as_slice() {
+                [] => self.report_waiting(advice::reason_to_wait(pass.finding)),
+                reasons => self.report_waiting(&reasons.join("; ")),
+            }
+        }
+        pause(pass.inspection_time).await;
+        Ok(None)
+    }
+
+    fn contact(&self) -> &PeerContact {
+        self.contact
+            .as_ref()
+            .expect("this decision needs the peers' replies")
+    }
+
+    async fn destination(&self, inspection: Inspection) -> Result<Option<Destination>, StartError> {
+        self.blocking(|config, mode| Destination::open(config, mode, inspection))
+            .await
+    }
+
+    async fn create(
+        &self,
+        destination: Destination,
+        member: NewMember,
+        restored: Option<RestoredStore>,
+    ) -> PassResult {
+        let creating =
+            self.blocking(move |config, _| destination.create(config, &member, restored));
+        Ok(Some(creating.await?))
+    }
+
+    fn report_damage(&mut self, pass: &Pass) {
+        let finding = match &pass.inspection.files {
+            MemberFiles::Unusable(data) if data.state != DiskState::Removed => &data.problem,
+            _ => return metrics::STELE_MEMBER_DAMAGED.set(0),
+        };
+        if pass.evidence == Evidence::Once {
+            info!(finding, "cannot use the data; reading it again");
+            return;
+        }
+        metrics::STELE_MEMBER_DAMAGED.set(1);
+        if self.damage_log.is_due(finding) {
+            error!(finding, "this member is damaged");
+        }
+    }
+
+    fn report_waiting(&mut self, reasons: &str) {
+        if self.wait_log.is_due(reasons) {
+            warn!(reasons, "waiting to enter the cluster");
+        }
+    }
+}
+
+async fn pause(inspection_time: Duration) {
+    sleep((4 * inspection_time).clamp(ROUND, MAX_PAUSE)).await;
+}

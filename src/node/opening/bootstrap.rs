@@ -1,0 +1,84 @@
+//! Determines a new member's ids as etcd does, for `--initial-cluster-state new` and `existing`.
+
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::creation::NewMember;
+use crate::cluster::peers;
+use crate::config::{Bootstrap, Config, ConfigError, FirstStart, Joining, SEVERAL_FOUNDERS};
+use crate::node::StartError;
+use crate::node::admission::Admission;
+use crate::node::discovery::first_start;
+use crate::proto::etcdserverpb::Member;
+use crate::state::machine::members::{Identity, Start};
+
+/// How long to wait for the other initial members to answer. A running member answers at once. But
+/// a proxy in front of a member that has not started may accept the connection and never respond.
+const FOUNDERS_LIMIT: Duration = Duration::from_secs(1);
+
+pub(super) async fn plan(config: &Config) -> Result<NewMember, StartError> {
+    match first_start(config).await? {
+        FirstStart::New(new) => {
+            check_founders(config, &new).await?;
+            if config.private().restores_archive && new.members.len() > 1 {
+                return Err(ConfigError::Invalid(SEVERAL_FOUNDERS.into()).into());
+            }
+            Ok(NewMember {
+                start: Start::NewCluster,
+                identity: new.identity,
+                members: new.members,
+            })
+        }
+        FirstStart::Existing(joining) => {
+            let (identity, members) = join(config, joining).await?;
+            Ok(NewMember {
+                start: Start::Joining,
+                identity,
+                members,
+            })
+        }
+    }
+}
+
+/// Asks the other founders that are reachable for their releases, and whether this member has
+/// started before.
+async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartError> {
+    let admission = Admission::new(config);
+    // A founder that does not answer now tells raft later; see `replica::amnesia`.
+    let (mut peers, _) = admission.ask(new.other_urls(), FOUNDERS_LIMIT).await;
+    let own = new.identity.cluster_id;
+    // Another cluster runs at the peers' URLs. This is not an error, because the operator may be
+    // replacing it one member at a time.
+    if let Some(foreign) = peers.iter().find(|peer| peer.cluster_id != own) {
+        warn!(
+            found = format!("{:x}", foreign.cluster_id),
+            own = format!("{own:x}"),
+            "cluster ID mismatch: other members run at the URLs of --initial-cluster"
+        );
+    }
+    peers.retain(|peer| peer.cluster_id == own);
+    for peer in &peers {
+        new.check_not_started(&peer.members)?;
+    }
+    Ok(admission.check_releases(&peers)?)
+}
+
+async fn join(config: &Config, joining: Joining) -> Result<(Identity, Vec<Member>), StartError> {
+    let urls = joining.other_urls();
+    let tls = config.peer_tls.dial.as_ref();
+    let asking = peers::members_of(&urls, tls, config.peer_local_address);
+    let (cluster_id, members) = asking.await.map_err(|reason| {
+        warn!(reason, "no member of the cluster has answered");
+        StartError::NoCluster
+    })?;
+    let existing = members.clone();
+    let identity = Identity {
+        cluster_id,
+        member_id: spawn_blocking(move || joining.find_id(&existing)).await??,
+    };
+    let admission = Admission::new(config);
+    admission.check_releases(&admission.ask_cluster(cluster_id, urls).await)?;
+    Ok((identity, members))
+}

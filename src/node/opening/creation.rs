@@ -1,0 +1,119 @@
+//! Creates a member's data. It never writes over a store that has an identity.
+
+use std::sync::Arc;
+
+use super::directory;
+use super::inspection::{Inspection, MemberFiles};
+use super::loading::{self, Opened, Unusable, refused};
+use super::restoring::RestoredStore;
+use crate::config::Config;
+use crate::node::repair::records::{self, Repaired};
+use crate::node::{StartError, StartMode, settings};
+use crate::proto::etcdserverpb::Member;
+use crate::state::machine::members::{Identity, Start};
+use crate::state::storage::data_dir::{DataDir, Note};
+use crate::state::storage::{Engine, OpenError};
+
+/// How a member without data begins.
+#[derive(Clone)]
+pub(in crate::node) struct NewMember {
+    pub(in crate::node) start: Start,
+    pub(in crate::node) identity: Identity,
+    pub(in crate::node) members: Vec<Member>,
+}
+
+/// Open folders in which a member can be created. A later mount does not affect them.
+pub(super) struct Destination {
+    dir: Arc<DataDir>,
+    pub(super) has_old_data: bool,
+}
+
+impl Destination {
+    /// `None` if the inspection is out of date.
+    pub(super) fn open(
+        config: &Config,
+        mode: &StartMode,
+        inspection: Inspection,
+    ) -> Result<Option<Destination>, StartError> {
+        let Inspection { location, files } = inspection;
+        if location.replaced_path().is_some() {
+            return Ok(None);
+        }
+        let has_old_data = matches!(files, MemberFiles::Unusable(_));
+        let dir = match files {
+            MemberFiles::Sound(_) => unreachable!("sound data is never replaced"),
+            MemberFiles::Untouched(dir) if dir.has_other_content()? => return Ok(None),
+            MemberFiles::Untouched(dir) => {
+                Arc::new(directory::open(config, dir, mode.owns_process())?)
+            }
+            MemberFiles::Empty(dir) => dir,
+            MemberFiles::Unusable(data) => data.dir,
+        };
+        let has_new_data = !has_old_data && !loading::is_empty(config, &dir);
+        if has_new_data || location.replaced_path().is_some() {
+            return Ok(None);
+        }
+        Ok(Some(Destination { dir, has_old_data }))
+    }
+
+    /// After a crash in here, the next start finds the new member, or a part of the old data. The
+    /// cluster then lists its URL under another id, so it joins again.
+    pub(super) fn create(
+        self,
+        config: &Config,
+        member: &NewMember,
+        restored: Option<RestoredStore>,
+    ) -> Result<Opened, StartError> {
+        let dir = self.dir;
+        if self.has_old_data {
+            assert_eq!(
+                member.start,
+                Start::Joining,
+                "a member with data founds a cluster"
+            );
+            set_aside(config, &dir)?;
+        }
+        let engine = match restored {
+            Some(store) => install(config, &dir, store)?,
+            None => bootstrap(config, &dir, member)?,
+        };
+        loading::open(config, dir, engine).map_err(|unusable| match unusable {
+            Unusable::Empty => unreachable!("the new store has an identity"),
+            Unusable::Store(_, error) | Unusable::Log(_, error) | Unusable::Other(error) => error,
+        })
+    }
+}
+
+fn set_aside(config: &Config, dir: &DataDir) -> Result<(), OpenError> {
+    dir.set_all_aside(&dir.wal_dir(config.wal_dir.as_deref()))?;
+    let notes = dir.notes();
+    notes.remove(Note::Origin)?;
+    notes.remove(Note::Forgot)?;
+    records::count(&notes, Repaired::Member);
+    Ok(())
+}
+
+fn install(config: &Config, dir: &DataDir, store: RestoredStore) -> Result<Engine, OpenError> {
+    // An interrupted first start leaves a store without an identity.
+    dir.set_store_aside()?;
+    store.install(dir).map_err(|source| OpenError::Io {
+        path: dir.path().to_owned(),
+        source,
+    })?;
+    Engine::open(&dir.state_dir(), &settings::storage(config))
+}
+
+fn bootstrap(config: &Config, dir: &DataDir, member: &NewMember) -> Result<Engine, OpenError> {
+    let engine = Engine::open(&dir.state_dir(), &settings::storage(config))?;
+    if let Some(found) = Identity::load(&engine)? {
+        let problem = format!(
+            "the store of member {:x} has appeared during the start; start again",
+            found.member_id
+        );
+        return Err(refused(dir.path(), problem));
+    }
+    member
+        .identity
+        .bootstrap(&engine, &member.members, member.start)?;
+    Ok(engine)
+}

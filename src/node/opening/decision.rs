@@ -1,0 +1,147 @@
+//! Decides what a starting member does. It uses no I/O and no clock.
+//!
+//! docs/operate/repair.md shows [`decide`] as a table, and `tests` checks the two against each other.
+
+use std::time::Duration;
+
+/// What one pass has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct PassFinding {
+    pub(super) disk: DiskState,
+    pub(super) cluster: ClusterState,
+    /// `--initial-cluster-state auto`
+    pub(super) is_auto: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum DiskState {
+    Sound,
+    Empty,
+    /// A peer's store can replace this one.
+    BadStore(FaultKind),
+    /// The member may have lost a vote or an acknowledged entry, so it must not use its id again.
+    BadLog(FaultKind),
+    /// The data is sound, but the cluster has removed its member.
+    Removed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum FaultKind {
+    /// An I/O error, or data that may be on a volume that is not mounted yet.
+    Unreadable,
+    /// Wrong content, or a file that is missing among its siblings.
+    Corrupt,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum ClusterState {
+    /// The member has data, and has no peers or has used up its repairs.
+    CannotHelp,
+    /// All peers have confirmed that they are empty, and this member has the lowest URL.
+    AllEmpty,
+    /// The cluster has a leader, and lists the id that is in this directory.
+    ListsId,
+    /// The cluster has a leader, and lists this member's URL under another id.
+    ListsUrl,
+    /// The cluster has a leader, and lists neither.
+    ListsNeither,
+    Unknown,
+}
+
+/// How certain a finding is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Evidence {
+    Once,
+    /// The previous pass has made the same finding.
+    Twice,
+    /// In addition, the disk's state has not changed for the grace period.
+    Lasting,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Decision {
+    Start,
+    /// Create the member as etcd does, with the id that the options or `member add` give.
+    Bootstrap,
+    /// Create a cluster of one, with new ids.
+    Found,
+    /// Join under a new id, and move any data aside. The cluster removes the member with this URL.
+    Join,
+    FetchStore,
+    Exit,
+    Wait,
+}
+
+pub(super) fn decide(finding: PassFinding, evidence: Evidence) -> Decision {
+    use ClusterState::{AllEmpty, CannotHelp, ListsId, ListsNeither, ListsUrl};
+    use Decision::{Bootstrap, Exit, FetchStore, Found, Join, Start, Wait};
+    use DiskState::{BadLog, BadStore, Empty, Removed, Sound};
+    use Evidence::{Lasting, Once, Twice};
+
+    let is_auto = finding.is_auto;
+    let (decision, needed) = match (finding.disk, finding.cluster) {
+        (Sound, _) => (Start, Once),
+
+        (Empty, _) if !is_auto => (Bootstrap, Once),
+        (Empty, AllEmpty) => (Found, Lasting),
+        (Empty, ListsNeither) => (Join, Twice),
+        (Empty, ListsUrl) => (Join, Lasting),
+
+        (BadStore(_) | BadLog(_) | Removed, CannotHelp) => (Exit, Twice),
+        (BadStore(_) | BadLog(_) | Removed, ListsUrl) if is_auto => (Join, Lasting),
+        (BadStore(fault), _) => (FetchStore, fault.needed_evidence()),
+        (BadLog(_), _) if !is_auto => (Exit, Twice),
+        (BadLog(fault), ListsId) => (Join, fault.needed_evidence()),
+        (Removed, ListsNeither) => (Exit, Twice),
+
+        (Empty | BadLog(_) | Removed, _) => (Wait, Once),
+    };
+    if evidence >= needed { decision } else { Wait }
+}
+
+impl FaultKind {
+    fn needed_evidence(self) -> Evidence {
+        match self {
+            FaultKind::Unreadable => Evidence::Lasting,
+            FaultKind::Corrupt => Evidence::Twice,
+        }
+    }
+}
+
+/// What the earlier passes have found in the same folders.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct PassHistory {
+    last: Option<PassFinding>,
+    grace_left: Duration,
+}
+
+impl PassHistory {
+    /// `elapsed` is the time since the previous pass read the disk.
+    pub(super) fn add(
+        &mut self,
+        finding: PassFinding,
+        elapsed: Duration,
+        grace: Duration,
+    ) -> Evidence {
+        let previous = self.last.replace(finding);
+        self.grace_left = match previous {
+            Some(previous) if previous.disk == finding.disk => {
+                self.grace_left.saturating_sub(elapsed)
+            }
+            _ => grace,
+        };
+        if previous != Some(finding) {
+            Evidence::Once
+        } else if self.grace_left.is_zero() {
+            Evidence::Lasting
+        } else {
+            Evidence::Twice
+        }
+    }
+
+    /// The disk's state, once it has not changed for the grace period.
+    pub(super) fn lasting_disk(&self) -> Option<DiskState> {
+        let last = self.last?;
+        self.grace_left.is_zero().then_some(last.disk)
+    }
+}

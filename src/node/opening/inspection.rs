@@ -1,0 +1,129 @@
+//! The first half of a pass: reads the locked directory, and proves that it is writable.
+
+use std::sync::Arc;
+
+use super::decision::DiskState;
+use super::directory;
+use super::loading::{self, Opened, Unusable};
+use crate::cluster::consensus::ConsensusStartError;
+use crate::config::Config;
+use crate::formats::wal;
+use crate::node::repair::records::{self, KnownPeers};
+use crate::node::{StartError, StartMode};
+use crate::state::machine::members::Identity;
+use crate::state::storage::data_dir::{DataDir, DirContent, DirLocation, LockedDir};
+
+pub(super) struct Inspection {
+    pub(super) location: DirLocation,
+    pub(super) files: MemberFiles,
+}
+
+/// Each case holds the directory's lock.
+pub(super) enum MemberFiles {
+    Sound(Opened),
+    /// Nothing was created, so etcd can still use the directory if the peers refuse this member.
+    Untouched(LockedDir),
+    /// Only the folders exist.
+    Empty(Arc<DataDir>),
+    Unusable(UnusableData),
+}
+
+pub(super) struct UnusableData {
+    pub(super) dir: Arc<DataDir>,
+    pub(super) state: DiskState,
+    pub(super) problem: String,
+    pub(super) identity: Option<Identity>,
+    /// The URLs of each peer, if the member has recorded them.
+    pub(super) peers: Option<Vec<Vec<String>>>,
+    /// Why this member may not repair itself.
+    pub(super) repair_limit: Option<String>,
+}
+
+impl MemberFiles {
+    pub(super) fn state(&self) -> DiskState {
+        match self {
+            MemberFiles::Sound(_) => DiskState::Sound,
+            MemberFiles::Untouched(_) | MemberFiles::Empty(_) => DiskState::Empty,
+            MemberFiles::Unusable(data) => data.state,
+        }
+    }
+}
+
+/// # Errors
+/// If the directory is not writable, or has a problem that no peer can solve.
+pub(super) fn inspect(
+    config: &Config,
+    mode: &StartMode,
+    dir: LockedDir,
+) -> Result<Inspection, StartError> {
+    let wal_dir = config.wal_dir.as_deref();
+    let first_index = wal_dir.map_or(Ok(None), wal::first_index);
+    let has_separate_log = first_index.map_err(ConsensusStartError::from)?.is_some();
+    let inspection = if dir.content() == DirContent::Empty && !has_separate_log {
+        Inspection {
+            location: dir.location(wal_dir)?,
+            files: MemberFiles::Untouched(dir),
+        }
+    } else {
+        let dir = Arc::new(directory::open(config, dir, mode.owns_process())?);
+        Inspection {
+            location: dir.location(wal_dir)?,
+            files: read(config, mode, dir)?,
+        }
+    };
+    // Opening sound data has written to it.
+    if inspection.files.state() != DiskState::Sound {
+        inspection.location.check_writable()?;
+    }
+    Ok(inspection)
+}
+
+fn read(config: &Config, mode: &StartMode, dir: Arc<DataDir>) -> Result<MemberFiles, StartError> {
+    let read_error = match mode {
+        StartMode::AfterFailedRead(error) => Some(error.as_str()),
+        _ => None,
+    };
+    let (state, problem) = match loading::load(config, dir.clone(), read_error) {
+        Ok(opened) if *mode == StartMode::AfterRemoval(opened.identity.member_id) => {
+            let problem = format!("member {:x} was removed", opened.identity.member_id);
+            (DiskState::Removed, problem)
+        }
+        Ok(opened) => return Ok(MemberFiles::Sound(opened)),
+        Err(Unusable::Empty) => return Ok(MemberFiles::Empty(dir)),
+        Err(Unusable::Store(fault, error)) if mode.owns_process() => {
+            (DiskState::BadStore(fault), loading::without_advice(&error))
+        }
+        Err(Unusable::Log(fault, error)) if mode.owns_process() => {
+            (DiskState::BadLog(fault), loading::without_advice(&error))
+        }
+        Err(Unusable::Store(_, error) | Unusable::Log(_, error) | Unusable::Other(error)) => {
+            return Err(error);
+        }
+    };
+
+    let known = KnownPeers::read(&dir.notes());
+    let owner = owner_of_log(config, &dir);
+    let identity = match state {
+        // A fetched store must fit the log.
+        DiskState::BadStore(_) => owner,
+        _ => known.as_ref().map(KnownPeers::identity).or(owner),
+    };
+    let limit = records::check_limit(&dir.notes(), config.private().max_repairs);
+    Ok(MemberFiles::Unusable(UnusableData {
+        dir,
+        state,
+        problem,
+        identity,
+        peers: known.map(|known| known.peers.into_iter().map(|peer| peer.urls).collect()),
+        repair_limit: limit.err().filter(|_| state != DiskState::Removed),
+    }))
+}
+
+/// `None` if there is no readable log.
+fn owner_of_log(config: &Config, dir: &DataDir) -> Option<Identity> {
+    let owner = wal::metadata(&dir.wal_dir(config.wal_dir.as_deref())).ok()??;
+    Some(Identity {
+        cluster_id: owner.cluster_id,
+        member_id: owner.member_id,
+    })
+}

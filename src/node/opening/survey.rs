@@ -1,0 +1,172 @@
+//! Tells from the peers' replies what state the cluster is in. It does no I/O.
+
+use std::collections::BTreeSet;
+
+use super::decision::{ClusterState, DiskState, PassHistory};
+use crate::cluster::peers::questions::{Heard, MemberReport, PeerStanding, Seat};
+use crate::state::machine::members::Identity;
+
+/// Callers can claim any URL. No real cluster has this many members.
+const MAX_PEERS: usize = 64;
+
+/// The servers that a starting member asks.
+#[derive(Clone)]
+pub(super) struct PeerSurvey {
+    own_urls: Vec<String>,
+    /// The URLs of the listed members, and of all others that this member has heard of.
+    peers: Vec<Vec<String>>,
+    /// Of the token and the listed URLs. Members found a cluster only if they agree on these.
+    digest: u32,
+    founder_urls: Vec<String>,
+}
+
+pub(super) struct ClusterView {
+    pub(super) state: ClusterState,
+    /// The URL and the report of each member that has a leader. The leader is the first.
+    pub(super) serving: Vec<(String, MemberReport)>,
+    /// Why the state is unknown, or why the cluster cannot help.
+    pub(super) reasons: Vec<String>,
+}
+
+impl ClusterView {
+    pub(super) fn without_leader(state: ClusterState, reasons: Vec<String>) -> ClusterView {
+        ClusterView {
+            state,
+            serving: Vec::new(),
+            reasons,
+        }
+    }
+}
+
+impl PeerSurvey {
+    pub(super) fn new(own_urls: Vec<String>, peers: Vec<Vec<String>>, token: &str) -> PeerSurvey {
+        // Names do not count, because SRV records have none.
+        let all: BTreeSet<_> = peers.iter().chain([&own_urls]).collect();
+        let mut text = token.to_owned();
+        for urls in &all {
+            text += " ";
+            text += &urls.join(",");
+        }
+        PeerSurvey {
+            digest: crc32c::crc32c(text.as_bytes()),
+            founder_urls: all.first().expect("this member is listed").to_vec(),
+            own_urls,
+            peers,
+        }
+    }
+
+    pub(super) fn peers(&self) -> &[Vec<String>] {
+        &self.peers
+    }
+
+    pub(super) fn add_peer(&mut self, urls: &[String]) {
+        let mut known = self.peers.iter().flatten().chain(&self.own_urls);
+        if self.peers.len() < MAX_PEERS && !known.any(|url| urls.contains(url)) {
+            self.peers.push(urls.to_vec());
+        }
+    }
+
+    /// What this member tells its peers. It makes no claim while its volume may only be late.
+    pub(super) fn own_reply(&self, history: &PassHistory) -> Option<PeerStanding> {
+        match history.lasting_disk()? {
+            DiskState::Empty => Some(PeerStanding::Empty { plan: self.digest }),
+            _ => Some(PeerStanding::Lost),
+        }
+    }
+
+    /// `own` has the ids that are in this member's directory. Adds the peers that the replies name.
+    pub(super) fn evaluate(&mut self, own: Option<Identity>, replies: &[Heard]) -> ClusterView {
+        let mut cluster_ids: BTreeSet<_> = own.iter().map(|own| own.cluster_id).collect();
+        let mut serving = Vec::new();
+        for (url, reply) in replies.iter().flatten() {
+            let PeerStanding::Member(report) = reply else {
+                continue;
+            };
+            cluster_ids.insert(report.cluster_id);
+            for member in &report.seats {
+                self.add_peer(&member.urls);
+            }
+            if report.leader != 0 {
+                serving.push((url.clone(), report.clone()));
+            }
+        }
+        if cluster_ids.len() > 1 {
+            let reason = format!(
+                "the members have data of different clusters, {cluster_ids:x?}; check \
+                 --initial-cluster and the data directories"
+            );
+            return ClusterView::without_leader(ClusterState::Unknown, vec![reason]);
+        }
+
+        serving.sort_by_key(|(_, report)| report.leader != report.member_id);
+        match serving.first() {
+            Some((_, report)) => ClusterView {
+                state: self.find_self(own, &report.seats),
+                serving,
+                reasons: Vec::new(),
+            },
+            None => self.check_all_empty(replies),
+        }
+    }
+
+    fn find_self(&self, own: Option<Identity>, members: &[Seat]) -> ClusterState {
+        let own_id = own.map(|own| own.member_id);
+        if members.iter().any(|member| Some(member.id) == own_id) {
+            ClusterState::ListsId
+        } else if members
+            .iter()
+            .any(|member| member.shares_url(&self.own_urls))
+        {
+            ClusterState::ListsUrl
+        } else {
+            ClusterState::ListsNeither
+        }
+    }
+
+    fn check_all_empty(&self, replies: &[Heard]) -> ClusterView {
+        let mut reasons: Vec<_> = replies
+            .iter()
+            .filter_map(|reply| self.objection(reply))
+            .collect();
+        for urls in &self.peers[replies.len()..] {
+            reasons.push(format!("{} was not asked yet", urls.join(",")));
+        }
+        if reasons.is_empty() && self.founder_urls != self.own_urls {
+            let founder = self.founder_urls.join(",");
+            reasons.push(format!("waiting for {founder} to create the cluster"));
+        }
+        let state = match reasons.is_empty() {
+            true => ClusterState::AllEmpty,
+            false => ClusterState::Unknown,
+        };
+        ClusterView::without_leader(state, reasons)
+    }
+
+    /// Why this reply rules out a new cluster. Silence always does.
+    fn objection(&self, reply: &Heard) -> Option<String> {
+        let (url, reply) = match reply {
+            Ok(reply) => reply,
+            Err(silence) => return Some(silence.clone()),
+        };
+        let is_awaited = |member: &Seat| {
+            member.shares_url(&self.own_urls) && member.name.is_empty() && !member.is_learner
+        };
+        let objection = match reply {
+            PeerStanding::Empty { plan } if *plan == self.digest => return None,
+            PeerStanding::Empty { .. } => {
+                "has another --initial-cluster or --initial-cluster-token"
+            }
+            PeerStanding::Joining { .. } => "is joining a cluster",
+            PeerStanding::Lost => "has data that it cannot use",
+            PeerStanding::Member(report) if report.seats.iter().any(is_awaited) => {
+                "has no leader, and expects this member since a `member add`; start it once with \
+                 --initial-cluster-state existing"
+            }
+            PeerStanding::Member(_) => {
+                "has data, but no leader; check the disks and mounts of all members \
+                 (docs/operate/repair.md)"
+            }
+        };
+        Some(format!("{url} {objection}"))
+    }
+}

@@ -1,0 +1,94 @@
+//! Notices a volume that is mounted over a member's directory.
+//!
+//! The member keeps using its open folders, so it never touches the volume. It must not simply go
+//! back to the volume's data either: its peers rely on what it has acknowledged since. But a
+//! cluster that was founded only because all volumes were late gives way to the real one.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, warn};
+
+use super::records::KnownPeers;
+use super::{MemberData, blocking};
+use crate::config::Config;
+use crate::metrics;
+use crate::state::storage::data_dir::{DirLocation, Notes};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs `work`, but drops it as soon as one of the folders is replaced.
+pub(in crate::node) async fn unless_replaced<T>(
+    location: &DirLocation,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        _ = until_replaced(location) => None,
+        done = work => Some(done),
+    }
+}
+
+/// Reports a replaced directory. Cancels `restart` if the member should start again on it.
+pub(in crate::node) async fn watch(
+    config: Config,
+    member: MemberData,
+    location: DirLocation,
+    restart: Option<CancellationToken>,
+) {
+    let founds_by_itself = config.private().is_auto || config.private().restores_archive;
+    let restart = restart.filter(|_| founds_by_itself);
+    loop {
+        metrics::STELE_DATA_DIR_REPLACED.set(0);
+        let path = until_replaced(&location).await;
+        metrics::STELE_DATA_DIR_REPLACED.set(1);
+        error!(
+            path = %path.display(),
+            "the data directory was replaced, as by a late mount; this member still writes to the \
+             former one, which its next start will not see; restart such members one at a time"
+        );
+        while replaced_path(&location).await.is_some() {
+            if let Some(restart) = &restart
+                && hides_real_cluster(&config, &member, &location).await
+            {
+                warn!(
+                    "the volume has the data of an earlier cluster, so this member returns to it; \
+                     writes since this start remain only in the directory below the mount point"
+                );
+                return restart.cancel();
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// Whether a member has run on the new directory, in a cluster in which this one has no peers.
+async fn hides_real_cluster(config: &Config, member: &MemberData, location: &DirLocation) -> bool {
+    let found = Notes::in_data_dir(&config.data_dir);
+    let location = location.clone();
+    let check = move |member: &MemberData| {
+        // A copy or a restore may still be incomplete. An unmount reveals only leftovers.
+        if !location.is_wholly_replaced() || !found.is_original() || !member.notes.is_mounted() {
+            return false;
+        }
+        KnownPeers::read(&found).is_some_and(|known| {
+            known.cluster_id != member.identity.cluster_id || member.peers().is_empty()
+        })
+    };
+    member.blocking(check).await
+}
+
+async fn until_replaced(location: &DirLocation) -> PathBuf {
+    loop {
+        if let Some(path) = replaced_path(location).await {
+            return path;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+pub(in crate::node) async fn replaced_path(location: &DirLocation) -> Option<PathBuf> {
+    let location = location.clone();
+    blocking(move || location.replaced_path().map(PathBuf::from)).await
+}
