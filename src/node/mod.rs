@@ -189,7 +189,7 @@ impl Node {
         let opening = Node::open_for(config, StartMode::Embedded, CancellationToken::new());
         opening.await.map_err(|reason| match reason {
             NotStarted::Failed(error) => error,
-            NotStarted::Removed => unreachable!("an embedded node is not restarted"),
+            NotStarted::Removed => unreachable!("an embedded node does not replace itself"),
         })
     }
 

@@ -2,8 +2,6 @@
 //!
 //! Long work, a restore or a fetch, only fills a folder of its own. The next pass puts that in place.
 
-use std::time::Duration;
-
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
@@ -15,15 +13,12 @@ use super::loading::Opened;
 use super::restoring::{self, NotRestored, RestoredStore};
 use super::{FromArchive, NotStarted, Pass, Startup, advice, bootstrap};
 use crate::node::repair::fetching::Fetcher;
+use crate::node::repair::late_volume;
 use crate::node::repair::records::{self, Repaired};
-use crate::node::repair::{ROUND, late_volume};
 use crate::node::{StartError, auto};
 use crate::state::machine::members::Start;
 use crate::state::storage::remove_dir;
 use crate::{metrics, pinned};
-
-/// A member that waits reads its disk for at most a fifth of the time, but at least this often.
-const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// `None` asks for another pass.
 type PassResult = Result<Option<Opened>, NotStarted>;
@@ -57,7 +52,8 @@ impl Startup {
 
         let restores = member.start == Start::NewCluster && self.config.private().restores_archive;
         let restored = match pass.from_archive {
-            Some(FromArchive(restored)) => restored,
+            Some(FromArchive::Store(store)) => Some(store),
+            Some(FromArchive::Empty) => None,
             None if restores => return self.restore(&member, pass.inspection).await,
             None => None,
         };
@@ -86,7 +82,8 @@ impl Startup {
         let restoring = restoring::attempt(&self.config, &dir, member.identity, &member.members);
         self.from_archive =
             match late_volume::unless_replaced(&inspection.location, restoring).await {
-                Some(Ok(restored)) => Some(FromArchive(restored)),
+                Some(Ok(Some(store))) => Some(FromArchive::Store(store)),
+                Some(Ok(None)) => Some(FromArchive::Empty),
                 Some(Err(NotRestored)) | None => None,
             };
         Ok(None)
@@ -109,7 +106,7 @@ impl Startup {
         );
         match joining.await {
             Ok(member) => {
-                if is_replacement && !destination.has_old_data {
+                if is_replacement && pass.finding.disk == DiskState::Empty {
                     warn!("replaced this member, whose directory was empty");
                     records::measure(Repaired::Member);
                 }
@@ -118,7 +115,7 @@ impl Startup {
             }
             Err(refusals) => {
                 self.report_waiting(&refusals.join("; "));
-                pause(pass.inspection_time).await;
+                sleep(pass.pause).await;
                 Ok(None)
             }
         }
@@ -140,7 +137,7 @@ impl Startup {
                 let fetching = fetcher.fetch(&source, retries);
                 late_volume::unless_replaced(&pass.inspection.location, fetching).await;
             }
-            None => pause(pass.inspection_time).await,
+            None => sleep(pass.pause).await,
         }
         Ok(None)
     }
@@ -162,12 +159,9 @@ impl Startup {
     /// Holds the directory's lock during the pause, so that a second server is still refused.
     async fn wait(&mut self, pass: Pass) -> PassResult {
         if pass.evidence >= Evidence::Twice {
-            match pass.view.reasons.as_slice() {
-                [] => self.report_waiting(advice::reason_to_wait(pass.finding)),
-                reasons => self.report_waiting(&reasons.join("; ")),
-            }
+            self.report_waiting(&advice::reasons_to_wait(pass.finding, &pass.view.reasons));
         }
-        pause(pass.inspection_time).await;
+        sleep(pass.pause).await;
         Ok(None)
     }
 
@@ -213,8 +207,4 @@ impl Startup {
             warn!(reasons, "waiting to enter the cluster");
         }
     }
-}
-
-async fn pause(inspection_time: Duration) {
-    sleep((4 * inspection_time).clamp(ROUND, MAX_PAUSE)).await;
 }

@@ -43,13 +43,18 @@ pub(super) fn refusal(
 const WITHOUT_QUORUM: &str = "if no quorum is left, start the member with the newest data with \
      --force-new-cluster, which accepts the loss";
 
-/// Why a member waits, if no peer is the reason.
-pub(super) fn reason_to_wait(finding: PassFinding) -> &'static str {
-    match (finding.disk, finding.cluster) {
+/// `reasons` are those that the peers' replies give.
+pub(super) fn reasons_to_wait(finding: PassFinding, reasons: &[String]) -> String {
+    let own = match (finding.disk, finding.cluster) {
         (DiskState::Empty, _) => "the data directory is empty, and its volume may be late",
         (_, ClusterState::ListsNeither) => {
             "this member was removed from the cluster; to add it again, empty its directories"
         }
+        (DiskState::Removed, _) => {
+            "the data belongs to a former id; if a volume was mounted late, this member's \
+             current data is below the mount point (docs/operate/repair.md)"
+        }
         _ => "the fault may pass, or a volume may be late",
-    }
+    };
+    [&[own.to_owned()], reasons].concat().join("; ")
 }

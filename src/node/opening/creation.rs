@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use tracing::warn;
+
+use super::decision::DiskState;
 use super::directory;
 use super::inspection::{Inspection, MemberFiles};
 use super::loading::{self, Opened, Unusable, refused};
@@ -25,7 +28,7 @@ pub(in crate::node) struct NewMember {
 /// Open folders in which a member can be created. A later mount does not affect them.
 pub(super) struct Destination {
     dir: Arc<DataDir>,
-    pub(super) has_old_data: bool,
+    found: DiskState,
 }
 
 impl Destination {
@@ -39,7 +42,7 @@ impl Destination {
         if location.replaced_path().is_some() {
             return Ok(None);
         }
-        let has_old_data = matches!(files, MemberFiles::Unusable(_));
+        let found = files.state();
         let dir = match files {
             MemberFiles::Sound(_) => unreachable!("sound data is never replaced"),
             MemberFiles::Untouched(dir) if dir.has_other_content()? => return Ok(None),
@@ -49,11 +52,11 @@ impl Destination {
             MemberFiles::Empty(dir) => dir,
             MemberFiles::Unusable(data) => data.dir,
         };
-        let has_new_data = !has_old_data && !loading::is_empty(config, &dir);
+        let has_new_data = found == DiskState::Empty && !loading::is_empty(config, &dir);
         if has_new_data || location.replaced_path().is_some() {
             return Ok(None);
         }
-        Ok(Some(Destination { dir, has_old_data }))
+        Ok(Some(Destination { dir, found }))
     }
 
     /// After a crash in here, the next start finds the new member, or a part of the old data. The
@@ -65,31 +68,34 @@ impl Destination {
         restored: Option<RestoredStore>,
     ) -> Result<Opened, StartError> {
         let dir = self.dir;
-        if self.has_old_data {
+        if self.found != DiskState::Empty {
             assert_eq!(
                 member.start,
                 Start::Joining,
                 "a member with data founds a cluster"
             );
-            set_aside(config, &dir)?;
+            set_aside(config, &dir, self.found)?;
         }
         let engine = match restored {
             Some(store) => install(config, &dir, store)?,
             None => bootstrap(config, &dir, member)?,
         };
-        loading::open(config, dir, engine).map_err(|unusable| match unusable {
-            Unusable::Empty => unreachable!("the new store has an identity"),
-            Unusable::Store(_, error) | Unusable::Log(_, error) | Unusable::Other(error) => error,
-        })
+        loading::open(config, dir, engine).map_err(Unusable::into_error)
     }
 }
 
-fn set_aside(config: &Config, dir: &DataDir) -> Result<(), OpenError> {
+fn set_aside(config: &Config, dir: &DataDir, found: DiskState) -> Result<(), OpenError> {
     dir.set_all_aside(&dir.wal_dir(config.wal_dir.as_deref()))?;
     let notes = dir.notes();
     notes.remove(Note::Origin)?;
     notes.remove(Note::Forgot)?;
-    records::count(&notes, Repaired::Member);
+    match found {
+        // This completes an earlier replacement, so it does not count towards the limit.
+        DiskState::Removed => warn!(
+            "moved the files of this member's former id to set-aside*; delete them once it serves"
+        ),
+        _ => records::count(&notes, Repaired::Member),
+    }
     Ok(())
 }
 

@@ -96,17 +96,24 @@ fn read(config: &Config, mode: &StartMode, dir: Arc<DataDir>) -> Result<MemberFi
         Err(Unusable::Log(fault, error)) if mode.owns_process() => {
             (DiskState::BadLog(fault), loading::without_advice(&error))
         }
-        Err(Unusable::Store(_, error) | Unusable::Log(_, error) | Unusable::Other(error)) => {
-            return Err(error);
+        Err(Unusable::FormerLog(error)) if mode.owns_process() && config.private().is_auto => {
+            (DiskState::Removed, error.to_string())
         }
+        Err(unusable) => return Err(unusable.into_error()),
     };
 
     let known = KnownPeers::read(&dir.notes());
     let owner = owner_of_log(config, &dir);
+    let recorded = known.as_ref().map(KnownPeers::identity);
     let identity = match state {
         // A fetched store must fit the log.
         DiskState::BadStore(_) => owner,
-        _ => known.as_ref().map(KnownPeers::identity).or(owner),
+        // The store and the log have different ids, so neither id is usable. No member has id 0.
+        DiskState::Removed if owner != recorded => owner.map(|owner| Identity {
+            member_id: 0,
+            ..owner
+        }),
+        _ => recorded.or(owner),
     };
     let limit = records::check_limit(&dir.notes(), config.private().max_repairs);
     Ok(MemberFiles::Unusable(UnusableData {

@@ -41,7 +41,23 @@ pub(super) enum Unusable {
     Store(FaultKind, StartError),
     /// The member may have forgotten a vote or an entry that it has acknowledged.
     Log(FaultKind, StartError),
+    /// The log belongs to an id that this member has replaced.
+    FormerLog(StartError),
     Other(StartError),
+}
+
+impl Unusable {
+    /// # Panics
+    /// For [`Unusable::Empty`], which is no error.
+    pub(super) fn into_error(self) -> StartError {
+        match self {
+            Unusable::Empty => unreachable!("the store has an identity"),
+            Unusable::Store(_, error)
+            | Unusable::Log(_, error)
+            | Unusable::FormerLog(error)
+            | Unusable::Other(error) => error,
+        }
+    }
 }
 
 /// Examines and opens the data. After a `read_error`, it verifies the whole store first.
@@ -208,7 +224,7 @@ fn foreign_log(owner: Metadata, member_id: u64, known: Option<KnownPeers>) -> Un
             && known.peers.iter().all(|peer| peer.id != owner.member_id)
     });
     match is_former_member {
-        true => Unusable::Log(FaultKind::Unreadable, error.into()),
+        true => Unusable::FormerLog(error.into()),
         false => Unusable::Other(error.into()),
     }
 }
@@ -218,7 +234,8 @@ pub(super) fn without_advice(error: &StartError) -> String {
     match error {
         StartError::Consensus(ConsensusStartError::Log(error)) => error.finding(),
         StartError::Open(OpenError::Refused { path, problem }) => {
-            format!("{}: {problem}", path.display())
+            let finding = problem.trim_end_matches(IncompleteState::WAY_OUT);
+            format!("{}: {}", path.display(), finding.trim_end_matches("; "))
         }
         _ => error.to_string(),
     }

@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::repair::fetching::FetchRetries;
-use super::repair::{Reminder, grace_period, late_volume};
+use super::repair::{ROUND, Reminder, grace_period, late_volume};
 use super::{StartError, StartMode};
 use crate::api::rpc::SERVER_VERSION;
 use crate::config::Config;
@@ -41,16 +41,19 @@ use crate::metrics;
 use crate::state::storage::data_dir::{DirLocation, LockedDir};
 use asking::PeerContact;
 use creation::NewMember;
-use decision::{ClusterState, Evidence, PassFinding, PassHistory, decide};
+use decision::{ClusterState, DiskState, Evidence, PassFinding, PassHistory, decide};
 use inspection::{Inspection, MemberFiles, inspect};
 use loading::Opened;
 use restoring::RestoredStore;
 use survey::ClusterView;
 
+/// Each pass opens the store, so a disk that stays bad is read only this often.
+const LONG_PAUSE: Duration = Duration::from_secs(3);
+
 /// Why a start has ended without a node.
 pub(crate) enum NotStarted {
     Failed(StartError),
-    /// Occurs only with [`StartMode::AfterRemoval`].
+    /// Never occurs with [`StartMode::Embedded`].
     Removed,
 }
 
@@ -81,13 +84,16 @@ struct Startup {
     wait_log: Reminder,
 }
 
-/// `None` if the archive is empty.
-struct FromArchive(Option<RestoredStore>);
+enum FromArchive {
+    Empty,
+    Store(RestoredStore),
+}
 
 /// What one pass has seen.
 struct Pass {
     inspection: Inspection,
-    inspection_time: Duration,
+    /// Before the next pass, if this one achieves nothing.
+    pause: Duration,
     view: ClusterView,
     finding: PassFinding,
     evidence: Evidence,
@@ -158,7 +164,6 @@ impl Startup {
         let inspection = self
             .blocking(|config, mode| inspect(config, mode, dir))
             .await?;
-        let inspection_time = began.elapsed();
         let mut elapsed = Duration::ZERO;
         if let Some((location, read_at)) =
             self.last_read.replace((inspection.location.clone(), began))
@@ -186,9 +191,13 @@ impl Startup {
         if let Some(contact) = &self.contact {
             contact.update_reply(&self.history);
         }
+        let pause = match self.history.lasting_disk() {
+            None | Some(DiskState::Empty) => ROUND,
+            Some(_) => LONG_PAUSE,
+        };
         Ok(Pass {
             inspection,
-            inspection_time,
+            pause,
             view,
             finding,
             evidence,

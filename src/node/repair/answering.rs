@@ -52,7 +52,13 @@ impl Answerer {
                 Err("the leader has a CORRUPT alarm; run `etcdctl move-leader`".to_owned())
             }
             Question::Join(applicant) => {
-                self.admitter.admit(member, applicant).await?;
+                // If the applicant disconnects, its removal must still be followed by its addition.
+                let answerer = self.clone();
+                let admit =
+                    async move { answerer.admitter.admit(&answerer.member, applicant).await };
+                tokio::spawn(admit)
+                    .await
+                    .map_err(|error| error.to_string())??;
                 Ok(json(&member.seats()))
             }
         }

@@ -32,7 +32,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(600);
 pub(in crate::node) struct FetchRetries {
     reminder: Reminder,
     backoff: Duration,
-    failed_at: Option<Instant>,
+    tried_at: Option<Instant>,
 }
 
 /// A peer whose store would do. The newest store is the greatest.
@@ -74,7 +74,7 @@ impl Fetcher {
         retries: &mut FetchRetries,
     ) -> Option<StoreSource> {
         if retries
-            .failed_at
+            .tried_at
             .is_some_and(|at| at.elapsed() < retries.backoff)
         {
             return None;
@@ -96,7 +96,7 @@ impl Fetcher {
             );
         }
         // The newest store fits best, but its member must not be the only one that is ever tried.
-        let source = match retries.failed_at {
+        let source = match retries.tried_at {
             None => sources.iter().max(),
             Some(_) => sources.choose(&mut rand::rng()),
         };
@@ -111,10 +111,13 @@ impl Fetcher {
     ) -> bool {
         info!(from = source.url, "fetching a sound store");
         let Err(error) = self.transfer(source).await else {
+            // If the disk cannot read this store either, another copy would only fill it.
+            retries.backoff = MAX_BACKOFF;
+            retries.tried_at = Some(Instant::now());
             return true;
         };
         retries.backoff = (2 * retries.backoff).clamp(MIN_BACKOFF, MAX_BACKOFF);
-        retries.failed_at = Some(Instant::now());
+        retries.tried_at = Some(Instant::now());
         warn!(error, retry_in = ?retries.backoff, "cannot fetch a sound store");
         false
     }

@@ -15,6 +15,7 @@ use super::records::KnownPeers;
 use super::{MemberData, blocking};
 use crate::config::Config;
 use crate::metrics;
+use crate::state::machine::members::Identity;
 use crate::state::storage::data_dir::{DirLocation, Notes};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,10 +44,13 @@ pub(in crate::node) async fn watch(
         metrics::STELE_DATA_DIR_REPLACED.set(0);
         let path = until_replaced(&location).await;
         metrics::STELE_DATA_DIR_REPLACED.set(1);
+        let found = Notes::in_data_dir(&config.data_dir);
+        let owner = blocking(move || KnownPeers::read(&found)).await;
         error!(
             path = %path.display(),
+            advice = advice(&config, member.identity, owner),
             "the data directory was replaced, as by a late mount; this member still writes to the \
-             former one, which its next start will not see; restart such members one at a time"
+             former one, which its next start will not see"
         );
         while replaced_path(&location).await.is_some() {
             if let Some(restart) = &restart
@@ -63,13 +67,25 @@ pub(in crate::node) async fn watch(
     }
 }
 
-/// Whether a member has run on the new directory, in a cluster in which this one has no peers.
+/// `owner` is the member whose data the path leads to now.
+fn advice(config: &Config, own: Identity, owner: Option<KnownPeers>) -> &'static str {
+    let is_same_cluster = owner.is_some_and(|owner| owner.cluster_id == own.cluster_id);
+    match config.private().is_auto && is_same_cluster {
+        true => "restart such members soon, one at a time (docs/operate/repair.md)",
+        false => "read \"A late volume\" in docs/operate/repair.md before you restart any member",
+    }
+}
+
+/// Whether the volume has the data of an earlier cluster. Without `auto`, two clusters can have the
+/// same ids. Their logs must never meet, so only a sole member may switch between them.
 async fn hides_real_cluster(config: &Config, member: &MemberData, location: &DirLocation) -> bool {
     let found = Notes::in_data_dir(&config.data_dir);
     let location = location.clone();
     let check = move |member: &MemberData| {
-        // A copy or a restore may still be incomplete. An unmount reveals only leftovers.
-        if !location.is_wholly_replaced() || !found.is_original() || !member.notes.is_mounted() {
+        // A copy or a restore may still be incomplete.
+        let is_earlier = found.is_original() && found.is_older_than(&member.notes);
+        // An unmount reveals only leftovers.
+        if !is_earlier || !location.is_wholly_replaced() || member.notes.is_detached() {
             return false;
         }
         KnownPeers::read(&found).is_some_and(|known| {

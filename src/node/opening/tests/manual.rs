@@ -25,7 +25,7 @@ const CLUSTERS: [(&str, ClusterState); 6] = [
     ("is all empty", ClusterState::AllEmpty),
     ("lists the id", ClusterState::ListsId),
     ("lists only the URL", ClusterState::ListsUrl),
-    ("lists neither", ClusterState::ListsNeither),
+    ("lists neither id nor URL", ClusterState::ListsNeither),
     ("is unknown", ClusterState::Unknown),
 ];
 const AUTO: [(&str, bool); 2] = [("yes", true), ("no", false)];

@@ -87,6 +87,9 @@ pub struct IncompleteState {
 }
 
 impl IncompleteState {
+    /// The advice with which its refusals end.
+    pub(crate) const WAY_OUT: &str = WAY_OUT;
+
     /// Checks the state for missing files. Call this before [`Engine::open`], which may overlook a
     /// missing file and which replaces the manifest.
     pub fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {

@@ -51,9 +51,15 @@ impl Notes {
         }
     }
 
-    /// False if the open folder has been deleted, or its volume unmounted.
-    pub(crate) fn is_mounted(&self) -> bool {
-        self.dir.canonicalize().is_ok()
+    /// Whether the path that the kernel reports for this open folder leads nowhere, as after an unmount.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.dir.canonicalize().is_err()
+    }
+
+    /// Whether this member is known to have first run before the other.
+    pub(crate) fn is_older_than(&self, other: &Notes) -> bool {
+        let first_run = |notes: &Notes| fs::metadata(notes.path(Note::Origin))?.modified();
+        matches!((first_run(self), first_run(other)), (Ok(own), Ok(other)) if own < other)
     }
 
     pub(crate) fn exists(&self, note: Note) -> Result<bool, OpenError> {
