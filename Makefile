@@ -182,7 +182,8 @@ scale-short: $(chosen_server) ## a third of these cases, in about two minutes
 archive: $(chosen_server) ## the continuous backup with a real S3 server, Azurite and faults; tests/archive/main.rs lists the settings
 	STELE_MINIO=$$(CARGO_TARGET_DIR=$(target) scripts/install-s3.sh) STELE_BINARY=$${STELE_BINARY:-$(server)} \
 	    STELE_AZURITE=$$(CARGO_TARGET_DIR=$(target) scripts/install-azurite.sh) \
-	    $(cargo_test) --test archive -- --ignored --nocapture --test-threads 1 --skip upgrade:: $(OPTIONS)
+	    $(cargo_test) --test archive -- --ignored --nocapture --test-threads 1 --skip upgrade:: --skip disk:: $(OPTIONS)
+	$(if $(OPTIONS),,$(own_mounts) -u STELE_BINARY $(cargo_test) --test archive -- --ignored disk::)
 
 .PHONY: archive-alerts
 archive-alerts: $(chosen_server) etcd ## a real Prometheus watches broken and healthy archives, for nine minutes; OPTIONS=hole_heals for one

@@ -39,9 +39,9 @@ pub(crate) const SCRATCH_PREFIX: &str = "stele-replay-";
 
 pub(crate) use bucket::Bucket;
 pub(crate) use error::ArchiveError;
-pub(crate) use format::{ClockStep, Moment, Time};
+pub(crate) use format::{ArchiveOwner, ClockStep, Moment, Time};
 pub(crate) use reading::{
-    Catalog, EndedLine, Line, Stretch, Target, check_whole, check_writer, choose, hash_at,
-    is_archive, prune, restore, verify, without,
+    Catalog, EndedLine, Founder, Line, SeenRevisions, Stretch, Target, USUAL_BUMP, check_whole,
+    check_writer, choose, hash_at, is_archive, prune, restore, verify, without,
 };
 pub(crate) use writing::{ArchiveSettings, Archiver, LocalHistory, kept_log_segments};

@@ -15,7 +15,7 @@ use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, check_exists};
 use super::is_called_etcdutl;
 use super::progress::ProgressBar;
 use super::snapshot_path::SnapshotPath;
-use crate::archive::{SCRATCH_PREFIX, is_archive};
+use crate::archive::{Line, SCRATCH_PREFIX, SeenRevisions, is_archive};
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::salvage;
@@ -59,7 +59,8 @@ pub(super) struct RestoreOptions {
     /// The --wal-dir of the member whose data directory is restored, if it had one
     #[arg(long, value_name = "DIR")]
     source_wal_dir: Option<PathBuf>,
-    /// Raise the revision by this much, so that clients never see it decrease
+    /// Raise the revision by this much, so that clients never see it decrease. From an archive,
+    /// a single member is raised further if clients may have seen more
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
     /// Mark all history as compacted, so that clients reload their caches (needs --bump-revision)
@@ -140,7 +141,7 @@ impl RestoreOptions {
             (_, true) => return unfit(wants_dir, &format!("{path:?} is a file")),
             _ => SnapshotFile::open(path, !self.skip_hash_check)?,
         };
-        self.create(&file, dir, bootstrap)
+        Self::create(&file, dir, bootstrap, self.bump_revision)
     }
 
     async fn replay(
@@ -164,24 +165,69 @@ impl RestoreOptions {
         if bootstrap.members.len() > 1 {
             bootstrap.identity.cluster_id ^= moment.index;
         }
-        self.create(&file, dir, bootstrap)
+        let bump = self.bump_for(&file, &catalog.lines, &bootstrap)?;
+        Self::create(&file, dir, bootstrap, bump)
+    }
+
+    /// Compares `--bump-revision` with the revisions that clients may have seen, and returns the bump
+    /// to use. Without the option, the caller wants the exact state with its history. Several members
+    /// are restored at different times and must agree, so they get exactly the given bump.
+    fn bump_for(
+        &self,
+        file: &SnapshotFile,
+        lines: &[Line],
+        bootstrap: &Bootstrap,
+    ) -> Result<i64, Failure> {
+        let bump = self.bump_revision;
+        check_bump(file, bump)?;
+        let revision = file.revision_bumped_by(bump);
+        let is_alone = bootstrap.members.len() == 1;
+
+        // The other members may already run and archive. Their line must not stop the last one.
+        let id = bootstrap.identity.cluster_id;
+        let (own, others): (Vec<&Line>, Vec<&Line>) = lines
+            .iter()
+            .partition(|line| !is_alone && line.cluster_id() == id);
+        if !own.is_empty() {
+            eprintln!(
+                "Warning: cluster {id:x} has already reached revision {}; unless it still runs and \
+                 waits for this member, restore all members with a new --initial-cluster-token",
+                SeenRevisions::highest_of(own)
+            );
+        }
+        let highest = SeenRevisions::highest_of(others).max(file.revision());
+        let seen = SeenRevisions::now(highest, self.moment.line(lines)?);
+        if revision > seen.possible {
+            return Ok(bump);
+        }
+        let problem = format!(
+            "revision {revision} is too low, because clients may have seen {}",
+            seen.possible
+        );
+        if bump > 0 && is_alone {
+            eprintln!("{problem}; raising it to {}", seen.safe_revision());
+            return Ok(file.bump_to(seen.safe_revision()));
+        }
+        let text = format!(
+            "{problem}; to serve them, restore every member with --bump-revision {} --mark-compacted",
+            seen.advised_bump(file.revision())
+        );
+        if bump > 0 && revision <= seen.archived {
+            return Err(Failure::new(EXIT_ERROR, text));
+        }
+        eprintln!("Warning: {text}");
+        Ok(bump)
     }
 
     fn create(
-        &self,
         file: &SnapshotFile,
         dir: &Path,
         bootstrap: Bootstrap,
+        bump: i64,
     ) -> Result<String, Failure> {
-        if self.bump_revision > MAX_BUMPED_REVISION.saturating_sub(file.revision()).max(0) {
-            let text = format!(
-                "--bump-revision {} would raise the revision above {MAX_BUMPED_REVISION}",
-                self.bump_revision
-            );
-            return Err(Failure::new(EXIT_BAD_ARGS, text));
-        }
+        check_bump(file, bump)?;
         let mut progress = ProgressBar::new();
-        let founding = founding(bootstrap, self.bump_revision);
+        let founding = founding(bootstrap, bump);
         let restored = snapshot::restore(file, dir, &founding, |part| {
             progress.show(part, || format!("of {} changes", file.changes()));
         })?;
@@ -280,6 +326,15 @@ fn remove_interrupted_replays(dir: &Path) -> Result<(), Failure> {
             let _lock = LockedDir::new(dir)?;
             std::fs::remove_dir_all(entry.path())?;
         }
+    }
+    Ok(())
+}
+
+fn check_bump(file: &SnapshotFile, bump: i64) -> Result<(), Failure> {
+    if bump > MAX_BUMPED_REVISION.saturating_sub(file.revision()).max(0) {
+        let text =
+            format!("--bump-revision {bump} would raise the revision above {MAX_BUMPED_REVISION}");
+        return Err(Failure::new(EXIT_BAD_ARGS, text));
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tracing::error;
 
+use super::discovery::initial_cluster;
 use super::participant::Participant;
 use super::settings;
 use super::side_runtime::SideRuntime;
@@ -45,6 +46,8 @@ impl Archiving {
             bucket,
             retention: options.retention,
             cluster_id: member.identity.cluster_id,
+            owner: initial_cluster::archive_owner(config),
+            published: member.published.clone(),
             comes_back: config.private().restores_archive,
             member_dirs: [member.data_dir.snap_dir(), wal_dir.clone()],
             release: format!("{} {commit}", env!("CARGO_PKG_VERSION")),

@@ -7,6 +7,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
+use super::discovery::initial_cluster;
 use super::participant::Participant;
 use super::repair::running::{Fetched, Repairer};
 use super::repair::{containing, late_volume, records, scrub};
@@ -58,6 +59,12 @@ impl Chores {
         }
         let (peers, published) = (member.peers.clone(), member.published.clone());
         running.spawn(cluster_version::run(consensus(), peers, published));
+        let checking = initial_cluster::watch(
+            config.clone(),
+            member.identity.member_id,
+            member.published.clone(),
+        );
+        running.spawn(once_ready(is_ready.clone(), checking));
         let file = member.data_dir.diverged_file();
         running.spawn(divergence::watch(
             consensus(),

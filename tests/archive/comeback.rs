@@ -1,6 +1,7 @@
 //! Empty members come back from the archive, or wait and say why.
 
 use std::fs;
+use std::process::Command;
 
 use stele::proto::client::etcdserverpb::RangeRequest;
 
@@ -68,7 +69,8 @@ async fn three_empty_members_come_back_twice() {
 #[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_founder_waits_for_a_missing_a_living_and_an_unclear_archive() {
     let place = Place::directory();
-    let mut founder = Server::create(place.watchful().argument(RESTORE));
+    let settings = place.watchful().argument("--initial-cluster-token=own");
+    let mut founder = Server::create(settings.clone().argument(RESTORE));
     let mut assert_waits = async |reason: &str| {
         founder.spawn();
         wait_for_log(&founder, reason).await;
@@ -77,7 +79,7 @@ async fn a_founder_waits_for_a_missing_a_living_and_an_unclear_archive() {
     };
     assert_waits("the directory is missing").await;
 
-    let mut server = Server::start(place.watchful()).await;
+    let mut server = Server::start(settings).await;
     place
         .wait_for(server.client().put("keys/1", "").await)
         .await;
@@ -140,4 +142,136 @@ async fn snapshot_restore_reads_an_archive() {
         .stele(&["snapshot", "restore", "key", "--revision=2"])
         .unwrap_err();
     assert!(error.contains("need an archive"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
+async fn another_cluster_restores_an_archive_only_on_purpose() {
+    let place = Place::directory();
+    fs::create_dir(place.path("archive")).unwrap();
+    let settings = place.watchful().argument(RESTORE);
+    let mut production = Server::start(settings.clone()).await;
+    let revision = production.client().put("keys/1", "").await;
+    let line = place.wait_for(revision).await;
+    production.kill();
+    production.wipe().unwrap();
+
+    let adopt = format!(
+        "--stele-archive-adopt-line={}",
+        line["line"].as_str().unwrap()
+    );
+    let mut other = Server::create(settings.argument("--stele-archive-adopt-line=wrong"));
+    other.spawn();
+    wait_for_log(&other, "both have a default --initial-cluster-token").await;
+    wait_for_log(&other, &adopt).await;
+    other.stop().await;
+    let arguments = &mut other.settings_mut().arguments;
+    arguments.extend([adopt, "--initial-cluster-token=moved".to_owned()]);
+    other.restart().await;
+    assert_eq!(other.client().count("keys", 0).await, 1);
+    place.wait_for(state(&other.client()).await.0).await;
+    other.stop().await;
+
+    production.spawn();
+    wait_for_log(&production, "have another --initial-cluster-token").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
+async fn a_volume_that_returns_after_a_comeback_continues_its_line_and_warns() {
+    let place = Place::directory();
+    fs::create_dir(place.path("archive")).unwrap();
+    let mut server = Server::start(place.watchful().argument(RESTORE)).await;
+    place
+        .wait_for(server.client().put("keys/1", "").await)
+        .await;
+    server.kill();
+    fs::rename(server.data_dir(), place.path("volume")).unwrap();
+    server.restart().await;
+    let interim = place
+        .wait_for(server.client().put("interim", "").await)
+        .await;
+    server.kill();
+
+    server.wipe().unwrap();
+    fs::rename(place.path("volume"), server.data_dir()).unwrap();
+    server.restart().await;
+    let real = place
+        .wait_for(server.client().put("keys/2", "").await)
+        .await;
+    assert_eq!(place.lines().len(), 2);
+    let name = real["line"].as_str().unwrap();
+    wait_for_log(&server, &format!("writes line {name}: several lines fit")).await;
+
+    let options = ["--line", interim["line"].as_str().unwrap(), "--yes"];
+    place.tool("prune", &options).unwrap();
+    server.kill();
+    server.wipe().unwrap();
+    server.restart().await;
+    assert_eq!(server.client().count("keys", 0).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_restore_silently_ends_below_a_revision_of_any_line() {
+    let place = Place::directory();
+    let mut server = Server::start(place.settings()).await;
+    place.wait_for(server.client().put("key", "").await).await;
+    server.stop().await;
+    let stderr_of = |line: &str| {
+        let mut command = Command::new(Program::Stele.path());
+        command
+            .args(line.split_whitespace())
+            .current_dir(&place.dir);
+        String::from_utf8(command.output().unwrap().stderr).unwrap()
+    };
+    let bumped = "snapshot restore archive --revision=2 --mark-compacted --bump-revision";
+    let to_file = "archive restore archive --revision=2";
+    assert_eq!(stderr_of(&format!("{to_file} first.db")), "");
+
+    // The first bump is enough, and so it is exact. The second is not.
+    let dir = server.data_dir();
+    for (bump, expected) in [
+        (5, 5_000_000_002..5_000_000_003),
+        (1, 6_000_000_002..i64::MAX),
+    ] {
+        server.wipe().unwrap();
+        let printed = stderr_of(&format!(
+            "{bumped}={bump}000000000 --data-dir={}",
+            dir.display()
+        ));
+        server.restart().await;
+        let (revision, _) = state(&server.client()).await;
+        assert!(expected.contains(&revision), "{revision}: {printed}");
+        place.wait_for(revision).await;
+        server.stop().await;
+    }
+
+    let advice = "--bump-revision 8000000000 --mark-compacted";
+    let two = "--initial-cluster=default=http://localhost:2380,b=http://localhost:1 --data-dir=two";
+    for line in [
+        format!("{to_file} second.db"),
+        "snapshot restore archive --revision=2 --data-dir=exact".to_owned(),
+        format!("{bumped}=1000000000 {two}"),
+    ] {
+        let printed = stderr_of(&line);
+        assert!(printed.contains(advice), "{line}: {printed}");
+    }
+    assert!(place.path("exact").exists() && !place.path("two").exists());
+    let printed = stderr_of(&format!("{bumped}=8000000000 {two}"));
+    assert!(printed.contains("at revision 8000000002 "), "{printed}");
+    assert!(!printed.contains("Warning"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_warns_of_options_that_would_prevent_its_comeback() {
+    let place = Place::directory();
+    let mut server = Server::start(place.settings()).await;
+    server.stop().await;
+    let options = [RESTORE, "--initial-cluster-state=existing"];
+    server
+        .settings_mut()
+        .arguments
+        .extend(options.map(String::from));
+    server.restart().await;
+    wait_for_log(&server, "--initial-cluster-state must be auto").await;
 }

@@ -150,6 +150,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     (
         "archive",
         &[
+            "bolt::ReadAt",
             "consensus::Consensus",
             "entries",
             "log_id",
@@ -233,7 +234,6 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "net",
             "peers",
             "rpc",
-            "snapshot",
             "space",
             "storage",
             "wal",

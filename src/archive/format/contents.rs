@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
-use super::Moment;
+use super::{ArchiveOwner, Moment};
 use crate::formats::entries::{EntryDecoder, is_login};
 use crate::formats::wal::{Entry, EntryType};
 
@@ -37,6 +37,9 @@ pub(in crate::archive) struct RunStart {
     /// The runs from which this line has taken over, the oldest first.
     #[prost(message, repeated, tag = "5")]
     pub(in crate::archive) replaced: Vec<ReplacedRun>,
+    /// `None` in the runs of earlier releases. Any founder may restore those.
+    #[prost(message, optional, tag = "6")]
+    pub(in crate::archive) owner: Option<ArchiveOwner>,
 }
 
 /// The last run of another line, as its successor found it.

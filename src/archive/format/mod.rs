@@ -3,6 +3,7 @@
 
 mod contents;
 mod names;
+mod owner;
 mod seal;
 
 pub(super) use contents::{
@@ -11,4 +12,5 @@ pub(super) use contents::{
 };
 pub(super) use names::{BaseName, RunName, SegmentName};
 pub(crate) use names::{ClockStep, Moment, Time};
+pub(crate) use owner::ArchiveOwner;
 pub(super) use seal::{ArchiveKey, Opener, Sealer, is_sealed};

@@ -3,48 +3,71 @@
 //! **A line has ended if it stays the same for three heartbeats.** That compares no clocks. A writer
 //! that runs, but cannot reach the bucket, looks the same.
 
-use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::choice::line_to_come_back_from;
 use super::lines::{Catalog, Line, line_of};
 use super::plan::Target;
-use super::restore::restore;
+use super::restore::replay_to;
+use super::seen::SeenRevisions;
 use super::verify::check_whole;
 use crate::archive::removal::RunRemoval;
-use crate::archive::{ArchiveError, Bucket, Moment, Time};
+use crate::archive::{ArchiveError, ArchiveOwner, Bucket, Moment};
+use crate::formats::snapshot::{Founding, Restored};
+use crate::proto::etcdserverpb::Member;
+use crate::state::machine::members::Identity;
 
 /// The watch outlasts an election, even if heartbeats are frequent.
 const MIN_WATCH: Duration = Duration::from_secs(5);
 const MAX_WATCH: Duration = Duration::from_secs(30);
 
-/// The bump that etcd's manual advises for Kubernetes.
-const MIN_BUMP: i64 = 1_000_000_000;
+/// The empty member that restores an archive.
+pub(crate) struct Founder {
+    pub(crate) identity: Identity,
+    pub(crate) members: Vec<Member>,
+    pub(crate) owner: ArchiveOwner,
+    /// `--stele-archive-adopt-line`.
+    pub(crate) adopted_line: String,
+    /// Ends the steps that block their thread.
+    pub(crate) cancelled: CancellationToken,
+}
 
-/// No cluster writes faster. The lost cluster may have run on without its archive, and so may one
-/// that was restored from the same state.
-const BUMP_PER_MS: i64 = 200;
-
-/// A wrong clock must not raise the revision beyond what a JSON number holds.
-const MAX_BUMP: i64 = 10_000_000_000_000;
+impl Founder {
+    fn check_owns(&self, line: &Line) -> Result<(), ArchiveError> {
+        if line.runs().any(|run| run.name.short() == self.adopted_line) {
+            return Ok(());
+        }
+        let Some(difference) = line.owner().and_then(|owner| owner.difference(&self.owner)) else {
+            return Ok(());
+        };
+        let name = line.name();
+        Err(ArchiveError::Target(format!(
+            "line {name} belongs to another cluster: {difference}; give each cluster its own \
+             --stele-archive, or pass --stele-archive-adopt-line={name} if this cluster replaces \
+             that one for good"
+        )))
+    }
+}
 
 /// The newest state of an archive that no one writes any more.
 pub(crate) struct EndedLine {
     pub(crate) name: String,
     pub(crate) moment: Moment,
-    /// Raises the state's revision above every one that a client can have seen.
-    pub(crate) bump: i64,
+    /// The founder's store, which is closed and durable.
+    pub(crate) state_dir: PathBuf,
+    pub(crate) restored: Restored,
 }
 
 impl EndedLine {
-    /// Writes the state to `file`. `None` if the archive is empty. Fails on any doubt.
+    /// Builds the founder's store below `scratch`. `None` if the archive is empty. Fails on any doubt.
     pub(crate) async fn restore(
         bucket: &Bucket,
-        file: &File,
+        founder: Founder,
         scratch: &Path,
     ) -> Result<Option<EndedLine>, ArchiveError> {
         bucket.check_present().await?;
@@ -56,26 +79,44 @@ impl EndedLine {
             return Ok(None);
         };
         let signs = SignsOfLife::of(&lines);
-        let highest = lines
-            .iter()
-            .map(|it| it.span().to.revision)
-            .max()
-            .unwrap_or(0);
+        let highest = SeenRevisions::highest_of(&lines);
         let line = line_to_come_back_from(&mut lines)?;
+        founder.check_owns(line)?;
         info!(line = line.name(), end = %line.span().to, "checking that the archive's writer is gone");
         let check_quiet = async || signs.check_same(&Catalog::read(bucket).await?.lines);
         sleep(watch_time(line)).await;
         check_quiet().await?;
         check_whole(bucket, line)?;
         info!(line = line.name(), "restoring the archive");
-        let moment = restore(bucket, line, Target::Newest, file, scratch, &mut |_, _| {}).await?;
+        let cancelled = founder.cancelled;
+        let (replay, state) = replay_to(
+            bucket,
+            line,
+            Target::Newest,
+            scratch,
+            cancelled,
+            &mut |_, _| {},
+        )
+        .await?;
+        let moment = Moment {
+            revision: state.revision(),
+            ..replay.checked
+        };
+        let seen = SeenRevisions::now(highest.max(state.revision()), line);
+        let founding = Founding {
+            identity: founder.identity,
+            members: founder.members,
+            raise_revision_by: seen.safe_revision() - state.revision(),
+        };
+        drop(state);
+        let (state_dir, restored) = replay.into_member_store(&founding)?;
+        assert!(restored.revision > seen.possible);
         check_quiet().await?;
-
-        let unknown = (Time::now().0 - line.complete_at().0).saturating_mul(BUMP_PER_MS);
         Ok(Some(EndedLine {
             name: line.name().to_owned(),
             moment,
-            bump: (highest - moment.revision).max(0) + MIN_BUMP + unknown.clamp(0, MAX_BUMP),
+            state_dir,
+            restored,
         }))
     }
 }

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use super::runs::{Run, get_segment, read_runs};
 use crate::archive::error::unless_bad_object;
-use crate::archive::format::{BaseName, ClockStep, Moment, SegmentName, Time, WriterHeartbeat};
+use crate::archive::format::{
+    ArchiveOwner, BaseName, ClockStep, Moment, SegmentName, Time, WriterHeartbeat,
+};
 use crate::archive::{ArchiveError, Bucket};
 
 /// After the first listing has worked, a reader repeats a failing request for this long.
@@ -100,6 +102,13 @@ impl Line {
             .runs()
             .filter(|run| run.heartbeat.is_some() || is_old(run));
         telling.max_by_key(|run| &run.name)?.heartbeat
+    }
+
+    /// The cluster of the last writer whose start can be read, if its release records that.
+    pub(super) fn owner(&self) -> Option<&ArchiveOwner> {
+        let readable = self.runs().filter(|run| run.start.is_ok());
+        let last = readable.max_by_key(|run| &run.name)?;
+        last.start.as_ref().ok()?.owner.as_ref()
     }
 
     /// The last time at which the line is known to have had all of its cluster's writes.

@@ -6,24 +6,27 @@
 //! These functions block their thread. Only the downloads run on the runtime's other threads. The
 //! thread needs [`ENTRY_STACK_BYTES`](crate::formats::entries::ENTRY_STACK_BYTES).
 
-use std::fs::File;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _};
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
+use super::base_copy::{BaseCopy, check_not_cancelled};
 use super::runs::{Run, get_segment};
 use crate::archive::format::{ArchiveSegment, BaseName, Moment, SegmentName};
 use crate::archive::{ArchiveError, Bucket};
 use crate::formats::entries::EntryDecoder;
-use crate::formats::snapshot::{self, ClusterRows, RestoreError, SnapshotFile};
+use crate::formats::snapshot::{self, ClusterRows, Founding, RestoreError, Restored, SnapshotFile};
 use crate::formats::wal::Entry;
 use crate::state::machine::reply::Audience;
 use crate::state::machine::{ApplyFault, Body, Machine};
 use crate::state::mvcc::{Changes, Store};
-use crate::state::storage::{Engine, Settings};
+use crate::state::storage::{Engine, RewriteError, RewriteScope, Settings};
 
 /// With a round trip of 50 ms, this many downloads fetch a quiet day within seconds.
 const CONCURRENT_SEGMENTS: usize = 32;
@@ -34,6 +37,9 @@ const CONCURRENT_BYTES: u64 = 6 << 20;
 
 /// Staged changes are written to the store when they reach this size.
 const MAX_STAGED_BYTES: usize = 1 << 20;
+
+/// The store's folder in the temporary directory.
+const STATE: &str = "state";
 
 /// Receives the current step, and the part of it that is done.
 pub(super) type Report<'a> = &'a mut dyn FnMut(&str, f64);
@@ -50,8 +56,13 @@ pub(super) struct Replay {
     store: Store,
     /// The last moment that the replay has confirmed.
     pub(super) checked: Moment,
+    engine: Arc<Engine>,
+    /// The store's size and compacted revision when its files last had no garbage.
+    clean_bytes: u64,
+    clean_revision: i64,
+    cancelled: CancellationToken,
     /// Dropped last.
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Replay {
@@ -60,17 +71,20 @@ impl Replay {
         bucket: &Bucket,
         (run, base): (&Run, &BaseName),
         scratch: &Path,
+        cancelled: CancellationToken,
         report: Report<'_>,
     ) -> Result<Replay, ArchiveError> {
         let (name, dir) = (run.name.base(base.moment), tempfile::tempdir_in(scratch)?);
-        let (path, state_dir) = (dir.path().join("base"), dir.path().join("state"));
+        let state_dir = dir.path().join(STATE);
+        let is_tight = snapshot::is_short_of_room(base.bytes, dir.path());
+        let mut copy = BaseCopy::create(dir.path(), is_tight, cancelled.clone())?;
         let downloaded = |part| report("downloading the base", part);
         bucket
-            .download(&name, base.bytes, &mut File::create(&path)?, downloaded)
+            .download(&name, base.bytes, &mut copy, downloaded)
             .await?;
 
         let damaged = |error| bucket.bad(&name, format!("is damaged: {error}"));
-        let file = SnapshotFile::open(&path, true).map_err(damaged)?;
+        let file = SnapshotFile::of_source(copy).map_err(damaged)?;
         let cluster = ClusterRows::read(&file).map_err(damaged)?.cluster;
         let index = cluster.last_applied().index;
         if index != base.moment.index {
@@ -84,24 +98,32 @@ impl Replay {
         match snapshot::load(&file, &engine, &state_dir, 0, loaded) {
             Ok(_) => {}
             Err(RestoreError::File(error)) => return Err(damaged(error)),
-            Err(error) => return Err(std::io::Error::other(error).into()),
+            Err(error) => return Err(io::Error::other(error).into()),
         }
         // Without its quotas and members, the store would accept writes that the cluster refused.
         engine.write(snapshot::quota_rows(&file).map_err(damaged)?)?;
         cluster.write(&engine, None)?;
         drop(file);
-        std::fs::remove_file(path)?;
 
-        let (machine, store) = Machine::open(engine)?;
+        let (machine, store) = Machine::open(engine.clone())?;
         let mut replay = Replay {
+            clean_bytes: engine.total_bytes(),
+            clean_revision: store.compacted_revision(),
+            engine,
+            cancelled,
             machine,
             store,
             checked: base.moment,
-            _dir: dir,
+            dir,
         };
         replay
             .check(base.moment)
             .map_err(|problem| bucket.bad(&name, problem))?;
+        // A load leaves large values in table files. Until the first write, they can move to blob
+        // files slice by slice. Later, freeing any of them needs room for a copy of all.
+        if snapshot::is_short_of_room(replay.clean_bytes, scratch) {
+            replay.rewrite()?;
+        }
         Ok(replay)
     }
 
@@ -191,6 +213,7 @@ impl Replay {
         decoder: &EntryDecoder,
         bad: &dyn Fn(String) -> ArchiveError,
     ) -> Result<(), ArchiveError> {
+        check_not_cancelled(&self.cancelled)?;
         let (index, term) = (entry.index, entry.term);
         let unknown = |error: &dyn std::error::Error| {
             bad(format!("has an unreadable entry {index}: {error}"))
@@ -215,8 +238,46 @@ impl Replay {
             while self.machine.can_merge() {
                 self.machine.merge_step()?;
             }
+            self.fit_disk()?;
         }
         Ok(())
+    }
+
+    /// Frees the space of compacted history, as the member did while it applied these entries.
+    fn fit_disk(&mut self) -> io::Result<()> {
+        self.engine.fit_merges().map_err(io::Error::other)?;
+        let has_garbage = self.store.compacted_revision() > self.clean_revision;
+        let grown_bytes = self.engine.total_bytes().saturating_sub(self.clean_bytes);
+        // This never rewrites on a large disk, and leaves working space on a small one.
+        if has_garbage && grown_bytes > self.engine.free_bytes()? / 4 {
+            self.rewrite()?;
+        }
+        Ok(())
+    }
+
+    fn rewrite(&mut self) -> io::Result<()> {
+        match self.store.rewrite_files(RewriteScope::Garbage) {
+            // The rest of the replay may fit anyway. If not, a write reports the full disk.
+            Err(error @ RewriteError::NoRoom { .. }) => debug!(%error, "skipped a rewrite"),
+            outcome => outcome.map_err(io::Error::other)?,
+        }
+        self.clean_bytes = self.engine.total_bytes();
+        self.clean_revision = self.store.compacted_revision();
+        Ok(())
+    }
+
+    /// Makes the store that of a new cluster's member, closes it, and returns its folder.
+    pub(super) fn into_member_store(
+        mut self,
+        founding: &Founding,
+    ) -> Result<(PathBuf, Restored), ArchiveError> {
+        self.machine.commit()?;
+        drop(self.machine);
+        drop(self.store);
+        let restored = snapshot::restore_in_place(&self.engine, founding)?;
+        let engine = Arc::into_inner(self.engine);
+        drop(engine.expect("an open store must not be moved"));
+        Ok((self.dir.keep().join(STATE), restored))
     }
 
     fn check(&mut self, moment: Moment) -> Result<(), String> {

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
+use tokio_util::sync::CancellationToken;
+
 use super::lines::Line;
 use super::plan::{Plan, Target};
 use super::replay::{Replay, Report, Until};
@@ -23,7 +25,15 @@ pub(crate) async fn restore(
     scratch: &Path,
     report: Report<'_>,
 ) -> Result<Moment, ArchiveError> {
-    let (replay, state) = replay_to(bucket, line, target, scratch, report).await?;
+    let (replay, state) = replay_to(
+        bucket,
+        line,
+        target,
+        scratch,
+        CancellationToken::new(),
+        report,
+    )
+    .await?;
     save(&state, file, report)?;
     Ok(Moment {
         index: applied_in(state.snapshot())?.index,
@@ -41,7 +51,15 @@ pub(crate) async fn hash_at(
     scratch: &Path,
     report: Report<'_>,
 ) -> Result<Option<(u32, i64)>, ArchiveError> {
-    let (_replay, state) = replay_to(bucket, line, Target::Entry(index), scratch, report).await?;
+    let (_replay, state) = replay_to(
+        bucket,
+        line,
+        Target::Entry(index),
+        scratch,
+        CancellationToken::new(),
+        report,
+    )
+    .await?;
     match state.hash_kv(revision) {
         Ok(found) => Ok(Some((found.hash, found.compact_revision))),
         Err(ReadError::Compacted | ReadError::FutureRevision) => Ok(None),
@@ -49,11 +67,12 @@ pub(crate) async fn hash_at(
     }
 }
 
-async fn replay_to(
+pub(super) async fn replay_to(
     bucket: &Bucket,
     line: &Line,
     target: Target,
     scratch: &Path,
+    cancelled: CancellationToken,
     report: Report<'_>,
 ) -> Result<(Replay, Changes), ArchiveError> {
     let target = only_place(bucket, line, target).await?;
@@ -63,7 +82,7 @@ async fn replay_to(
         Target::Entry(index) => Until::Index(index),
         _ => Until::Index(last_moment(bucket, &plan, target).await?.index),
     };
-    let loaded = Replay::load(bucket, plan.base, scratch, report).await;
+    let loaded = Replay::load(bucket, plan.base, scratch, cancelled, report).await;
     let is_oldest = line.bases().next().map(|it| it.1) == Some(plan.base.1);
     let mut replay = loaded.map_err(|error| match is_oldest {
         true => error,

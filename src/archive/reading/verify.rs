@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use tokio_util::sync::CancellationToken;
+
 use super::lines::Line;
 use super::plan::{Plan, Target};
 use super::replay::{Replay, Report, Until};
@@ -113,7 +115,14 @@ pub(crate) async fn verify(
     let mut replayed: Option<Digest> = None;
     for (position, &(run, base)) in chosen.iter().enumerate() {
         let from = base.moment;
-        let mut replay = Replay::load(bucket, (run, base), scratch, report).await?;
+        let mut replay = Replay::load(
+            bucket,
+            (run, base),
+            scratch,
+            CancellationToken::new(),
+            report,
+        )
+        .await?;
         if let Some(replayed) = replayed.take() {
             if let Some(part) = replayed.difference(&Digest::of(&replay.state()?)?) {
                 let problem = format!("differs from the replay that leads to it, in its {part}");

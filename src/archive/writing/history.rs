@@ -133,6 +133,13 @@ impl LocalHistory {
         self.store.engine().free_bytes()
     }
 
+    /// The size of the store's files without their garbage.
+    pub(super) fn store_bytes(&self) -> u64 {
+        self.store
+            .engine()
+            .live_bytes(self.store.compacted_revision().max(0))
+    }
+
     /// The first entry that the log still has.
     pub(super) fn oldest_index(&self) -> u64 {
         self.log.base_id().index + 1

@@ -24,6 +24,7 @@ mod open_run;
 mod resume;
 mod retention;
 mod retry;
+mod room;
 mod segments;
 mod succession;
 
@@ -40,10 +41,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use super::format::{ParentRun, Rules, RunName, RunStart};
-use super::{ArchiveError, Bucket};
+use super::{ArchiveError, ArchiveOwner, Bucket};
 use crate::cluster::consensus::Consensus;
 use crate::formats::entries::EntryDecoder;
 use crate::metrics;
+use crate::state::machine::Published;
 use age::ArchiveAge;
 use chain::RestoreChain;
 pub(crate) use history::{LocalHistory, kept_log_segments};
@@ -79,6 +81,9 @@ pub(crate) struct ArchiveSettings {
     pub(crate) bucket: Bucket,
     pub(crate) retention: Duration,
     pub(crate) cluster_id: u64,
+    /// From the options. Each run adds the URLs of the published members.
+    pub(crate) owner: ArchiveOwner,
+    pub(crate) published: Arc<Published>,
     /// `--stele-archive-restore`.
     pub(crate) comes_back: bool,
     /// The directories of the store and of the raft log.
@@ -303,6 +308,7 @@ impl Archiver {
                 first,
                 rules: self.rules().await?,
                 replaced: Vec::new(),
+                owner: Some(self.owner()),
                 retention: Some(
                     resume::retention_of(bucket, parent)
                         .await?
@@ -343,6 +349,7 @@ impl Archiver {
         let inherited = checks::inherit(run).await;
         let objects = inherited.objects();
         self.chain.send_replace(inherited);
+        let member_dirs = &self.settings.member_dirs;
         let upkeep = async {
             let beating = heartbeats::keep_writing(run, || self.age());
             tokio::join!(
@@ -356,8 +363,15 @@ impl Archiver {
             () = segments::keep_uploading(run, start) => {}
             () = checks::keep_checking(run) => {}
             never = succession::keep_rehearsing(run), if self.settings.comes_back => match never {},
+            never = room::keep_checking(run, member_dirs), if self.settings.comes_back => match never {},
             never = upkeep => match never {},
         }
+    }
+
+    fn owner(&self) -> ArchiveOwner {
+        let members = self.settings.published.members();
+        let urls = members.iter().flat_map(|member| member.peer_ur_ls.clone());
+        self.settings.owner.clone().with_urls(urls)
     }
 
     async fn rules(&self) -> Result<Rules, ArchiveError> {

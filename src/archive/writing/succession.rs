@@ -146,7 +146,8 @@ pub(super) async fn keep_rehearsing(run: &OpenRun<'_>) -> Infallible {
             Err(error) => error.to_string(),
         };
         Err(ArchiveError::Target(format!(
-            "--stele-archive-restore would not work: {problem}"
+            "--stele-archive-restore would not work for this cluster, which writes line {}: {problem}",
+            run.name.short()
         )))
     };
     insist(RETRY_PAUSE, attempt).await;

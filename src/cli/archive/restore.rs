@@ -9,7 +9,7 @@ use tempfile::{NamedTempFile, TempDir};
 
 use super::place::{ArchivePlace, progress, scratch_in};
 use super::{list, time};
-use crate::archive::{self, Catalog, Moment, Target, Time};
+use crate::archive::{self, Catalog, Line, Moment, SeenRevisions, Target, Time, USUAL_BUMP};
 use crate::cli::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure};
 use crate::logging::escape_controls;
 
@@ -51,18 +51,25 @@ impl ArchiveMoment {
         self.revision.is_some() || self.time.is_some() || self.line.is_some()
     }
 
+    fn target(&self) -> Target {
+        let revision = self.revision.map(Target::Revision);
+        revision
+            .or(self.time.map(Target::Time))
+            .unwrap_or(Target::Newest)
+    }
+
+    pub(in crate::cli) fn line<'a>(&self, lines: &'a [Line]) -> Result<&'a Line, Failure> {
+        Ok(archive::choose(lines, self.line.as_deref(), self.target())?)
+    }
+
     /// Writes a snapshot file into a temporary directory below `dir`.
     pub(in crate::cli) async fn restore(
         &self,
         Catalog { bucket, lines }: &Catalog,
         dir: &Path,
     ) -> Result<(TempDir, NamedTempFile, Moment), Failure> {
-        let target = self
-            .revision
-            .map(Target::Revision)
-            .or(self.time.map(Target::Time));
-        let target = target.unwrap_or(Target::Newest);
-        let line = archive::choose(lines, self.line.as_deref(), target)?;
+        let target = self.target();
+        let line = self.line(lines)?;
         let scratch = scratch_in(dir)?;
         let file = NamedTempFile::new_in(&scratch)?;
         let moment = archive::restore(
@@ -101,11 +108,23 @@ impl ArchiveRestore {
         }
         let absolute = std::path::absolute(path)?;
         let dir = absolute.parent().unwrap_or(&absolute);
-        let (_scratch, file, moment) = self.moment.restore(&self.place.read().await?, dir).await?;
+        let catalog = self.place.read().await?;
+        let (_scratch, file, moment) = self.moment.restore(&catalog, dir).await?;
         let saved = file.persist(path).map_err(|error| error.error);
         let saved = saved.and_then(|_| File::open(dir)?.sync_all());
         saved
             .map_err(|error| Failure::new(EXIT_ERROR, format!("cannot write {path:?}: {error}")))?;
+        // The file keeps its revision and history, because it also serves to look at the past.
+        let highest = SeenRevisions::highest_of(&catalog.lines);
+        let seen = SeenRevisions::now(highest, self.moment.line(&catalog.lines)?);
+        if moment.revision + USUAL_BUMP <= seen.possible {
+            eprintln!(
+                "Warning: clients may have seen revision {}; to restore a cluster from this file, \
+                 pass --bump-revision {} --mark-compacted",
+                seen.possible,
+                seen.advised_bump(moment.revision)
+            );
+        }
         Ok(match is_json {
             true => format!("{}\n", list::of_moment(moment)),
             false => format!("restored {moment} to {}\n", path.display()),

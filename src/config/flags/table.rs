@@ -413,6 +413,9 @@ flags! {
         /// Instead of founding an empty cluster, restore the archive's newest state. With several
         /// members, this needs --initial-cluster-state auto.
         STELE_ARCHIVE_RESTORE: bool = flag("stele-archive-restore", "false");
+        /// Let --stele-archive-restore restore this line of the archive although another cluster
+        /// wrote it. This cluster then owns the archive.
+        STELE_ARCHIVE_ADOPT_LINE: String = flag("stele-archive-adopt-line", "");
         /// Audit log file, with one line of JSON per call: the user, the keys and the result. It is
         /// rotated according to --log-rotation-config-json.
         STELE_AUDIT_LOG: String = flag("stele-audit-log", "");

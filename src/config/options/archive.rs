@@ -29,6 +29,8 @@ pub(crate) fn archive(
     let key_file = path(values, flags::STELE_ARCHIVE_KEY_FILE);
     if values.get(flags::STELE_ARCHIVE_RESTORE) {
         check_restore(values, &url)?;
+    } else if !values.get(flags::STELE_ARCHIVE_ADOPT_LINE).is_empty() {
+        return invalid("--stele-archive-adopt-line needs --stele-archive-restore");
     }
     if url.is_empty() {
         if key_file.is_some() || values.is_given(flags::STELE_ARCHIVE_RETENTION.flag) {

@@ -28,7 +28,7 @@ pub struct Initial {
     /// The URLs that this member advertises to its peers, sorted.
     pub peer_urls: Vec<Url>,
     pub(crate) cluster_token: String,
-    joins_existing: bool,
+    pub(crate) joins_existing: bool,
     /// Unlike the other fields, these also matter after the first start.
     pub(in crate::config) private: PrivateOptions,
 }
@@ -126,7 +126,7 @@ impl Initial {
     }
 
     /// The sorted URLs of each member, by name.
-    fn members(&self, name: &str) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
+    pub(crate) fn members(&self, name: &str) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
         let Some(cluster) = &self.cluster else {
             return Ok(BTreeMap::from([(name.to_owned(), self.peer_urls.clone())]));
         };

@@ -20,6 +20,8 @@ pub(crate) struct PrivateOptions {
     pub(crate) scrub_period: Duration,
     pub(crate) max_repairs: u64,
     pub(crate) restores_archive: bool,
+    /// Empty without `--stele-archive-adopt-line`.
+    pub(crate) adopted_line: String,
     pub(crate) has_eager_progress: bool,
     pub(crate) http2_server: Http2Server,
     pub(crate) fault_plan: FaultPlan,
@@ -39,6 +41,7 @@ impl PrivateOptions {
             scrub_period: values.get(flags::STELE_SCRUB_PERIOD),
             max_repairs: values.get(flags::STELE_MAX_REPAIRS),
             restores_archive: values.get(flags::STELE_ARCHIVE_RESTORE),
+            adopted_line: values.get(flags::STELE_ARCHIVE_ADOPT_LINE),
             has_eager_progress: values.get(flags::STELE_EAGER_PROGRESS),
             http2_server: http2_server(values)?,
             fault_plan: FaultPlan {

@@ -1,16 +1,36 @@
 //! Adaptive read-ahead, which saves system calls when reads are mostly sequential.
 
+use std::fmt::Debug;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::panic::RefUnwindSafe;
 
 /// The maximum read-ahead in bytes. Larger reads are not faster.
 const MAX_AHEAD: usize = 256 << 10;
 
+/// The bytes of a database: a file, or a compressed copy of one.
+pub(crate) trait ReadAt: Debug + Send + Sync + RefUnwindSafe {
+    fn byte_size(&self) -> io::Result<u64>;
+
+    /// Fills all of `bytes`, or fails with `UnexpectedEof`.
+    fn fill(&self, bytes: &mut [u8], offset: u64) -> io::Result<()>;
+}
+
+impl ReadAt for File {
+    fn byte_size(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.len())
+    }
+
+    fn fill(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(bytes, offset)
+    }
+}
+
 /// A file reader whose read-ahead doubles with each sequential read and resets after a seek.
 #[derive(Debug)]
 pub struct ReadAhead<'f> {
-    file: &'f File,
+    file: &'f dyn ReadAt,
     /// Read-ahead stops at this offset.
     end: u64,
     /// The file offset of `bytes`. Only the first `len` bytes are valid.
@@ -21,7 +41,7 @@ pub struct ReadAhead<'f> {
 }
 
 impl<'f> ReadAhead<'f> {
-    pub(super) fn new(file: &'f File, end: u64) -> ReadAhead<'f> {
+    pub(super) fn new(file: &'f dyn ReadAt, end: u64) -> ReadAhead<'f> {
         ReadAhead {
             file,
             end,
@@ -47,7 +67,7 @@ impl<'f> ReadAhead<'f> {
                 self.bytes.resize(wanted, 0);
             }
             self.len = 0;
-            self.file.read_exact_at(&mut self.bytes[..wanted], offset)?;
+            self.file.fill(&mut self.bytes[..wanted], offset)?;
             (self.start, self.len) = (offset, wanted);
         }
         let at = (offset - self.start) as usize;

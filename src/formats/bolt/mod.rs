@@ -31,6 +31,7 @@ pub(crate) mod tests;
 mod write;
 
 pub use ahead::ReadAhead;
+pub(crate) use ahead::ReadAt;
 pub use page::Entry;
 pub use read::{BoltReader, Cursor};
 pub use write::{BoltWriter, Layout};

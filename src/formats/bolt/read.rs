@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 
-use super::ahead::ReadAhead;
+use super::ahead::{ReadAhead, ReadAt};
 use super::meta::{self, Meta};
 use super::page::{Entry, HEAD_LEN, Page, overflow_in, u64_at};
 use super::{Error, damaged};
@@ -22,7 +22,7 @@ const MAX_DEPTH: usize = 64;
 
 /// An open database file.
 pub struct BoltReader {
-    file: File,
+    file: Arc<dyn ReadAt>,
     meta: Meta,
     buckets: BTreeMap<Vec<u8>, Root>,
 }
@@ -41,8 +41,12 @@ enum Root {
 impl BoltReader {
     /// Opens a database and reads its list of buckets. A checksum may follow the database.
     pub fn open(file: File) -> Result<BoltReader, Error> {
-        let len = file.metadata()?.len();
-        let meta = find_meta(&file)?;
+        BoltReader::of(Arc::new(file))
+    }
+
+    pub(crate) fn of(file: Arc<dyn ReadAt>) -> Result<BoltReader, Error> {
+        let len = file.byte_size()?;
+        let meta = find_meta(&*file)?;
         let expected = meta.pages.saturating_mul(u64::from(meta.page_size));
         if len < expected {
             return Err(Error::Cut { len, expected });
@@ -73,7 +77,7 @@ impl BoltReader {
 
     /// A reader for mostly sequential offsets.
     pub fn read_ahead(&self) -> ReadAhead<'_> {
-        ReadAhead::new(&self.file, self.byte_size())
+        ReadAhead::new(&*self.file, self.byte_size())
     }
 
     fn read_buckets(&self) -> Result<BTreeMap<Vec<u8>, Root>, Error> {
@@ -97,10 +101,10 @@ impl BoltReader {
 
 /// Returns the newest valid meta page. The offset of the second meta page depends on the page size,
 /// so each possible size is tried.
-fn find_meta(file: &File) -> Result<Meta, Error> {
+fn find_meta(file: &dyn ReadAt) -> Result<Meta, Error> {
     let read = |offset| -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; meta::SPAN];
-        match file.read_exact_at(&mut bytes, offset) {
+        match file.fill(&mut bytes, offset) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(Vec::new()),
             result => result.map(|()| bytes),
         }

@@ -5,9 +5,10 @@
 
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::thread;
 
 use rustc_hash::FxHashMap;
@@ -16,7 +17,7 @@ use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use super::schema;
-use crate::formats::bolt::{self, BoltReader};
+use crate::formats::bolt::{self, BoltReader, ReadAt};
 use crate::state::mvcc::{ChangeKey, FoundChange};
 
 /// Why a file is refused.
@@ -99,8 +100,7 @@ impl SnapshotFile {
         if file.read_exact_at(&mut start, 0).is_ok() && start == PLACEHOLDER_START {
             return Err(FileError::Placeholder);
         }
-        // A database's size is a multiple of 512, so 32 extra bytes must be the checksum.
-        let has_checksum = file.metadata()?.len() % 512 == CHECKSUM_LEN as u64;
+        let has_checksum = ends_in_checksum(&file)?;
         if needs_checksum && !has_checksum {
             return Err(FileError::NoChecksum);
         }
@@ -108,10 +108,22 @@ impl SnapshotFile {
         if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
             return Err(FileError::InUse);
         }
+        SnapshotFile::read(&(Arc::new(file) as _), has_checksum)
+    }
+
+    /// Like [`SnapshotFile::open`], for a snapshot that is not in a plain file. Needs a checksum.
+    pub(crate) fn of_source(source: impl ReadAt + 'static) -> Result<SnapshotFile, FileError> {
+        if !ends_in_checksum(&source)? {
+            return Err(FileError::NoChecksum);
+        }
+        SnapshotFile::read(&(Arc::new(source) as _), true)
+    }
+
+    fn read(source: &Arc<dyn ReadAt>, has_checksum: bool) -> Result<SnapshotFile, FileError> {
         // Checksum and validation take about equally long, so they run in parallel.
         let mut opened = thread::scope(|scope| {
-            let checking = has_checksum.then(|| scope.spawn(|| verify_checksum(&file)));
-            let opened = SnapshotFile::of_locked(&file);
+            let checking = has_checksum.then(|| scope.spawn(|| verify_checksum(&**source)));
+            let opened = SnapshotFile::validate(source.clone());
             // Report a wrong checksum first, because it explains any other error.
             if let Some(checking) = checking {
                 checking.join().expect("hashing does not panic")?;
@@ -124,7 +136,11 @@ impl SnapshotFile {
 
     /// Reads a database that the caller has locked. Ignores any checksum.
     pub fn of_locked(database: &File) -> Result<SnapshotFile, FileError> {
-        let reader = BoltReader::open(database.try_clone()?)?;
+        SnapshotFile::validate(Arc::new(database.try_clone()?))
+    }
+
+    fn validate(source: Arc<dyn ReadAt>) -> Result<SnapshotFile, FileError> {
+        let reader = BoltReader::of(source)?;
         Ok(SnapshotFile {
             survey: Survey::of(&reader)?,
             has_checksum: false,
@@ -177,11 +193,17 @@ impl SnapshotFile {
     /// The revision of a store that is restored with `--bump-revision amount`. etcdutl counts from
     /// the file's last row, which can be older than the file's revision. So does this method,
     /// unless the revision would then not rise.
-    pub(super) fn revision_bumped_by(&self, amount: i64) -> i64 {
+    pub(crate) fn revision_bumped_by(&self, amount: i64) -> i64 {
         match self.survey.revision + amount {
             bumped if bumped > self.revision() => bumped,
             _ => self.revision() + amount,
         }
+    }
+
+    /// The `--bump-revision` that gives `revision`, which must be above the file's.
+    pub(crate) fn bump_to(&self, revision: i64) -> i64 {
+        assert!(revision > self.revision(), "a bump raises the revision");
+        revision - self.survey.revision
     }
 
     /// Whether a valid checksum follows the database.
@@ -232,13 +254,23 @@ impl SnapshotFile {
     }
 }
 
+/// A database's size is a multiple of 512, so 32 extra bytes must be the checksum.
+fn ends_in_checksum(file: &dyn ReadAt) -> io::Result<bool> {
+    Ok(file.byte_size()? % 512 == CHECKSUM_LEN as u64)
+}
+
 /// Compares a file with the checksum at its end.
-fn verify_checksum(file: &File) -> Result<(), FileError> {
-    let database_len = file.metadata()?.len() - CHECKSUM_LEN as u64;
-    let mut content = io::BufReader::with_capacity(1 << 20, file);
-    let (mut hasher, mut expected) = (Sha256::new(), [0; CHECKSUM_LEN]);
-    io::copy(&mut content.by_ref().take(database_len), &mut hasher)?;
-    content.read_exact(&mut expected)?;
+fn verify_checksum(file: &dyn ReadAt) -> Result<(), FileError> {
+    let database_len = file.byte_size()? - CHECKSUM_LEN as u64;
+    let mut hasher = Sha256::new();
+    let mut buffer = vec![0; 1 << 20];
+    for offset in (0..database_len).step_by(buffer.len()) {
+        buffer.truncate((database_len - offset) as usize);
+        file.fill(&mut buffer, offset)?;
+        hasher.update(&buffer);
+    }
+    let mut expected = [0; CHECKSUM_LEN];
+    file.fill(&mut expected, database_len)?;
     let found: [u8; CHECKSUM_LEN] = hasher.finalize().into();
     if found == expected {
         return Ok(());

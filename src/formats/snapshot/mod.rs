@@ -31,8 +31,8 @@ pub use compare::{Comparison, DifferingItem, MemberSource, compare, compare_memb
 pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
 pub use hash::{HashError, hash_kv};
 pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};
-pub(crate) use restore::quota_rows;
 pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
+pub(crate) use restore::{is_short_of_room, quota_rows, restore_in_place};
 pub use save::SaveError;
 pub use schema::STORAGE_VERSION;
 pub use stream::{Piece, stream, stream_with_version};

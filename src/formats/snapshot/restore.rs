@@ -9,6 +9,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -24,8 +25,8 @@ use crate::state::auth::table::Accounts;
 use crate::state::lease::table::{Checkpoint, LeaseTable};
 use crate::state::machine::members::{Identity, Start};
 use crate::state::machine::version::Version;
-use crate::state::machine::{ImportedCluster, put_alarm, put_quota};
-use crate::state::mvcc::{Earlier, FoundChange, Loader};
+use crate::state::machine::{ImportedCluster, forget_cluster, put_alarm, put_quota};
+use crate::state::mvcc::{Earlier, FoundChange, Loader, bump_revision};
 use crate::state::storage::{Batch, Engine, NewDataDir, OpenError, Settings, StorageError};
 
 /// Why a restore failed.
@@ -80,20 +81,44 @@ pub fn restore(
     // Quotas are restored here and not in `load`, because an import also calls `load`. During an
     // import, a quota could reject replayed writes that etcd has already accepted.
     engine.write(quota_rows(file)?)?;
+    bootstrap(&engine, cluster_version(file)?, founding)?;
+    drop(engine);
+    new.finish().map_err(RestoreError::Finish)?;
+    Ok(restored)
+}
+
+/// Gives a store the state that saving it and a [`restore`] with a bump would give, without the two
+/// copies. Nothing else may use the engine. After an error, the store must be discarded.
+pub(crate) fn restore_in_place(
+    engine: &Arc<Engine>,
+    founding: &Founding,
+) -> Result<Restored, StorageError> {
+    let version = forget_cluster(engine)?;
+    let store = bump_revision(engine, founding.raise_revision_by)?;
+    bootstrap(engine, version, founding)?;
+    Ok(Restored {
+        revision: store.revision(),
+        keys: store.keys_total() as usize,
+    })
+}
+
+/// Writes the new cluster, and makes the store durable. `version` is the old cluster's.
+fn bootstrap(
+    engine: &Engine,
+    version: Option<Version>,
+    founding: &Founding,
+) -> Result<(), StorageError> {
     // As in a converted cluster, the etcd that the data came from can still take it back.
-    if let Some(version) = cluster_version(file)?.filter(Version::is_of_older_etcd) {
+    if let Some(version) = version.filter(Version::is_of_older_etcd) {
         let cluster = ImportedCluster {
             version: Some(version),
             ..ImportedCluster::default()
         };
-        cluster.write(&engine, None)?;
+        cluster.write(engine, None)?;
     }
     founding
         .identity
-        .bootstrap(&engine, &founding.members, Start::NewCluster)?;
-    drop(engine);
-    new.finish().map_err(RestoreError::Finish)?;
-    Ok(restored)
+        .bootstrap(engine, &founding.members, Start::NewCluster)
 }
 
 /// Loads everything except the members into an empty engine. `dir` must be on the engine's disk.
@@ -107,7 +132,7 @@ pub fn load(
     let raised = (raise_revision_by != 0).then(|| file.revision_bumped_by(raise_revision_by));
     let revision = raised.unwrap_or(file.revision());
     let compacted_revision = raised.unwrap_or(file.compacted_revision());
-    let sorts_in_memory = is_short_of_room(file, dir);
+    let sorts_in_memory = is_short_of_room(file.reader.byte_size(), dir);
     let mut loader = match sorts_in_memory {
         true => Loader::for_sorted_keys(engine, compacted_revision),
         false => Loader::new(engine, compacted_revision),
@@ -150,9 +175,9 @@ pub fn load(
 /// Whether the disk lacks the space for an on-disk sort of the keys. Sorting on disk saves memory,
 /// but its temporary files can be as large as the snapshot. In addition, the new state can be twice
 /// as large as the snapshot.
-fn is_short_of_room(file: &SnapshotFile, dir: &Path) -> bool {
+pub(crate) fn is_short_of_room(snapshot_bytes: u64, dir: &Path) -> bool {
     fail::fail_point!("restore_short_of_room", |_| true);
-    crate::state::storage::free_bytes(dir).is_ok_and(|bytes| bytes / 4 < file.reader.byte_size())
+    crate::state::storage::free_bytes(dir).is_ok_and(|bytes| bytes / 4 < snapshot_bytes)
 }
 
 /// Visits each change with its predecessor. Returns a map from each key to its last change.

@@ -16,7 +16,7 @@ use crate::proto::authpb::Role;
 use crate::proto::etcdserverpb::{Member, RangeRequest};
 use crate::proto::mvccpb::KeyValue;
 use crate::state::auth::table::{Accounts, StoredUser};
-use crate::state::lease::table::{LeaseTable, LeaseTime};
+use crate::state::lease::table::{Checkpoint, LeaseTable, LeaseTime};
 use crate::state::machine::Contents;
 use crate::state::machine::members::{Identity, Start};
 use crate::state::mvcc::{
@@ -60,7 +60,7 @@ struct Fixture {
     store: Store,
     writer: Writer,
     leases: LeaseTable,
-    _root: TempDir,
+    root: TempDir,
 }
 
 impl Fixture {
@@ -84,8 +84,12 @@ impl Fixture {
             store,
             writer,
             leases,
-            _root: root,
+            root,
         }
+    }
+
+    fn close(self) -> TempDir {
+        self.root
     }
 
     /// Restores a snapshot, opens the result, and checks the reported revision and key count.
@@ -282,6 +286,29 @@ fn try_restore(bytes: &[u8], raise_revision_by: i64) -> Option<(TempDir, Restore
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn a_restore_in_place_equals_one_from_a_file(steps in vec(any_step(), 0..80)) {
+        let mut old = Fixture::after(&steps);
+        let in_term = |term| Checkpoint { remaining_seconds: 30, term, sequence: 1 };
+        old.leases.checkpoint(&mut old.writer, 1, in_term(9));
+        old.commit();
+        let bytes = old.stream();
+        let bump = open(&bytes, true).unwrap().bump_to(old.store.revision() + 1000);
+        let mut expected = Fixture::restore(&bytes, bump).unwrap();
+
+        restore_in_place(&old.engine, &founding(1000)).unwrap();
+        let mut found = Fixture::open(old.close());
+        assert!(found.stream() == expected.stream());
+        assert_eq!(found.store.usage(b""), expected.store.usage(b""));
+        assert!(found.leases.checkpoint(&mut found.writer, 1, in_term(2)));
+        found.commit();
+        for (number, step) in steps.iter().enumerate() {
+            found.step(number, step);
+            expected.step(number, step);
+        }
+        assert_eq!(found.view(), expected.view());
+    }
 
     #[test]
     fn stores_survive_three_rounds(steps in vec(any_step(), 0..80), bumps in 0..3_usize) {

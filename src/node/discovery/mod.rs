@@ -1,6 +1,7 @@
 //! Discovers the initial members through DNS SRV records or another etcd (`service`). The result
 //! has the format of `--initial-cluster`.
 
+pub(super) mod initial_cluster;
 mod service;
 
 use std::collections::HashMap;

@@ -4,43 +4,42 @@
 //! interrupted before that is still empty, and begins again.
 
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::archive::{Bucket, EndedLine, SCRATCH_PREFIX};
+use crate::archive::{Bucket, EndedLine, Founder, SCRATCH_PREFIX};
 use crate::config::{ArchiveOptions, Config};
 use crate::formats::entries::ENTRY_STACK_BYTES;
-use crate::formats::snapshot::{self, Founding, SnapshotFile};
+use crate::node::discovery::initial_cluster;
 use crate::node::side_runtime::SideRuntime;
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::members::Identity;
-use crate::state::storage::data_dir::{DataDir, create_dir_durably, look_into, rename_durably};
+use crate::state::storage::data_dir::{DataDir, create_dir_durably, rename_durably};
 
 /// An attempt lists the archive, and may have downloaded much of it.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A complete store that is not in its place yet.
 pub(in crate::node) struct RestoredStore {
-    state_dir: PathBuf,
     line: EndedLine,
-    restored: snapshot::Restored,
 }
 
 impl RestoredStore {
     /// Renames the store into `dir`, which must have no state folder. Deletes nothing.
     pub(in crate::node) fn install(self, dir: &DataDir) -> io::Result<()> {
-        rename_durably(&self.state_dir, &dir.state_dir())?;
+        rename_durably(&self.line.state_dir, &dir.state_dir())?;
         warn!(
             line = self.line.name,
             from = %self.line.moment,
-            keys = self.restored.keys,
-            revision = self.restored.revision,
+            keys = self.line.restored.keys,
+            revision = self.line.restored.revision,
             "restored the archive, with a higher revision; any later writes are lost"
         );
         Ok(())
@@ -81,13 +80,16 @@ pub(in crate::node) async fn attempt(
     else {
         return Ok(None);
     };
-    let founding = Founding {
+    let founder = Founder {
         identity,
         members: members.to_vec(),
-        raise_revision_by: 0,
+        owner: initial_cluster::archive_owner(config),
+        adopted_line: config.private().adopted_line.clone(),
+        cancelled: CancellationToken::new(),
     };
-    let (scratch, began) = (scratch_in(data_dir), Instant::now());
-    let reason = match on_own_thread(archive, scratch, founding).await {
+    let _cancel_on_drop = founder.cancelled.clone().drop_guard();
+    let began = Instant::now();
+    let reason = match on_own_thread(archive, scratch_in(data_dir), founder).await {
         Ok(store) => return Ok(store),
         Err(error) => error.to_string(),
     };
@@ -103,12 +105,12 @@ pub(in crate::node) async fn attempt(
 type Built = Result<Option<RestoredStore>, Box<dyn Error + Send + Sync>>;
 
 /// A replay blocks, and needs a large stack.
-async fn on_own_thread(archive: ArchiveOptions, scratch: PathBuf, founding: Founding) -> Built {
+async fn on_own_thread(archive: ArchiveOptions, scratch: PathBuf, founder: Founder) -> Built {
     let (runtime, (mut done, outcome)) = (SideRuntime::for_archive()?, oneshot::channel());
     let work = move || {
         runtime.handle().block_on(async {
             tokio::select! {
-                built = build(&archive, &scratch, founding) => drop(done.send(built)),
+                built = build(&archive, &scratch, founder) => drop(done.send(built)),
                 () = done.closed() => {}
             }
         });
@@ -120,23 +122,16 @@ async fn on_own_thread(archive: ArchiveOptions, scratch: PathBuf, founding: Foun
     outcome.await?
 }
 
-async fn build(archive: &ArchiveOptions, scratch: &Path, mut founding: Founding) -> Built {
+async fn build(archive: &ArchiveOptions, scratch: &Path, founder: Founder) -> Built {
     let bucket = Bucket::open(&archive.url, archive.key_file.as_deref())?;
     remove(scratch)?;
     create_dir_durably(scratch)?;
-    let (file, dir) = (scratch.join("snapshot"), scratch.join("data"));
-    let Some(line) = EndedLine::restore(&bucket, &File::create(&file)?, scratch).await? else {
+    let Some(line) = EndedLine::restore(&bucket, founder, scratch).await? else {
         info!(
             url = bucket.url(),
             "the archive is empty, so the cluster is new"
         );
         return Ok(None);
     };
-    founding.raise_revision_by = line.bump;
-    let restored = snapshot::restore(&SnapshotFile::open(&file, true)?, &dir, &founding, drop)?;
-    Ok(Some(RestoredStore {
-        state_dir: look_into(&dir)?.state_dir(),
-        line,
-        restored,
-    }))
+    Ok(Some(RestoredStore { line }))
 }

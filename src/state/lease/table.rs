@@ -173,6 +173,17 @@ impl LeaseTable {
         true
     }
 
+    /// Lets any later checkpoint replace the stored ones, because a new cluster's terms begin at 1.
+    pub(crate) fn reset_terms(self, rows: &mut impl MetaRows) {
+        for (id, mut lease) in self.leases {
+            if let Some(checkpoint) = &mut lease.checkpoint {
+                checkpoint.term = 0;
+                checkpoint.sequence = 0;
+                rows.put_meta(&lease_row(id), &lease.encode());
+            }
+        }
+    }
+
     /// Removes a lease and returns its keys, which the caller must delete. Returns `None` if the
     /// lease does not exist.
     pub fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {

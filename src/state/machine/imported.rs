@@ -1,12 +1,14 @@
-//! The members and versions of a cluster, as imported from etcd's database.
+//! The members and versions of a cluster, as imported from etcd's database, and their removal
+//! from a state that founds a new cluster.
 
 use prost::Message as _;
 
 use super::members::{self, Identity};
-use super::version::{self, Version};
+use super::version::{self, Version, Versions};
 use crate::proto::etcdserverpb::Member;
+use crate::state::lease::table::LeaseTable;
 use crate::state::log_id::LogId;
-use crate::state::storage::{Batch, Column, Engine, StorageError};
+use crate::state::storage::{Batch, Column, Engine, Lookup as _, StorageError};
 
 /// The state of an etcd cluster after it has applied a given raft entry.
 #[derive(Debug, Clone, Default)]
@@ -57,4 +59,26 @@ impl ImportedCluster {
         }
         engine.write(batch)
     }
+}
+
+/// Removes the members, their versions, and the terms of their leaders. Returns the cluster version.
+pub(crate) fn forget_cluster(engine: &Engine) -> Result<Option<Version>, StorageError> {
+    let decided = Versions::open(engine)?.decided();
+    let mut batch = Batch::new();
+    for prefix in [members::PREFIX, members::REMOVED_PREFIX, version::PREFIX] {
+        for (key, _) in engine.scan_prefix(Column::Meta, prefix)? {
+            batch.delete(Column::Meta, &key);
+        }
+    }
+    for key in [
+        members::IDENTITY,
+        members::FORCED,
+        version::CLUSTER,
+        version::DOWNGRADE,
+    ] {
+        batch.delete(Column::Meta, key);
+    }
+    LeaseTable::open_without_keys(engine)?.reset_terms(&mut batch);
+    engine.write(batch)?;
+    Ok(decided)
 }

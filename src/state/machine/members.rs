@@ -22,17 +22,17 @@ use crate::state::storage::{
 };
 
 /// Each `Member` is stored in `Meta` under this prefix plus its id (big-endian).
-const PREFIX: &[u8] = b"member/";
+pub(super) const PREFIX: &[u8] = b"member/";
 
 /// Each removed member has a row in `Meta` under this prefix plus its id (big-endian).
-const REMOVED_PREFIX: &[u8] = b"removed/";
+pub(super) const REMOVED_PREFIX: &[u8] = b"removed/";
 
 /// This row of `Meta` holds a term (big-endian). Membership changes from that term or earlier are
 /// ignored. See [`Machine::force_alone`].
-const FORCED: &[u8] = b"forced";
+pub(super) const FORCED: &[u8] = b"forced";
 
 /// Row of `Meta`: cluster id and member id, both big-endian.
-const IDENTITY: &[u8] = b"identity";
+pub(super) const IDENTITY: &[u8] = b"identity";
 
 /// The cluster id and this member's id. Both are fixed at bootstrap, and do not change if the
 /// member restarts with different options (CLU-14, CLU-15).

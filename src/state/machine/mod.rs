@@ -39,6 +39,7 @@ use command::{ApplyError, Header, LeaseCheckpoints, LeaseExpiry};
 pub use command::{Body, Command, CommandError, Deletion, Reply, Request};
 pub use contents::Contents;
 pub use imported::ImportedCluster;
+pub(crate) use imported::forget_cluster;
 pub use install::{Description, describe};
 pub(crate) use install::{adopt, is_just_installed};
 pub use members::Conf;

@@ -28,7 +28,7 @@ use crate::state::mvcc::Writer;
 use crate::state::storage::{Column, Lookup, MetaRows as _, StorageError, decode_meta};
 
 /// Each member's `Version` is stored in `Meta` under this prefix plus its id (big-endian).
-const PREFIX: &[u8] = b"version/";
+pub(super) const PREFIX: &[u8] = b"version/";
 
 /// Row of `Meta`: the cluster's `Version`.
 pub(super) const CLUSTER: &[u8] = b"cluster-version";

@@ -80,6 +80,7 @@ pub(crate) use rows::meta::applied_in;
 pub use rows::meta::put_applied;
 pub(crate) use rows::record::{is_stub, whole_len};
 pub use store::{DeletionSize, Store};
+pub(crate) use whole_store::bump::bump_revision;
 pub use whole_store::check::Checked;
 pub use whole_store::hash::HashKv;
 pub use whole_store::load::{Earlier, Loader};

@@ -2,8 +2,9 @@
 //!
 //! `scan` yields the changes that etcd's database would hold, and `hash` hashes them. `load` fills
 //! an empty store with such changes. `check` verifies every row. `rescue` copies the sound rows of
-//! a damaged store.
+//! a damaged store. `bump` raises the revision of a restored one.
 
+pub(super) mod bump;
 pub(super) mod check;
 pub(super) mod hash;
 pub(super) mod load;

@@ -1,0 +1,68 @@
+//! Checks that a restore at the start would fit this member's disk, if the disk were empty.
+//!
+//! The peak comes while the base is loaded: the disk then holds the base's compressed copy and the
+//! new store. Afterwards the store grows only as the running member's did. The leader stands in for
+//! the founder, whose disk it cannot see.
+
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::open_run::OpenRun;
+use super::retry::insist;
+use crate::archive::ArchiveError;
+use crate::state::storage::{free_bytes, used_bytes};
+
+/// Counts as a failing task while the newest base would not fit.
+pub(super) async fn keep_checking(run: &OpenRun<'_>, member_dirs: &[PathBuf; 2]) -> Infallible {
+    // The base, and the store's size when it was first seen. A later deletion does not shrink it.
+    let measured = Mutex::new(None);
+    let attempt = || async {
+        let Some(base) = run.chain.borrow().base.as_ref().map(|(_, base)| *base) else {
+            return Ok(());
+        };
+        let history = run.history.clone();
+        let member_dirs = member_dirs.clone();
+        let store_bytes = spawn_blocking(move || history.store_bytes()).await?;
+        let room_bytes = spawn_blocking(move || room_bytes(&member_dirs)).await??;
+        let mut measured = measured.lock();
+        measured.take_if(|(earlier, _)| *earlier != base);
+        let (_, loaded_bytes) = *measured.get_or_insert((base, store_bytes));
+        let needed_bytes = needed_bytes(base.bytes, loaded_bytes);
+        if needed_bytes <= room_bytes {
+            return Ok(());
+        }
+        Err(ArchiveError::Target(format!(
+            "--stele-archive-restore would not work: it needs about {} MiB, but the disk has {} MiB \
+             for this member; enlarge the disks",
+            needed_bytes >> 20,
+            room_bytes >> 20
+        )))
+    };
+    // Each attempt lists the member's files, and sends no request.
+    let pause = run.heartbeat_interval * 3;
+    loop {
+        insist(pause, attempt).await;
+        sleep(pause).await;
+    }
+}
+
+/// The copy compresses about as well as the store. A twentieth more covers the difference.
+fn needed_bytes(base_bytes: u64, store_bytes: u64) -> u64 {
+    let bytes = store_bytes + base_bytes.min(store_bytes);
+    bytes + bytes / 20
+}
+
+/// The free space of the store's disk without this member's files.
+fn room_bytes([store_dir, wal_dir]: &[PathBuf; 2]) -> io::Result<u64> {
+    let mut own_bytes = used_bytes(store_dir)?;
+    if wal_dir.metadata()?.dev() == store_dir.metadata()?.dev() {
+        own_bytes += used_bytes(wal_dir)?;
+    }
+    Ok(free_bytes(store_dir)?.saturating_add(own_bytes))
+}

@@ -1,0 +1,75 @@
+//! A restore at the start fits a small disk, or the leader has warned.
+
+use std::fs;
+
+use crate::place::{Place, wait_for_log};
+use crate::support::process::Server;
+use crate::support::volume::Volume;
+
+const WARNING: &str = "would not work: it needs about";
+
+/// One MiB that compresses to one part in `ratio`.
+fn value(ratio: usize) -> Vec<u8> {
+    let mut noise = vec![0_u8; (1 << 20) / ratio];
+    rand::fill(&mut noise[..]);
+    Vec::from_iter(noise.chunks(256).map(|piece| piece.repeat(ratio))).concat()
+}
+
+/// Returns a member on a large disk, whose archive has a base with this many values.
+async fn with_base(place: &Place, keys: usize, ratio: usize) -> Server {
+    let settings = place.watchful().argument("--stele-archive-restore");
+    fs::create_dir(place.path("archive")).unwrap();
+    let mut server = Server::start(settings).await;
+    server.stop().await;
+    // The member archives nothing while the directory is missing.
+    place.set_away(true);
+    server.restart().await;
+    for key in 0..keys {
+        server
+            .client()
+            .put(format!("keys/{key}"), value(ratio))
+            .await;
+    }
+    fs::create_dir(place.path("archive")).unwrap();
+    place.wait_for(server.client().put("last", "").await).await;
+    server
+}
+
+async fn come_back_on(server: &mut Server, volume: &Volume) {
+    server.kill();
+    server.settings_mut().arguments.push(volume.flag());
+    server.restart().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "mounts a volume"]
+async fn a_base_may_be_larger_than_the_disk() {
+    let place = Place::directory();
+    let volume = Volume::new(64);
+    let mut server = with_base(&place, 80, 8).await;
+    come_back_on(&mut server, &volume).await;
+    assert_eq!(server.client().count("keys", 0).await, 80);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "mounts a volume"]
+async fn twice_the_store_is_enough_and_the_leader_warns_of_less() {
+    let place = Place::directory();
+    let volume = Volume::new(135);
+    let mut server = with_base(&place, 60, 1).await;
+    // These writes are larger than the free space, so the replay must drop the compacted ones.
+    let client = server.client();
+    for key in (0..60).cycle().take(180) {
+        let revision = client.put(format!("keys/{key}"), value(1)).await;
+        client.compact(revision).await;
+    }
+    place.wait_for(client.put("last", "").await).await;
+    come_back_on(&mut server, &volume).await;
+    assert_eq!(server.client().count("keys", 0).await, 60);
+
+    place.wait_for(server.client().put("last", "").await).await;
+    let log = fs::read_to_string(server.log_path()).unwrap();
+    assert!(!log.contains(WARNING), "{log}");
+    volume.occupy(20);
+    wait_for_log(&server, WARNING).await;
+}
