@@ -81,10 +81,10 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
     let identity = Identity::load(&engine)?.ok_or(Unusable::Empty)?;
     let (machine, store) = Machine::open(engine.clone())?;
 
-    restoring::clean_up(dir.path()).map_err(|source| OpenError::Io {
-        path: dir.path().to_owned(),
-        source,
-    })?;
+    // A cancelled restore may still be writing there.
+    if let Err(error) = restoring::clean_up(dir.path()) {
+        warn!(%error, "cannot remove the files of an unused restore; the next start tries again");
+    }
 
     let raft = settings::consensus(config, &dir, identity);
     let notes = dir.notes();
