@@ -47,7 +47,7 @@ failover_go := "$$(scripts/install-go.sh)/go" -C tests/clients/go/failover
 failover_client := $(abspath $(target))/clients/failover
 conditions := STELE_FAILOVER_CLIENT='$(failover_client)' $(real_servers) $(own_mounts) \
     $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1
-repair := $(real_servers) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 3
+repair := $(real_servers) $(own_mounts) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 3
 scale := STELE_SCALE_CASES='$(OPTIONS)' STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
     $(cargo_test) --test scale -- --ignored --nocapture
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
@@ -283,12 +283,13 @@ failover-client:
 	$(failover_go) build -o '$(failover_client)' .
 
 .PHONY: repair
-repair: $(chosen_server) ## members repair 200 damages and survive wipes; OPTIONS=damages, wipes or timing for one part
-	$(repair) repair::$(OPTIONS) $(if $(OPTIONS),,--skip repair::timing)
+repair: $(chosen_server) ## members repair 200 damages and survive wipes and late or flaky disks; OPTIONS=damages, wipes, transient or timing for one part
+	$(repair) repair::$(OPTIONS) $(if $(OPTIONS),,--skip repair::transient --skip repair::timing)
+	$(if $(OPTIONS),,$(repair) repair::transient)
 	$(if $(OPTIONS),,$(repair) repair::timing)
 
 .PHONY: repair-short
-repair-short: $(chosen_server) ## 15 damages, some wipes and each rule of repair, in about two minutes
+repair-short: $(chosen_server) ## 15 damages, some wipes and transient faults, and each rule of repair, in about four minutes
 	STELE_REPAIR_SHORT=1 $(repair) repair::$(OPTIONS) --skip repair::timing
 
 .PHONY: promise

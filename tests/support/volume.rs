@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -75,15 +75,7 @@ impl Volume {
     }
 
     fn run(&self, script: &str) {
-        let output = Command::new("sh")
-            .args(["-c", script])
-            .current_dir(&self.0)
-            .output()
-            .unwrap();
-        assert!(
-            output.status.success() || std::thread::panicking(),
-            "{script}: {output:?}"
-        );
+        run_script(self.0.path(), script);
     }
 }
 
@@ -91,4 +83,17 @@ impl Drop for Volume {
     fn drop(&mut self) {
         self.run("umount --lazy disk");
     }
+}
+
+/// Runs a shell script in `folder`. It must succeed, unless the test has already failed.
+pub fn run_script(folder: &Path, script: &str) {
+    let output = Command::new("sh")
+        .args(["-c", script])
+        .current_dir(folder)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success() || std::thread::panicking(),
+        "{script}: {output:?}"
+    );
 }

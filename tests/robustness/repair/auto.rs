@@ -11,7 +11,7 @@ use tonic::Code;
 use super::files::{self, BLOB, SEGMENT};
 use super::keys::IN_TABLES;
 use super::member::{
-    AUTO, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_metric, wait_for_voters,
+    self, AUTO, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_metric, wait_for_voters,
 };
 use crate::support::client::{PASSWORD, ROOT};
 use crate::support::cluster::Cluster;
@@ -43,22 +43,51 @@ async fn a_wiped_member_returns_with_auth_and_peer_tls() {
 async fn a_member_with_an_unusable_log_keeps_its_old_files() {
     let mut cluster = start_filled(3, defaults().argument(AUTO)).await;
     let mut old = Vec::new();
-    let truncate = |server: &Server| {
-        let segment = &files::of_kind(server, SEGMENT).pop().unwrap();
-        files::truncate(segment, 10_000).unwrap();
-        old.push(("wal", fs::read(segment).unwrap()));
-        old.push(("snap", fs::read(&files::of_kind(server, BLOB)[0]).unwrap()));
-    };
-    replace_first(&mut cluster, truncate).await;
-    let server = &cluster.servers[0];
-    wait_for_metric(server, r#"stele_repairs_total{kind="member"}"#, 1).await;
+    for aside in ["set-aside", "set-aside-2"] {
+        let truncate = |server: &Server| {
+            let segment = &files::of_kind(server, SEGMENT).pop().unwrap();
+            files::truncate(segment, 10_000).unwrap();
+            old.push((format!("wal/{aside}"), fs::read(segment).unwrap()));
+            let blob = &files::of_kind(server, BLOB)[0];
+            old.push((format!("snap/{aside}"), fs::read(blob).unwrap()));
+        };
+        // The log of a replacement is too short for the truncation.
+        IN_TABLES.write(&cluster.root(0).await).await;
+        replace_first(&mut cluster, truncate).await;
+        let server = &cluster.servers[0];
+        wait_for_metric(server, r#"stele_repairs_total{kind="member"}"#, 1).await;
+    }
     for (folder, content) in old {
-        let kept = files::below(&server.data_dir().join(format!("member/{folder}/set-aside")));
+        let kept = files::below(&cluster.servers[0].data_dir().join("member").join(&folder));
         assert!(
             kept.iter().any(|path| fs::read(path).unwrap() == content),
             "{folder}: {kept:?}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make repair` runs it"]
+async fn a_removed_member_with_a_damaged_log_stays_out() {
+    let mut cluster = start_filled(3, defaults().argument(AUTO)).await;
+    wait_for_voters(&mut cluster).await;
+    cluster.servers[0].stop().await;
+    cluster.remove(0, 1).await;
+    let root = cluster.root(1).await;
+    let before = cluster.members(&root).await;
+
+    let server = &mut cluster.servers[0];
+    let segment = files::of_kind(server, SEGMENT).pop().unwrap();
+    files::overwrite(&segment, 40, &[0xff; 8]).unwrap();
+    let content = fs::read(&segment).unwrap();
+    member::spawn(server).wait_for(server, "was removed").await;
+    sleep(OPPORTUNITY).await;
+    assert!(server.is_running(), "the member does not wait");
+    assert_eq!(cluster.members(&root).await, before);
+    assert!(
+        fs::read(&segment).unwrap() == content,
+        "the log has changed"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

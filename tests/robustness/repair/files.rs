@@ -14,6 +14,7 @@ pub const BLOB: &str = ".blob";
 pub const SEGMENT: &str = ".wal";
 pub const MANIFEST: &str = "MANIFEST";
 pub const CURRENT: &str = "CURRENT";
+pub const SET_ASIDE: &str = "set-aside";
 
 /// A file's name without its number.
 pub fn kind(path: &Path) -> &str {
@@ -26,13 +27,22 @@ pub fn kind(path: &Path) -> &str {
 
 /// The files below `folder`, sorted. Leaves out snapshots in transfer and files that are set aside.
 pub fn below(folder: &Path) -> Vec<PathBuf> {
+    below_except(folder, &["incoming", "outgoing", SET_ASIDE])
+}
+
+/// Like [`below`], but leaves nothing out.
+pub fn all_below(folder: &Path) -> Vec<PathBuf> {
+    below_except(folder, &[])
+}
+
+fn below_except(folder: &Path, skipped: &[&str]) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in unless_gone(fs::read_dir(folder)).into_iter().flatten() {
         let path = entry.unwrap().path();
         if path.is_file() {
             files.push(path);
-        } else if path.is_dir() && !["incoming", "outgoing", "set-aside"].contains(&kind(&path)) {
-            files.extend(below(&path));
+        } else if path.is_dir() && !skipped.contains(&kind(&path)) {
+            files.extend(below_except(&path, skipped));
         }
     }
     files.sort();

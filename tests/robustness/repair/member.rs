@@ -18,6 +18,7 @@ use crate::support::web::fetch;
 pub const AUTO: &str = "--initial-cluster-state=auto";
 
 pub const REPAIRED_STORE: &str = "repaired the store";
+pub const REPAIRED_LOG: &str = "repaired the raft log";
 pub const DAMAGED: &str = "stele_member_damaged";
 pub const PASSES: &str = "stele_scrub_passes_total";
 
@@ -78,10 +79,15 @@ pub async fn wait_for_metric(server: &Server, name: &'static str, wanted: u64) {
     }
 }
 
-/// Fails unless the member is ready and reports no damage.
-pub async fn check_sound(server: &Server) -> Result<()> {
+pub async fn check_ready(server: &Server) -> Result<()> {
     let (code, body) = http_get(server, "/readyz").await?;
     ensure!(code == 200, "/readyz: {body}");
+    Ok(())
+}
+
+/// Fails unless the member is ready and reports no damage.
+pub async fn check_sound(server: &Server) -> Result<()> {
+    check_ready(server).await?;
     let errors = server
         .client()
         .timeout(ATTEMPT)

@@ -89,8 +89,12 @@ async fn a_store_that_does_not_open_is_repaired_under_the_same_id() {
     for (server, kind) in cluster.servers.iter_mut().zip([MANIFEST, CURRENT, TABLE]) {
         server.stop().await;
         files::remove(server, kind);
+        let blob = fs::read(&files::of_kind(server, BLOB)[0]).unwrap();
         member::spawn(server).wait_for(server, REPAIRED_STORE).await;
         wait_for_repair(server).await;
+        let kept = files::below(&server.data_dir().join("member/snap/set-aside"));
+        let has_blob = kept.iter().any(|path| fs::read(path).unwrap() == blob);
+        assert!(has_blob, "the old store is not among {kept:?}");
     }
     assert_eq!(wait_for_voters(&mut cluster).await, ids);
     check_keys(&cluster).await;

@@ -10,7 +10,7 @@ use stele::proto::client::etcdserverpb::HashKvRequest;
 
 use super::damage::{Damage, State};
 use crate::repair::keys::Keys;
-use crate::repair::member::{self, NewLog, PASSES, REPAIRED_STORE, wait_for_voters};
+use crate::repair::member::{self, NewLog, PASSES, REPAIRED_LOG, REPAIRED_STORE, wait_for_voters};
 use crate::support::cluster::Cluster;
 use crate::support::wait::Wait;
 
@@ -125,7 +125,7 @@ impl Round<'_> {
         let repair = |number: usize| match self.logs[number].text(&self.cluster.servers[number]) {
             _ if ids[number] != self.ids[number] => Repair::Member,
             log if log.contains(REPAIRED_STORE) => Repair::Store,
-            log if log.contains("repaired the raft log") => Repair::Log,
+            log if log.contains(REPAIRED_LOG) => Repair::Log,
             _ => Repair::None,
         };
         assert_eq!(
