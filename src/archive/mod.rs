@@ -42,6 +42,6 @@ pub(crate) use error::ArchiveError;
 pub(crate) use format::{ArchiveOwner, ClockStep, Moment, Time};
 pub(crate) use reading::{
     Catalog, EndedLine, Founder, Line, SeenRevisions, Stretch, Target, USUAL_BUMP, check_whole,
-    check_writer, choose, hash_at, is_archive, prune, restore, verify, without,
+    check_writer, choose, has_writer, hash_at, is_archive, prune, restore, verify, without,
 };
 pub(crate) use writing::{ArchiveSettings, Archiver, LocalHistory, kept_log_segments};

@@ -15,7 +15,7 @@ use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, check_exists};
 use super::is_called_etcdutl;
 use super::progress::ProgressBar;
 use super::snapshot_path::SnapshotPath;
-use crate::archive::{Line, SCRATCH_PREFIX, SeenRevisions, is_archive};
+use crate::archive::{Catalog, SCRATCH_PREFIX, SeenRevisions, has_writer, is_archive};
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::salvage;
@@ -164,18 +164,20 @@ impl RestoreOptions {
         // "10m ago" is another state on each machine. Such members must refuse each other.
         if bootstrap.members.len() > 1 {
             bootstrap.identity.cluster_id ^= moment.index;
+            // So must members with different bumps. The high bits keep this apart from the index.
+            bootstrap.identity.cluster_id ^= (self.bump_revision as u64).reverse_bits();
         }
-        let bump = self.bump_for(&file, &catalog.lines, &bootstrap)?;
+        let bump = self.bump_for(&file, &catalog, &bootstrap).await?;
         Self::create(&file, dir, bootstrap, bump)
     }
 
     /// Compares `--bump-revision` with the revisions that clients may have seen, and returns the bump
     /// to use. Without the option, the caller wants the exact state with its history. Several members
     /// are restored at different times and must agree, so they get exactly the given bump.
-    fn bump_for(
+    async fn bump_for(
         &self,
         file: &SnapshotFile,
-        lines: &[Line],
+        catalog: &Catalog,
         bootstrap: &Bootstrap,
     ) -> Result<i64, Failure> {
         let bump = self.bump_revision;
@@ -185,18 +187,21 @@ impl RestoreOptions {
 
         // The other members may already run and archive. Their line must not stop the last one.
         let id = bootstrap.identity.cluster_id;
-        let (own, others): (Vec<&Line>, Vec<&Line>) = lines
-            .iter()
-            .partition(|line| !is_alone && line.cluster_id() == id);
-        if !own.is_empty() {
-            eprintln!(
-                "Warning: cluster {id:x} has already reached revision {}; unless it still runs and \
-                 waits for this member, restore all members with a new --initial-cluster-token",
-                SeenRevisions::highest_of(own)
-            );
+        let mut earlier = Vec::from_iter(&catalog.lines);
+        if !is_alone && bump > 0 && earlier.iter().any(|line| line.cluster_id() == id) {
+            eprintln!("cluster {id:x} has run before; checking whether it still runs");
+            if has_writer(catalog, id).await? {
+                eprintln!(
+                    "Warning: cluster {id:x} still runs; unless it waits for this member, stop it, \
+                     and restore all members with a new --initial-cluster-token"
+                );
+                earlier.retain(|line| line.cluster_id() != id);
+            } else {
+                eprintln!("it has stopped; if it lacks only this member, start the others first");
+            }
         }
-        let highest = SeenRevisions::highest_of(others).max(file.revision());
-        let seen = SeenRevisions::now(highest, self.moment.line(lines)?);
+        let highest = SeenRevisions::highest_of(earlier).max(file.revision());
+        let seen = SeenRevisions::now(highest, self.moment.line(&catalog.lines)?);
         if revision > seen.possible {
             return Ok(bump);
         }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tokio::task::JoinHandle;
-use tracing::error;
+use tracing::{error, warn};
 
 use super::discovery::initial_cluster;
 use super::participant::Participant;
@@ -19,6 +19,14 @@ pub(super) fn open_bucket(config: &Config) -> Result<Option<Bucket>, ConfigError
     let Some(options) = &config.archive else {
         return Ok(None);
     };
+    let owner = initial_cluster::archive_owner(config);
+    if config.private().restores_archive && owner.has_default_token() {
+        warn!(
+            "--stele-archive-restore is used with a default --initial-cluster-token, so another \
+             cluster with the same peer URLs can take over the archive; give each cluster its own \
+             token, in a rolling restart if it already exists"
+        );
+    }
     let bucket = Bucket::open(&options.url, options.key_file.as_deref());
     let invalid = |error| ConfigError::Invalid(format!("--stele-archive: {error}"));
     bucket.map(Some).map_err(invalid)

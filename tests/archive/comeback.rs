@@ -1,9 +1,13 @@
 //! Empty members come back from the archive, or wait and say why.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
-use stele::proto::client::etcdserverpb::RangeRequest;
+use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
+use stele::proto::client::etcdserverpb::{
+    AlarmRequest, AlarmType, DeleteRangeRequest, RangeRequest,
+};
 
 use crate::place::{Place, state, wait_for_log};
 use crate::restores::enable_auth;
@@ -25,11 +29,21 @@ async fn three_empty_members_come_back_twice() {
     let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
     enable_auth(&cluster.servers[0].client()).await;
     for disaster in 1..=2 {
-        let revision = cluster
-            .root(0)
-            .await
-            .put(format!("keys/{disaster}"), "")
-            .await;
+        let root = cluster.root(0).await;
+        root.put(format!("keys/{disaster}"), "").await;
+        root.put("last", "").await;
+        // If this alarm came back too, the next round could not write.
+        let alarm = AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: 1,
+            alarm: AlarmType::Nospace.into(),
+        };
+        root.must(alarm).await;
+        let deletion = DeleteRangeRequest {
+            key: "last".into(),
+            ..DeleteRangeRequest::default()
+        };
+        let revision = root.must(deletion).await.header.unwrap().revision;
         place.wait_for(revision).await;
         cluster.kill_all();
         for server in &mut cluster.servers {
@@ -174,6 +188,12 @@ async fn another_cluster_restores_an_archive_only_on_purpose() {
 
     production.spawn();
     wait_for_log(&production, "have another --initial-cluster-token").await;
+    wait_for_log(&other, "writing to the archive of another cluster").await;
+    let own = line["line"].as_str().unwrap();
+    wait_for_log(&production, &format!("this cluster wrote line {own}")).await;
+    let foreign = place.lines().pop().unwrap();
+    let foreign = foreign["line"].as_str().unwrap();
+    wait_for_log(&production, &format!("prune URL --line {foreign}")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,14 +284,73 @@ async fn no_restore_silently_ends_below_a_revision_of_any_line() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_warns_of_options_that_would_prevent_its_comeback() {
+    let assert_warns = async |option: &str, warning: &str| {
+        let place = Place::directory();
+        let mut server = Server::start(place.settings()).await;
+        server.stop().await;
+        let options = [RESTORE, option].map(String::from);
+        server.settings_mut().arguments.extend(options);
+        server.restart().await;
+        wait_for_log(&server, warning).await;
+        wait_for_log(&server, "is used with a default --initial-cluster-token").await;
+    };
+    tokio::join!(
+        assert_warns(
+            "--initial-cluster-state=existing",
+            "--initial-cluster-state must be auto"
+        ),
+        assert_warns(
+            "--initial-cluster=test=http://127.0.0.1:1",
+            "missing from --initial-advertise-peer-urls"
+        ),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
+async fn several_members_share_one_bump_and_cannot_repeat_it() {
     let place = Place::directory();
-    let mut server = Server::start(place.settings()).await;
-    server.stop().await;
-    let options = [RESTORE, "--initial-cluster-state=existing"];
-    server
-        .settings_mut()
-        .arguments
-        .extend(options.map(String::from));
-    server.restart().await;
-    wait_for_log(&server, "--initial-cluster-state must be auto").await;
+    let mut cluster = Cluster::start(&[Program::Stele; 2], place.watchful()).await;
+    place
+        .wait_for(cluster.servers[0].client().put("key", "").await)
+        .await;
+    cluster.kill_all();
+    let urls = Vec::from_iter(cluster.servers.iter().map(Server::peer_url));
+    let restore = |number: usize, billions: u32, dir: &Path| {
+        let mut command = Command::new(Program::Stele.path());
+        command.args([
+            "snapshot",
+            "restore",
+            &place.url,
+            "--revision=2",
+            "--mark-compacted",
+        ]);
+        command.args([
+            format!("--name=m{number}"),
+            format!("--initial-cluster=m0={},m1={}", urls[0], urls[1]),
+            format!("--initial-advertise-peer-urls={}", urls[number]),
+            format!("--bump-revision={billions}000000000"),
+            format!("--data-dir={}", dir.display()),
+        ]);
+        String::from_utf8(command.output().unwrap().stderr).unwrap()
+    };
+    let cluster_id = |printed: String| printed.split_once(" to cluster ").unwrap().1.to_owned();
+    let other_id = cluster_id(restore(0, 2, &place.path("other")));
+    for (number, server) in cluster.servers.iter_mut().enumerate() {
+        server.wipe().unwrap();
+        assert_ne!(cluster_id(restore(number, 1, &server.data_dir())), other_id);
+    }
+    cluster.restart_all().await;
+    place
+        .wait_for(cluster.servers[0].client().put("key", "").await)
+        .await;
+    let printed = restore(0, 1, &place.path("late"));
+    assert!(place.path("late").exists(), "{printed}");
+
+    cluster.kill_all();
+    let printed = restore(0, 1, &place.path("again"));
+    assert!(
+        printed.contains("Error: revision 1000000002 is too low"),
+        "{printed}"
+    );
 }

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use stele::proto::client::etcdserverpb::DefragmentRequest;
+
 use crate::place::{Place, wait_for_log};
 use crate::support::process::Server;
 use crate::support::volume::Volume;
@@ -71,5 +73,18 @@ async fn twice_the_store_is_enough_and_the_leader_warns_of_less() {
     let log = fs::read_to_string(server.log_path()).unwrap();
     assert!(!log.contains(WARNING), "{log}");
     volume.occupy(20);
+    wait_for_log(&server, WARNING).await;
+
+    // The next leader has a small store, but the base is as large as before.
+    let client = server.client();
+    for key in 0..60 {
+        client.put(format!("keys/{key}"), "").await;
+    }
+    client.compact(client.put("last", "").await).await;
+    client.must(DefragmentRequest {}).await;
+    place.wait_for(client.put("last", "").await).await;
+    server.stop().await;
+    fs::write(server.log_path(), "").unwrap();
+    server.restart().await;
     wait_for_log(&server, WARNING).await;
 }

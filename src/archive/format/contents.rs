@@ -68,6 +68,18 @@ pub(in crate::archive) struct WriterHeartbeat {
     pub(in crate::archive) last: u64,
     #[prost(message, required, tag = "5")]
     pub(in crate::archive) retention: KeptTime,
+    /// Of the run's own newest base. `None` in earlier releases.
+    #[prost(message, optional, tag = "6")]
+    pub(in crate::archive) base: Option<BaseSize>,
+}
+
+/// The size of the store from which the base at entry `index` was written.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(in crate::archive) struct BaseSize {
+    #[prost(uint64, tag = "1")]
+    pub(in crate::archive) index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(in crate::archive) store_bytes: u64,
 }
 
 /// A line's retention, which each run hands on to the next.

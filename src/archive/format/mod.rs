@@ -7,7 +7,7 @@ mod owner;
 mod seal;
 
 pub(super) use contents::{
-    ArchiveSegment, ArchivedEntry, KeptTime, ParentRun, ReplacedRun, Rules, RunStart,
+    ArchiveSegment, ArchivedEntry, BaseSize, KeptTime, ParentRun, ReplacedRun, Rules, RunStart,
     WriterHeartbeat, pack, unpack,
 };
 pub(super) use names::{BaseName, RunName, SegmentName};

@@ -33,6 +33,10 @@ impl ArchiveOwner {
         self
     }
 
+    pub(crate) fn has_default_token(&self) -> bool {
+        DEFAULT_TOKENS.map(digest).contains(&self.token_digest)
+    }
+
     /// Why this is not the founder's cluster. `None` if it is.
     pub(in crate::archive) fn difference(&self, founder: &ArchiveOwner) -> Option<String> {
         let urls = self.peer_urls.join(",");
@@ -41,12 +45,11 @@ impl ArchiveOwner {
                 "its members at {urls} have another --initial-cluster-token"
             ));
         }
-        let is_default = DEFAULT_TOKENS.map(digest).contains(&self.token_digest);
         let shares_url = self
             .peer_urls
             .iter()
             .any(|url| founder.peer_urls.contains(url));
-        if is_default && !shares_url {
+        if self.has_default_token() && !shares_url {
             return Some(format!(
                 "both have a default --initial-cluster-token, but its members are at {urls}"
             ));

@@ -38,7 +38,16 @@ pub(crate) struct Founder {
 }
 
 impl Founder {
-    fn check_owns(&self, line: &Line) -> Result<(), ArchiveError> {
+    /// The name of the newest line that this cluster is known to have written.
+    fn own_line(&self, lines: &[Line]) -> Option<String> {
+        let is_own = |owner: &ArchiveOwner| owner.difference(&self.owner).is_none();
+        let line = lines
+            .iter()
+            .rfind(|line| line.owner().is_some_and(is_own))?;
+        Some(line.name().to_owned())
+    }
+
+    fn check_owns(&self, line: &Line, own_line: Option<&str>) -> Result<(), ArchiveError> {
         if line.runs().any(|run| run.name.short() == self.adopted_line) {
             return Ok(());
         }
@@ -46,6 +55,13 @@ impl Founder {
             return Ok(());
         };
         let name = line.name();
+        if let Some(own_line) = own_line {
+            return Err(ArchiveError::Target(format!(
+                "line {name} belongs to another cluster: {difference}; this cluster wrote line \
+                 {own_line}; if the other cluster is only a copy, give it its own --stele-archive, \
+                 and run `stele archive prune URL --line {name}`"
+            )));
+        }
         Err(ArchiveError::Target(format!(
             "line {name} belongs to another cluster: {difference}; give each cluster its own \
              --stele-archive, or pass --stele-archive-adopt-line={name} if this cluster replaces \
@@ -80,8 +96,9 @@ impl EndedLine {
         };
         let signs = SignsOfLife::of(&lines);
         let highest = SeenRevisions::highest_of(&lines);
+        let own_line = founder.own_line(&lines);
         let line = line_to_come_back_from(&mut lines)?;
-        founder.check_owns(line)?;
+        founder.check_owns(line, own_line.as_deref())?;
         info!(line = line.name(), end = %line.span().to, "checking that the archive's writer is gone");
         let check_quiet = async || signs.check_same(&Catalog::read(bucket).await?.lines);
         sleep(watch_time(line)).await;
@@ -153,6 +170,25 @@ impl SignsOfLife {
             )))
         })
     }
+}
+
+/// Watches the lines of this cluster id. Returns early at a sign of life.
+pub(crate) async fn has_writer(catalog: &Catalog, cluster_id: u64) -> Result<bool, ArchiveError> {
+    /// Each one lists the whole archive.
+    const CHECKS: u32 = 5;
+    let is_own = |line: &&Line| line.cluster_id() == cluster_id;
+    let Some(time) = catalog.lines.iter().filter(is_own).map(watch_time).max() else {
+        return Ok(false);
+    };
+    let signs = SignsOfLife::of(&catalog.lines);
+    for _ in 0..CHECKS {
+        sleep(time / CHECKS).await;
+        let later = Catalog::read(&catalog.bucket).await?.lines;
+        if signs.check_same(later.iter().filter(is_own)).is_err() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn watch_time(line: &Line) -> Duration {

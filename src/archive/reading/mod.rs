@@ -18,7 +18,7 @@ mod verify;
 
 pub(crate) use choice::choose;
 pub(super) use choice::line_to_come_back_from;
-pub(crate) use ended::{EndedLine, Founder, prune, without};
+pub(crate) use ended::{EndedLine, Founder, has_writer, prune, without};
 pub(crate) use lines::{Catalog, Line, Stretch};
 pub(super) use lines::{line_of, lines_of};
 pub(crate) use plan::Target;

@@ -23,8 +23,11 @@ use crate::archive::{ArchiveError, Bucket};
 use crate::formats::entries::EntryDecoder;
 use crate::formats::snapshot::{self, ClusterRows, Founding, RestoreError, Restored, SnapshotFile};
 use crate::formats::wal::Entry;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::{AlarmRequest, AlarmType};
+use crate::state::machine::command::Header;
 use crate::state::machine::reply::Audience;
-use crate::state::machine::{ApplyFault, Body, Machine};
+use crate::state::machine::{ApplyFault, Body, Command, Machine};
 use crate::state::mvcc::{Changes, Store};
 use crate::state::storage::{Engine, RewriteError, RewriteScope, Settings};
 
@@ -272,12 +275,38 @@ impl Replay {
         founding: &Founding,
     ) -> Result<(PathBuf, Restored), ArchiveError> {
         self.machine.commit()?;
+        self.disarm_nospace()?;
         drop(self.machine);
         drop(self.store);
         let restored = snapshot::restore_in_place(&self.engine, founding)?;
         let engine = Arc::into_inner(self.engine);
         drop(engine.expect("an open store must not be moved"));
         Ok((self.dir.keep().join(STATE), restored))
+    }
+
+    /// The alarm was about the lost members' disks, and only they would have cleared it. A new member
+    /// raises its own if the store is still too large.
+    fn disarm_nospace(&mut self) -> Result<(), ArchiveError> {
+        for alarm in self.machine.published().alarms().iter() {
+            let request = AlarmRequest {
+                action: AlarmAction::Deactivate.into(),
+                member_id: alarm.member_id,
+                alarm: AlarmType::Nospace.into(),
+            };
+            let command = Command {
+                header: Some(Header {
+                    is_member: true,
+                    ..Header::default()
+                }),
+                body: Some(Body::Alarm(request)),
+            };
+            let last = self.machine.last_applied();
+            let applied = self.machine.apply(last.index + 1, last.term, &command);
+            let reply = applied.map_err(io::Error::other)?;
+            reply.map_err(io::Error::other)?;
+        }
+        self.machine.commit()?;
+        Ok(())
     }
 
     fn check(&mut self, moment: Moment) -> Result<(), String> {

@@ -12,7 +12,7 @@ use tracing::info;
 use super::open_run::OpenRun;
 use super::retry::insist;
 use crate::archive::ArchiveError;
-use crate::archive::format::{BaseName, Moment, Sealer, Time};
+use crate::archive::format::{BaseName, BaseSize, Moment, Sealer, Time};
 use crate::formats::snapshot::{self, Piece, SaveError};
 use crate::metrics;
 use crate::state::mvcc::Changes;
@@ -46,6 +46,11 @@ pub(super) async fn keep_writing(run: &OpenRun<'_>) -> Infallible {
 async fn write_base(run: &OpenRun<'_>, last: Moment) -> Result<BaseName, ArchiveError> {
     let (history, began) = (run.history.clone(), Instant::now());
     let (state, mut moment) = spawn_blocking(move || history.state()).await??;
+    let history = run.history.clone();
+    let size = BaseSize {
+        index: moment.index,
+        store_bytes: spawn_blocking(move || history.store_bytes()).await?,
+    };
     if moment.index == last.index {
         // This base replaces a damaged one, so it must sort after that.
         moment.time_ms = moment.time_ms.max(last.time_ms + 1);
@@ -72,6 +77,7 @@ async fn write_base(run: &OpenRun<'_>, last: Moment) -> Result<BaseName, Archive
     // Otherwise the next leader could continue from an entry before the base, and miss it.
     run.until_uploaded(moment.index).await;
     upload.finish().await?;
+    *run.base_size.lock() = Some(size);
     metrics::STELE_ARCHIVE_WRITTEN_BYTES_TOTAL.inc_by(bytes);
     info!(revision = moment.revision, bytes, took = ?began.elapsed(), "wrote a base to the archive");
     Ok(BaseName { moment, bytes })

@@ -29,6 +29,7 @@ pub(super) async fn keep_writing(run: &OpenRun<'_>, age: impl Fn() -> Duration) 
             age_ms: age().as_millis() as u64,
             last,
             retention: run.retention(),
+            base: *run.base_size.lock(),
         };
         run.bucket
             .put(&name, run.bucket.encode(&name, &heartbeat))

@@ -317,6 +317,7 @@ impl Archiver {
             },
             began: Instant::now(),
             heartbeat_interval: heartbeat_interval(wanted),
+            base_size: Mutex::default(),
         };
         open.start.replaced = succession::replaced_by(&open, newest.as_ref()).await?;
         let (run, now) = (open.name.text.as_str(), *self.history.observed.borrow());

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::chain::RestoreChain;
 use super::history::LocalHistory;
-use crate::archive::format::{KeptTime, RunName, RunStart};
+use crate::archive::format::{BaseSize, KeptTime, RunName, RunStart};
 use crate::archive::{ArchiveError, Bucket};
 
 pub(super) struct OpenRun<'a> {
@@ -20,6 +21,8 @@ pub(super) struct OpenRun<'a> {
     pub(super) start: RunStart,
     pub(super) began: Instant,
     pub(super) heartbeat_interval: Duration,
+    /// Of the newest base that this run has written.
+    pub(super) base_size: Mutex<Option<BaseSize>>,
 }
 
 impl OpenRun<'_> {

@@ -16,23 +16,26 @@ use tokio::time::sleep;
 use super::open_run::OpenRun;
 use super::retry::insist;
 use crate::archive::ArchiveError;
+use crate::archive::error::unless_bad_object;
+use crate::archive::format::{BaseName, RunName, WriterHeartbeat};
 use crate::state::storage::{free_bytes, used_bytes};
 
 /// Counts as a failing task while the newest base would not fit.
 pub(super) async fn keep_checking(run: &OpenRun<'_>, member_dirs: &[PathBuf; 2]) -> Infallible {
-    // The base, and the store's size when it was first seen. A later deletion does not shrink it.
+    // The base, and its loaded size. A later deletion does not shrink it.
     let measured = Mutex::new(None);
     let attempt = || async {
-        let Some(base) = run.chain.borrow().base.as_ref().map(|(_, base)| *base) else {
+        let Some((writer, base)) = run.chain.borrow().base.clone() else {
             return Ok(());
         };
-        let history = run.history.clone();
+        let known = *measured.lock();
+        let loaded_bytes = match known {
+            Some((earlier, bytes)) if earlier == base => bytes,
+            _ => loaded_bytes(run, &writer, base).await?,
+        };
+        *measured.lock() = Some((base, loaded_bytes));
         let member_dirs = member_dirs.clone();
-        let store_bytes = spawn_blocking(move || history.store_bytes()).await?;
         let room_bytes = spawn_blocking(move || room_bytes(&member_dirs)).await??;
-        let mut measured = measured.lock();
-        measured.take_if(|(earlier, _)| *earlier != base);
-        let (_, loaded_bytes) = *measured.get_or_insert((base, store_bytes));
         let needed_bytes = needed_bytes(base.bytes, loaded_bytes);
         if needed_bytes <= room_bytes {
             return Ok(());
@@ -44,12 +47,34 @@ pub(super) async fn keep_checking(run: &OpenRun<'_>, member_dirs: &[PathBuf; 2])
             room_bytes >> 20
         )))
     };
-    // Each attempt lists the member's files, and sends no request.
+    // Each attempt lists the member's files.
     let pause = run.heartbeat_interval * 3;
     loop {
         insist(pause, attempt).await;
         sleep(pause).await;
     }
+}
+
+/// The store's size when `writer` wrote the base, or its current size if that was not recorded.
+async fn loaded_bytes(
+    run: &OpenRun<'_>,
+    writer: &RunName,
+    base: BaseName,
+) -> Result<u64, ArchiveError> {
+    let recorded = if *writer == *run.name {
+        *run.base_size.lock()
+    } else {
+        let read = run.bucket.get::<WriterHeartbeat>(&writer.heartbeat()).await;
+        // A run may end before its first heartbeat.
+        unless_bad_object(read)?.unwrap_or_default().base
+    };
+    if let Some(size) = recorded
+        && size.index == base.moment.index
+    {
+        return Ok(size.store_bytes);
+    }
+    let history = run.history.clone();
+    Ok(spawn_blocking(move || history.store_bytes()).await?)
 }
 
 /// The copy compresses about as well as the store. A twentieth more covers the difference.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use tracing::warn;
 
 use super::open_run::OpenRun;
 use super::resume::compare;
@@ -49,6 +50,19 @@ pub(super) async fn replaced_by(
         return Ok(replaced);
     };
     let start = start_of(run.bucket, other).await?;
+    // A cluster that continues its own run may have changed its token.
+    if parent.as_ref() != Some(other)
+        && let Some(earlier) = &start.owner
+        && let Some(own) = &run.start.owner
+        && let Some(difference) = earlier.difference(own)
+    {
+        warn!(
+            "own-line" = run.name.short(),
+            difference,
+            "writing to the archive of another cluster, which can prevent its restore; unless this \
+             cluster replaces it, give each its own --stele-archive, and prune this cluster's line"
+        );
+    }
     let (now, is_own) = (
         *run.history.observed.borrow(),
         other.cluster_id == run.name.cluster_id,

@@ -90,6 +90,10 @@ fn problem(config: &Config, peers: &[Member], stable_for: Duration) -> Option<St
             config.name
         ));
     }
+    // An empty member makes the same checks, which include its own URLs.
+    if let Err(error) = config.initial.start(&config.name) {
+        return Some(error.to_string());
+    }
     for voter in voters {
         if !listed.values().any(|urls| is_at(voter, urls)) {
             let urls = voter.peer_ur_ls.join(",");
@@ -146,7 +150,7 @@ mod tests {
             ("new", vec![voter(2)], SETTLE_TIME, "must be auto"),
         ] {
             let args = [
-                "--initial-cluster=default=http://127.0.0.1:1,m2=http://localhost:2".to_owned(),
+                "--initial-cluster=default=http://localhost:2380,m2=http://localhost:2".to_owned(),
                 format!("--initial-cluster-state={state}"),
             ];
             let Ok(Action::Serve(config)) = config::read(args, []) else {
