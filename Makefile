@@ -167,7 +167,9 @@ power-loss: $(chosen_server) ## as root: cut the power under a real file system;
 
 .PHONY: space
 space: $(chosen_server) etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
-	skip=; (: </dev/loop-control) || { skip='--skip blocks_of_ext4'; echo "NOT RUN without root and a loop device: $$skip"; }; \
+	skip='--skip blocks_of_ext4 --skip file_systems::'; \
+	if (: </dev/loop-control); then skip=; for kind in ext4 xfs btrfs; do scripts/install-mkfs.sh $$kind; done; \
+	else echo "NOT RUN without root and a loop device: $$skip"; fi; \
 	$(real_servers) $(own_mounts) $(cargo_test) --test space -- --ignored --nocapture $$skip $(OPTIONS)
 
 .PHONY: scale

@@ -26,7 +26,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used 90 % of its limit: delete keys, compact or add space"
       - alert: SteleDiskNearlyFull
-        expr: stele_space_disk_free_bytes < etcd_mvcc_db_total_size_in_bytes / 10 + 128 * 1024 * 1024
+        expr: >-
+          stele_space_disk_free_bytes < etcd_mvcc_db_total_size_in_bytes / 10 + 128 * 1024 * 1024
+          or stele_space_disk_full == 1
         for: 1m
         labels: {severity: warning}
         annotations:

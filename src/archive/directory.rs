@@ -9,8 +9,8 @@ use std::sync::OnceLock;
 
 use tracing::warn;
 
-use crate::state::storage::DiskBudget;
 use crate::state::storage::data_dir::sync_dir;
+use crate::state::storage::{free_bytes, may_share_space};
 
 /// On the member's disk, the archive leaves this much free, or half of a smaller disk.
 const LEFT_BYTES: u64 = 4 << 30;
@@ -24,10 +24,9 @@ pub(super) struct ArchiveDirectory {
     volume: OnceLock<ArchiveVolume>,
 }
 
-#[derive(Clone, Copy, Default)]
 struct ArchiveVolume {
     is_mount_point: bool,
-    has_member: bool,
+    member_dirs: Vec<PathBuf>,
 }
 
 impl ArchiveDirectory {
@@ -42,14 +41,12 @@ impl ArchiveDirectory {
             return self.check_present();
         }
         create_private(&self.path)?;
-        let own = device(&self.path)?;
         let volume = ArchiveVolume {
             is_mount_point: self.is_mount_point()?,
-            has_member: member_dirs
-                .iter()
-                .any(|dir| device(dir).is_ok_and(|it| it == own)),
+            member_dirs: member_dirs.to_vec(),
         };
-        if self.volume.get_or_init(|| volume).has_member {
+        self.volume.get_or_init(|| volume);
+        if self.shares_space_with_member() {
             warn!(
                 path = %self.path.display(),
                 "the archive is on the member's own disk, so it is lost with that disk, and pauses \
@@ -88,14 +85,24 @@ impl ArchiveDirectory {
         }
     }
 
+    fn shares_space_with_member(&self) -> bool {
+        let mut dirs = self
+            .volume
+            .get()
+            .into_iter()
+            .flat_map(|volume| &volume.member_dirs);
+        // The member itself reports a folder that cannot be measured.
+        dirs.any(|dir| may_share_space(dir, &self.path).unwrap_or(false))
+    }
+
     fn check_room(&self) -> io::Result<()> {
-        if !self.volume.get().is_some_and(|it| it.has_member) {
+        if !self.shares_space_with_member() {
             return Ok(());
         }
         let disk = rustix::fs::statvfs(&self.path)?;
         let bytes = LEFT_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 2);
         let inodes = LEFT_INODES.min(disk.f_files / 2);
-        if DiskBudget::of(&self.path)?.spare_bytes() >= bytes && disk.f_favail >= inodes {
+        if free_bytes(&self.path)? >= bytes && disk.f_favail >= inodes {
             return Ok(());
         }
         Err(io::Error::other(format!(

@@ -540,6 +540,14 @@ metrics! {
         "stele_data_dir_replaced",
         "1 while the path of the data directory leads to other files than this member uses.",
     );
+    STELE_SPACE_RESERVE_BYTES: IntGauge = metric(
+        "stele_space_reserve_bytes",
+        "Disk space that this member has allocated ahead, for a full disk.",
+    );
+    STELE_SPACE_DISK_FULL: IntGauge = metric(
+        "stele_space_disk_full",
+        "1 while this member cannot refill its disk reserve.",
+    );
     STELE_REPAIRS_TOTAL: IntCounterVec = metric(
         "stele_repairs_total",
         "Repairs by this process: of its store, its log, or the whole member under a new id.",

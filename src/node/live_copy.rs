@@ -35,7 +35,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use crate::state::storage::{DataDir, DiskBudget, DiskUse, Engine, HeldFiles, Hold, used_bytes};
+use crate::state::storage::{DataDir, DiskUse, Engine, HeldFiles, Hold, free_bytes, used_bytes};
 
 /// A sign counts for as long as kubeadm retries, plus the time of one copy on a slow disk.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -188,11 +188,10 @@ impl Holder {
         for sign in [&mut self.listed_at, &mut self.read_at] {
             sign.take_if(|seen_at| seen_at.elapsed() > length);
         }
-        let spare_in = |dir| DiskBudget::of(dir).map(DiskBudget::spare_bytes);
         let files_dir = self.engine.files_dir();
-        let free_bytes = spare_in(&self.wal_dir)?.min(spare_in(&files_dir)?);
+        let free_bytes = free_bytes(&self.wal_dir)?.min(free_bytes(&files_dir)?);
         // A copy must never make the disk count as full.
-        let has_room = free_bytes >= DiskUse::Optional.margin_bytes(free_bytes);
+        let has_room = DiskUse::Optional.room_in(free_bytes, 0) > 0;
         let spares = self.listed_at.is_some() && has_room;
         self.engine
             .spare_log_segments(if spares { SPARED_SEGMENTS } else { 0 });

@@ -205,6 +205,8 @@ impl Participant {
         Answerer {
             member: self.data(config),
             outgoing: self.outgoing.clone(),
+            peers: self.peers.clone(),
+            limit: self.limit.clone(),
             admitter: Admitter::new(config, self.peers.clone()),
         }
     }

@@ -13,8 +13,6 @@ impl StoreLimit {
         ranges: Arc<[(Bytes, Bytes)]>,
         deleter: Deleter,
     ) -> Result<Deleting, DeletionRefused> {
-        let mut deleting = self.reserve_deletion(ranges, deleter).await?;
-        deleting.make_room().await?;
-        Ok(deleting)
+        self.reserve_deletion(ranges, deleter).await
     }
 }

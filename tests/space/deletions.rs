@@ -1,19 +1,16 @@
-//! Tests deletions on a full disk: which are refused, and which cost the history.
+//! Tests deletions on a full disk: they fit, or are refused before anything happens.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stele::proto::client::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tokio::time::sleep;
-use tonic::{Code, Streaming};
 
 use crate::requests::{NO_SPACE, SMALL, WRITE_BYTES};
-use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::volume::Volume;
 use crate::support::wait::Wait;
 
-/// Time for the member to measure its disk several times, or to repeat a compaction.
+/// Time for the member to measure its disk several times.
 const SETTLING: Duration = Duration::from_secs(2);
 
 #[tokio::test]
@@ -31,7 +28,8 @@ async fn a_member_that_takes_puts_also_takes_small_deletions() {
     assert_eq!(client.count_at(0).await.unwrap(), 0);
 }
 
-/// Stores 50 MiB and leaves 40. The history gets a copy of each small value when its key is deleted.
+/// Stores 50 MiB and leaves 40, including the reserve.
+/// The history gets a copy of each small value when its key is deleted.
 async fn too_full_to_delete_all(volume: &Volume) -> Server {
     let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
     let client = server.client();
@@ -39,6 +37,7 @@ async fn too_full_to_delete_all(volume: &Volume) -> Server {
         client.write(number, SMALL).await.unwrap();
     }
     server.stop().await;
+    std::fs::remove_dir_all(volume.path("data/member/snap/reserve.tmp")).unwrap();
     volume.fill(40);
     server.restart().await;
     server.client().wait_for_alarm(true).await;
@@ -90,15 +89,6 @@ async fn a_deletion_that_would_fill_the_disk_is_refused() {
     assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
 }
 
-/// A download keeps the history on disk, so a deletion waits for it before dropping the history.
-async fn start_download(server: &Server) -> Streaming<SnapshotResponse> {
-    let mut maintenance = server.client().maintenance();
-    let response = maintenance.snapshot(SnapshotRequest {}).await;
-    let mut download = response.unwrap().into_inner();
-    download.message().await.unwrap();
-    download
-}
-
 /// Fills a volume with small values. Deleting a third of them then needs a compaction first.
 async fn filled(volume: &Volume) -> Server {
     let settings = Settings::new(Program::Stele).argument(&volume.flag());
@@ -112,79 +102,21 @@ async fn filled(volume: &Volume) -> Server {
 
 #[tokio::test]
 #[ignore = "mounts a volume"]
-async fn a_deletion_that_costs_the_history_drops_it_first_to_make_room() {
+async fn a_refused_deletion_keeps_the_history_and_its_advice_works() {
     let volume = Volume::new(500);
     let server = filled(&volume).await;
     let client = server.client();
 
-    let download = start_download(&server).await;
     let refusal = client.delete_prefix("runaway/000").await.unwrap_err();
-    assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
+    assert!(refusal.message().contains("compact first"), "{refusal}");
+    sleep(SETTLING).await;
     assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
-    drop(download);
 
-    client.delete_prefix("runaway/000").await.unwrap();
+    let revision = client.delete_prefix("nothing/").await.unwrap();
+    client.compact(revision).await;
+    let wait = Wait::until("the deletion fits");
+    while let Err(status) = client.delete_prefix("runaway/000").await {
+        wait.again(status).await;
+    }
     client.wait_for_room().await;
-    client.count_at(2).await.unwrap_err();
-}
-
-#[tokio::test]
-#[ignore = "mounts a volume"]
-async fn a_deletion_that_has_cost_the_history_outlives_its_caller() {
-    let volume = Volume::new(500);
-    let server = filled(&volume).await;
-    let client = server.client();
-    let before = client.count_at(0).await.unwrap();
-    let compacting = async {
-        let wait = Wait::until("the history is dropped").every_ms(1);
-        while !server.log_tail().contains("compacting history") {
-            wait.again(server.log_tail()).await;
-        }
-    };
-    tokio::select! {
-        outcome = client.delete_prefix("runaway/000") => assert!(outcome.is_ok(), "{outcome:?}"),
-        () = compacting => {}
-    }
-    let wait = Wait::until("the keys are deleted");
-    while client.count_at(0).await.unwrap() == before {
-        wait.again(before).await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "mounts a volume"]
-async fn a_deletion_that_loses_its_leader_costs_no_history_later() {
-    let volume = Volume::new(500);
-    let place = |number: usize, member: &mut Server| {
-        let flag = (number == 0).then(|| volume.flag());
-        member.settings_mut().arguments.extend(flag);
-    };
-    let settings = Settings::new(Program::Stele).argument("--quota-backend-bytes=110000000");
-    let mut cluster = Cluster::start_with(&[Program::Stele; 2], settings, place).await;
-    let [short, leader] = &mut cluster.servers[..] else {
-        panic!("the cluster has two members");
-    };
-    let (_, status) = short.client().fill((0..200).cycle(), SMALL).await;
-    assert_eq!(status.message(), NO_SPACE);
-    short.stop().await;
-    short.restart().await;
-    sleep(SETTLING).await;
-    volume.fill(20);
-    let wait = Wait::until("the other member leads");
-    while !leader.client().is_leader().await {
-        wait.again(short.log_tail()).await;
-    }
-
-    let (client, download) = (short.client(), start_download(short).await);
-    let crash = async {
-        sleep(SETTLING).await;
-        leader.kill();
-        drop(download);
-    };
-    let (outcome, ()) = tokio::join!(client.delete_prefix("runaway/"), crash);
-    assert_ne!(outcome.unwrap_err().code(), Code::ResourceExhausted);
-
-    leader.restart().await;
-    sleep(SETTLING).await;
-    assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
 }

@@ -1,10 +1,12 @@
 //! Tests a member whose disk is small, or is filled by another program.
 
 use std::iter::repeat;
+use std::time::Duration;
 
+use stele::proto::client::etcdserverpb::DefragmentRequest;
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 
-use crate::requests::{LARGE, NO_SPACE, WRITE_BYTES};
+use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::volume::Volume;
@@ -18,6 +20,7 @@ async fn a_member_refuses_writes_until_there_is_room_again() {
     let client = server.client();
     for (written, left_mib) in [(1, 1), (2, 0)] {
         client.write(written - 1, LARGE).await.unwrap();
+        volume.wait_for_reserve().await;
         volume.fill(left_mib);
         client.wait_for_alarm(true).await;
         assert_eq!(
@@ -34,7 +37,10 @@ async fn a_member_refuses_writes_until_there_is_room_again() {
 #[tokio::test]
 #[ignore = "mounts a volume"]
 async fn an_archive_on_the_same_disk_pauses_before_the_store_is_short() {
-    let volume = Volume::new(300);
+    expect_archive_to_pause(&Volume::new(300)).await;
+}
+
+pub async fn expect_archive_to_pause(volume: &Volume) {
     let archive = format!("--stele-archive={}", volume.path("archive").display());
     let settings = Settings::new(Program::Stele).argument(&volume.flag());
     let server = Server::start(settings.argument(&archive)).await;
@@ -64,6 +70,50 @@ async fn a_pause_of_merges_and_its_end_are_logged() {
     logged("paused RocksDB's compactions").await;
     volume.make_room();
     logged("resumed RocksDB's compactions").await;
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_member_survives_if_the_disk_fills_during_a_flush() {
+    const GROUPS: usize = (20 << 20) / WRITE_BYTES;
+    let volume = Volume::new(400);
+    let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
+    let newest_table = || {
+        let files = volume.path("data/member/snap/state").read_dir().unwrap();
+        let paths = files.map(|file| file.unwrap().path());
+        paths
+            .filter(|path| path.extension().is_some_and(|kind| kind == "sst"))
+            .max()
+    };
+    // On a busy machine, the flush may end before the server is paused.
+    let wait = Wait::until("a flush has failed").every_ms(1);
+    while !std::fs::read_to_string(server.log_path())
+        .unwrap()
+        .contains("No space left")
+    {
+        let client = server.client();
+        for number in 0..GROUPS {
+            client.write(number, SMALL).await.unwrap();
+        }
+        let before = newest_table();
+        client.must(DefragmentRequest {}).await;
+        while newest_table() == before {
+            wait.again(()).await;
+        }
+        server.pause();
+        volume.fill(0);
+        server.resume();
+        client.wait_for_alarm(true).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+
+        server.wait_until_ready().await.unwrap();
+        assert_eq!(
+            server.client().count_at(0).await.unwrap(),
+            GROUPS * WRITE_BYTES / SMALL
+        );
+        volume.make_room();
+        client.wait_for_room().await;
+    }
 }
 
 /// The test turns off stele's disk reserve, so no alarm is raised and a write fails on the full
@@ -138,14 +188,15 @@ async fn a_leader_with_a_full_disk_hands_over_and_the_others_go_on() {
     while !clients[sick].is_leader().await {
         sick = (sick + 1) % 3;
     }
-    volumes[sick].fill(10);
+    volumes[sick].wait_for_reserve().await;
+    volumes[sick].fill(1);
     let wait = Wait::until("the leader has handed over");
     while clients[sick].is_leader().await {
         wait.again(sick).await;
     }
     let healthy = &clients[(sick + 1) % 3];
     healthy.wait_for_room().await;
-    for number in 0..(40 << 20) / WRITE_BYTES {
+    for number in 0..(70 << 20) / WRITE_BYTES {
         healthy.write(number, LARGE).await.unwrap();
     }
     assert!(members[sick].wait_for_exit().await.is_some());
@@ -165,7 +216,7 @@ async fn a_store_that_takes_most_of_its_disk_is_rewritten_in_slices() {
         client.write(number, LARGE).await.unwrap();
     }
     server.stop().await;
-    volume.fill(140);
+    volume.fill(140 - volume.reserve_mib());
     server.restart().await;
     let client = server.client();
     for number in (0..GROUPS).step_by(2) {
@@ -179,7 +230,7 @@ async fn a_store_that_takes_most_of_its_disk_is_rewritten_in_slices() {
     let wait = Wait::until("the space is free").every_ms(50);
     loop {
         client.put_bystander().await.unwrap();
-        match volume.free_mib() {
+        match volume.free_mib() + volume.reserve_mib() {
             free_mib @ ..=300 => wait.again(free_mib).await,
             _ => break,
         }

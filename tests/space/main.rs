@@ -5,6 +5,7 @@
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | STELE_SPACE_EXT4 | volumes are ext4 in a file instead of tmpfs; needs root | off |
+//! | STELE_SPACE_SHORT | `file_systems` leaves only nothing free, instead of five amounts | off |
 //! | STELE_SPACE_CGROUP | the directory of a memory cgroup; the test creates a child in it | |
 //! | STELE_SPACE_SUBJECT | `etcd` shows where real etcd fails | `stele` |
 //! | STELE_SPACE_MIB | the size of the smallest volume | 400 |
@@ -18,7 +19,9 @@
 mod alarms;
 mod callers;
 mod deletions;
+mod file_systems;
 mod full_disk;
+mod majority;
 mod memory;
 mod random;
 mod requests;

@@ -114,7 +114,7 @@ impl Client {
             member_id,
             alarm: AlarmType::Nospace.into(),
         };
-        let response = self.call(request).await.unwrap();
+        let response = self.must(request).await;
         response
             .alarms
             .iter()

@@ -61,7 +61,7 @@ async fn run(size: u64, has_quota: bool) {
     };
     let mut settings = Settings::new(crate::subject());
     if size > 1 || has_quota {
-        // Without a reserve, a member of a cluster would stop when its disk is full.
+        // Without this option, the member with the smallest disk would stop.
         settings = settings.argument(&format!(
             "--stele-disk-reserve-bytes={}",
             (mib << 20) * 2 / 3
@@ -216,7 +216,10 @@ impl Bystander<'_> {
                     Ok(_) => self.latencies.push(begun.elapsed()),
                     Err(status) => assert!(!self.is_protected, "the bystander got {status}"),
                 }
-                let free = self.volumes.iter().map(Volume::free_mib);
+                let free = self
+                    .volumes
+                    .iter()
+                    .map(|volume| volume.free_mib() + volume.reserve_mib());
                 self.min_free_mib = free.fold(self.min_free_mib, u64::min);
                 sleep(Duration::from_millis(20)).await;
             }

@@ -5,9 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 use tempfile::TempDir;
 
 use super::settings::is_set;
+use super::wait::Wait;
 
 /// Unmounted when dropped.
 pub struct Volume(TempDir);
@@ -26,8 +29,13 @@ impl Volume {
 
     /// An ext4 volume of which only root may use `percent`.
     pub fn with_reserved_blocks(mib: u64, percent: u64) -> Volume {
+        Volume::formatted(mib, &format!("mkfs.ext4 -q -m {percent}"))
+    }
+
+    /// Needs root and a loop device.
+    pub fn formatted(mib: u64, mkfs: &str) -> Volume {
         // Deleting the image file is safe, because the loop device keeps it open until the unmount.
-        let format = format!("mkfs.ext4 -q -m {percent} image {mib}M");
+        let format = format!("truncate --size={mib}M image && {mkfs} image");
         Volume::mount(&format!("{format} && mount -o loop image disk && rm image"))
     }
 
@@ -48,9 +56,11 @@ impl Volume {
 
     /// Fills the volume until only `left_mib` MiB are free, as another program might.
     pub fn fill(&self, left_mib: u64) {
+        // Some file systems free the space of deleted files only at a sync.
+        rustix::fs::syncfs(File::open(self.path("")).unwrap()).unwrap();
         self.occupy(match left_mib {
             0 => u64::MAX >> 20,
-            _ => self.free_mib() - left_mib,
+            _ => self.free_mib().saturating_sub(left_mib),
         });
     }
 
@@ -59,22 +69,62 @@ impl Volume {
         let file = File::options()
             .create(true)
             .append(true)
-            .open(self.path("filler"));
-        let (mut file, bytes) = (file.unwrap(), mib << 20);
-        if let Err(error) = io::copy(&mut io::Read::take(io::repeat(1), bytes), &mut file) {
-            assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+            .open(self.filler().join("bytes"));
+        let file = file.unwrap();
+        let mut wanted = mib << 20;
+        let mut step = 16 << 20;
+        while step >= 1024 {
+            let offset = file.metadata().unwrap().len();
+            match (step <= wanted).then(|| fallocate(&file, FallocateFlags::empty(), offset, step))
+            {
+                Some(Ok(())) => wanted -= step,
+                None | Some(Err(Errno::NOSPC)) => step /= 4,
+                Some(Err(error)) => panic!("{error}"),
+            }
         }
     }
 
+    pub fn has_inode_limit(&self) -> bool {
+        rustix::fs::statvfs(self.path("")).unwrap().f_files > 0
+    }
+
+    pub fn take_inodes(&self) {
+        let folder = self.filler();
+        let create = |number: u32| File::create(folder.join(number.to_string())).map(drop);
+        let error = (0..100_000).try_for_each(create).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+    }
+
     pub fn make_room(&self) {
-        fs::remove_file(self.path("filler")).unwrap();
+        fs::remove_dir_all(self.filler()).unwrap();
+    }
+
+    /// Waits until the member has nearly all of its reserve, which it allocates after its start.
+    pub async fn wait_for_reserve(&self) {
+        let disk = rustix::fs::statvfs(self.path("")).unwrap();
+        let wanted_mib = (((disk.f_blocks * disk.f_frsize) >> 20) / 5).min(60);
+        let wait = Wait::until("the member has its reserve");
+        while self.reserve_mib() < wanted_mib {
+            wait.again(self.reserve_mib()).await;
+        }
+    }
+
+    pub fn reserve_mib(&self) -> u64 {
+        let pieces = fs::read_dir(self.path("data/member/snap/reserve.tmp"));
+        pieces.map_or(0, Iterator::count) as u64
+    }
+
+    fn filler(&self) -> PathBuf {
+        fs::create_dir_all(self.path("filler")).unwrap();
+        self.path("filler")
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.0.path().join("disk").join(name)
     }
 
-    fn run(&self, script: &str) {
+    /// The volume is the folder `disk`.
+    pub fn run(&self, script: &str) {
         run_script(self.0.path(), script);
     }
 }

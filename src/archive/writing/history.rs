@@ -19,7 +19,7 @@ use crate::formats::wal::{SEGMENT_BYTES, Wal};
 use crate::state::log_id::LogId;
 use crate::state::machine::Contents;
 use crate::state::mvcc::{Changes, Store, applied_in};
-use crate::state::storage::DiskBudget;
+use crate::state::storage::free_bytes;
 
 /// The raft log keeps this much for the archive. That is 45 s of a cluster of 5,000 nodes.
 const MAX_KEPT_BYTES: u64 = 512 << 20;
@@ -39,8 +39,7 @@ const MAX_EMPTY_ENTRIES: u64 = 1000;
 /// How many segments the raft log in `dir` keeps after the store no longer needs them.
 pub(crate) fn kept_log_segments(dir: &Path) -> usize {
     // A directory that cannot be measured does not exist yet, or is measured at the next tick.
-    let budget = DiskBudget::of(dir).unwrap_or(DiskBudget::UNLIMITED);
-    let kept_bytes = budget.spare_bytes() / FREE_BYTES_PER_KEPT_BYTE;
+    let kept_bytes = free_bytes(dir).unwrap_or(u64::MAX) / FREE_BYTES_PER_KEPT_BYTE;
     (kept_bytes.min(MAX_KEPT_BYTES) / SEGMENT_BYTES) as usize
 }
 

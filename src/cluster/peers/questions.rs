@@ -111,6 +111,17 @@ pub(crate) struct MemberReport {
     pub(crate) is_damaged: bool,
     pub(crate) applied_index: u64,
     pub(crate) state_bytes: u64,
+    /// `None` from an earlier release.
+    pub(crate) space: Option<SpaceReport>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct SpaceReport {
+    pub(crate) is_full: bool,
+    /// The most that a deletion may write on this member.
+    pub(crate) deletion_room_bytes: u64,
+    /// The ids of the members that it is connected to.
+    pub(crate) connected: Vec<u64>,
 }
 
 /// The URL at which a server has answered and its answer, or why it has not.

@@ -35,7 +35,7 @@ pub(super) async fn discard(limit: Arc<StoreLimit>, discard: Discard) -> Option<
     Some(limit.store.compacted_revision())
 }
 
-pub(super) async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), AnyError> {
+async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), AnyError> {
     let store = &limit.store;
     let advice = "--stele-compact-when-full=never keeps the history";
     metrics::STELE_SPACE_COMPACTIONS_TOTAL.inc();
@@ -117,7 +117,7 @@ pub(super) async fn after_earlier_reads<T: Send + 'static>(
 }
 
 /// Waits until all reads that are running now have ended.
-pub(super) async fn earlier_reads(store: &Store) {
+async fn earlier_reads(store: &Store) {
     let has_earlier_readers = store.engine().generation().earlier_readers();
     while has_earlier_readers() {
         tokio::time::sleep(POLL_INTERVAL).await;

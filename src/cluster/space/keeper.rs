@@ -19,7 +19,7 @@ use super::rules::{
     CompactWhenFull, Fill, Measured, SpaceDecision, WORTHWHILE_PERCENT, decide, percent,
 };
 use crate::metrics;
-use crate::state::storage::DiskBudget;
+use crate::state::storage::{DiskUse, SpaceReserve};
 
 /// The loop uses the short interval within [`NEAR_BYTES`] of the limit or of a full disk. Even the
 /// fastest clients write only a few tens of MB in one short interval.
@@ -30,12 +30,12 @@ const NEAR_BYTES: u64 = 1 << 30;
 pub struct SpaceKeeper {
     limit: Arc<StoreLimit>,
     disks: Disks,
+    log_reserve: Option<Arc<SpaceReserve>>,
     last: Measured,
     outlook: SpaceOutlook,
     /// The room of the store's disk at the last measurement.
     room_bytes: u64,
     has_warned: bool,
-    has_stepped_aside: bool,
     are_merges_paused: bool,
     forecast: Forecast,
     /// Last logged error; repeats are not logged.
@@ -49,7 +49,12 @@ pub struct SpaceKeeper {
 }
 
 impl SpaceKeeper {
-    pub(crate) fn of(limit: Arc<StoreLimit>, disks: Disks, mode: CompactWhenFull) -> SpaceKeeper {
+    pub(crate) fn of(
+        limit: Arc<StoreLimit>,
+        disks: Disks,
+        log_reserve: Option<Arc<SpaceReserve>>,
+        mode: CompactWhenFull,
+    ) -> SpaceKeeper {
         let mut outlook = SpaceOutlook::clone(&limit.outlook.load());
         let quota_bytes = limit.quota_bytes.filter(|_| mode != CompactWhenFull::Never);
         outlook.costly_bytes = quota_bytes.map(|bytes| percent(bytes, WORTHWHILE_PERCENT));
@@ -64,9 +69,9 @@ impl SpaceKeeper {
             },
             limit,
             disks,
+            log_reserve,
             room_bytes: 0,
             has_warned: false,
-            has_stepped_aside: false,
             are_merges_paused: false,
             forecast: Forecast::default(),
             last_error: String::new(),
@@ -90,6 +95,7 @@ impl SpaceKeeper {
 
     async fn keep(&mut self, limit: &StoreLimit) {
         let mut given_up = limit.given_up.subscribe();
+        let mut majority = limit.majority.subscribe();
         loop {
             let measured = self.measure().await;
             let decision = decide(&measured);
@@ -105,6 +111,7 @@ impl SpaceKeeper {
             tokio::select! {
                 () = tokio::time::sleep(if is_near { SHORT_INTERVAL } else { LONG_INTERVAL }) => {}
                 _ = given_up.changed() => {}
+                _ = majority.changed() => {}
                 Some(ended) = self.discarding.join_next() => {
                     let revision = ended.expect("a compaction does not panic");
                     self.discarded_revision = revision.unwrap_or(self.discarded_revision);
@@ -120,29 +127,47 @@ impl SpaceKeeper {
     }
 
     /// A disk that cannot be measured is treated as unlimited.
-    async fn measure(&mut self) -> Measured {
-        let (disks, limit) = (self.disks.clone(), self.limit.clone());
-        let measured = spawn_blocking(move || disks.measure()).await;
-        let measured = self.logged(measured.expect("measuring does not panic"));
-        let [disk, log_disk] = measured.unwrap_or([DiskSpace::UNLIMITED; 2]);
-        let store = limit.store.clone();
-        let fit = move || (store.engine().fit_merges(), store.engine().disk_budget());
-        let (fitted, budget) = spawn_blocking(fit).await.expect("measuring does not panic");
+    ///
+    /// Returns the store's disk, and whether any disk is full.
+    async fn refill(&mut self) -> (DiskSpace, bool) {
+        let disks = self.disks.clone();
+        let store = self.limit.store.clone();
+        let log_reserve = self.log_reserve.clone();
+        let refill = move || {
+            let refilled = disks.refill(store.engine(), log_reserve);
+            (refilled, store.engine().fit_merges())
+        };
+        let (refilled, fitted) = spawn_blocking(refill)
+            .await
+            .expect("measuring does not panic");
         self.logged(fitted);
-        self.log_paused_merges(disk.free_bytes);
-        let budget = self.logged(budget).unwrap_or(DiskBudget::UNLIMITED);
-        self.outlook.free_bytes = budget.lasting_bytes();
-        self.outlook.spare_bytes = budget.spare_bytes();
+        let disks = self
+            .logged(refilled)
+            .unwrap_or_else(|| vec![DiskSpace::unlimited()]);
+
         // A disk that was full needs more room, so that the answer does not flap. A rewrite may
-        // borrow half of the minimum.
-        let min_percent = match (self.last.is_disk_full, self.rewriting.is_empty()) {
+        // borrow half of the reserve.
+        let percent = match (self.last.is_disk_full, self.rewriting.is_empty()) {
             (true, _) => 125,
             (false, true) => 100,
             (false, false) => 50,
         };
-        let is_full = self.outlook.free_bytes < percent(disk.min_free_bytes(), min_percent)
-            || log_disk.free_bytes < percent(log_disk.min_free_bytes(), min_percent);
+        let is_full = self.disks.reserve != DiskReserve::Off
+            && disks.iter().any(|disk| disk.is_full(percent));
+        metrics::STELE_SPACE_DISK_FULL.set(is_full.into());
+        metrics::STELE_SPACE_RESERVE_BYTES
+            .set(disks.iter().map(|disk| disk.ballast_bytes as i64).sum());
+        (disks[0].clone(), is_full)
+    }
 
+    async fn measure(&mut self) -> Measured {
+        let (disk, is_disk_full) = self.refill().await;
+        self.log_paused_merges(disk.free_bytes);
+        self.outlook.free_bytes = disk.budget.lasting_bytes();
+        self.outlook.deletion_room_bytes = disk.budget.room_for(DiskUse::Deletion);
+        self.outlook.is_disk_full = is_disk_full;
+
+        let limit = self.limit.clone();
         let (store, alarm) = (&limit.store, limit.own_alarm().await);
         let exact = limit.measure_exactly().await;
         let (exact_bytes, history_bytes) = self.logged(exact).unwrap_or((u64::MAX, 0));
@@ -157,10 +182,13 @@ impl SpaceKeeper {
             exact_bytes,
             history_bytes,
             has_grown: exact_bytes > self.last.exact_bytes,
-            reserve: self.measure_reserve(disk, compacted),
+            reserve: self.measure_reserve(&disk, compacted),
             free_bytes: disk.free_bytes,
-            is_disk_full: is_full && self.disks.reserve != DiskReserve::Off,
-            is_sole_voter: limit.is_sole_voter(),
+            is_disk_full,
+            has_majority_room: match limit.is_sole_voter() {
+                true => Some(!is_disk_full),
+                false => limit.majority.borrow().has_room,
+            },
             alarm,
             given_up_revision: Some(given_up).filter(|revision| *revision > compacted.max(0)),
             unreclaimed_bytes: (reclaimed < compacted && is_removed).then_some(change),
@@ -184,7 +212,7 @@ impl SpaceKeeper {
         }
     }
 
-    fn measure_reserve(&mut self, disk: DiskSpace, compacted_revision: i64) -> Option<Fill> {
+    fn measure_reserve(&mut self, disk: &DiskSpace, compacted_revision: i64) -> Option<Fill> {
         // Just after a file is deleted, its bytes may count neither as a file nor as free space.
         let room_bytes = replace(&mut self.room_bytes, disk.room_bytes).max(disk.room_bytes);
         let is_small = |quota_bytes| room_bytes / 2 < quota_bytes;
@@ -208,7 +236,7 @@ impl SpaceKeeper {
         self.outlook.fill = decision.fill;
         self.outlook.file_ceiling_bytes = decision.file_ceiling_bytes;
         self.outlook.alarm_number += u64::from(!limit.is_nospace());
-        if decision.discard.is_some() || limit.is_making_room() || limit.has_peer_alarm() {
+        if decision.discard.is_some() || limit.has_peer_alarm() {
             self.outlook.compacting_at = Some(Instant::now());
         }
         limit.outlook.store(Arc::new(self.outlook.clone()));
@@ -219,14 +247,17 @@ impl SpaceKeeper {
         if decision.rewrites && self.rewriting.is_empty() {
             self.rewriting.spawn(cleanup::rewrite(limit.clone()));
         }
-        if decision.steps_aside && !self.last.is_disk_full {
-            warn!("the disk is nearly full; this member stops if a write fails");
-        }
-        // Only once, or members with equal disks would pass the leadership around forever.
-        self.has_stepped_aside &= decision.steps_aside;
-        let leads = decision.steps_aside && limit.consensus.status().is_leader;
-        if leads && !replace(&mut self.has_stepped_aside, true) {
-            limit.consensus.step_aside();
+        limit
+            .is_short
+            .send_replace(measured.is_disk_full || limit.is_nospace());
+        match (self.last.is_disk_full, measured.is_disk_full) {
+            (false, true) => warn!(
+                free_bytes = measured.free_bytes,
+                advice = "make room, and check the inodes and any quota; this member stops if it uses up its reserve",
+                "the disk is nearly full"
+            ),
+            (true, false) => info!("the disk has room again"),
+            _ => {}
         }
         match (decision.has_alarm, measured.alarm) {
             (true, None) => limit.raise(0).await,

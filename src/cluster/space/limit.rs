@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use arc_swap::ArcSwap;
-use tokio::sync::{Mutex, Semaphore, mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tracing::{info, warn};
 
 use super::rules::Fill;
@@ -22,7 +22,7 @@ use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use crate::state::machine::Published;
 use crate::state::machine::command::Origin;
 use crate::state::mvcc::Store;
-use crate::state::storage::DiskBudget;
+use crate::state::storage::{DiskBudget, SpaceReserve};
 
 /// For this long after a member has compacted on its own to free space, a client's request to
 /// compact an already compacted revision succeeds. Without this, the compaction step of an
@@ -50,11 +50,20 @@ pub struct StoreLimit {
     exact_offset_bytes: AtomicI64,
     /// Asks the keeper to compact the history up to this revision (rule 5).
     pub(super) given_up: watch::Sender<i64>,
-    /// Held by a deletion that drops the history to make its room. The alarm stays meanwhile.
-    pub(super) making_room: Arc<Semaphore>,
+    /// Whether this member's disk is full, or any member has a NOSPACE alarm.
+    pub(super) is_short: watch::Sender<bool>,
+    pub(super) majority: watch::Sender<MajoritySpace>,
     alarm: AlarmMember,
     /// This mutex is held during a proposal to raise or clear the alarm.
     claim: Mutex<AlarmClaim>,
+}
+
+/// The disks of a majority of the voters. They are known only while this member is short of space.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MajoritySpace {
+    pub(crate) has_room: Option<bool>,
+    /// The most that a deletion may write without stopping them.
+    pub(crate) deletion_room_bytes: Option<u64>,
 }
 
 /// What the keeper has last found and decided. Nothing else changes it.
@@ -63,9 +72,10 @@ pub(super) struct SpaceOutlook {
     pub(super) fill: Fill,
     /// The size of the files at which the disk or its reserve refuses writes.
     pub(super) file_ceiling_bytes: u64,
-    /// The disk's free space after the pending writes, and the part of it that is not reserved.
+    /// The disk's free space after the pending writes.
     pub(super) free_bytes: u64,
-    pub(super) spare_bytes: u64,
+    pub(super) deletion_room_bytes: u64,
+    pub(super) is_disk_full: bool,
     /// Deleting this much during an alarm costs the history. `None` if nothing does.
     pub(super) costly_bytes: Option<u64>,
     /// Stays the same during one alarm, and differs in the next.
@@ -80,6 +90,7 @@ pub(super) struct SpaceOutlook {
 struct AlarmClaim {
     is_own: bool,
     file: PathBuf,
+    reserve: Arc<SpaceReserve>,
     /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
     refused_bytes: u64,
 }
@@ -93,6 +104,7 @@ impl StoreLimit {
         consensus: Consensus,
         published: Arc<Published>,
     ) -> Arc<StoreLimit> {
+        let reserve = store.engine().reserve().clone();
         Arc::new(StoreLimit {
             quota_bytes,
             store,
@@ -101,12 +113,13 @@ impl StoreLimit {
             outlook: ArcSwap::from_pointee(SpaceOutlook {
                 file_ceiling_bytes: u64::MAX,
                 free_bytes: u64::MAX,
-                spare_bytes: u64::MAX,
+                deletion_room_bytes: u64::MAX,
                 ..SpaceOutlook::default()
             }),
             exact_offset_bytes: (i64::MAX / 2).into(),
             given_up: watch::Sender::default(),
-            making_room: Arc::new(Semaphore::new(1)),
+            is_short: watch::Sender::default(),
+            majority: watch::Sender::default(),
             alarm: AlarmMember {
                 member_id,
                 alarm: AlarmType::Nospace.into(),
@@ -114,6 +127,7 @@ impl StoreLimit {
             claim: Mutex::new(AlarmClaim {
                 is_own: alarm_file.exists(),
                 file: alarm_file,
+                reserve,
                 refused_bytes: 0,
             }),
         })
@@ -189,12 +203,38 @@ impl StoreLimit {
         let store = self.store.clone();
         match tokio::task::spawn_blocking(move || store.engine().disk_budget()).await {
             Ok(Ok(budget)) => budget,
-            _ => DiskBudget::UNLIMITED,
+            _ => DiskBudget::unlimited(),
         }
     }
 
-    pub(super) fn is_making_room(&self) -> bool {
-        self.making_room.available_permits() == 0
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.outlook.load().is_disk_full
+    }
+
+    pub(crate) fn deletion_room_bytes(&self) -> u64 {
+        self.outlook.load().deletion_room_bytes
+    }
+
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        *self.is_short.borrow()
+    }
+
+    pub(crate) async fn until_short_of_space(&self) {
+        let mut is_short = self.is_short.subscribe();
+        is_short
+            .wait_for(|is_short| *is_short)
+            .await
+            .expect("`self` has the sender");
+    }
+
+    pub(crate) fn set_majority_space(&self, space: MajoritySpace) {
+        self.majority.send_replace(space);
+    }
+
+    /// Whether the state machine would refuse a put with NOSPACE. CORRUPT takes precedence.
+    pub(crate) fn refuses_puts(&self) -> bool {
+        let is_corrupt = |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt;
+        self.is_nospace() && !self.published.alarms().iter().any(is_corrupt)
     }
 
     pub(super) fn is_sole_voter(&self) -> bool {
@@ -261,7 +301,7 @@ impl StoreLimit {
 
     pub(super) async fn clear(&self) {
         let mut claim = self.claim.lock().await;
-        if !claim.is_own || self.is_making_room() {
+        if !claim.is_own {
             return;
         }
         if let Err(error) = self.propose(Deactivate, self.alarm).await {
@@ -283,7 +323,7 @@ impl StoreLimit {
     }
 
     /// Waits until this member has applied all earlier entries.
-    pub(crate) async fn catch_up(&self) -> Result<(), ProposeError> {
+    pub(super) async fn catch_up(&self) -> Result<(), ProposeError> {
         self.propose(Get, self.alarm).await
     }
 
@@ -304,7 +344,7 @@ impl AlarmClaim {
     fn set(&mut self, is_own: bool) {
         self.is_own = is_own;
         let recorded = match is_own {
-            true => fs::write(&self.file, []),
+            true => self.reserve.with_room(|| fs::write(&self.file, [])),
             false => fs::remove_file(&self.file),
         };
         if let Err(error) = recorded

@@ -11,7 +11,7 @@
 //! | `deletions`, `tally` | reserve the room of deletions; count those that may cost history |
 //! | `cleanup` | compacts history and rewrites the store's files |
 //! | `garbage` | frees the space of deleted large values in the background |
-//! | `disk`, `forecast` | measure the disk; predict when it and the store are full |
+//! | `disk`, `forecast` | measure the disk and refill its reserve; predict when it and the store are full |
 
 mod cleanup;
 mod deletions;
@@ -27,5 +27,6 @@ pub use deletions::{Deleter, Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};
 pub(crate) use garbage::collect_garbage;
 pub use keeper::SpaceKeeper;
+pub(crate) use limit::MajoritySpace;
 pub use limit::{NoSpace, StoreLimit};
 pub use rules::{CompactWhenFull, Fill};

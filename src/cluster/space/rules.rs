@@ -48,7 +48,8 @@ pub(super) struct Measured {
     pub(super) reserve: Option<Fill>,
     pub(super) free_bytes: u64,
     pub(super) is_disk_full: bool,
-    pub(super) is_sole_voter: bool,
+    /// Whether a majority of the voters has room. `None` while that is unknown.
+    pub(super) has_majority_room: Option<bool>,
     /// Set while the member's own alarm is active: the cost of the write that raised it, or 0.
     pub(super) alarm: Option<u64>,
     /// A revision that is not compacted yet, up to which deletions have given up the history.
@@ -65,8 +66,6 @@ pub(super) struct SpaceDecision {
     /// The size of the files at which the disk or its reserve refuses writes.
     pub(super) file_ceiling_bytes: u64,
     pub(super) has_alarm: bool,
-    /// Let another member lead, because this one may stop soon.
-    pub(super) steps_aside: bool,
     pub(super) discard: Option<Discard>,
     pub(super) rewrites: bool,
 }
@@ -90,7 +89,8 @@ pub(super) fn decide(now: &Measured) -> SpaceDecision {
 
     // 2, 3 and 8. A write raises the alarm when it is refused. Here a member raises it because of
     // writes that came through other members.
-    let refuses_writes = now.is_disk_full && now.is_sole_voter;
+    let has_majority_room = now.has_majority_room.unwrap_or(now.alarm.is_none());
+    let refuses_writes = now.is_disk_full && !has_majority_room;
     let disk_left_bytes = now.reserve.map_or(u64::MAX, Fill::left_bytes);
     let ceiling_bytes = now.file_bytes.saturating_add(disk_left_bytes);
     let is_full = match now.alarm {
@@ -122,7 +122,6 @@ pub(super) fn decide(now: &Measured) -> SpaceDecision {
         fill,
         file_ceiling_bytes: if refuses_writes { 0 } else { ceiling_bytes },
         has_alarm: is_full || refuses_writes,
-        steps_aside: now.is_disk_full && !now.is_sole_voter,
         discard,
         rewrites,
     }
@@ -157,7 +156,6 @@ mod tests {
             &format!("{}/{}", fill.used_bytes, fill.limit_bytes),
             word(decision.file_ceiling_bytes == 0, " refuse"),
             word(decision.has_alarm, " alarm"),
-            word(decision.steps_aside, " step aside"),
             word(decision.rewrites, " rewrite"),
             &discard.map_or(String::new(), |discard| format!(" {discard:?}")),
         ]
@@ -200,11 +198,12 @@ mod tests {
             // A reserve applies if it leaves less room than the quota.
             (Measured { reserve: reserve(50, 500), ..half }, "50/100"),
             (Measured { reserve: reserve(50, 50), ..member(50, 25) }, "50/50 alarm"),
-            // A full disk is one member's problem, and costs no history.
-            (full_disk, "50/100 step aside"),
-            (Measured { alarm, ..full_disk }, "50/100 step aside"),
-            (Measured { is_sole_voter: true, ..full_disk }, "50/100 refuse alarm"),
-            (Measured { is_sole_voter: true, alarm, ..half }, "50/100"),
+            // A full disk refuses writes only if no majority has room, and costs no history.
+            (full_disk, "50/100"),
+            (Measured { alarm, ..full_disk }, "50/100 refuse alarm"),
+            (Measured { has_majority_room: Some(true), alarm, ..full_disk }, "50/100"),
+            (Measured { has_majority_room: Some(false), ..full_disk }, "50/100 refuse alarm"),
+            (Measured { has_majority_room: Some(false), alarm, ..half }, "50/100"),
         ];
         for (measured, expected) in cases {
             assert_eq!(in_words(decide(&measured)), expected, "{measured:?}");

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::state::mvcc::DeletionSize;
 use crate::state::storage::DiskReservation;
@@ -19,8 +18,6 @@ pub(super) struct AdmittedDeletion {
     /// The alarm for which it counts, if any.
     pub(super) alarm_number: Option<u64>,
     pub(super) room: Option<DiskReservation>,
-    /// Set if it must drop the history to get its room.
-    pub(super) making_room: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Default)]

@@ -371,8 +371,8 @@ flags! {
         /// --stele-max-inflight-bytes to a quarter, unless they are given (0: the cgroup's memory
         /// limit may lower their defaults).
         STELE_MEMORY_BYTES: u64 = flag("stele-memory-bytes", "0").size();
-        /// Disk space that the store must leave free, in bytes (0: a cluster with one voter refuses
-        /// writes when 64 MiB are left; negative: do not check the disk).
+        /// Disk space that the store must leave free, in bytes (0: writes are refused when no
+        /// majority has room; negative: do not check the disk, and allocate no space ahead).
         STELE_DISK_RESERVE_BYTES: i64 = flag("stele-disk-reserve-bytes", "0").size();
         /// Whether a nearly full member compacts history: always, never or auto. With auto, it
         /// compacts only during a NOSPACE alarm, after deletions of 5 % of the quota. Only

@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::state::storage::data_dir::{create_dir_durably, sync_dir};
-use crate::state::storage::{DiskBudget, ROOMY_BYTES};
+use crate::state::storage::{ROOMY_BYTES, free_bytes};
 
 /// The directory of a log. Creating, renaming or removing a file is durable after
 /// [`Directory::sync`].
@@ -111,7 +111,7 @@ impl Directory for DiskDirectory {
     /// A second link to the file may belong to a backup.
     fn is_reusable(&self, name: &str) -> io::Result<bool> {
         let links = fs::metadata(self.0.join(name))?.nlink();
-        Ok(links == 1 && DiskBudget::of(&self.0)?.spare_bytes() >= ROOMY_BYTES)
+        Ok(links == 1 && free_bytes(&self.0)? >= ROOMY_BYTES)
     }
 
     fn sync(&self) -> io::Result<()> {

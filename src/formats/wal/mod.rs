@@ -26,6 +26,7 @@
 //! | `segment` | file names, and which segment contains an entry |
 //! | `writer` | appending, preallocating, starting a segment |
 //! | `spares` | reusing the files of trimmed segments |
+//! | `reserved` | writing on a full disk |
 //! | `scan` | reading segments in order; telling a torn write from damage |
 //! | `recovery` | opening an existing log |
 //! | `index` | where each entry is |
@@ -44,6 +45,7 @@ mod recovery;
 #[path = "../../released/wal.rs"]
 mod released;
 mod remains;
+mod reserved;
 mod scan;
 mod segment;
 mod spares;

@@ -11,7 +11,7 @@ use super::loading::{self, Opened, Unusable, refused};
 use super::restoring::RestoredStore;
 use crate::config::Config;
 use crate::node::repair::records::{self, Repaired};
-use crate::node::{StartError, StartMode, settings};
+use crate::node::{StartError, StartMode};
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::members::{Identity, Start};
 use crate::state::storage::data_dir::{DataDir, Note};
@@ -106,11 +106,11 @@ fn install(config: &Config, dir: &DataDir, store: RestoredStore) -> Result<Engin
         path: dir.path().to_owned(),
         source,
     })?;
-    Engine::open(&dir.state_dir(), &settings::storage(config))
+    loading::open_engine(config, dir)
 }
 
 fn bootstrap(config: &Config, dir: &DataDir, member: &NewMember) -> Result<Engine, OpenError> {
-    let engine = Engine::open(&dir.state_dir(), &settings::storage(config))?;
+    let engine = loading::open_engine(config, dir)?;
     if let Some(found) = Identity::load(&engine)? {
         let problem = format!(
             "the store of member {:x} has appeared during the start; start again",

@@ -31,6 +31,10 @@ pub(super) fn open(
     if owns_process {
         dir.pin(config.wal_dir.as_deref())?;
     }
+    // A member that never syncs is meant for tests, and should stay small.
+    if !config.unsafe_no_fsync {
+        dir.open_reserves(config.wal_dir.as_deref())?;
+    }
     divergence::check_none(dir.diverged_file())?;
     Ok(dir)
 }

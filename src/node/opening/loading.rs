@@ -67,8 +67,20 @@ pub(super) fn load(
     read_error: Option<&str>,
 ) -> Result<Opened, Unusable> {
     examine(config, &dir, read_error)?;
-    let engine = Engine::open(&dir.state_dir(), &settings::storage(config))?;
+    let engine = open_engine(config, &dir)?;
     open(config, dir, engine)
+}
+
+pub(super) fn open_engine(config: &Config, dir: &DataDir) -> Result<Engine, OpenError> {
+    /// RocksDB writes a new manifest, with a few hundred bytes for each file, and its options.
+    const START_BYTES: u64 = 2 << 20;
+    let reserve = &dir.reserves().store;
+    let _room = reserve.claim(START_BYTES);
+    Engine::open_with_reserve(
+        &dir.state_dir(),
+        &settings::storage(config),
+        reserve.clone(),
+    )
 }
 
 pub(super) fn is_empty(config: &Config, dir: &Arc<DataDir>) -> bool {
@@ -97,7 +109,8 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
         .archive
         .as_ref()
         .map_or(0, |_| kept_log_segments(&raft.raft_dir));
-    let log = consensus::open_log_checked(&raft, &raft.wal(), &machine, &engine, kept, losses)?;
+    let wal = raft.wal().with_reserve(dir.reserves().log());
+    let log = consensus::open_log_checked(&raft, &wal, &machine, &engine, kept, losses)?;
     notes.remove(Note::Forgot)?;
     let noted = match config.unsafe_no_fsync {
         // After a power loss, such a log is like a copy.

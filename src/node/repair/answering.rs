@@ -3,18 +3,23 @@
 use std::sync::Arc;
 
 use super::MemberData;
+use crate::cluster::peers::Peers;
 use crate::cluster::peers::questions::{
-    self, MemberReport, PeerAnswer, PeerStanding, Question, json,
+    self, MemberReport, PeerAnswer, PeerStanding, Question, SpaceReport, json,
 };
 use crate::cluster::peers::transfer::OutgoingSnapshots;
+use crate::cluster::space::StoreLimit;
 use crate::net::GrpcChannel;
 use crate::node::auto::admitting::Admitter;
+use crate::node::chores::full_disks;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
 
 pub(in crate::node) struct Answerer {
     pub(in crate::node) member: MemberData,
     pub(in crate::node) outgoing: OutgoingSnapshots,
     pub(in crate::node) admitter: Admitter,
+    pub(in crate::node) peers: Peers,
+    pub(in crate::node) limit: Arc<StoreLimit>,
 }
 
 impl Answerer {
@@ -27,7 +32,11 @@ impl Answerer {
     async fn answer(self: Arc<Self>, question: Question) -> PeerAnswer {
         let member = &self.member;
         match question {
-            Question::Standing => Ok(json(&PeerStanding::Member(member.blocking(report).await))),
+            Question::Standing => {
+                let space = full_disks::own_report(member, &self.peers, &self.limit);
+                let report = member.blocking(|member| report(member, space)).await;
+                Ok(json(&PeerStanding::Member(report)))
+            }
             Question::State {
                 cluster_id,
                 member_id,
@@ -78,7 +87,7 @@ fn is_corrupt(member: &MemberData, member_id: u64) -> bool {
         .contains(&AlarmMember { member_id, alarm })
 }
 
-fn report(member: &MemberData) -> MemberReport {
+fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
     let status = member.consensus.status();
     MemberReport {
         cluster_id: member.identity.cluster_id,
@@ -92,5 +101,6 @@ fn report(member: &MemberData) -> MemberReport {
         is_damaged: is_unsound(member),
         applied_index: status.applied_index,
         state_bytes: member.engine.total_bytes(),
+        space: Some(space),
     }
 }

@@ -4,6 +4,7 @@
 //! goes on as after a raft snapshot. The old store stays until then.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
@@ -20,7 +21,9 @@ use crate::node::settings;
 use crate::state::machine::adopt;
 use crate::state::machine::members::Identity;
 use crate::state::storage::data_dir::{DataDir, rename_durably};
-use crate::state::storage::{self, DiskBudget, DiskReservation, DiskUse, Engine};
+use crate::state::storage::{
+    self, DiskBudget, DiskReservation, DiskUse, Engine, MIN_FREE_BYTES, SpaceReserve,
+};
 
 /// The pause after a failed transfer doubles between these. Otherwise a disk that damages all it
 /// gets would keep the peers busy.
@@ -48,6 +51,7 @@ pub(in crate::node) struct Fetcher {
     inquiry: PeerInquiry,
     identity: Identity,
     storage: storage::Settings,
+    reserve: Arc<SpaceReserve>,
     snap_dir: PathBuf,
     incoming_dir: PathBuf,
     repaired_dir: PathBuf,
@@ -60,6 +64,7 @@ impl Fetcher {
             inquiry: settings::inquiry(config),
             identity,
             storage: settings::storage(config),
+            reserve: dir.reserves().store.clone(),
             snap_dir: dir.snap_dir(),
             incoming_dir: dir.incoming_dir(),
             repaired_dir: dir.repaired_dir(),
@@ -169,9 +174,10 @@ impl Fetcher {
     }
 
     fn reserve(&self, url: &str, bytes: u64) -> Result<DiskReservation, String> {
-        let budget = DiskBudget::of(&self.snap_dir).map_err(|error| error.to_string())?;
-        budget.reserve(DiskUse::Repair, bytes).ok_or_else(|| {
-            let needed = ByteSize(bytes + DiskUse::Repair.margin_bytes(0));
+        let budget =
+            DiskBudget::of(&self.snap_dir, &self.reserve).map_err(|error| error.to_string())?;
+        budget.reserve(DiskUse::Optional, bytes).ok_or_else(|| {
+            let needed = ByteSize(bytes + 2 * MIN_FREE_BYTES);
             format!(
                 "not enough disk space to copy the store of {url}; make {needed} free, and \
                  delete any folder member/snap/set-aside*"

@@ -88,7 +88,7 @@ impl MemberData {
         self.published.members().iter().map(Seat::from).collect()
     }
 
-    fn peers(&self) -> Vec<Seat> {
+    pub(super) fn peers(&self) -> Vec<Seat> {
         let mut seats = self.seats();
         seats.retain(|seat| seat.id != self.identity.member_id);
         seats

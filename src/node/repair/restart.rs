@@ -62,7 +62,14 @@ impl Node {
             error!(%error, "cannot record that the raft log has lost writes; do not start this member again");
             return None;
         }
-        if self.published.members().len() < 2 || !self.data_dir.is_in_place() {
+        // Another program has taken the free space during a flush. The next one gets the ballast.
+        let can_flush_again =
+            self.engine.has_failed_for_space() && self.engine.reserve().ballast_bytes() > 0;
+        if !self.data_dir.is_in_place() {
+            None
+        } else if can_flush_again {
+            Some(StartMode::Process)
+        } else if self.published.members().len() < 2 {
             None
         } else if proof.is_some() || self.fetched.borrow().is_some() {
             Some(StartMode::Process)

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use rocksdb::WriteOptions;
 
 use super::data_dir::{StateDirs, remove_dir};
-use super::disk::{DiskBudget, SPARE_BYTES, free_bytes};
+use super::disk::{DiskBudget, SPARE_BYTES, SpaceReserve, check_lack_of_space, free_bytes};
 use super::generation::Generation;
-use super::options::Memory;
+use super::options::{FLUSH_OVERHEAD_BYTES, Memory};
 use super::rewrite::{Rewrite, RewriteError, RewriteScope};
 use super::sizes::{EngineStats, Sizes};
 use super::{Batch, Column, OpenError, Settings, StorageError, workers};
@@ -57,32 +57,46 @@ impl Engine {
     /// Opens the state in `dir`, or creates it if the directory is missing or empty. States from
     /// installed raft snapshots are in sibling directories named after `dir`.
     pub fn open(dir: &Path, settings: &Settings) -> Result<Engine, OpenError> {
-        Engine::open_with(StateDirs::open(dir)?, settings, Generation::open)
+        Engine::open_with_reserve(dir, settings, Arc::default())
+    }
+
+    /// Like [`Engine::open`]. Flushes and rewrites draw on `reserve` if the disk is full.
+    pub(crate) fn open_with_reserve(
+        dir: &Path,
+        settings: &Settings,
+        reserve: Arc<SpaceReserve>,
+    ) -> Result<Engine, OpenError> {
+        let mut memory = Memory::new(settings);
+        memory.reserve = reserve;
+        Engine::open_with(StateDirs::open(dir)?, memory, Generation::open)
     }
 
     /// Opens the state in `dir` for reading and changes nothing in it; writes fail.
     pub fn open_read_only(dir: &Path, settings: &Settings) -> Result<Engine, OpenError> {
-        Engine::open_with(StateDirs::find(dir)?, settings, Generation::open_read_only)
+        Engine::open_with(
+            StateDirs::find(dir)?,
+            Memory::new(settings),
+            Generation::open_read_only,
+        )
     }
 
     fn open_with(
         dirs: StateDirs,
-        settings: &Settings,
+        memory: Memory,
         open: impl FnOnce(&Path, &Memory) -> Result<Generation, StorageError>,
     ) -> Result<Engine, OpenError> {
-        let memory = Memory::new(settings);
         let generation = open(&dirs.current(), &memory)?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         Ok(Engine {
             present: ArcSwap::from_pointee(generation),
             dirs: Mutex::new(dirs),
+            sizes: Sizes::new(memory.buffered_bytes.clone()),
             memory,
             write_options,
             failure: OnceLock::new(),
             compacting: Mutex::new(false),
             value_deletions: Mutex::new(0),
-            sizes: Sizes::new(),
             unflushed_bytes: AtomicU64::new(0),
             log_holds: AtomicU64::new(0),
             spared_log_segments: 0.into(),
@@ -187,6 +201,10 @@ impl Engine {
         free_bytes(self.present().db.path())
     }
 
+    pub(crate) fn reserve(&self) -> &Arc<SpaceReserve> {
+        &self.memory.reserve
+    }
+
     /// The budget of the store's disk, after the next flush and RocksDB's running merges.
     pub(crate) fn disk_budget(&self) -> io::Result<DiskBudget> {
         Ok(self
@@ -195,30 +213,37 @@ impl Engine {
     }
 
     fn budget_for_merges(&self) -> io::Result<DiskBudget> {
-        Ok(DiskBudget::of(self.present().db.path())?.after(self.memtable_bytes()))
+        Ok(DiskBudget::of(self.present().db.path(), self.reserve())?.after(self.memtable_bytes()))
     }
 
     fn memtable_bytes(&self) -> u64 {
         self.sizes.memtable_bytes(&self.present())
     }
 
-    /// Whether a flush would find room on the disk. A failed flush stops the member, so an optional
-    /// one should ask first. If the disk cannot be measured, the flush may try.
+    /// Whether a flush would find room, if need be in the reserve. A failed flush stops the member.
+    /// If the disk cannot be measured, the flush may try.
     pub(crate) fn has_room_to_flush(&self) -> bool {
-        self.free_bytes()
-            .map_or(true, |free_bytes| free_bytes > self.flush_bytes())
+        let free_bytes = self.free_bytes().unwrap_or(u64::MAX);
+        free_bytes.saturating_add(self.reserve().ballast_bytes()) > self.flush_bytes()
+    }
+
+    /// Whether a flush would leave the reserve alone. One that frees no space should ask this.
+    pub(crate) fn has_spare_room_to_flush(&self) -> bool {
+        let free_bytes = self.free_bytes().unwrap_or(u64::MAX);
+        free_bytes > self.flush_bytes() && !self.reserve().is_refill_refused()
     }
 
     fn flush_bytes(&self) -> u64 {
-        /// For indexes, filters and the manifest.
-        const MARGIN_BYTES: u64 = 1 << 20;
-        self.memtable_bytes() + MARGIN_BYTES
+        self.memtable_bytes() + FLUSH_OVERHEAD_BYTES
     }
 
     /// Adapts RocksDB's own compactions, and its deletion of files, to the free space.
     pub(crate) fn fit_merges(&self) -> Result<(), RewriteError> {
         let (generation, budget) = (self.generation(), self.budget_for_merges()?);
-        let free_bytes = budget.spare_bytes();
+        let free_bytes = match self.reserve().is_refill_refused() {
+            true => 0,
+            false => budget.spare_bytes(),
+        };
         // RocksDB cannot pause the deletion of trash, so get it over with before a copy retries.
         generation
             .trash
@@ -342,7 +367,7 @@ impl Engine {
         let paused = generation.paused_columns();
         if !paused.contains(&Column::Current)
             && generation.is_flush_due_for_lists()
-            && self.has_room_to_flush()
+            && self.has_spare_room_to_flush()
         {
             self.flush()?;
         }
@@ -372,6 +397,11 @@ impl Engine {
     pub fn close(&self) {
         self.present().db.cancel_all_background_work(true);
         *self.compacting.lock() = true;
+    }
+
+    /// Whether a write or a flush has failed on a full disk.
+    pub(crate) fn has_failed_for_space(&self) -> bool {
+        self.failure.get().is_some_and(check_lack_of_space)
     }
 
     fn check_not_failed(&self) -> Result<(), StorageError> {

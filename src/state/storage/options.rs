@@ -1,5 +1,7 @@
 //! RocksDB's settings, and why each differs from the default.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
 use rocksdb::{
@@ -9,6 +11,7 @@ use rocksdb::{
 use rustix::process::{Resource, getrlimit};
 
 use super::Column;
+use super::disk::SpaceReserve;
 
 /// The columns with most of the bytes. Their files often reach the last level without a rewrite.
 pub(super) const LARGE: [Column; 3] = [Column::Log, Column::Values, Column::Current];
@@ -69,6 +72,9 @@ impl Settings {
 const MIN_ARENA_BLOCK_BYTES: usize = 32 << 10;
 const MAX_ARENA_BLOCK_BYTES: usize = 1 << 20;
 
+/// What a flush writes besides its rows, including the manifest.
+pub(super) const FLUSH_OVERHEAD_BYTES: u64 = 1 << 20;
+
 /// The caches and settings that all RocksDB instances share, so that installing a raft snapshot
 /// needs no extra memory.
 pub(super) struct Memory {
@@ -80,6 +86,9 @@ pub(super) struct Memory {
     /// Large values have their own cache, or reading them would soon evict all blocks.
     value_cache: Cache,
     write_buffers: WriteBufferManager,
+    /// Bytes written since the last completed call of `Engine::flush`.
+    pub(super) buffered_bytes: Arc<AtomicU64>,
+    pub(super) reserve: Arc<SpaceReserve>,
 }
 
 impl Memory {
@@ -98,6 +107,19 @@ impl Memory {
             cache,
             value_cache: value_cache(settings.block_cache_bytes / 5 * 2),
             write_buffers,
+            buffered_bytes: Arc::default(),
+            reserve: Arc::default(),
+        }
+    }
+
+    /// Returns a function that tells the most that a flush could write.
+    pub(super) fn flush_bytes(&self) -> impl Fn() -> u64 + use<> {
+        let write_buffers = self.write_buffers.clone();
+        let buffered_bytes = self.buffered_bytes.clone();
+        move || {
+            // Each row also gets a sequence number, and a place in the index and the filter.
+            let row_bytes = buffered_bytes.load(Relaxed) / 4 * 5;
+            row_bytes.min(write_buffers.get_usage() as u64) + FLUSH_OVERHEAD_BYTES
         }
     }
 }
@@ -125,11 +147,12 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
         .get_options_from_string("file_checksum_gen_factory=FileChecksumGenCrc32cFactory")?;
     // A start and each pass of the scrub read the whole manifest.
     options.set_max_manifest_file_size(16 << 20);
+    // On a nearly full disk, the preallocation of one file would take the room of the next.
+    options = options.get_options_from_string("allow_fallocate=false")?;
     if settings.is_stepped {
-        // A simulation opens thousands of tiny stores. Preallocated manifests, threads that
-        // open files, and the text log would take a third of its time.
-        options =
-            options.get_options_from_string("allow_fallocate=false;max_file_opening_threads=1")?;
+        // A simulation opens thousands of tiny stores. Threads that open files and the text log
+        // would take much of its time.
+        options = options.get_options_from_string("max_file_opening_threads=1")?;
         options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
     }
     options.create_if_missing(true);

@@ -125,7 +125,7 @@ impl Rewrite<'_> {
         let (from, to) = (firsts[0], firsts[firsts.len() - 1]);
         let bytes = output_bytes(&tables, from, to, u64::MAX);
         if bytes <= MAX_CROWDED_BYTES
-            && let Some(_room) = (self.budget)()?.reserve(DiskUse::Merge, bytes)
+            && let Some(_room) = (self.budget)()?.reserve(DiskUse::Optional, bytes)
         {
             self.compact(column, Some((from, to)))?;
         }

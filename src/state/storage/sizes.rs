@@ -169,7 +169,7 @@ pub(super) struct Sizes {
     total: AtomicU64,
     written_bytes: AtomicU64,
     /// Bytes written since the last completed flush.
-    buffered_bytes: AtomicU64,
+    buffered_bytes: Arc<AtomicU64>,
     /// When the next measurement is due, in milliseconds after `opened_at`.
     due_ms: AtomicU64,
     garbage: Mutex<Option<GarbageEstimate>>,
@@ -186,12 +186,12 @@ struct GarbageEstimate {
 impl Sizes {
     const MAX_AGE: Duration = Duration::from_millis(500);
 
-    pub(super) fn new() -> Sizes {
+    pub(super) fn new(buffered_bytes: Arc<AtomicU64>) -> Sizes {
         Sizes {
             opened_at: Instant::now(),
             total: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
-            buffered_bytes: AtomicU64::new(0),
+            buffered_bytes,
             due_ms: AtomicU64::new(0),
             garbage: Mutex::default(),
         }

@@ -148,6 +148,10 @@ impl Threads {
     /// Flushes the store, so that the next startup has no entries to apply again. Does so even
     /// after a failure: if the log's disk is broken, the store has the only copy of recent writes.
     fn flush(&self, applied: Option<u64>) -> Result<(), Box<dyn std::error::Error>> {
+        // The attempt would give away the reserve, which the next start needs.
+        if !self.engine.has_room_to_flush() {
+            return Err("the disk is full".into());
+        }
         self.engine.flush()?;
         let Some(applied) = applied.filter(|_| !self.shared.lifecycle.has_failed()) else {
             return Ok(());

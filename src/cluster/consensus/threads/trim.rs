@@ -122,7 +122,11 @@ impl Trimmer {
         checks.record(self.engine.unflushed_bytes());
         let frees_files =
             checks.count.is_multiple_of(CHECKS_PER_FILE_DROP) && self.engine.has_droppable_files();
-        if (checks.is_worth_a_flush() || frees_files) && self.engine.has_room_to_flush() {
+        let is_due = match frees_files {
+            true => self.engine.has_room_to_flush(),
+            false => checks.is_worth_a_flush() && self.engine.has_spare_room_to_flush(),
+        };
+        if is_due {
             self.engine.flush()?;
             checks.age = 0;
         }

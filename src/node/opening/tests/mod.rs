@@ -41,6 +41,7 @@ fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerStanding 
         is_damaged: false,
         applied_index: 9,
         state_bytes: 0,
+        space: None,
     })
 }
 

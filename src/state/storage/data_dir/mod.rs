@@ -21,6 +21,7 @@ mod location;
 mod notes;
 mod repairs;
 mod replacement;
+mod reserves;
 mod restoring;
 mod state_dirs;
 #[cfg(test)]
@@ -29,9 +30,11 @@ mod upgrade;
 
 use std::fs::{self, File};
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
 use super::OpenError;
+use super::disk::BALLAST_FOLDER;
 use crate::pinned;
 pub use conversion::Conversion;
 pub(crate) use damaged::DamagedDir;
@@ -42,6 +45,7 @@ use kept::KeptLock;
 pub(crate) use location::DirLocation;
 pub(crate) use notes::{Note, Notes};
 pub use replacement::Replacement;
+pub(crate) use reserves::MemberReserves;
 pub use restoring::NewDataDir;
 pub(super) use state_dirs::StateDirs;
 
@@ -61,7 +65,14 @@ const INCOMING: &str = "incoming";
 const ALARM: &str = "nospace";
 const DIVERGED: &str = "diverged";
 /// The names that stele uses in [`SNAP`], except for the placeholder, the state and the notes.
-const MEMBER_FILES: [&str; 5] = [OUTGOING, INCOMING, ALARM, DIVERGED, repairs::REPAIRED];
+const MEMBER_FILES: [&str; 6] = [
+    BALLAST_FOLDER,
+    OUTGOING,
+    INCOMING,
+    ALARM,
+    DIVERGED,
+    repairs::REPAIRED,
+];
 
 /// The content of [`DATABASE`], which keeps etcd from starting in this directory. etcd opens that
 /// file first, and stops because it is not a bbolt database. If the file were missing or empty,
@@ -230,6 +241,7 @@ impl LockedDir {
         Ok(DataDir {
             state_dir: member.join(STATE),
             pinned_wal_dir: None,
+            reserves: AssertUnwindSafe::default(),
             _lock: Some(lock_file(path, &etcd_database(path))?),
             root: self,
         })
@@ -241,6 +253,8 @@ impl LockedDir {
 pub struct DataDir {
     state_dir: PathBuf,
     pinned_wal_dir: Option<PathBuf>,
+    /// This public type is unwind safe. A panic cannot leave the counters half updated.
+    reserves: AssertUnwindSafe<MemberReserves>,
     /// The file lock that etcd also takes. Unlike the directory lock, it works across NFS clients.
     _lock: Option<File>,
     root: LockedDir,
@@ -342,6 +356,7 @@ pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
     Ok(DataDir {
         state_dir,
         pinned_wal_dir: None,
+        reserves: AssertUnwindSafe::default(),
         // A copied directory may lack the lock file.
         _lock: exists(&locked)?.then(|| lock(path, &locked)).transpose()?,
         root,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::files::{at, exists, move_entries, names_in, rename_durably};
 use super::state_dirs::StateDirs;
-use super::{ALARM, DataDir, SNAP, is_state_file};
+use super::{ALARM, BALLAST_FOLDER, DataDir, SNAP, is_state_file};
 use crate::state::storage::OpenError;
 
 pub(super) const REPAIRED: &str = "repaired";
@@ -50,7 +50,7 @@ impl DataDir {
             is_state_file(name)
                 || [REPAIRED, ALARM].contains(&name)
                 || name.contains(".wal")
-                || name.ends_with(".tmp")
+                || name.ends_with(".tmp") && name != BALLAST_FOLDER
         };
         set_aside(&self.snap_dir(), is_data)?;
         set_aside(wal_dir, is_data)

@@ -1,25 +1,27 @@
 //! The disk budget, from which work gets the space that it writes to.
 //!
-//! A full disk fails a write of the raft log or a flush, and that stops the member. So these two
-//! never ask, and **other work reserves the bytes that it may write. It gets them only if the free
-//! space, less all reservations, keeps the margin of its [`DiskUse`].** The guard returns the bytes
-//! when it is dropped. Until then, the part that is already written counts twice, which is safe.
-//!
-//! Reservations belong to a volume, so a store, a raft log and an archive that share one see each
-//! other's.
+//! A failed write of the raft log or a failed flush stops the member. So these two never ask, and
+//! have a [`SpaceReserve`] for a full disk. **Other work reserves the bytes that it may write. It gets
+//! them only if the free space and the ballast, less all reservations, keep the margin of its
+//! [`DiskUse`].** The guard returns the bytes when it is dropped. Until then, the part that is already
+//! written counts twice, which is safe.
 //!
 //! What the cluster has decided cannot be refused, so it reserves nothing: a snapshot from the
 //! leader, the end of a lease, or a deletion that another member has admitted.
 
+mod ballast;
+mod reserve;
 mod volume;
 
-use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
-use parking_lot::Mutex;
-pub(crate) use volume::{free_bytes, used_bytes};
+pub(super) use ballast::FOLDER as BALLAST_FOLDER;
+use reserve::SpaceAccounts;
+pub(super) use reserve::check_lack_of_space;
+pub(crate) use reserve::{SpaceClaim, SpaceReserve};
+pub(crate) use volume::{free_bytes, is_same_volume, may_share_space, total_inodes, used_bytes};
 
 /// Optional files of an unknown size are written only while this much is spare.
 pub(super) const SPARE_BYTES: u64 = if cfg!(test) { 1 } else { 512 << 20 };
@@ -27,137 +29,150 @@ pub(super) const SPARE_BYTES: u64 = if cfg!(test) { 1 } else { 512 << 20 };
 /// With this much spare, obsolete files may stay for a while, to be deleted slowly or reused.
 pub(crate) const ROOMY_BYTES: u64 = 2 << 30;
 
-/// A disk with less free space counts as full. The rest is for the raft log, for deletions, and for
-/// the writes that arrive before the member notices.
+/// The reserve of a small disk: room for the raft log, for deletions, and for the writes that arrive
+/// before the member notices that it is full.
 pub(crate) const MIN_FREE_BYTES: u64 = 64 << 20;
 
-/// A smaller deletion may use the margin, except for [`FLUSH_BYTES`].
-pub(crate) const SMALL_DELETION_BYTES: u64 = 1 << 20;
+/// A deletion leaves a quarter of the space, within these bounds. The least is for the raft log and a
+/// flush, and the rest keeps the next deletion possible.
+const MIN_LEFT_BYTES: u64 = 4 << 20;
+const MAX_LEFT_BYTES: u64 = 16 << 20;
 
-/// No space can be freed without a flush, so its room is never given away.
-const FLUSH_BYTES: u64 = 4 << 20;
-
-/// The reserved bytes, by device number and use.
-type DiskLedger = BTreeMap<(u64, DiskUse), u64>;
-
-static RESERVED: Mutex<DiskLedger> = Mutex::new(BTreeMap::new());
-
-/// What space is needed for. The more a use helps a full disk, the smaller its margin is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// What space is needed for. Only the two steps of deleting data may use the reserve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DiskUse {
-    /// The history's record of deleted keys. It leaves room for the raft log only.
+    /// The history's record of deleted keys.
     Deletion,
     /// The second copy of files that are rewritten without their garbage.
     Rewrite,
-    /// A merge that keeps lists fast on a tight disk.
-    Merge,
-    /// A peer's store, beside the damaged one.
-    Repair,
     /// Work that can wait or be left out.
     Optional,
 }
 
 impl DiskUse {
-    /// How many of `spare_bytes` this use must leave.
-    pub(crate) fn margin_bytes(self, spare_bytes: u64) -> u64 {
+    /// How many of `bytes` this use may take, on a disk whose reserve should have `reserve_bytes`.
+    pub(crate) fn room_in(self, bytes: u64, reserve_bytes: u64) -> u64 {
+        let full_bytes = reserve_bytes.max(MIN_FREE_BYTES);
+        let margin_bytes = match self {
+            DiskUse::Deletion => {
+                (bytes / 4).clamp(MIN_LEFT_BYTES.min(reserve_bytes), MAX_LEFT_BYTES)
+            }
+            DiskUse::Rewrite => full_bytes.min(bytes / 2),
+            DiskUse::Optional => 2 * full_bytes,
+        };
+        bytes.saturating_sub(margin_bytes)
+    }
+
+    fn account(self, accounts: &mut SpaceAccounts) -> &mut u64 {
         match self {
-            DiskUse::Deletion => MIN_FREE_BYTES / 4,
-            // On a nearly full disk it may take half, because only a rewrite can make room there.
-            DiskUse::Rewrite => MIN_FREE_BYTES.min(spare_bytes / 2),
-            DiskUse::Merge => MIN_FREE_BYTES / 2 * 3,
-            DiskUse::Repair => MIN_FREE_BYTES * 2,
-            DiskUse::Optional => MIN_FREE_BYTES * 4,
+            DiskUse::Deletion => &mut accounts.deletion_bytes,
+            DiskUse::Rewrite | DiskUse::Optional => &mut accounts.work_bytes,
         }
-    }
-
-    pub(crate) fn fits(self, bytes: u64, spare_bytes: u64) -> bool {
-        match self == DiskUse::Deletion && bytes < SMALL_DELETION_BYTES {
-            true => bytes <= spare_bytes.saturating_sub(FLUSH_BYTES),
-            false => bytes <= self.room_in(spare_bytes),
-        }
-    }
-
-    pub(crate) fn room_in(self, spare_bytes: u64) -> u64 {
-        spare_bytes.saturating_sub(self.margin_bytes(spare_bytes))
     }
 }
 
 /// One measurement of a volume. Measure again for each decision.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct DiskBudget {
-    device: u64,
-    free_bytes: u64,
+    reserve: Arc<SpaceReserve>,
+    /// The free space and the ballast.
+    bytes: u64,
+    ballast_bytes: u64,
 }
 
 /// Holds reserved space until it is dropped.
 #[derive(Debug)]
 #[must_use]
 pub(crate) struct DiskReservation {
-    account: (u64, DiskUse),
+    reserve: Arc<SpaceReserve>,
+    purpose: DiskUse,
     bytes: u64,
+    _claim: Option<SpaceClaim>,
 }
 
 impl DiskBudget {
     /// For a disk that cannot be measured.
-    pub(crate) const UNLIMITED: DiskBudget = DiskBudget {
-        device: 0,
-        free_bytes: u64::MAX,
-    };
+    pub(crate) fn unlimited() -> DiskBudget {
+        DiskBudget {
+            reserve: Arc::default(),
+            bytes: u64::MAX,
+            ballast_bytes: 0,
+        }
+    }
 
     /// Measures the volume of `dir`. `Engine::disk_budget` also counts RocksDB's pending writes.
-    pub(crate) fn of(dir: &Path) -> io::Result<DiskBudget> {
+    pub(crate) fn of(dir: &Path, reserve: &Arc<SpaceReserve>) -> io::Result<DiskBudget> {
+        let ballast_bytes = reserve.ballast_bytes();
         Ok(DiskBudget {
-            device: dir.metadata()?.dev(),
-            free_bytes: free_bytes(dir)?,
+            reserve: reserve.clone(),
+            bytes: free_bytes(dir)?.saturating_add(ballast_bytes),
+            ballast_bytes,
         })
     }
 
     /// The budget that is left after a write that does not ask.
     pub(super) fn after(mut self, bytes: u64) -> DiskBudget {
-        self.free_bytes = self.free_bytes.saturating_sub(bytes);
+        self.bytes = self.bytes.saturating_sub(bytes);
         self
     }
 
-    pub(crate) fn reserve(self, purpose: DiskUse, bytes: u64) -> Option<DiskReservation> {
-        let mut ledger = RESERVED.lock();
-        // Like a put, a small deletion waits for no other work unless the disk is full.
-        let is_small = purpose == DiskUse::Deletion && bytes < SMALL_DELETION_BYTES;
-        let is_exempt = is_small && self.less(&ledger, DiskUse::Deletion) >= MIN_FREE_BYTES;
-        if !is_exempt && !purpose.fits(bytes, self.less(&ledger, DiskUse::Optional)) {
+    /// For a rewrite, this blocks while it gives back ballast. A deletion gets that with its flush.
+    pub(crate) fn reserve(&self, purpose: DiskUse, bytes: u64) -> Option<DiskReservation> {
+        let mut accounts = self.reserve.accounts.lock();
+        if bytes > purpose.room_in(self.unreserved_bytes(&accounts), accounts.target_bytes) {
             return None;
         }
-        let account = (self.device, purpose);
-        *ledger.entry(account).or_default() += bytes;
-        Some(DiskReservation { account, bytes })
+        *purpose.account(&mut accounts) += bytes;
+        drop(accounts);
+        Some(DiskReservation {
+            reserve: self.reserve.clone(),
+            purpose,
+            bytes,
+            _claim: (purpose == DiskUse::Rewrite).then(|| self.reserve.claim(bytes)),
+        })
     }
 
     /// The most that [`DiskBudget::reserve`] would grant now.
-    pub(crate) fn room_for(self, purpose: DiskUse) -> u64 {
-        purpose.room_in(self.spare_bytes())
+    pub(crate) fn room_for(&self, purpose: DiskUse) -> u64 {
+        let accounts = self.accounts();
+        purpose.room_in(self.unreserved_bytes(&accounts), accounts.target_bytes)
     }
 
-    /// The free space that is not reserved.
-    pub(crate) fn spare_bytes(self) -> u64 {
-        self.less(&RESERVED.lock(), DiskUse::Optional)
+    /// The most that it would grant once the running work has ended.
+    pub(crate) fn lasting_room_for(&self, purpose: DiskUse) -> u64 {
+        purpose.room_in(self.lasting_bytes(), self.accounts().target_bytes)
     }
 
-    /// The free space after the admitted deletions, which decides whether the disk is full. The
-    /// other uses give their space back, so their reservations must not raise an alarm.
-    pub(crate) fn lasting_bytes(self) -> u64 {
-        self.less(&RESERVED.lock(), DiskUse::Deletion)
+    /// The free space that is not reserved. The ballast does not count.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.unreserved_bytes(&self.accounts())
+            .saturating_sub(self.ballast_bytes)
     }
 
-    /// The free space less the reservations of all uses up to `last`.
-    fn less(self, ledger: &DiskLedger, last: DiskUse) -> u64 {
-        let accounts = ledger.range((self.device, DiskUse::Deletion)..=(self.device, last));
-        self.after(accounts.map(|(_, bytes)| bytes).sum())
-            .free_bytes
+    /// The free space and the ballast after the admitted deletions, which decides whether the disk
+    /// is full. The other uses give their space back, so their reservations must not raise an alarm.
+    pub(crate) fn lasting_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.deletion_bytes())
+    }
+
+    /// The space that admitted deletions have reserved.
+    pub(crate) fn deletion_bytes(&self) -> u64 {
+        self.accounts().deletion_bytes
+    }
+
+    fn unreserved_bytes(&self, accounts: &SpaceAccounts) -> u64 {
+        self.bytes
+            .saturating_sub(accounts.deletion_bytes + accounts.work_bytes)
+    }
+
+    fn accounts(&self) -> SpaceAccounts {
+        *self.reserve.accounts.lock()
     }
 }
 
 impl Drop for DiskReservation {
     fn drop(&mut self) {
-        *RESERVED.lock().entry(self.account).or_default() -= self.bytes;
+        *self.purpose.account(&mut self.reserve.accounts.lock()) -= self.bytes;
     }
 }
 
@@ -168,10 +183,13 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     impl DiskBudget {
-        /// A volume that no other test uses.
-        pub(crate) fn with_free(free_bytes: u64) -> DiskBudget {
-            let device = rand::random();
-            DiskBudget { device, free_bytes }
+        pub(crate) fn with_free(bytes: u64) -> DiskBudget {
+            let budget = DiskBudget {
+                bytes,
+                ..DiskBudget::unlimited()
+            };
+            budget.reserve.refill(MIN_FREE_BYTES, 0).unwrap();
+            budget
         }
     }
 
@@ -188,28 +206,16 @@ mod tests {
         let _deleting = budget.reserve(DiskUse::Deletion, 100 * MIB).unwrap();
         assert_eq!(budget.lasting_bytes(), 100 * MIB);
         assert_eq!(budget.room_for(DiskUse::Rewrite), 50 * MIB);
-        assert_eq!(budget.room_for(DiskUse::Repair), 0);
+        assert_eq!(budget.room_for(DiskUse::Optional), 0);
     }
 
     #[test]
-    fn a_rewrite_delays_small_deletions_only_on_a_full_disk() {
-        let budget = DiskBudget::with_free(1000 * MIB);
-        let _rewriting = budget.reserve(DiskUse::Rewrite, 936 * MIB).unwrap();
-        let fits = |written_mib: u64, bytes| {
-            let budget = budget.after(written_mib * MIB);
-            budget.reserve(DiskUse::Deletion, bytes).is_some()
-        };
-        assert!(fits(300, 100));
-        assert!(!fits(300, MIB));
-        assert!(!fits(950, 100));
-    }
-
-    #[test]
-    fn small_deletions_use_the_margin_but_leave_room_for_a_flush() {
+    fn deletions_leave_room_for_a_flush() {
         let budget = DiskBudget::with_free(8 * MIB);
-        assert!(budget.reserve(DiskUse::Deletion, MIB).is_none());
-        let small = (0..28).filter_map(|_| budget.reserve(DiskUse::Deletion, MIB / 2));
-        assert_eq!(Vec::from_iter(small).len(), 8);
+        let small: Vec<_> = (0..28)
+            .filter_map(|_| budget.reserve(DiskUse::Deletion, MIB / 2))
+            .collect();
+        assert_eq!(small.len(), 8);
         assert!(
             DiskBudget::with_free(0)
                 .reserve(DiskUse::Rewrite, 0)

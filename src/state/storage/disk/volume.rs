@@ -41,6 +41,29 @@ pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     })
 }
 
+/// `None` if the file system has no fixed number.
+pub(crate) fn total_inodes(dir: &Path) -> io::Result<Option<u64>> {
+    let inodes = rustix::fs::statvfs(dir)?.f_files;
+    Ok((inodes > 0).then_some(inodes))
+}
+
+/// Whether space that is freed in one folder is sure to be usable in the other. A project quota
+/// shows as another size of the same device.
+pub(crate) fn is_same_volume(a: &Path, b: &Path) -> io::Result<bool> {
+    let size = |dir| rustix::fs::statvfs(dir).map(|volume| volume.f_blocks);
+    Ok(a.metadata()?.dev() == b.metadata()?.dev() && size(a)? == size(b)?)
+}
+
+/// Whether a write in one folder seems to take space from the other. Subvolumes, datasets and
+/// overlays have device numbers of their own, but report the same free space.
+pub(crate) fn may_share_space(a: &Path, b: &Path) -> io::Result<bool> {
+    let before = free_bytes(a)?;
+    let other = free_bytes(b)?;
+    let after = free_bytes(a)?;
+    let is_alike = other < u64::MAX && (before.min(after)..=before.max(after)).contains(&other);
+    Ok(is_alike || a.metadata()?.dev() == b.metadata()?.dev())
+}
+
 /// The space that the files below `dir` occupy. Hard links, as in a checkpoint, count once.
 pub(crate) fn used_bytes(dir: &Path) -> io::Result<u64> {
     let mut bytes_by_inode = HashMap::new();

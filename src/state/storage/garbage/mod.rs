@@ -87,7 +87,7 @@ impl Collection {
         engine: &Engine,
         budget: DiskBudget,
     ) -> Result<Option<u64>, RewriteError> {
-        if !self.is_current(engine) || budget.lasting_bytes() < DiskUse::Optional.margin_bytes(0) {
+        if !self.is_current(engine) || budget.lasting_room_for(DiskUse::Optional) == 0 {
             self.span = None;
             return Ok(None);
         }

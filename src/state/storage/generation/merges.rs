@@ -56,7 +56,7 @@ impl Generation {
         let mut outcome = Ok(());
         for column in PAUSABLE {
             let bytes = self.table_bytes(column).min(MAX_MERGE_BYTES);
-            let fits = bytes < DiskUse::Rewrite.room_in(free_bytes) / 2;
+            let fits = bytes < DiskUse::Rewrite.room_in(free_bytes, 0) / 2;
             if fits {
                 merges.largest_bytes = merges.largest_bytes.max(bytes);
             }

@@ -55,6 +55,9 @@ impl KvService {
         if !self.limit.has_room(cost).await {
             Box::pin(self.check_store_limit(caller, write, cost)).await?;
         }
+        if self.limit.refuses_puts() && txn::has_put(write) {
+            Box::pin(self.check_alarm(caller, write)).await?;
+        }
         if txn::may_exceed_quota(store, write) {
             Box::pin(self.check_prefix_quotas(caller, write.clone())).await?;
         }
@@ -64,7 +67,7 @@ impl KvService {
         let deletes = quota::deletes(write);
         let has_range = deletes.iter().any(|delete| !delete.range_end.is_empty());
         if !deletes.is_empty() && self.limit.watches_deletions(has_range) {
-            admitted.deleting = Box::pin(self.reserve_disk(caller, write, source)).await?;
+            admitted.deleting = Box::pin(self.reserve_disk(caller, write)).await?;
         }
         // Otherwise all later writes would wait while the apply thread reads the old values.
         let keys = prefetch::uncached_keys(store, write);
@@ -79,26 +82,13 @@ impl KvService {
         Ok(admitted)
     }
 
-    pub(super) async fn propose<R: Request + 'static>(
+    pub(super) async fn propose<R: Request>(
         &self,
         caller: &Caller,
         kind: RequestKind,
         write: R,
-        mut admitted: AdmittedWrite,
+        admitted: AdmittedWrite,
     ) -> Result<(R::Reply, Option<Box<CommandReport>>)> {
-        if let Some(mut deleting) = admitted.deleting.take_if(|it| it.must_make_room()) {
-            // Fails without a leader. As a write, it also makes every running read an earlier one.
-            let caught_up = Box::pin(self.limit.catch_up()).await;
-            caught_up.map_err(status::of_request)?;
-            // This deletion costs the history first, so it must not end with its call.
-            let (authorizer, caller) = (self.authorizer.clone(), caller.clone());
-            let consensus = self.consensus.clone();
-            let task = tokio::spawn(async move {
-                unless_cut_off(&consensus, deleting.make_room().await).await?;
-                Ok(authorizer.propose_reported(&caller, kind, write).await?)
-            });
-            return task.await.map_err(|_| status::STOPPED)?;
-        }
         let outcome = self.authorizer.propose_reported(caller, kind, write).await;
         if let Err(WriteRefusal::Proposal(error)) = &outcome {
             match error {
@@ -143,6 +133,23 @@ impl KvService {
         self.limit.admit(cost).await
     }
 
+    /// Refuses a put during NOSPACE. The state machine would refuse it too, but only after it has taken
+    /// space in the raft log of the full members.
+    async fn check_alarm(&self, caller: &Caller, write: &TxnRequest) -> Result<()> {
+        if self.writer(caller, write).await?.is_none() {
+            return Ok(());
+        }
+        // This member may not have applied the end of the alarm yet.
+        self.consensus
+            .client_read_barrier()
+            .await
+            .map_err(status::of_request)?;
+        match self.limit.refuses_puts() {
+            true => Err(NoSpace.into()),
+            false => Ok(()),
+        }
+    }
+
     /// Refuses a write that is certain to exceed the quota of a prefix. The state machine would
     /// refuse it too, but only after every member has synced it to disk, which delays other
     /// clients.
@@ -183,13 +190,11 @@ impl KvService {
         &self,
         caller: &Caller,
         write: &TxnRequest,
-        source: WriteSource,
     ) -> Result<Option<Box<Deleting>>> {
         let deleter = match self.writer(caller, write).await? {
             None => return Ok(None),
             Some(writer) if !writer.is_unrestricted() => Deleter::MayNotCompact,
-            Some(_) if source == WriteSource::Plain => Deleter::MayCompact,
-            Some(_) => Deleter::MayCompactInTxn,
+            Some(_) => Deleter::MayCompact,
         };
         let deletes = quota::deletes(write).into_iter();
         let ranges = deletes

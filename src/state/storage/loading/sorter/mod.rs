@@ -11,7 +11,7 @@
 mod run;
 
 use crate::state::storage::StorageError;
-use crate::state::storage::disk::{DiskBudget, SPARE_BYTES};
+use crate::state::storage::disk::{SPARE_BYTES, free_bytes};
 use parking_lot::Mutex;
 use run::{RunBuffer, Section};
 use std::cmp::Reverse;
@@ -126,7 +126,7 @@ impl Sorter {
     fn spill(&mut self) -> io::Result<()> {
         self.wait_for_run()?;
         let Sorted { dir, file, .. } = &mut self.sorted;
-        if DiskBudget::of(dir)?.spare_bytes() < SPARE_BYTES {
+        if free_bytes(dir)? < SPARE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file = match file {

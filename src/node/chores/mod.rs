@@ -1,5 +1,7 @@
 //! Starts a member's background tasks, and reports when one panics.
 
+pub(super) mod full_disks;
+
 use std::sync::Arc;
 
 use tokio::sync::watch as value;
@@ -87,7 +89,15 @@ impl Chores {
             reserve: config.disk_reserve,
         };
         let limit = member.limit.clone();
-        running.spawn(SpaceKeeper::of(limit, disks, config.compact_when_full).run());
+        let log_reserve = member.data_dir.reserves().separate_log.clone();
+        running.spawn(
+            SpaceKeeper::of(limit.clone(), disks, log_reserve, config.compact_when_full).run(),
+        );
+        running.spawn(full_disks::run(
+            member.data(config),
+            member.peers.clone(),
+            limit,
+        ));
         running.spawn(collect_garbage(member.store.clone()));
         running.spawn(live_copy::watch(
             &member.data_dir,

@@ -1,0 +1,144 @@
+//! Disk space and inodes that a member has allocated ahead, so that no other program can take them.
+//!
+//! The ballast is a folder of *pieces*. A piece is a file of length 0 with 1 MiB allocated to it, so
+//! nothing is ever written to it, and a backup has nothing to copy. All calls block.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::{Errno, retry_on_intr};
+
+/// etcd and its tools ignore a name that ends in `.tmp`.
+pub(in crate::state::storage) const FOLDER: &str = "reserve.tmp";
+
+pub(super) const PIECE_BYTES: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct Ballast {
+    folder: PathBuf,
+    /// Never locked while a piece is created, so the raft log does not wait for a refill.
+    pieces: Mutex<Vec<PathBuf>>,
+}
+
+impl Ballast {
+    /// Finds the pieces below `dir`, and creates none.
+    pub(super) fn open(dir: &Path) -> io::Result<Ballast> {
+        let ballast = Ballast {
+            folder: dir.join(FOLDER),
+            pieces: Mutex::default(),
+        };
+        ballast.recount()?;
+        Ok(ballast)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.pieces.lock().len() as u64 * PIECE_BYTES
+    }
+
+    /// An operator may have deleted pieces, and those of a copied directory have no space.
+    pub(super) fn recount(&self) -> io::Result<()> {
+        let mut found = Vec::new();
+        for entry in unless_missing(fs::read_dir(&self.folder))?
+            .into_iter()
+            .flatten()
+        {
+            let entry = entry?;
+            if unless_missing(entry.metadata())?.is_some_and(|piece| has_space(&piece)) {
+                found.push(entry.path());
+            }
+        }
+        *self.pieces.lock() = found;
+        Ok(())
+    }
+
+    /// Adds a piece. Fails with `Unsupported` if the file system cannot allocate ahead.
+    pub(super) fn grow(&self) -> io::Result<()> {
+        if !self.folder.try_exists()? {
+            fs::create_dir(&self.folder)?;
+        }
+        let path = self.unused_path();
+        let mut options = File::options();
+        options.create(true).truncate(false).write(true).mode(0o600);
+        let file = options.open(&path)?;
+        let mut allocated = allocate(&file, PIECE_BYTES);
+        // ZFS reports success, but allocates nothing.
+        if allocated.is_ok() && !has_space(&file.metadata()?) {
+            allocated = Err(ErrorKind::Unsupported.into());
+        }
+        match allocated {
+            Ok(()) => self.pieces.lock().push(path),
+            Err(_) => fs::remove_file(path)?,
+        }
+        allocated
+    }
+
+    /// Deletes a piece. Returns false if there is none.
+    pub(super) fn shrink(&self) -> io::Result<bool> {
+        let Some(piece) = self.pieces.lock().pop() else {
+            return Ok(false);
+        };
+        unless_missing(fs::remove_file(piece))?;
+        Ok(true)
+    }
+
+    fn unused_path(&self) -> PathBuf {
+        let pieces = self.pieces.lock();
+        let numbers = (0..=pieces.len()).rev();
+        let mut paths = numbers.map(|number| self.folder.join(number.to_string()));
+        paths
+            .find(|path| !pieces.contains(path))
+            .expect("there are more numbers than pieces")
+    }
+}
+
+/// Reserves space for a file without changing its length.
+pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    match retry_on_intr(|| fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes)) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Err(ErrorKind::Unsupported.into()),
+        allocated => Ok(allocated?),
+    }
+}
+
+fn has_space(piece: &fs::Metadata) -> bool {
+    piece.is_file() && piece.blocks() * 512 >= PIECE_BYTES
+}
+
+fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pieces_with_space_count_and_the_others_are_reused() {
+        let dir = tempfile::tempdir().unwrap();
+        let ballast = Ballast::open(dir.path()).unwrap();
+        if let Err(error) = (0..4).try_for_each(|_| ballast.grow()) {
+            assert_eq!(error.kind(), ErrorKind::Unsupported);
+            return assert_eq!(ballast.bytes(), 0);
+        }
+        let folder = dir.path().join(FOLDER);
+        for name in ["0", "1"] {
+            fs::remove_file(folder.join(name)).unwrap();
+        }
+        fs::write(folder.join("1"), "").unwrap();
+
+        let ballast = Ballast::open(dir.path()).unwrap();
+        assert_eq!(ballast.bytes(), 2 * PIECE_BYTES);
+        ballast.grow().unwrap();
+        ballast.grow().unwrap();
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 4);
+        let shrunk = [(); 5].map(|()| ballast.shrink().unwrap());
+        assert_eq!(shrunk, [true, true, true, true, false]);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,244 @@
+//! A member's reserve on one volume: when its ballast is given back, and when it is refilled.
+//!
+//! Ballast is given back just before a write that would fail without it, because another program
+//! may take whatever is free. All calls block.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use tracing::{info, warn};
+
+use super::ballast::{Ballast, PIECE_BYTES, allocate};
+use super::volume::free_bytes;
+
+/// A flush writes a table for each of five columns, and a start about as many files.
+const FILES_PER_WRITE: u64 = 6;
+
+/// Large values take one more file for this many bytes.
+const BYTES_PER_FILE: u64 = 8 << 20;
+
+/// Enough for a start.
+const SMALL_TRIAL_BYTES: u64 = 2 << 20;
+
+/// The free space does not show a user's quota. Once this process has hit one, it tries out the whole
+/// size of each claim. That is too costly otherwise. The flag outlasts the restart after a failed flush.
+static HAS_QUOTA: AtomicBool = AtomicBool::new(false);
+
+/// The default has no ballast, and only keeps the accounts.
+#[derive(Debug, Default)]
+pub(crate) struct SpaceReserve {
+    dir: PathBuf,
+    ballast: Option<Ballast>,
+    pub(super) accounts: Mutex<SpaceAccounts>,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct SpaceAccounts {
+    /// The size that the ballast should have.
+    pub(super) target_bytes: u64,
+    /// Reserved for deletions that are admitted, but not applied yet.
+    pub(super) deletion_bytes: u64,
+    /// Reserved for other work.
+    pub(super) work_bytes: u64,
+    /// The sum of all [`SpaceClaim`]s.
+    claimed_bytes: u64,
+    is_refill_refused: bool,
+    is_unsupported: bool,
+}
+
+/// Free space that RocksDB is about to use. Until this is dropped, the member leaves it free.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct SpaceClaim {
+    reserve: Arc<SpaceReserve>,
+    bytes: u64,
+}
+
+impl SpaceReserve {
+    pub(crate) fn open(dir: &Path) -> io::Result<SpaceReserve> {
+        Ok(SpaceReserve {
+            dir: dir.to_owned(),
+            ballast: Some(Ballast::open(dir)?),
+            accounts: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn ballast_bytes(&self) -> u64 {
+        self.ballast.as_ref().map_or(0, Ballast::bytes)
+    }
+
+    /// Whether the file system has refused the last refill. Only this shows a lack of inodes or quota.
+    pub(crate) fn is_refill_refused(&self) -> bool {
+        self.accounts.lock().is_refill_refused
+    }
+
+    /// Grows the ballast towards `target_bytes`, by at most `spare_bytes`. A target of 0 deletes it.
+    pub(crate) fn refill(&self, target_bytes: u64, spare_bytes: u64) -> io::Result<()> {
+        self.accounts.lock().target_bytes = target_bytes;
+        let Some(ballast) = &self.ballast else {
+            return Ok(());
+        };
+        ballast.recount()?;
+        if target_bytes == 0 {
+            return self.release(u64::MAX);
+        }
+
+        let missing_bytes = target_bytes.saturating_sub(ballast.bytes());
+        for _ in 0..missing_bytes.min(spare_bytes) / PIECE_BYTES {
+            let accounts = *self.accounts.lock();
+            if accounts.is_unsupported || accounts.claimed_bytes > 0 {
+                return Ok(());
+            }
+            match ballast.grow() {
+                Err(error) if check_lack_of_space(&error) => {
+                    self.accounts.lock().is_refill_refused = true;
+                    return Ok(());
+                }
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    info!(
+                        "the file system cannot allocate space ahead, so other programs can take the disk reserve"
+                    );
+                    self.accounts.lock().is_unsupported = true;
+                    break;
+                }
+                grown => grown?,
+            }
+        }
+        self.accounts.lock().is_refill_refused = false;
+        Ok(())
+    }
+
+    /// Repeats `write` with less and less ballast, until the disk has room for it.
+    pub(crate) fn with_room<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            match (write(), &self.ballast) {
+                (Err(error), Some(ballast))
+                    if check_lack_of_space(&error) && ballast.shrink()? => {}
+                (outcome, _) => return outcome,
+            }
+        }
+    }
+
+    /// Gives back enough ballast that a write of `bytes` takes no claimed space.
+    pub(crate) fn make_room(&self, bytes: u64) -> io::Result<()> {
+        let claimed_bytes = self.accounts.lock().claimed_bytes;
+        match claimed_bytes {
+            0 => Ok(()),
+            _ => self.release_for(bytes, claimed_bytes),
+        }
+    }
+
+    /// Makes room for a write of RocksDB, which cannot be repeated. The write should be tried even if
+    /// the ballast is too small, because `bytes` is an upper bound.
+    pub(crate) fn claim(self: &Arc<Self>, bytes: u64) -> SpaceClaim {
+        let bytes = bytes.max(1);
+        let mut accounts = self.accounts.lock();
+        let claimed_before = accounts.claimed_bytes;
+        accounts.claimed_bytes += bytes;
+        drop(accounts);
+
+        let released = self.release_for(bytes, claimed_before);
+        match released.and_then(|()| self.try_out(bytes)) {
+            // The write itself reports a folder that was deleted.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => warn!(%error, bytes, "cannot make room on the disk from the reserve"),
+            Ok(()) => {}
+        }
+        SpaceClaim {
+            reserve: self.clone(),
+            bytes,
+        }
+    }
+
+    fn release_for(&self, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
+        if self.ballast_bytes() == 0 {
+            return Ok(());
+        }
+        let unclaimed_bytes = free_bytes(&self.dir)?.saturating_sub(claimed_bytes);
+        self.release(bytes.saturating_sub(unclaimed_bytes))
+    }
+
+    fn release(&self, bytes: u64) -> io::Result<()> {
+        let mut pieces = bytes.div_ceil(PIECE_BYTES);
+        while let Some(ballast) = &self.ballast
+            && pieces > 0
+            && ballast.shrink()?
+        {
+            pieces -= 1;
+        }
+        Ok(())
+    }
+
+    /// Allocates the files and bytes of a write, and frees them again. More than the ballast is not
+    /// tried, because nothing could be done about it.
+    fn try_out(&self, bytes: u64) -> io::Result<()> {
+        let mut bytes = bytes.min(self.ballast_bytes());
+        if bytes == 0 {
+            return Ok(());
+        }
+        let mut files = Vec::new();
+        for _ in 0..FILES_PER_WRITE + bytes / BYTES_PER_FILE {
+            files.push(self.with_room(|| tempfile::tempfile_in(&self.dir))?);
+        }
+        if !HAS_QUOTA.load(Relaxed) {
+            bytes = bytes.min(SMALL_TRIAL_BYTES);
+        }
+        self.with_room(|| allocate(&files[0], bytes))
+    }
+}
+
+impl Drop for SpaceClaim {
+    fn drop(&mut self) {
+        self.reserve.accounts.lock().claimed_bytes -= self.bytes;
+    }
+}
+
+/// Whether the disk or a quota is full. Remembers a quota. RocksDB gives an error's kind only in its text.
+pub(in crate::state::storage) fn check_lack_of_space(error: &impl ToString) -> bool {
+    let text = error.to_string();
+    let is_quota = text.contains("Disk quota exceeded");
+    HAS_QUOTA.fetch_or(is_quota, Relaxed);
+    is_quota || text.contains("No space left on device")
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn ballast_goes_only_for_a_lack_of_space_and_returns_after_the_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Arc::new(SpaceReserve::open(dir.path()).unwrap());
+        let refill = || reserve.refill(3 * PIECE_BYTES, u64::MAX).unwrap();
+        refill();
+        let pieces = if reserve.accounts.lock().is_unsupported {
+            0
+        } else {
+            3
+        };
+        for (errno, released) in [
+            (Errno::ACCESS, 0),
+            (Errno::NOSPC, pieces),
+            (Errno::DQUOT, pieces),
+        ] {
+            let claim = reserve.claim(1);
+            let mut attempts = 0;
+            let written: io::Result<()> = reserve.with_room(|| {
+                attempts += 1;
+                Err(errno.into())
+            });
+            assert_eq!(written.unwrap_err().kind(), errno.kind());
+            assert_eq!(attempts, released + 1);
+            refill();
+            assert_eq!(reserve.ballast_bytes(), (pieces - released) * PIECE_BYTES);
+            drop(claim);
+            refill();
+            assert_eq!(reserve.ballast_bytes(), pieces * PIECE_BYTES);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Claims disk space for each flush, including those that RocksDB starts by itself.
+//!
+//! The `rocksdb` crate does not wrap event listeners, so we call the C API.
+
+#![allow(unsafe_code)]
+
+use std::ffi::{c_int, c_void};
+use std::sync::Arc;
+
+use librocksdb_sys as ffi;
+use parking_lot::Mutex;
+use rocksdb::{AsRawPtr as _, Options};
+
+use crate::state::storage::disk::{SpaceClaim, SpaceReserve};
+
+struct FlushListener {
+    reserve: Arc<SpaceReserve>,
+    flush_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// The running flush's job id and claim. RocksDB reports a flush once for each column. If a flush
+    /// fails, its claim stays until the member has stopped.
+    running: Mutex<Option<(c_int, SpaceClaim)>>,
+}
+
+/// `flush_bytes` returns the most that a flush could write now.
+pub(super) fn claim_for_flushes(
+    options: &mut Options,
+    reserve: Arc<SpaceReserve>,
+    flush_bytes: impl Fn() -> u64 + Send + Sync + 'static,
+) {
+    let listener = Box::new(FlushListener {
+        reserve,
+        flush_bytes: Box::new(flush_bytes),
+        running: Mutex::default(),
+    });
+    // SAFETY: `options` is alive, and takes ownership of the C listener. That passes the box to the
+    // callbacks on any thread, and last to `destroy`. It calls all of them, so none may be null.
+    unsafe {
+        let listener = ffi::rocksdb_eventlistener_create(
+            Box::into_raw(listener).cast(),
+            Some(destroy),
+            Some(on_flush_begin),
+            Some(on_flush_completed),
+            Some(ignore_two),
+            Some(ignore_two),
+            Some(ignore_one),
+            Some(ignore_one),
+            Some(ignore_two),
+            Some(ignore_two),
+            Some(ignore_one),
+            Some(ignore_one),
+        );
+        ffi::rocksdb_options_add_eventlistener(options.as_raw_ptr(), listener);
+    }
+}
+
+/// Runs on the flush's thread, before it writes, and without RocksDB's lock.
+unsafe extern "C" fn on_flush_begin(
+    listener: *mut c_void,
+    _: *mut ffi::rocksdb_t,
+    flush: *const ffi::rocksdb_flushjobinfo_t,
+) {
+    // SAFETY: this is the box of `claim_for_flushes`, and `destroy` has not run.
+    let listener = unsafe { &*listener.cast::<FlushListener>() };
+    // SAFETY: `flush` is valid during this call.
+    let job = unsafe { ffi::rocksdb_flushjobinfo_job_id(flush) };
+    let mut running = listener.running.lock();
+    running.take_if(|(running_job, _)| *running_job != job);
+    running.get_or_insert_with(|| (job, listener.reserve.claim((listener.flush_bytes)())));
+}
+
+unsafe extern "C" fn on_flush_completed(
+    listener: *mut c_void,
+    _: *mut ffi::rocksdb_t,
+    _: *const ffi::rocksdb_flushjobinfo_t,
+) {
+    // SAFETY: as in `on_flush_begin`.
+    let listener = unsafe { &*listener.cast::<FlushListener>() };
+    *listener.running.lock() = None;
+}
+
+unsafe extern "C" fn destroy(listener: *mut c_void) {
+    // SAFETY: RocksDB calls this once, after all other callbacks.
+    drop(unsafe { Box::from_raw(listener.cast::<FlushListener>()) });
+}
+
+extern "C" fn ignore_one<A>(_: *mut c_void, _: A) {}
+
+extern "C" fn ignore_two<A, B>(_: *mut c_void, _: A, _: B) {}

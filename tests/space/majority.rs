@@ -1,0 +1,102 @@
+//! Three members with default options, of which no majority has room.
+
+use std::time::Duration;
+
+use stele::proto::client::etcdserverpb::StatusRequest;
+use tokio::time::sleep;
+
+use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
+use crate::support::cluster::Cluster;
+use crate::support::process::{Program, Server, Settings};
+use crate::support::volume::Volume;
+use crate::support::wait::Wait;
+
+/// The first members get the volumes.
+async fn start_on(volumes: &[Volume]) -> Cluster {
+    let place = |number: usize, member: &mut Server| {
+        member
+            .settings_mut()
+            .arguments
+            .extend(volumes.get(number).map(Volume::flag));
+    };
+    Cluster::start_with(&[Program::Stele; 3], Settings::new(Program::Stele), place).await
+}
+
+#[tokio::test]
+#[ignore = "mounts volumes"]
+async fn equal_volumes_raise_the_alarm_and_recover_after_a_deletion() {
+    let volumes = [(); 3].map(|()| Volume::new(300));
+    let mut cluster = start_on(&volumes).await;
+    let client = cluster.servers[0].client();
+    for _ in 0..2 {
+        let (written, status) = client.fill(0.., LARGE).await;
+        assert_eq!(status.message(), NO_SPACE);
+        assert!(written * WRITE_BYTES > 110 << 20, "{written}");
+        assert_eq!(client.count_at(0).await.unwrap(), written);
+        client.delete_runaway().await;
+        client.wait_for_room().await;
+        cluster.assert_running();
+    }
+}
+
+#[tokio::test]
+#[ignore = "mounts volumes"]
+async fn a_member_with_room_does_not_fill_the_full_majority() {
+    let volumes = [(); 2].map(|()| Volume::new(400));
+    let mut cluster = start_on(&volumes).await;
+    let client = cluster.servers[2].client();
+    let written = (50 << 20) / WRITE_BYTES;
+    for number in 0..written {
+        client.write(number, SMALL).await.unwrap();
+    }
+    // A restart leaves nothing to flush. Files may become obsolete until the merges are paused.
+    for server in &mut cluster.servers[..2] {
+        server.stop().await;
+        server.restart().await;
+    }
+    for _ in 0..3 {
+        sleep(Duration::from_secs(1)).await;
+        volumes.iter().for_each(|volume| volume.fill(1));
+    }
+    let wait = Wait::until("the member with room leads");
+    while !client.is_leader().await {
+        wait.again(()).await;
+    }
+    client.wait_for_alarm(true).await;
+
+    let raft_index = async || client.must(StatusRequest {}).await.raft_index;
+    let before = raft_index().await;
+    for _ in 0..1000 {
+        assert_eq!(
+            client.write(0, LARGE).await.unwrap_err().message(),
+            NO_SPACE
+        );
+    }
+    assert!(
+        raft_index().await < before + 100,
+        "the refused puts are in the log"
+    );
+
+    let refusal = client.delete_prefix("runaway/").await.unwrap_err();
+    assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
+    client.delete_prefix("runaway/000000/").await.unwrap();
+    assert_eq!(
+        client.count_at(0).await.unwrap(),
+        (written - 1) * WRITE_BYTES / SMALL
+    );
+    cluster.assert_running();
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_full_member_refuses_puts_only_while_another_is_down() {
+    let volumes = [Volume::new(300)];
+    let mut cluster = start_on(&volumes).await;
+    let client = cluster.servers[1].client();
+    volumes[0].wait_for_reserve().await;
+    cluster.servers[2].stop().await;
+    volumes[0].fill(0);
+    client.wait_for_alarm(true).await;
+    cluster.servers[2].restart().await;
+    client.wait_for_room().await;
+}
