@@ -83,17 +83,16 @@ async fn a_damaged_file_is_named_with_its_real_path_and_a_remedy() {
     let mut server = Server::start(Settings::new(Program::Stele)).await;
     server.stop().await;
     let member = server.data_dir().canonicalize().unwrap().join("member");
-    let mut assert_refused = async |words: &str| {
+    let mut assert_refused = async |words: &str, remedy: &str| {
         server.spawn();
         assert!(!server.wait_for_exit().await.unwrap().success());
         let log = fs::read_to_string(server.log_path()).unwrap();
         let expected = format!("{}/{words}", member.display());
-        let is_helpful =
-            |line: &str| line.contains(&expected) && line.contains("restore a snapshot");
+        let is_helpful = |line: &str| line.contains(&expected) && line.contains(remedy);
         assert!(log.lines().any(is_helpful), "{log}");
     };
     fs::rename(member.join("wal"), member.join("away")).unwrap();
-    assert_refused("wal contains no raft log").await;
+    assert_refused("wal contains no raft log", "all volumes are mounted").await;
     fs::rename(member.join("away"), member.join("wal")).unwrap();
     for content in [&b"\0\xff"[..], b""] {
         fs::write(member.join("snap/state/CURRENT"), content).unwrap();
@@ -101,7 +100,7 @@ async fn a_damaged_file_is_named_with_its_real_path_and_a_remedy() {
         assert_refused(&format!(
             "snap/state: the store is damaged: the file CURRENT must name a MANIFEST file in this \
              folder, but contains {shown}"
-        ))
+        ), "restore a snapshot")
         .await;
     }
 }
