@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# install-mkfs.sh FILE_SYSTEM: installs the program that formats the disks of `make power-loss`, and
+# install-mkfs.sh FILE_SYSTEM: installs the program that formats the disks of the tests, and
 # checks that they can be mounted.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/apt.sh"

@@ -253,3 +253,53 @@ async fn root_may_use_the_reserved_blocks_of_ext4() {
         client.write(number, LARGE).await.unwrap();
     }
 }
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_log_that_fills_its_own_volume_is_trimmed() {
+    let volume = Volume::new(40);
+    let wal_dir = format!("--wal-dir={}", volume.path("wal").display());
+    let server = Server::start(Settings::new(Program::Stele).argument(&wal_dir)).await;
+    let client = server.client();
+    for _ in 0..(35 << 20) / WRITE_BYTES {
+        client.wait_for_room().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_snapshot_may_use_the_reserve() {
+    const GROUPS: usize = (30 << 20) / WRITE_BYTES;
+    let volume = Volume::new(300);
+    let place = |number: usize, member: &mut Server| {
+        member
+            .settings_mut()
+            .arguments
+            .extend((number == 0).then(|| volume.flag()));
+    };
+    let settings = Settings::new(Program::Stele)
+        .argument("--snapshot-count=10")
+        .log_level("info");
+    let mut cluster = Cluster::start_with(&[Program::Stele; 3], settings, place).await;
+    volume.wait_for_reserve().await;
+    cluster.servers[0].stop().await;
+    let client = cluster.servers[1].client();
+    client.wait_for_room().await;
+    for number in 0..GROUPS {
+        client.write(number, LARGE).await.unwrap();
+    }
+    // The leader keeps entries for a peer that it has heard from recently.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for _ in 0..50 {
+        client.put_bystander().await.unwrap();
+    }
+    volume.fill(10);
+    let server = &mut cluster.servers[0];
+    server.restart().await;
+    assert_eq!(server.client().count_at(0).await.unwrap(), GROUPS);
+    assert!(
+        std::fs::read_to_string(server.log_path())
+            .unwrap()
+            .contains("installed a snapshot")
+    );
+}

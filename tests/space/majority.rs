@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use stele::proto::client::etcdserverpb::StatusRequest;
+use futures_util::future::join_all;
+use stele::proto::client::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, StatusRequest};
 use tokio::time::sleep;
 
 use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
@@ -25,14 +26,20 @@ async fn start_on(volumes: &[Volume]) -> Cluster {
 #[tokio::test]
 #[ignore = "mounts volumes"]
 async fn equal_volumes_raise_the_alarm_and_recover_after_a_deletion() {
-    let volumes = [(); 3].map(|()| Volume::new(300));
+    /// Together they have 20 MiB in flight.
+    const WRITERS: usize = 320;
+    let volumes = [(); 3].map(|()| Volume::new(400));
     let mut cluster = start_on(&volumes).await;
     let client = cluster.servers[0].client();
     for _ in 0..2 {
-        let (written, status) = client.fill(0.., LARGE).await;
-        assert_eq!(status.message(), NO_SPACE);
-        assert!(written * WRITE_BYTES > 110 << 20, "{written}");
-        assert_eq!(client.count_at(0).await.unwrap(), written);
+        let fill = |first| client.fill((first..).step_by(WRITERS), LARGE);
+        let mut total = 0;
+        for (written, status) in join_all((0..WRITERS).map(fill)).await {
+            assert_eq!(status.message(), NO_SPACE);
+            total += written;
+        }
+        assert!(total * WRITE_BYTES > 110 << 20, "{total}");
+        assert_eq!(client.count_at(0).await.unwrap(), total);
         client.delete_runaway().await;
         client.wait_for_room().await;
         cluster.assert_running();
@@ -97,6 +104,41 @@ async fn a_full_member_refuses_puts_only_while_another_is_down() {
     cluster.servers[2].stop().await;
     volumes[0].fill(0);
     client.wait_for_alarm(true).await;
+    // The others must end the alarm without the member that has raised it.
+    cluster.servers[0].kill();
     cluster.servers[2].restart().await;
     client.wait_for_room().await;
+}
+
+#[tokio::test]
+#[ignore = "mounts volumes"]
+async fn the_end_of_a_lease_fits_the_disks_that_its_keys_have_filled() {
+    let volumes = [(); 3].map(|()| Volume::new(400));
+    let mut cluster = start_on(&volumes).await;
+    let client = cluster.servers[0].client();
+    let id = client.must(LeaseGrantRequest { id: 0, ttl: 3600 }).await.id;
+    // An alarm during a flush may end again.
+    let mut number = 0;
+    loop {
+        let before = number;
+        while client.write_leased(number, SMALL, id).await.is_ok() {
+            number += 1;
+        }
+        if number == before {
+            break;
+        }
+        sleep(Duration::from_secs(4)).await;
+    }
+    client.wait_for_alarm(true).await;
+
+    // On a busy machine this times out, and still takes effect.
+    let revoked = client.call(LeaseRevokeRequest { id }).await;
+    let wait = Wait::until("the keys are deleted");
+    while client.count_at(0).await.ok() != Some(0) {
+        cluster.assert_running();
+        wait.again(&revoked).await;
+    }
+    client.compact(client.delete_runaway().await).await;
+    client.wait_for_room().await;
+    cluster.assert_running();
 }

@@ -32,10 +32,15 @@ static NOISE: LazyLock<Bytes> =
 impl Client {
     /// Writes one group of keys below `runaway/`. `number` identifies the group.
     pub async fn write(&self, number: usize, value_bytes: usize) -> Result<()> {
+        self.write_leased(number, value_bytes, 0).await
+    }
+
+    pub async fn write_leased(&self, number: usize, value_bytes: usize, lease: i64) -> Result<()> {
         let op = |at| RequestOp {
             request: Some(Request::RequestPut(PutRequest {
                 key: format!("runaway/{number:06}/{at:05}").into(),
                 value: NOISE.slice(at..at + value_bytes),
+                lease,
                 ..PutRequest::default()
             })),
         };

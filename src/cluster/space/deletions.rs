@@ -5,6 +5,7 @@
 //! If root (or anybody, without auth) deletes much during an alarm, the member compacts afterwards.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use thiserror::Error;
@@ -93,11 +94,7 @@ impl StoreLimit {
         let began = Instant::now();
         loop {
             let budget = self.disk_budget().await;
-            let majority_bytes = self
-                .majority
-                .borrow()
-                .deletion_room_bytes
-                .unwrap_or(u64::MAX);
+            let majority_bytes = self.majority_room_bytes.load(Relaxed);
             let fits_majority = bytes <= majority_bytes.saturating_sub(budget.deletion_bytes());
             if fits_majority && let Some(room) = budget.reserve(DiskUse::Deletion, bytes) {
                 return Ok(room);

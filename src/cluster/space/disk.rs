@@ -44,6 +44,7 @@ pub struct Disks {
 /// One measurement of a disk.
 #[derive(Debug, Clone)]
 pub(super) struct DiskSpace {
+    pub(super) dir: PathBuf,
     /// Includes the ballast.
     pub(super) free_bytes: u64,
     pub(super) room_bytes: u64,
@@ -57,6 +58,7 @@ pub(super) struct DiskSpace {
 impl DiskSpace {
     pub(super) fn unlimited() -> DiskSpace {
         DiskSpace {
+            dir: PathBuf::new(),
             free_bytes: u64::MAX,
             room_bytes: u64::MAX,
             budget: DiskBudget::unlimited(),
@@ -66,9 +68,9 @@ impl DiskSpace {
         }
     }
 
-    /// Whether `percent` of the reserve could not be refilled after the pending writes.
-    pub(super) fn is_full(&self, percent: u64) -> bool {
-        let needed_bytes = self.reserve_bytes * percent / 100 + LOG_STEP_BYTES;
+    /// Whether `percent` of the reserve could not be refilled after the pending writes and `more_bytes`.
+    pub(super) fn is_full(&self, percent: u64, more_bytes: u64) -> bool {
+        let needed_bytes = self.reserve_bytes * percent / 100 + LOG_STEP_BYTES + more_bytes;
         self.is_refill_refused || self.budget.lasting_bytes() < needed_bytes
     }
 }
@@ -114,6 +116,7 @@ impl Disks {
         reserve.refill(target_bytes, budget.spare_bytes())?;
         let ballast_bytes = reserve.ballast_bytes();
         Ok(DiskSpace {
+            dir: dir.to_owned(),
             free_bytes,
             room_bytes,
             budget,

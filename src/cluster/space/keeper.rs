@@ -14,7 +14,7 @@ use super::cleanup;
 use super::deletions::MAX_ENDED;
 use super::disk::{DiskReserve, DiskSpace, Disks};
 use super::forecast::Forecast;
-use super::limit::{SpaceOutlook, StoreLimit};
+use super::limit::{AnyError, SpaceOutlook, StoreLimit};
 use super::rules::{
     CompactWhenFull, Fill, Measured, SpaceDecision, WORTHWHILE_PERCENT, decide, percent,
 };
@@ -27,6 +27,9 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 const LONG_INTERVAL: Duration = Duration::from_secs(1);
 const NEAR_BYTES: u64 = 1 << 30;
 
+/// Each trim needs a flush, which makes new files.
+const TRIM_INTERVAL: Duration = Duration::from_secs(5);
+
 pub struct SpaceKeeper {
     limit: Arc<StoreLimit>,
     disks: Disks,
@@ -36,6 +39,7 @@ pub struct SpaceKeeper {
     /// The room of the store's disk at the last measurement.
     room_bytes: u64,
     has_warned: bool,
+    trimmed_at: Instant,
     are_merges_paused: bool,
     forecast: Forecast,
     /// Last logged error; repeats are not logged.
@@ -72,6 +76,7 @@ impl SpaceKeeper {
             log_reserve,
             room_bytes: 0,
             has_warned: false,
+            trimmed_at: Instant::now(),
             are_merges_paused: false,
             forecast: Forecast::default(),
             last_error: String::new(),
@@ -95,7 +100,6 @@ impl SpaceKeeper {
 
     async fn keep(&mut self, limit: &StoreLimit) {
         let mut given_up = limit.given_up.subscribe();
-        let mut majority = limit.majority.subscribe();
         loop {
             let measured = self.measure().await;
             let decision = decide(&measured);
@@ -107,11 +111,10 @@ impl SpaceKeeper {
             metrics::STELE_SPACE_USED_BYTES.set(decision.fill.used_bytes as f64);
             metrics::STELE_SPACE_LIMIT_BYTES.set(decision.fill.limit_bytes as f64);
             metrics::STELE_SPACE_DISK_FREE_BYTES.set(free_bytes as f64);
-            let is_near = left_bytes.min(free_bytes) < NEAR_BYTES;
+            let is_near = left_bytes.min(free_bytes) < NEAR_BYTES || self.outlook.paces_puts;
             tokio::select! {
                 () = tokio::time::sleep(if is_near { SHORT_INTERVAL } else { LONG_INTERVAL }) => {}
                 _ = given_up.changed() => {}
-                _ = majority.changed() => {}
                 Some(ended) = self.discarding.join_next() => {
                     let revision = ended.expect("a compaction does not panic");
                     self.discarded_revision = revision.unwrap_or(self.discarded_revision);
@@ -133,11 +136,13 @@ impl SpaceKeeper {
         let disks = self.disks.clone();
         let store = self.limit.store.clone();
         let log_reserve = self.log_reserve.clone();
+        let leased_keys = self.limit.published.leased_keys();
         let refill = move || {
             let refilled = disks.refill(store.engine(), log_reserve);
-            (refilled, store.engine().fit_merges())
+            let fitted = store.engine().fit_merges();
+            (refilled, fitted, store.mean_deletion_bytes(leased_keys))
         };
-        let (refilled, fitted) = spawn_blocking(refill)
+        let (refilled, fitted, expiry_bytes) = spawn_blocking(refill)
             .await
             .expect("measuring does not panic");
         self.logged(fitted);
@@ -152,12 +157,70 @@ impl SpaceKeeper {
             (false, true) => 100,
             (false, false) => 50,
         };
-        let is_full = self.disks.reserve != DiskReserve::Off
-            && disks.iter().any(|disk| disk.is_full(percent));
-        metrics::STELE_SPACE_DISK_FULL.set(is_full.into());
-        metrics::STELE_SPACE_RESERVE_BYTES
-            .set(disks.iter().map(|disk| disk.ballast_bytes as i64).sum());
-        (disks[0].clone(), is_full)
+        let is_checked = self.disks.reserve != DiskReserve::Off;
+        // The end of a lease cannot be refused, so its deletions count as pending writes.
+        let full_store = disks
+            .first()
+            .filter(|disk| is_checked && disk.is_full(percent, expiry_bytes));
+        let full_log = disks
+            .get(1)
+            .filter(|disk| is_checked && disk.is_full(percent, 0));
+        if full_log.is_some() {
+            self.trim_log().await;
+        }
+        let full = full_store.or(full_log);
+        self.report(&disks, full);
+        self.pace_puts(&disks);
+        (disks[0].clone(), full.is_some())
+    }
+
+    fn report(&self, disks: &[DiskSpace], full: Option<&DiskSpace>) {
+        let ballast_bytes: u64 = disks.iter().map(|disk| disk.ballast_bytes).sum();
+        metrics::STELE_SPACE_RESERVE_BYTES.set(ballast_bytes as i64);
+        metrics::STELE_SPACE_DISK_FULL.set(full.is_some().into());
+        match (self.last.is_disk_full, full) {
+            (false, Some(disk)) => warn!(
+                dir = %disk.dir.display(),
+                free_bytes = disk.free_bytes.saturating_sub(disk.ballast_bytes),
+                reserve_bytes = disk.ballast_bytes,
+                advice = "make room, and check the inodes and any quota; this member stops if it uses up its reserve",
+                "the disk is nearly full"
+            ),
+            (true, None) => info!("the disk has room again"),
+            _ => {}
+        }
+    }
+
+    /// With the option, the operator has chosen another margin. During an alarm, puts take no space.
+    fn pace_puts(&mut self, disks: &[DiskSpace]) {
+        let mut free_bytes = u64::MAX;
+        if self.disks.reserve == DiskReserve::Automatic && !self.limit.is_nospace() {
+            free_bytes = disks
+                .iter()
+                .map(|disk| disk.budget.lasting_bytes())
+                .fold(free_bytes, u64::min);
+        }
+        self.outlook.paces_puts = free_bytes < NEAR_BYTES;
+        self.limit.pacer.renew(free_bytes);
+    }
+
+    /// Frees the log's own disk. The next regular trim needs writes, which an alarm may refuse.
+    async fn trim_log(&mut self) {
+        if self.trimmed_at.elapsed() < TRIM_INTERVAL {
+            return;
+        }
+        self.trimmed_at = Instant::now();
+        let limit = self.limit.clone();
+        let trim = move || -> Result<(), AnyError> {
+            let applied = limit.consensus.status().applied_index;
+            if limit.store.engine().has_spare_room_to_flush() {
+                limit.store.engine().flush()?;
+                limit.consensus.flushed(applied)?;
+            }
+            Ok(())
+        };
+        let trimmed = spawn_blocking(trim).await.expect("a flush does not panic");
+        self.logged(trimmed);
     }
 
     async fn measure(&mut self) -> Measured {
@@ -185,10 +248,7 @@ impl SpaceKeeper {
             reserve: self.measure_reserve(&disk, compacted),
             free_bytes: disk.free_bytes,
             is_disk_full,
-            has_majority_room: match limit.is_sole_voter() {
-                true => Some(!is_disk_full),
-                false => limit.majority.borrow().has_room,
-            },
+            is_sole_voter: limit.is_sole_voter(),
             alarm,
             given_up_revision: Some(given_up).filter(|revision| *revision > compacted.max(0)),
             unreclaimed_bytes: (reclaimed < compacted && is_removed).then_some(change),
@@ -250,15 +310,6 @@ impl SpaceKeeper {
         limit
             .is_short
             .send_replace(measured.is_disk_full || limit.is_nospace());
-        match (self.last.is_disk_full, measured.is_disk_full) {
-            (false, true) => warn!(
-                free_bytes = measured.free_bytes,
-                advice = "make room, and check the inodes and any quota; this member stops if it uses up its reserve",
-                "the disk is nearly full"
-            ),
-            (true, false) => info!("the disk has room again"),
-            _ => {}
-        }
         match (decision.has_alarm, measured.alarm) {
             (true, None) => limit.raise(0).await,
             (false, Some(_)) => limit.clear().await,

@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -14,6 +14,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Mutex, mpsc, watch};
 use tracing::{info, warn};
 
+use super::pacing::{PacedWrite, WritePacer};
 use super::rules::Fill;
 use super::tally::AdmittedDeletion;
 use crate::cluster::consensus::{Consensus, ProposeError};
@@ -28,6 +29,13 @@ use crate::state::storage::{DiskBudget, SpaceReserve};
 /// compact an already compacted revision succeeds. Without this, the compaction step of an
 /// operator's usual recovery from NOSPACE would fail.
 const RECOVERY_TIME: Duration = Duration::from_secs(10 * 60);
+
+/// The alarm for a cluster in which no majority has room. It names no real member, so any member can
+/// clear it: the one that has raised it may have stopped.
+const DISKS_ALARM: AlarmMember = AlarmMember {
+    member_id: 0xd15c,
+    alarm: AlarmType::Nospace as i32,
+};
 
 /// An error that is only logged.
 pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
@@ -52,18 +60,12 @@ pub struct StoreLimit {
     pub(super) given_up: watch::Sender<i64>,
     /// Whether this member's disk is full, or any member has a NOSPACE alarm.
     pub(super) is_short: watch::Sender<bool>,
-    pub(super) majority: watch::Sender<MajoritySpace>,
+    /// The most that a deletion may write without stopping a majority. Known only while `is_short`.
+    pub(super) majority_room_bytes: AtomicU64,
+    pub(super) pacer: Arc<WritePacer>,
     alarm: AlarmMember,
     /// This mutex is held during a proposal to raise or clear the alarm.
     claim: Mutex<AlarmClaim>,
-}
-
-/// The disks of a majority of the voters. They are known only while this member is short of space.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct MajoritySpace {
-    pub(crate) has_room: Option<bool>,
-    /// The most that a deletion may write without stopping them.
-    pub(crate) deletion_room_bytes: Option<u64>,
 }
 
 /// What the keeper has last found and decided. Nothing else changes it.
@@ -76,6 +78,7 @@ pub(super) struct SpaceOutlook {
     pub(super) free_bytes: u64,
     pub(super) deletion_room_bytes: u64,
     pub(super) is_disk_full: bool,
+    pub(super) paces_puts: bool,
     /// Deleting this much during an alarm costs the history. `None` if nothing does.
     pub(super) costly_bytes: Option<u64>,
     /// Stays the same during one alarm, and differs in the next.
@@ -119,7 +122,8 @@ impl StoreLimit {
             exact_offset_bytes: (i64::MAX / 2).into(),
             given_up: watch::Sender::default(),
             is_short: watch::Sender::default(),
-            majority: watch::Sender::default(),
+            majority_room_bytes: u64::MAX.into(),
+            pacer: Arc::default(),
             alarm: AlarmMember {
                 member_id,
                 alarm: AlarmType::Nospace.into(),
@@ -227,14 +231,43 @@ impl StoreLimit {
             .expect("`self` has the sender");
     }
 
-    pub(crate) fn set_majority_space(&self, space: MajoritySpace) {
-        self.majority.send_replace(space);
+    pub(crate) fn set_majority_room(&self, deletion_bytes: u64) {
+        self.majority_room_bytes.store(deletion_bytes, Relaxed);
+    }
+
+    /// Raises or clears the cluster's alarm, unless it is in that state already.
+    pub(crate) async fn set_disks_alarm(&self, is_active: bool) {
+        if self.published.alarms().contains(&DISKS_ALARM) == is_active {
+            return;
+        }
+        let action = if is_active { Activate } else { Deactivate };
+        match self.propose(action, DISKS_ALARM).await {
+            Ok(()) if is_active => warn!(
+                advice = "start the missing members, add space, or delete keys and compact; the alarm clears itself",
+                "no majority has room on its disks: alarm NOSPACE raised"
+            ),
+            Ok(()) => info!("a majority has room again: alarm NOSPACE cleared"),
+            Err(error) => warn!(%error, "failed to change the alarm NOSPACE, will retry"),
+        }
+    }
+
+    /// Whether a put must wait for [`StoreLimit::pace`].
+    pub(crate) fn paces_puts(&self) -> bool {
+        self.outlook.load().paces_puts
+    }
+
+    /// `None` if the put has waited for too long.
+    pub(crate) async fn pace(&self, cost_bytes: u64) -> Option<PacedWrite> {
+        /// Like the timeout of a request.
+        const MAX_WAIT: Duration = Duration::from_secs(7);
+        tokio::time::timeout(MAX_WAIT, self.pacer.admit(cost_bytes))
+            .await
+            .ok()
     }
 
     /// Whether the state machine would refuse a put with NOSPACE. CORRUPT takes precedence.
     pub(crate) fn refuses_puts(&self) -> bool {
-        let is_corrupt = |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt;
-        self.is_nospace() && !self.published.alarms().iter().any(is_corrupt)
+        self.is_nospace() && !self.published.is_corrupt()
     }
 
     pub(super) fn is_sole_voter(&self) -> bool {
@@ -244,8 +277,7 @@ impl StoreLimit {
     }
 
     pub(super) fn is_nospace(&self) -> bool {
-        let is_nospace = |each: &AlarmMember| each.alarm == self.alarm.alarm;
-        self.published.alarms().iter().any(is_nospace)
+        self.published.has_alarm(AlarmType::Nospace)
     }
 
     /// A client can raise an alarm for any id, but only a member compacts by itself.
@@ -254,7 +286,8 @@ impl StoreLimit {
         let is_peers = |each: &AlarmMember| {
             each.alarm == self.alarm.alarm && *each != self.alarm && is_member(each.member_id)
         };
-        self.published.alarms().iter().any(is_peers)
+        let alarms = self.published.alarms();
+        alarms.contains(&DISKS_ALARM) || alarms.iter().any(is_peers)
     }
 
     fn has_alarm(&self) -> bool {

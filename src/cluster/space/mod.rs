@@ -9,6 +9,7 @@
 //! | `keeper` | the loop that measures, asks `rules`, and acts; it alone changes the outlook |
 //! | `limit` | admits writes; raises and clears this member's alarm |
 //! | `deletions`, `tally` | reserve the room of deletions; count those that may cost history |
+//! | `pacing` | slows puts down near a full disk |
 //! | `cleanup` | compacts history and rewrites the store's files |
 //! | `garbage` | frees the space of deleted large values in the background |
 //! | `disk`, `forecast` | measure the disk and refill its reserve; predict when it and the store are full |
@@ -20,6 +21,7 @@ mod forecast;
 mod garbage;
 mod keeper;
 mod limit;
+mod pacing;
 mod rules;
 mod tally;
 
@@ -27,6 +29,6 @@ pub use deletions::{Deleter, Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};
 pub(crate) use garbage::collect_garbage;
 pub use keeper::SpaceKeeper;
-pub(crate) use limit::MajoritySpace;
 pub use limit::{NoSpace, StoreLimit};
+pub(crate) use pacing::PacedWrite;
 pub use rules::{CompactWhenFull, Fill};

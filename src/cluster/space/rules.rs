@@ -48,8 +48,7 @@ pub(super) struct Measured {
     pub(super) reserve: Option<Fill>,
     pub(super) free_bytes: u64,
     pub(super) is_disk_full: bool,
-    /// Whether a majority of the voters has room. `None` while that is unknown.
-    pub(super) has_majority_room: Option<bool>,
+    pub(super) is_sole_voter: bool,
     /// Set while the member's own alarm is active: the cost of the write that raised it, or 0.
     pub(super) alarm: Option<u64>,
     /// A revision that is not compacted yet, up to which deletions have given up the history.
@@ -89,8 +88,7 @@ pub(super) fn decide(now: &Measured) -> SpaceDecision {
 
     // 2, 3 and 8. A write raises the alarm when it is refused. Here a member raises it because of
     // writes that came through other members.
-    let has_majority_room = now.has_majority_room.unwrap_or(now.alarm.is_none());
-    let refuses_writes = now.is_disk_full && !has_majority_room;
+    let refuses_writes = now.is_disk_full && now.is_sole_voter;
     let disk_left_bytes = now.reserve.map_or(u64::MAX, Fill::left_bytes);
     let ceiling_bytes = now.file_bytes.saturating_add(disk_left_bytes);
     let is_full = match now.alarm {
@@ -198,12 +196,11 @@ mod tests {
             // A reserve applies if it leaves less room than the quota.
             (Measured { reserve: reserve(50, 500), ..half }, "50/100"),
             (Measured { reserve: reserve(50, 50), ..member(50, 25) }, "50/50 alarm"),
-            // A full disk refuses writes only if no majority has room, and costs no history.
+            // A full disk costs no history. With several voters, the cluster's alarm refuses writes.
             (full_disk, "50/100"),
-            (Measured { alarm, ..full_disk }, "50/100 refuse alarm"),
-            (Measured { has_majority_room: Some(true), alarm, ..full_disk }, "50/100"),
-            (Measured { has_majority_room: Some(false), ..full_disk }, "50/100 refuse alarm"),
-            (Measured { has_majority_room: Some(false), alarm, ..half }, "50/100"),
+            (Measured { alarm, ..full_disk }, "50/100"),
+            (Measured { is_sole_voter: true, ..full_disk }, "50/100 refuse alarm"),
+            (Measured { is_sole_voter: true, alarm, ..half }, "50/100"),
         ];
         for (measured, expected) in cases {
             assert_eq!(in_words(decide(&measured)), expected, "{measured:?}");

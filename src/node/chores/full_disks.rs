@@ -1,7 +1,7 @@
 //! While this member's disk is full, or during NOSPACE, asks the other voters how much room they have.
 //!
-//! A full leader hands over to a voter with room. `space` uses the result to raise the alarm if no
-//! majority has room, and to refuse a deletion that would stop a majority.
+//! A full leader hands over to a voter with room. A full voter raises the cluster's alarm if no majority
+//! has room, and any voter clears it. Meanwhile `space` refuses a deletion that would stop a majority.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use tracing::warn;
 
 use crate::cluster::peers::Peers;
 use crate::cluster::peers::questions::{PeerStanding, Seat, SpaceReport};
-use crate::cluster::space::{MajoritySpace, StoreLimit};
+use crate::cluster::space::StoreLimit;
 use crate::node::repair::{MemberData, ROUND};
 
 /// Clients use up the reserve meanwhile, so a slow peer must not delay the alarm for long.
@@ -20,6 +20,15 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A handover that fails holds up writes for an election timeout, so it is not repeated at once.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
+
+/// The alarm is cleared after a majority has had room for this long. Members that lag have written by then.
+const CLEAR_DELAY: Duration = Duration::from_secs(2);
+
+struct MajoritySpace {
+    /// `None` if that depends on a voter that this member cannot ask.
+    has_room: Option<bool>,
+    deletion_room_bytes: u64,
+}
 
 /// Another voter, and its last report. etcd and earlier releases give none.
 struct Voter {
@@ -45,15 +54,28 @@ pub(in crate::node) fn own_report(
 pub(super) async fn run(member: MemberData, peers: Peers, limit: Arc<StoreLimit>) {
     let mut hand_over_at = Instant::now();
     loop {
-        limit.set_majority_space(MajoritySpace::default());
+        limit.set_majority_room(u64::MAX);
         limit.until_short_of_space().await;
         let mut voters = Vec::new();
+        let mut room_since = Instant::now();
         while limit.is_short_of_space() {
             let own = own_report(&member, &peers, &limit);
             voters = ask_voters(&member, &own, &voters).await;
             let status = member.consensus.status();
-            if !status.is_learner {
-                limit.set_majority_space(evaluate(&own, &voters));
+            let space = evaluate(&own, &voters);
+            limit.set_majority_room(space.deletion_room_bytes);
+            if space.has_room != Some(true) {
+                room_since = Instant::now();
+            }
+            match space.has_room.filter(|_| !status.is_learner) {
+                // A sole voter raises an alarm of its own.
+                Some(false) if own.is_full && !voters.is_empty() => {
+                    limit.set_disks_alarm(true).await
+                }
+                Some(true) if room_since.elapsed() > CLEAR_DELAY => {
+                    limit.set_disks_alarm(false).await
+                }
+                _ => {}
             }
 
             let can_lead = |voter: &&Voter| own.connected.contains(&voter.id) && !voter.is_full();
@@ -125,12 +147,27 @@ fn evaluate(own: &SpaceReport, others: &[Voter]) -> MajoritySpace {
     rooms.sort_unstable();
     let Some(&deletion_room_bytes) = rooms.iter().nth_back(majority - 1) else {
         // Without a quorum, nothing is written.
-        return MajoritySpace::default();
+        return MajoritySpace {
+            has_room: None,
+            deletion_room_bytes: u64::MAX,
+        };
     };
-    let with_room = up.iter().filter(|voter| !voter.is_full()).count() + usize::from(!own.is_full);
+
+    let needed = majority - usize::from(!own.is_full);
+    let possible = up.iter().filter(|voter| !voter.is_full());
+    let certain = possible
+        .clone()
+        .filter(|voter| own.connected.contains(&voter.id));
+    let has_room = if certain.count() >= needed {
+        Some(true)
+    } else if possible.count() < needed {
+        Some(false)
+    } else {
+        None
+    };
     MajoritySpace {
-        has_room: Some(with_room >= majority),
-        deletion_room_bytes: Some(deletion_room_bytes),
+        has_room,
+        deletion_room_bytes,
     }
 }
 
@@ -166,7 +203,7 @@ mod tests {
         let others = (1..).zip(reports[1..].to_vec());
         let others: Vec<_> = others.map(|(id, report)| Voter { id, report }).collect();
         let space = evaluate(reports[0].as_ref().unwrap(), &others);
-        space.has_room.zip(space.deletion_room_bytes)
+        space.has_room.zip(Some(space.deletion_room_bytes))
     }
 
     #[test]
@@ -181,10 +218,7 @@ mod tests {
         // The peers run etcd.
         assert_eq!(space(&[full(), None, None]), Some((true, u64::MAX)));
         // One link is cut, one member is down, or both others are.
-        assert_eq!(
-            space(&[report(FULL, &[1]), roomy(), None]),
-            Some((true, u64::MAX))
-        );
+        assert_eq!(space(&[report(FULL, &[1]), roomy(), None]), None);
         assert_eq!(
             space(&[report(FULL, &[1]), report(ROOMY, &[0]), None]),
             Some((false, ROOMY))

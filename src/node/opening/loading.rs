@@ -21,7 +21,7 @@ use crate::state::machine::members::{FIRST_ENTRY, Identity};
 use crate::state::mvcc::{self, Store};
 use crate::state::storage::data_dir::{DataDir, Note};
 use crate::state::storage::{
-    Engine, IncompleteState, OpenError, Settings, StorageError, is_io_error,
+    Engine, IncompleteState, OpenError, Settings, StorageError, check_lack_of_space, is_io_error,
 };
 
 /// A member's open data.
@@ -74,13 +74,19 @@ pub(super) fn load(
 pub(super) fn open_engine(config: &Config, dir: &DataDir) -> Result<Engine, OpenError> {
     /// RocksDB writes a new manifest, with a few hundred bytes for each file, and its options.
     const START_BYTES: u64 = 2 << 20;
+    /// Another program may take that space first, so each attempt can cost as much ballast.
+    const MAX_ATTEMPTS: u32 = 16;
     let reserve = &dir.reserves().store;
-    let _room = reserve.claim(START_BYTES);
-    Engine::open_with_reserve(
-        &dir.state_dir(),
-        &settings::storage(config),
-        reserve.clone(),
-    )
+    let settings = settings::storage(config);
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let _room = reserve.claim(START_BYTES);
+        match Engine::open_with_reserve(&dir.state_dir(), &settings, reserve.clone()) {
+            Err(error) if check_lack_of_space(&error) && attempts < MAX_ATTEMPTS => {}
+            opened => return opened,
+        }
+    }
 }
 
 pub(super) fn is_empty(config: &Config, dir: &Arc<DataDir>) -> bool {

@@ -93,6 +93,7 @@ pub struct LeaseTime {
 #[derive(Debug, Default)]
 pub struct LeaseTable {
     leases: HashMap<i64, StoredLease>,
+    key_count: usize,
 }
 
 #[derive(Debug, Default)]
@@ -116,6 +117,7 @@ impl LeaseTable {
                 .get_mut(&id)
                 .ok_or_else(|| corrupt(&row, "the lease does not exist"))?;
             lease.keys.insert(Bytes::copy_from_slice(key));
+            table.key_count += 1;
         }
         Ok(table)
     }
@@ -188,6 +190,7 @@ impl LeaseTable {
     /// lease does not exist.
     pub fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {
         let lease = self.leases.remove(&id)?;
+        self.key_count -= lease.keys.len();
         rows.delete_meta(&lease_row(id));
         let key_bytes: usize = lease.keys.iter().map(Bytes::len).sum();
         if lease.keys.len() < MANY_KEYS && key_bytes < MANY_KEY_BYTES {
@@ -226,7 +229,9 @@ impl LeaseTable {
             let lease = lease.expect("a put is refused when its lease does not exist");
             rows.put_meta(&attach_row(new_lease, &key), b"");
             // Copy the key: it may be a slice that would keep a whole log entry in memory.
-            lease.keys.insert(Bytes::copy_from_slice(&key));
+            if lease.keys.insert(Bytes::copy_from_slice(&key)) {
+                self.key_count += 1;
+            }
         }
     }
 
@@ -236,8 +241,14 @@ impl LeaseTable {
         if let Some(lease) = self.leases.get_mut(&old_lease)
             && lease.keys.remove(key)
         {
+            self.key_count -= 1;
             rows.delete_meta(&attach_row(old_lease, key));
         }
+    }
+
+    /// The number of keys of all leases.
+    pub(crate) fn key_count(&self) -> usize {
+        self.key_count
     }
 
     /// All leases, in arbitrary order.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 
@@ -23,6 +23,7 @@ pub struct Published {
     versions: ArcSwap<Versions>,
     is_stele_only: AtomicBool,
     etcd_auths: ArcSwap<EtcdAuths>,
+    leased_keys: AtomicU64,
 }
 
 /// What the entries of one etcd member have shown; see `etcd_auth.rs`.
@@ -46,8 +47,20 @@ impl Published {
 
     /// Whether any member has the alarm CORRUPT.
     pub(crate) fn is_corrupt(&self) -> bool {
-        let is_corrupt = |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt;
-        self.alarms.load().iter().any(is_corrupt)
+        self.has_alarm(AlarmType::Corrupt)
+    }
+
+    pub(crate) fn has_alarm(&self, kind: AlarmType) -> bool {
+        self.alarms.load().iter().any(|alarm| alarm.alarm() == kind)
+    }
+
+    /// The number of keys that have a lease, as of the last commit.
+    pub(crate) fn leased_keys(&self) -> u64 {
+        self.leased_keys.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_leased_keys(&self, count: usize) {
+        self.leased_keys.store(count as u64, Ordering::Relaxed);
     }
 
     /// The members, ordered by id (CLU-2).

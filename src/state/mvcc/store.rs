@@ -207,6 +207,14 @@ impl Store {
         self.total_bytes() + self.keys_total() as u64 * DELETION_OVERHEAD_BYTES
     }
 
+    /// About what the deletion of so many keys of the mean size would write.
+    pub(crate) fn mean_deletion_bytes(&self, keys: u64) -> u64 {
+        let generation = self.shared.engine.generation();
+        let row_bytes = generation.range_bytes(Column::Current, &[], &[u8::MAX; 64]);
+        let mean_bytes = row_bytes.min(self.key_value_bytes()) / (self.keys_total() as u64).max(1);
+        keys * (mean_bytes + DELETION_OVERHEAD_BYTES)
+    }
+
     pub(crate) fn engine(&self) -> &Engine {
         &self.shared.engine
     }

@@ -224,7 +224,7 @@ impl Engine {
     /// If the disk cannot be measured, the flush may try.
     pub(crate) fn has_room_to_flush(&self) -> bool {
         let free_bytes = self.free_bytes().unwrap_or(u64::MAX);
-        free_bytes.saturating_add(self.reserve().ballast_bytes()) > self.flush_bytes()
+        free_bytes.saturating_add(self.reserve().flush_ballast_bytes()) > self.flush_bytes()
     }
 
     /// Whether a flush would leave the reserve alone. One that frees no space should ask this.
@@ -412,6 +412,9 @@ impl Engine {
 
     fn fail(&self, error: StorageError) -> StorageError {
         self.failure.get_or_init(|| error.clone());
+        if check_lack_of_space(&error) {
+            SpaceReserve::record_failed_flush();
+        }
         // A merge that reads a damaged file makes the next write fail.
         match &error {
             StorageError::Engine(text)

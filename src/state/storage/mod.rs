@@ -38,8 +38,8 @@ pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
 pub(crate) use data_dir::remove_dir;
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
 pub(crate) use disk::{
-    DiskBudget, DiskReservation, DiskUse, MIN_FREE_BYTES, ROOMY_BYTES, SpaceReserve, free_bytes,
-    may_share_space, total_inodes, used_bytes,
+    DiskBudget, DiskReservation, DiskUse, MIN_FREE_BYTES, ROOMY_BYTES, SpaceReserve,
+    check_lack_of_space, free_bytes, may_share_space, total_inodes, used_bytes,
 };
 pub use engine::Engine;
 pub(crate) use engine::NextState;

@@ -40,8 +40,8 @@ use crate::proto::peer::{
     SnapshotAccepted, SnapshotDone, SnapshotHeader, SnapshotPart, SnapshotReply,
 };
 use crate::state::machine::Machine;
-use crate::state::storage::StorageError;
 use crate::state::storage::data_dir::FORMAT_VERSION;
+use crate::state::storage::{SpaceReserve, StorageError};
 
 /// Limit on the number of files in a snapshot. RocksDB's files are 32 MB or larger, so no real
 /// snapshot comes close to it.
@@ -61,6 +61,7 @@ pub struct IncomingSnapshots {
     dir: PathBuf,
     /// The store's threshold for large values. It is needed to convert a database from etcd.
     large_value_bytes: usize,
+    reserve: Arc<SpaceReserve>,
     inbox: PeerInbox,
     /// Transfers run on this runtime, so they do not slow the runtime that carries raft's messages.
     runtime: Handle,
@@ -78,12 +79,14 @@ impl IncomingSnapshots {
     pub(super) fn new(
         dir: PathBuf,
         large_value_bytes: usize,
+        reserve: Arc<SpaceReserve>,
         inbox: PeerInbox,
         runtime: Handle,
     ) -> IncomingSnapshots {
         IncomingSnapshots {
             dir,
             large_value_bytes,
+            reserve,
             inbox,
             runtime,
             latest: Arc::default(),
@@ -116,6 +119,13 @@ impl IncomingSnapshots {
         let mut message = check(key, &header)?;
         let ended = self.admit(message.term)?;
         let _ending = ended.clone().drop_guard();
+        let bytes = header
+            .files
+            .iter()
+            .map(|file| file.bytes)
+            .fold(0, u64::saturating_add);
+        let reserve = self.reserve.clone();
+        let _room = blocking(move || Ok(reserve.claim_if_fitting(bytes)?)).await?;
         let parent = self.dir.clone();
         let mut state =
             blocking(move || Ok(PartialSnapshot::begin(&parent, header.files)?)).await?;

@@ -179,6 +179,7 @@ pub fn open(
     let incoming = IncomingSnapshots::new(
         incoming_dir,
         engine.large_value_bytes(),
+        engine.reserve().clone(),
         inbox.clone(),
         runtime.clone(),
     );

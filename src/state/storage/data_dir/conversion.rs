@@ -21,7 +21,7 @@ use super::files::{
     names_in, refused, remove_durably, rename_durably, sync_dir, write_durably,
 };
 use super::notes::NOTES;
-use super::{DataDir, FORMAT, MEMBER, MEMBER_FILES, SNAP, WAL, etcd_database};
+use super::{BALLAST_FOLDER, DataDir, FORMAT, MEMBER, MEMBER_FILES, SNAP, WAL, etcd_database};
 use super::{is_placeholder, is_state_file, look_into, read_format, replacement};
 use crate::state::storage::OpenError;
 
@@ -90,6 +90,10 @@ impl Conversion {
     /// Removes the files of an interrupted attempt, and creates the folders for the new files.
     pub fn prepare(&self) -> Result<(), OpenError> {
         remove_new_files(self.dir.path(), &self.wal_dir)?;
+        // The new files may need this space. If the conversion fails, the next start takes it again.
+        for dir in [&self.dir.snap_dir(), &self.wal_dir] {
+            remove_durably(&dir.join(BALLAST_FOLDER))?;
+        }
         for dir in [self.new_snap_dir(), self.new_wal_dir()] {
             create_dir_durably(&dir).map_err(at(&dir))?;
             self.give_to_owner(&dir)?;

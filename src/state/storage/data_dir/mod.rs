@@ -65,14 +65,7 @@ const INCOMING: &str = "incoming";
 const ALARM: &str = "nospace";
 const DIVERGED: &str = "diverged";
 /// The names that stele uses in [`SNAP`], except for the placeholder, the state and the notes.
-const MEMBER_FILES: [&str; 6] = [
-    BALLAST_FOLDER,
-    OUTGOING,
-    INCOMING,
-    ALARM,
-    DIVERGED,
-    repairs::REPAIRED,
-];
+const MEMBER_FILES: [&str; 5] = [OUTGOING, INCOMING, ALARM, DIVERGED, repairs::REPAIRED];
 
 /// The content of [`DATABASE`], which keeps etcd from starting in this directory. etcd opens that
 /// file first, and stops because it is not a bbolt database. If the file were missing or empty,

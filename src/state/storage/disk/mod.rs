@@ -19,8 +19,7 @@ use std::sync::Arc;
 
 pub(super) use ballast::FOLDER as BALLAST_FOLDER;
 use reserve::SpaceAccounts;
-pub(super) use reserve::check_lack_of_space;
-pub(crate) use reserve::{SpaceClaim, SpaceReserve};
+pub(crate) use reserve::{SpaceClaim, SpaceReserve, check_lack_of_space};
 pub(crate) use volume::{free_bytes, is_same_volume, may_share_space, total_inodes, used_bytes};
 
 /// Optional files of an unknown size are written only while this much is spare.
@@ -103,9 +102,14 @@ impl DiskBudget {
     /// Measures the volume of `dir`. `Engine::disk_budget` also counts RocksDB's pending writes.
     pub(crate) fn of(dir: &Path, reserve: &Arc<SpaceReserve>) -> io::Result<DiskBudget> {
         let ballast_bytes = reserve.ballast_bytes();
+        let free_bytes = if reserve.is_at_quota() {
+            0
+        } else {
+            free_bytes(dir)?
+        };
         Ok(DiskBudget {
             reserve: reserve.clone(),
-            bytes: free_bytes(dir)?.saturating_add(ballast_bytes),
+            bytes: free_bytes.saturating_add(ballast_bytes),
             ballast_bytes,
         })
     }

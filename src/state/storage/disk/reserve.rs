@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tracing::{info, warn};
@@ -26,6 +27,12 @@ const SMALL_TRIAL_BYTES: u64 = 2 << 20;
 /// The free space does not show a user's quota. Once this process has hit one, it tries out the whole
 /// size of each claim. That is too costly otherwise. The flag outlasts the restart after a failed flush.
 static HAS_QUOTA: AtomicBool = AtomicBool::new(false);
+
+/// When a flush of this process last failed for lack of space. This outlasts the restart too.
+static FLUSH_FAILED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+
+/// A program that has taken the space of one flush would take the next one's too.
+const CONTESTED_TIME: Duration = Duration::from_secs(300);
 
 /// The default has no ballast, and only keeps the accounts.
 #[derive(Debug, Default)]
@@ -70,6 +77,27 @@ impl SpaceReserve {
         self.ballast.as_ref().map_or(0, Ballast::bytes)
     }
 
+    /// The ballast that a flush may count on, if it can also be left out.
+    pub(crate) fn flush_ballast_bytes(&self) -> u64 {
+        let is_contested = FLUSH_FAILED_AT
+            .lock()
+            .is_some_and(|at| at.elapsed() < CONTESTED_TIME);
+        if is_contested {
+            0
+        } else {
+            self.ballast_bytes()
+        }
+    }
+
+    pub(crate) fn record_failed_flush() {
+        *FLUSH_FAILED_AT.lock() = Some(Instant::now());
+    }
+
+    /// Whether a user's quota makes the volume's free space unusable.
+    pub(super) fn is_at_quota(&self) -> bool {
+        self.is_refill_refused() && HAS_QUOTA.load(Relaxed)
+    }
+
     /// Whether the file system has refused the last refill. Only this shows a lack of inodes or quota.
     pub(crate) fn is_refill_refused(&self) -> bool {
         self.accounts.lock().is_refill_refused
@@ -86,8 +114,12 @@ impl SpaceReserve {
             return self.release(u64::MAX);
         }
 
-        let missing_bytes = target_bytes.saturating_sub(ballast.bytes());
-        for _ in 0..missing_bytes.min(spare_bytes) / PIECE_BYTES {
+        let mut bytes = target_bytes.saturating_sub(ballast.bytes());
+        // At a quota, only an attempt shows whether there is room again.
+        if !self.is_at_quota() {
+            bytes = bytes.min(spare_bytes);
+        }
+        for _ in 0..bytes / PIECE_BYTES {
             let accounts = *self.accounts.lock();
             if accounts.is_unsupported || accounts.claimed_bytes > 0 {
                 return Ok(());
@@ -129,6 +161,16 @@ impl SpaceReserve {
             0 => Ok(()),
             _ => self.release_for(bytes, claimed_bytes),
         }
+    }
+
+    /// Makes room for a snapshot, but only if it then fits. Its arrival frees the old store.
+    pub(crate) fn claim_if_fitting(self: &Arc<Self>, bytes: u64) -> io::Result<Option<SpaceClaim>> {
+        // Opening it takes some space too.
+        let bytes = bytes.saturating_add(SMALL_TRIAL_BYTES);
+        let ballast_bytes = self.ballast_bytes();
+        let fits =
+            ballast_bytes > 0 && bytes < free_bytes(&self.dir)?.saturating_add(ballast_bytes);
+        Ok(fits.then(|| self.claim(bytes)))
     }
 
     /// Makes room for a write of RocksDB, which cannot be repeated. The write should be tried even if
@@ -197,7 +239,7 @@ impl Drop for SpaceClaim {
 }
 
 /// Whether the disk or a quota is full. Remembers a quota. RocksDB gives an error's kind only in its text.
-pub(in crate::state::storage) fn check_lack_of_space(error: &impl ToString) -> bool {
+pub(crate) fn check_lack_of_space(error: &impl ToString) -> bool {
     let text = error.to_string();
     let is_quota = text.contains("Disk quota exceeded");
     HAS_QUOTA.fetch_or(is_quota, Relaxed);

@@ -14,7 +14,7 @@ use crate::api::rpc::responses::{KvReader, in_turn};
 use crate::api::rpc::status::{self, Refusal, log_storage_error};
 use crate::api::rpc::timing::RequestKind;
 use crate::cluster::consensus::{Consensus, ProposeError};
-use crate::cluster::space::{Deleter, Deleting, DeletionRefused, NoSpace};
+use crate::cluster::space::{Deleter, Deleting, DeletionRefused, NoSpace, PacedWrite};
 use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::state::machine::command::Request;
@@ -40,6 +40,7 @@ pub(crate) enum WriteSource {
 pub(super) struct AdmittedWrite {
     charged: WriteCharges,
     deleting: Option<Box<Deleting>>,
+    paced: Option<PacedWrite>,
 }
 
 impl KvService {
@@ -52,6 +53,10 @@ impl KvService {
     ) -> Result<AdmittedWrite> {
         let (store, mut admitted) = (&self.reader.store, AdmittedWrite::default());
         let cost = quota::txn_cost(write);
+        if cost > 0 && self.limit.paces_puts() {
+            admitted.paced = Box::pin(self.limit.pace(cost)).await;
+            status::refuse_if(admitted.paced.is_none(), status::TOO_MANY_REQUESTS)?;
+        }
         if !self.limit.has_room(cost).await {
             Box::pin(self.check_store_limit(caller, write, cost)).await?;
         }
