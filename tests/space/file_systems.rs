@@ -66,6 +66,14 @@ async fn an_archive_in_another_subvolume_pauses() {
     crate::full_disk::expect_archive_to_pause(&volume).await;
 }
 
+/// btrfs reports its free space late.
+#[tokio::test]
+#[ignore = "mounts volumes"]
+async fn a_runaway_client_stops_no_member_on_btrfs() {
+    let volumes = [(); 3].map(|()| Volume::formatted(VOLUME_MIB, "mkfs.btrfs -q"));
+    crate::majority::run_away_on(volumes).await;
+}
+
 async fn sweep_all(mkfs: &'static str) {
     let sweeps =
         [(1, 1), (3, 1), (3, 3)].map(|(members, full)| tokio::spawn(sweep(mkfs, members, full)));

@@ -26,9 +26,12 @@ async fn start_on(volumes: &[Volume]) -> Cluster {
 #[tokio::test]
 #[ignore = "mounts volumes"]
 async fn equal_volumes_raise_the_alarm_and_recover_after_a_deletion() {
+    run_away_on([(); 3].map(|()| Volume::new(400))).await;
+}
+
+pub async fn run_away_on(volumes: [Volume; 3]) {
     /// Together they have 20 MiB in flight.
     const WRITERS: usize = 320;
-    let volumes = [(); 3].map(|()| Volume::new(400));
     let mut cluster = start_on(&volumes).await;
     let client = cluster.servers[0].client();
     for _ in 0..2 {
@@ -43,6 +46,10 @@ async fn equal_volumes_raise_the_alarm_and_recover_after_a_deletion() {
         client.delete_runaway().await;
         client.wait_for_room().await;
         cluster.assert_running();
+    }
+    for server in &cluster.servers {
+        let log = std::fs::read_to_string(server.log_path()).unwrap();
+        assert!(!log.contains("fatal error"), "a member has restarted");
     }
 }
 

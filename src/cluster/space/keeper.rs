@@ -140,7 +140,7 @@ impl SpaceKeeper {
         let refill = move || {
             let refilled = disks.refill(store.engine(), log_reserve);
             let fitted = store.engine().fit_merges();
-            (refilled, fitted, store.mean_deletion_bytes(leased_keys))
+            (refilled, fitted, store.deletion_bytes_of_any(leased_keys))
         };
         let (refilled, fitted, expiry_bytes) = spawn_blocking(refill)
             .await
@@ -152,7 +152,8 @@ impl SpaceKeeper {
 
         // A disk that was full needs more room, so that the answer does not flap. A rewrite may
         // borrow half of the reserve.
-        let percent = match (self.last.is_disk_full, self.rewriting.is_empty()) {
+        let was_full = self.last.is_disk_full || self.limit.is_nospace();
+        let percent = match (was_full, self.rewriting.is_empty()) {
             (true, _) => 125,
             (false, true) => 100,
             (false, false) => 50,
@@ -169,12 +170,12 @@ impl SpaceKeeper {
             self.trim_log().await;
         }
         let full = full_store.or(full_log);
-        self.report(&disks, full);
+        self.report(&disks, full, expiry_bytes);
         self.pace_puts(&disks);
         (disks[0].clone(), full.is_some())
     }
 
-    fn report(&self, disks: &[DiskSpace], full: Option<&DiskSpace>) {
+    fn report(&self, disks: &[DiskSpace], full: Option<&DiskSpace>, expiry_bytes: u64) {
         let ballast_bytes: u64 = disks.iter().map(|disk| disk.ballast_bytes).sum();
         metrics::STELE_SPACE_RESERVE_BYTES.set(ballast_bytes as i64);
         metrics::STELE_SPACE_DISK_FULL.set(full.is_some().into());
@@ -183,6 +184,7 @@ impl SpaceKeeper {
                 dir = %disk.dir.display(),
                 free_bytes = disk.free_bytes.saturating_sub(disk.ballast_bytes),
                 reserve_bytes = disk.ballast_bytes,
+                needed_for_leases_bytes = expiry_bytes,
                 advice = "make room, and check the inodes and any quota; this member stops if it uses up its reserve",
                 "the disk is nearly full"
             ),
@@ -201,7 +203,8 @@ impl SpaceKeeper {
                 .fold(free_bytes, u64::min);
         }
         self.outlook.paces_puts = free_bytes < NEAR_BYTES;
-        self.limit.pacer.renew(free_bytes);
+        self.limit.small_puts.renew(free_bytes);
+        self.limit.large_puts.renew(free_bytes);
     }
 
     /// Frees the log's own disk. The next regular trim needs writes, which an alarm may refuse.

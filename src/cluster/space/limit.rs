@@ -62,7 +62,9 @@ pub struct StoreLimit {
     pub(super) is_short: watch::Sender<bool>,
     /// The most that a deletion may write without stopping a majority. Known only while `is_short`.
     pub(super) majority_room_bytes: AtomicU64,
-    pub(super) pacer: Arc<WritePacer>,
+    /// Two pacers, so that one client's large values do not delay the others' small ones.
+    pub(super) small_puts: Arc<WritePacer>,
+    pub(super) large_puts: Arc<WritePacer>,
     alarm: AlarmMember,
     /// This mutex is held during a proposal to raise or clear the alarm.
     claim: Mutex<AlarmClaim>,
@@ -123,7 +125,8 @@ impl StoreLimit {
             given_up: watch::Sender::default(),
             is_short: watch::Sender::default(),
             majority_room_bytes: u64::MAX.into(),
-            pacer: Arc::default(),
+            small_puts: Arc::default(),
+            large_puts: Arc::default(),
             alarm: AlarmMember {
                 member_id,
                 alarm: AlarmType::Nospace.into(),
@@ -260,7 +263,13 @@ impl StoreLimit {
     pub(crate) async fn pace(&self, cost_bytes: u64) -> Option<PacedWrite> {
         /// Like the timeout of a request.
         const MAX_WAIT: Duration = Duration::from_secs(7);
-        tokio::time::timeout(MAX_WAIT, self.pacer.admit(cost_bytes))
+        const SMALL_PUT_BYTES: u64 = 4 << 10;
+        let pacer = if cost_bytes <= SMALL_PUT_BYTES {
+            &self.small_puts
+        } else {
+            &self.large_puts
+        };
+        tokio::time::timeout(MAX_WAIT, pacer.admit(cost_bytes))
             .await
             .ok()
     }

@@ -75,7 +75,7 @@ pub(super) fn open_engine(config: &Config, dir: &DataDir) -> Result<Engine, Open
     /// RocksDB writes a new manifest, with a few hundred bytes for each file, and its options.
     const START_BYTES: u64 = 2 << 20;
     /// Another program may take that space first, so each attempt can cost as much ballast.
-    const MAX_ATTEMPTS: u32 = 16;
+    const MAX_ATTEMPTS: u32 = 4;
     let reserve = &dir.reserves().store;
     let settings = settings::storage(config);
     let mut attempts = 0;

@@ -207,12 +207,18 @@ impl Store {
         self.total_bytes() + self.keys_total() as u64 * DELETION_OVERHEAD_BYTES
     }
 
-    /// About what the deletion of so many keys of the mean size would write.
-    pub(crate) fn mean_deletion_bytes(&self, keys: u64) -> u64 {
-        let generation = self.shared.engine.generation();
-        let row_bytes = generation.range_bytes(Column::Current, &[], &[u8::MAX; 64]);
-        let mean_bytes = row_bytes.min(self.key_value_bytes()) / (self.keys_total() as u64).max(1);
-        keys * (mean_bytes + DELETION_OVERHEAD_BYTES)
+    /// The most that the deletion of so many keys of usual length would write, whichever they are.
+    pub(crate) fn deletion_bytes_of_any(&self, keys: u64) -> u64 {
+        let engine = &self.shared.engine;
+        let all_rows_bytes = engine
+            .generation()
+            .range_bytes(Column::Current, &[], &[u8::MAX; 64]);
+        // A large value is not copied.
+        let largest_rows_bytes = keys.saturating_mul(engine.large_value_bytes() as u64);
+        let copied_bytes = largest_rows_bytes
+            .min(all_rows_bytes)
+            .min(self.key_value_bytes());
+        copied_bytes + keys * DELETION_OVERHEAD_BYTES
     }
 
     pub(crate) fn engine(&self) -> &Engine {

@@ -411,8 +411,8 @@ impl Engine {
     }
 
     fn fail(&self, error: StorageError) -> StorageError {
-        self.failure.get_or_init(|| error.clone());
-        if check_lack_of_space(&error) {
+        let is_first = self.failure.set(error.clone()).is_ok();
+        if is_first && check_lack_of_space(&error) {
             SpaceReserve::record_failed_flush();
         }
         // A merge that reads a damaged file makes the next write fail.

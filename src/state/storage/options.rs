@@ -117,9 +117,11 @@ impl Memory {
         let write_buffers = self.write_buffers.clone();
         let buffered_bytes = self.buffered_bytes.clone();
         move || {
-            // Each row also gets a sequence number, and a place in the index and the filter.
-            let row_bytes = buffered_bytes.load(Relaxed) / 4 * 5;
-            row_bytes.min(write_buffers.get_usage() as u64) + FLUSH_OVERHEAD_BYTES
+            let row_bytes = buffered_bytes
+                .load(Relaxed)
+                .min(write_buffers.get_usage() as u64);
+            // Indexes and filters add to that, and so may the log or another program meanwhile.
+            row_bytes + row_bytes / 2 + FLUSH_OVERHEAD_BYTES
         }
     }
 }

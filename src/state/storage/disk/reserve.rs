@@ -1,7 +1,7 @@
 //! A member's reserve on one volume: when its ballast is given back, and when it is refilled.
 //!
 //! Ballast is given back just before a write that would fail without it, because another program
-//! may take whatever is free. All calls block.
+//! may take any free space. All calls block.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::ballast::{Ballast, PIECE_BYTES, allocate};
-use super::volume::free_bytes;
+use super::volume::{free_bytes, update_free_bytes};
 
 /// A flush writes a table for each of five columns, and a start about as many files.
 const FILES_PER_WRITE: u64 = 6;
@@ -28,11 +28,13 @@ const SMALL_TRIAL_BYTES: u64 = 2 << 20;
 /// size of each claim. That is too costly otherwise. The flag outlasts the restart after a failed flush.
 static HAS_QUOTA: AtomicBool = AtomicBool::new(false);
 
-/// When a flush of this process last failed for lack of space. This outlasts the restart too.
-static FLUSH_FAILED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+/// The time of this process's last flush that lacked space, and the pause after it. A program that has
+/// taken the space of one flush may take the next one's too. This also outlasts the restart.
+static FAILED_FLUSH: Mutex<Option<(Instant, Duration)>> = Mutex::new(None);
 
-/// A program that has taken the space of one flush would take the next one's too.
-const CONTESTED_TIME: Duration = Duration::from_secs(300);
+/// The pause grows fourfold with each failure.
+const MIN_PAUSE: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_secs(600);
 
 /// The default has no ballast, and only keeps the accounts.
 #[derive(Debug, Default)]
@@ -52,6 +54,8 @@ pub(super) struct SpaceAccounts {
     pub(super) work_bytes: u64,
     /// The sum of all [`SpaceClaim`]s.
     claimed_bytes: u64,
+    /// Whether a claim has ended since the last refill.
+    has_written: bool,
     is_refill_refused: bool,
     is_unsupported: bool,
 }
@@ -79,18 +83,19 @@ impl SpaceReserve {
 
     /// The ballast that a flush may count on, if it can also be left out.
     pub(crate) fn flush_ballast_bytes(&self) -> u64 {
-        let is_contested = FLUSH_FAILED_AT
-            .lock()
-            .is_some_and(|at| at.elapsed() < CONTESTED_TIME);
-        if is_contested {
-            0
-        } else {
-            self.ballast_bytes()
+        match *FAILED_FLUSH.lock() {
+            Some((at, pause)) if at.elapsed() < pause => 0,
+            _ => self.ballast_bytes(),
         }
     }
 
     pub(crate) fn record_failed_flush() {
-        *FLUSH_FAILED_AT.lock() = Some(Instant::now());
+        let mut failed = FAILED_FLUSH.lock();
+        let pause = match *failed {
+            Some((at, pause)) if at.elapsed() < 2 * MAX_PAUSE => MAX_PAUSE.min(4 * pause),
+            _ => MIN_PAUSE,
+        };
+        *failed = Some((Instant::now(), pause));
     }
 
     /// Whether a user's quota makes the volume's free space unusable.
@@ -112,6 +117,10 @@ impl SpaceReserve {
         ballast.recount()?;
         if target_bytes == 0 {
             return self.release(u64::MAX);
+        }
+        let has_written = std::mem::take(&mut self.accounts.lock().has_written);
+        if has_written {
+            update_free_bytes(&self.dir)?;
         }
 
         let mut bytes = target_bytes.saturating_sub(ballast.bytes());
@@ -157,10 +166,10 @@ impl SpaceReserve {
     /// Gives back enough ballast that a write of `bytes` takes no claimed space.
     pub(crate) fn make_room(&self, bytes: u64) -> io::Result<()> {
         let claimed_bytes = self.accounts.lock().claimed_bytes;
-        match claimed_bytes {
-            0 => Ok(()),
-            _ => self.release_for(bytes, claimed_bytes),
+        if claimed_bytes == 0 || self.ballast_bytes() == 0 {
+            return Ok(());
         }
+        self.release_for(bytes, claimed_bytes)
     }
 
     /// Makes room for a snapshot, but only if it then fits. Its arrival frees the old store.
@@ -182,8 +191,7 @@ impl SpaceReserve {
         accounts.claimed_bytes += bytes;
         drop(accounts);
 
-        let released = self.release_for(bytes, claimed_before);
-        match released.and_then(|()| self.try_out(bytes)) {
+        match self.prepare_write(bytes, claimed_before) {
             // The write itself reports a folder that was deleted.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => warn!(%error, bytes, "cannot make room on the disk from the reserve"),
@@ -195,10 +203,16 @@ impl SpaceReserve {
         }
     }
 
-    fn release_for(&self, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
+    fn prepare_write(&self, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
         if self.ballast_bytes() == 0 {
             return Ok(());
         }
+        update_free_bytes(&self.dir)?;
+        self.release_for(bytes, claimed_bytes)?;
+        self.try_out(bytes)
+    }
+
+    fn release_for(&self, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
         let unclaimed_bytes = free_bytes(&self.dir)?.saturating_sub(claimed_bytes);
         self.release(bytes.saturating_sub(unclaimed_bytes))
     }
@@ -234,7 +248,9 @@ impl SpaceReserve {
 
 impl Drop for SpaceClaim {
     fn drop(&mut self) {
-        self.reserve.accounts.lock().claimed_bytes -= self.bytes;
+        let mut accounts = self.reserve.accounts.lock();
+        accounts.claimed_bytes -= self.bytes;
+        accounts.has_written = true;
     }
 }
 

@@ -41,6 +41,16 @@ pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     })
 }
 
+/// Makes [`free_bytes`] exact where that matters. btrfs updates it only when it commits a transaction,
+/// which a file's sync does not do. It can thus be too high by a whole chunk, of up to 1 GiB.
+pub(super) fn update_free_bytes(dir: &Path) -> io::Result<()> {
+    const BTRFS: u64 = 0x9123_683e;
+    if rustix::fs::statfs(dir)?.f_type as u64 == BTRFS && free_bytes(dir)? < super::ROOMY_BYTES {
+        rustix::fs::syncfs(fs::File::open(dir)?)?;
+    }
+    Ok(())
+}
+
 /// `None` if the file system has no fixed number.
 pub(crate) fn total_inodes(dir: &Path) -> io::Result<Option<u64>> {
     let inodes = rustix::fs::statvfs(dir)?.f_files;
