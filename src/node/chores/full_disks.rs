@@ -70,10 +70,10 @@ pub(super) async fn run(member: MemberData, peers: Peers, limit: Arc<StoreLimit>
             match space.has_room.filter(|_| !status.is_learner) {
                 // A sole voter raises an alarm of its own.
                 Some(false) if own.is_full && !voters.is_empty() => {
-                    limit.set_disks_alarm(true).await
+                    limit.set_disks_alarm(true).await;
                 }
                 Some(true) if room_since.elapsed() > CLEAR_DELAY => {
-                    limit.set_disks_alarm(false).await
+                    limit.set_disks_alarm(false).await;
                 }
                 _ => {}
             }
