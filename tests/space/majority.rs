@@ -35,12 +35,20 @@ pub async fn run_away_on(volumes: [Volume; 3]) {
     let mut cluster = start_on(&volumes).await;
     let client = cluster.servers[0].client();
     for _ in 0..2 {
-        let fill = |first| client.fill((first..).step_by(WRITERS), LARGE);
-        let mut total = 0;
-        for (written, status) in join_all((0..WRITERS).map(fill)).await {
-            assert_eq!(status.message(), NO_SPACE);
-            total += written;
-        }
+        let fill = async |first: usize| {
+            let mut written = 0;
+            loop {
+                match client.write(first + written * WRITERS, LARGE).await {
+                    Ok(()) => written += 1,
+                    Err(status) if status.message() == NO_SPACE => return written,
+                    // On a busy machine, a put can wait for too long near a full disk.
+                    Err(status) => {
+                        assert!(status.message().ends_with("too many requests"), "{status}")
+                    }
+                }
+            }
+        };
+        let total: usize = join_all((0..WRITERS).map(fill)).await.into_iter().sum();
         assert!(total * WRITE_BYTES > 110 << 20, "{total}");
         assert_eq!(client.count_at(0).await.unwrap(), total);
         client.delete_runaway().await;

@@ -13,10 +13,11 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::ballast::{Ballast, PIECE_BYTES, allocate};
-use super::volume::{free_bytes, update_free_bytes};
+use super::volume::{delete_and_wait, free_bytes, update_free_bytes};
 
-/// A flush writes a table for each of five columns, and a start about as many files.
-const FILES_PER_WRITE: u64 = 6;
+/// A flush writes a table for each of five columns, and a start about as many files. The log and
+/// RocksDB's options may take a few more meanwhile.
+const FILES_PER_WRITE: u64 = 10;
 
 /// Large values take one more file for this many bytes.
 const BYTES_PER_FILE: u64 = 8 << 20;
@@ -116,7 +117,7 @@ impl SpaceReserve {
         };
         ballast.recount()?;
         if target_bytes == 0 {
-            return self.release(u64::MAX);
+            return self.release(u64::MAX).map(drop);
         }
         let has_written = std::mem::take(&mut self.accounts.lock().has_written);
         if has_written {
@@ -155,10 +156,9 @@ impl SpaceReserve {
     /// Repeats `write` with less and less ballast, until the disk has room for it.
     pub(crate) fn with_room<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
-            match (write(), &self.ballast) {
-                (Err(error), Some(ballast))
-                    if check_lack_of_space(&error) && ballast.shrink()? => {}
-                (outcome, _) => return outcome,
+            match write() {
+                Err(error) if check_lack_of_space(&error) && self.release(PIECE_BYTES)? => {}
+                outcome => return outcome,
             }
         }
     }
@@ -215,17 +215,22 @@ impl SpaceReserve {
     fn release_for(&self, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
         let unclaimed_bytes = free_bytes(&self.dir)?.saturating_sub(claimed_bytes);
         self.release(bytes.saturating_sub(unclaimed_bytes))
+            .map(drop)
     }
 
-    fn release(&self, bytes: u64) -> io::Result<()> {
-        let mut pieces = bytes.div_ceil(PIECE_BYTES);
-        while let Some(ballast) = &self.ballast
-            && pieces > 0
-            && ballast.shrink()?
-        {
-            pieces -= 1;
-        }
-        Ok(())
+    /// Returns whether any ballast was given back.
+    fn release(&self, bytes: u64) -> io::Result<bool> {
+        let Some(ballast) = self.ballast.as_ref().filter(|_| bytes > 0) else {
+            return Ok(false);
+        };
+        let shrink = || {
+            let mut pieces = 0;
+            while pieces * PIECE_BYTES < bytes && ballast.shrink()? {
+                pieces += 1;
+            }
+            Ok(pieces)
+        };
+        Ok(delete_and_wait(&self.dir, shrink)? > 0)
     }
 
     /// Allocates the files and bytes of a write, and frees them again. More than the ballast is not
@@ -242,7 +247,13 @@ impl SpaceReserve {
         if !HAS_QUOTA.load(Relaxed) {
             bytes = bytes.min(SMALL_TRIAL_BYTES);
         }
-        self.with_room(|| allocate(&files[0], bytes))
+        self.with_room(|| allocate(&files[0], bytes))?;
+        let count = files.len() as u64;
+        let close = || {
+            drop(files);
+            Ok(count)
+        };
+        delete_and_wait(&self.dir, close).map(drop)
     }
 }
 

@@ -4,7 +4,10 @@ use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 use std::{fs, io};
+
+use rustix::fs::StatVfs;
 
 /// The types of ext4 and overlayfs, as `statfs` reports them. On these, root may use the reserved
 /// blocks. On others, such as btrfs, the difference between free and available blocks is unusable.
@@ -49,6 +52,30 @@ pub(super) fn update_free_bytes(dir: &Path) -> io::Result<()> {
         rustix::fs::syncfs(fs::File::open(dir)?)?;
     }
     Ok(())
+}
+
+/// Calls `delete`, which returns how many files it has deleted. If inodes are scarce, it then waits
+/// until theirs are free. XFS frees them in the background, and refuses new files meanwhile.
+pub(super) fn delete_and_wait(
+    dir: &Path,
+    delete: impl FnOnce() -> io::Result<u64>,
+) -> io::Result<u64> {
+    const SCARCE_INODES: u64 = 1024;
+    /// The wait must end even if another program takes the inodes.
+    const MAX_WAIT: Duration = Duration::from_millis(300);
+    let used = |volume: &StatVfs| volume.f_files.saturating_sub(volume.f_ffree);
+
+    let before = rustix::fs::statvfs(dir)?;
+    let deleted = delete()?;
+    let is_scarce = before.f_files > 0 && before.f_ffree < SCARCE_INODES;
+    let began = Instant::now();
+    while is_scarce
+        && began.elapsed() < MAX_WAIT
+        && used(&rustix::fs::statvfs(dir)?) + deleted > used(&before)
+    {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(deleted)
 }
 
 /// `None` if the file system has no fixed number.
