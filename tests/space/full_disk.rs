@@ -142,9 +142,12 @@ async fn a_failed_write_stops_the_server_as_it_stops_etcd_and_loses_nothing() {
         let (written, _) = server.client().fill(0.., LARGE).await;
         expect_stop(&mut server).await;
 
-        volume.fill(0);
-        server.spawn();
-        expect_stop(&mut server).await;
+        // etcd does not always exit here.
+        if program == Program::Stele {
+            volume.fill(0);
+            server.spawn();
+            expect_stop(&mut server).await;
+        }
 
         volume.make_room();
         server.restart().await;
