@@ -43,7 +43,7 @@ pub async fn run_away_on(volumes: [Volume; 3]) {
                     Err(status) if status.message() == NO_SPACE => return written,
                     // On a busy machine, a put can wait for too long near a full disk.
                     Err(status) => {
-                        assert!(status.message().ends_with("too many requests"), "{status}")
+                        assert!(status.message().ends_with("too many requests"), "{status}");
                     }
                 }
             }
