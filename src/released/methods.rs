@@ -183,7 +183,7 @@ impl SpaceKeeper {
         disks: Disks,
         mode: CompactWhenFull,
     ) -> Self {
-        Self::of(limit, disks, None, mode)
+        Self::of(limit, disks, None, mode).stepping_aside()
     }
 }
 

@@ -39,6 +39,8 @@ pub struct SpaceKeeper {
     /// The room of the store's disk at the last measurement.
     room_bytes: u64,
     has_warned: bool,
+    /// `None` inside a node, which hands over to a voter with room instead.
+    has_stepped_aside: Option<bool>,
     trimmed_at: Instant,
     are_merges_paused: bool,
     forecast: Forecast,
@@ -76,6 +78,7 @@ impl SpaceKeeper {
             log_reserve,
             room_bytes: 0,
             has_warned: false,
+            has_stepped_aside: None,
             trimmed_at: Instant::now(),
             are_merges_paused: false,
             forecast: Forecast::default(),
@@ -85,6 +88,12 @@ impl SpaceKeeper {
             discarded_revision: 0,
             rewritten: (0, 0, 0),
         }
+    }
+
+    /// For a keeper that runs without a node: it hands over the leadership of a full member itself.
+    pub(crate) fn stepping_aside(mut self) -> SpaceKeeper {
+        self.has_stepped_aside = Some(false);
+        self
     }
 
     /// Runs until consensus stops.
@@ -313,6 +322,15 @@ impl SpaceKeeper {
         limit
             .is_short
             .send_replace(measured.is_disk_full || limit.is_nospace());
+        if let Some(has_stepped_aside) = &mut self.has_stepped_aside {
+            // Only once, or members with equal disks would pass the leadership around forever.
+            let is_due = measured.is_disk_full && !measured.is_sole_voter;
+            *has_stepped_aside &= is_due;
+            if is_due && !*has_stepped_aside && limit.consensus.status().is_leader {
+                *has_stepped_aside = true;
+                limit.consensus.step_aside();
+            }
+        }
         match (decision.has_alarm, measured.alarm) {
             (true, None) => limit.raise(0).await,
             (false, Some(_)) => limit.clear().await,
