@@ -214,12 +214,13 @@ impl Sizes {
         self.buffered_bytes().min(generation.memtable_bytes())
     }
 
+    /// A view that is opened afterwards contains all these bytes.
     pub(super) fn written_bytes(&self) -> u64 {
-        self.written_bytes.load(Ordering::Relaxed)
+        self.written_bytes.load(Ordering::Acquire)
     }
 
     pub(super) fn count_written(&self, bytes: u64) {
-        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.written_bytes.fetch_add(bytes, Ordering::Release);
         self.count_moved(bytes);
     }
 
