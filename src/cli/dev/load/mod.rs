@@ -1,5 +1,7 @@
 //! Reads the file of `--load`. Its content decides what it is, not its name.
 
+mod tags;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
@@ -71,6 +73,9 @@ fn parse(bytes: &[u8]) -> Result<KeysAndValues, String> {
         return Err("it is empty".to_owned());
     }
     if let Ok(response) = serde_json::from_str::<GetOutput>(text) {
+        if response.more == Some(true) {
+            return Err("it has \"more\":true, so it lacks keys: repeat the get without --limit, or remove that field".to_owned());
+        }
         let decode = |text: &str| {
             BASE64_STANDARD
                 .decode(text)
@@ -101,8 +106,8 @@ fn parse(bytes: &[u8]) -> Result<KeysAndValues, String> {
 struct GetOutput {
     #[serde(default, rename = "count")]
     _count: IgnoredAny,
-    #[serde(default, rename = "more")]
-    _more: IgnoredAny,
+    #[serde(default)]
+    more: Option<bool>,
     #[serde(rename = "header")]
     _header: BTreeMap<String, IgnoredAny>,
     #[serde(default)]
@@ -128,21 +133,25 @@ fn is_meant_as_json(text: &str) -> bool {
 
 fn parse_yaml(text: &str) -> Result<Pairs, String> {
     check_depth(text)?;
-    let indent = |line: &str| line.len() - line.trim_start().len();
-    let has_key = |line: &&str| line.contains(':') && !line.trim_start().starts_with('#');
-    let top = text.lines().find(has_key).map(indent);
-    // The parser ignores the tag, so the value would stay in base64.
-    let is_binary = |line: &str| {
-        let is_entry = has_key(&line) && Some(indent(line)) == top;
-        is_entry
-            && line
-                .split_once(": ")
-                .is_some_and(|(_, value)| value.trim_start().starts_with("!!binary"))
-    };
-    if let Some(line) = text.lines().position(is_binary) {
-        return Err(format!("!!binary in line {} is not supported", line + 1));
+    let mut documents = serde_norway::Deserializer::from_str(text);
+    let first = documents.next().ok_or("it is empty")?;
+    let pairs = Pairs::deserialize(first).map_err(|error| error.to_string())?;
+    // A last line `---` begins an empty document.
+    for document in documents {
+        let content =
+            Option::<IgnoredAny>::deserialize(document).map_err(|error| error.to_string())?;
+        if content.is_some() {
+            return Err("it has more than one YAML document".to_owned());
+        }
     }
-    serde_norway::from_str(text).map_err(|error| error.to_string())
+    let tagged = tags::first_tagged(text).map_err(|error| error.to_string())?;
+    if let Some((position, tag)) = tagged {
+        let key = pairs.0.keys().nth(position).map_or("", String::as_str);
+        return Err(format!(
+            "the key {key:?} has the YAML tag {tag:?}, which is not supported: put quotes around text that begins with !"
+        ));
+    }
+    Ok(pairs)
 }
 
 /// Puts quotes around the numbers and words of valid JSON, so that they are read as they are written.
@@ -200,5 +209,48 @@ impl<'de> Visitor<'de> for Pairs {
             self.0.insert(key, value);
         }
         Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_would_be_misread_is_refused() {
+        for (text, cause) in [
+            (r#"{"header":{},"kvs":[],"more":true}"#, "--limit"),
+            (
+                "a: 1\nb: !secret\nc: 2",
+                r#""b" has the YAML tag "!secret""#,
+            ),
+            ("a: !ENV ${HOME}", r#""!ENV""#),
+            ("a: ! b", r#""!""#),
+            ("!x a: b", r#""!x""#),
+            ("a:\n  !!binary YWJj", r#""!!binary""#),
+            ("a: &v !!binary YWJj", r#""!!binary""#),
+            ("{a: !<tag:yaml.org,2002:binary> YWJj}", r#""!!binary""#),
+            ("a: 1\n---\nb: 2", "more than one"),
+        ] {
+            let error = parse(text.as_bytes()).expect_err(text);
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn exclamation_marks_and_empty_documents_do_no_harm() {
+        for (text, value) in [
+            ("a: hi!! !there", "hi!! !there"),
+            ("a: '!!binary x'", "!!binary x"),
+            ("a: |\n  b: !!binary x\n", "b: !!binary x\n"),
+            ("--- !!map\na: !!str 1.10", "1.10"),
+            ("a: 1 # !tag\n---\n", "1"),
+        ] {
+            assert_eq!(
+                parse(text.as_bytes()),
+                Ok(vec![("a".into(), value.into())]),
+                "{text}"
+            );
+        }
     }
 }
