@@ -32,6 +32,8 @@ cargo_test := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCE
 # For `stele --version`.
 git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/null)}
 server := $(target)/release/stele
+ARCHITECTURES ?= amd64 arm64
+portable := $(target)/portable
 # The server of `make run`. It is a copy, because each build of a test replaces quick/stele with an
 # unoptimised one.
 quick_server := $(target)/bin/stele
@@ -74,7 +76,7 @@ quick-server: prerequisites
 	install -D '$(target)/quick/stele' '$(quick_server)'
 
 .PHONY: server
-server: prerequisites ## build the server as users get it: release/stele in the target directory
+server: prerequisites ## build the optimised server for this machine: release/stele in the target directory
 	$(git_sha) $(cargo) build --release --locked --bin stele
 
 # Builds the server only if it is missing, so `sudo make install` needs no Rust after `make server`.
@@ -83,18 +85,40 @@ install: ## install the server below DESTDIR and PREFIX (/usr/local)
 	@[[ -x '$(server)' ]] || $(MAKE) server
 	scripts/install.sh '$(server)'
 
+.PHONY: portable
+portable: ## the packages' servers, which need only an old glibc: portable/ARCHITECTURE/stele in the target directory
+	@scripts/install-build.sh
+	for architecture in $(ARCHITECTURES); do $(git_sha) scripts/build-portable.sh '$(portable)' $$architecture; done
+
 .PHONY: dist
-dist: $(chosen_server) ## a tar archive, a .deb, an SBOM and checksums, in dist/ of the target directory
+dist: $(if $(STELE_BINARY),prerequisites,portable) ## tar archives, .debs, SBOMs and checksums, in dist/ of the target directory; ARCHITECTURES=amd64 for one
 	rm -rf '$(target)/dist'
-	scripts/dist.sh "$${STELE_BINARY:-$(server)}" '$(target)/dist'
+	for binary in $(if $(STELE_BINARY),"$$STELE_BINARY",$(ARCHITECTURES:%='$(portable)/%/stele')); do \
+	    scripts/dist.sh "$$binary" '$(target)/dist'; \
+	done
 
 .PHONY: dist-test
 dist-test: dist ## check the output of `make dist` and `make install`
 	tests/package/files.sh '$(target)/dist'
+	$(if $(STELE_BINARY),@echo 'NOT RUN for STELE_BINARY: tests/package/portable.sh',tests/package/portable.sh '$(target)/dist')
+
+# The skipped tests and further rounds of transfers need failpoints, which no release has.
+.PHONY: portable-test
+portable-test: prerequisites portable etcd ## scripts, crashes, tours and an exchange of data, on the oldest glibc and under qemu
+	export PATH="$(reference):$$PATH" CARGO_TARGET_DIR='$(target)'; \
+	for architecture in $(ARCHITECTURES); do \
+	    export STELE_BINARY='$(portable)'/$$architecture/wrapped; \
+	    scripts/wrap-portable.sh '$(portable)'/$$architecture/stele "$$STELE_BINARY"; \
+	    $(cargo_test) --test it scripts_against_a_single_member; \
+	    STELE_CRASH_TRANSFER_ROUNDS=1 $(cargo_test) --test robustness -- crash:: --skip between_log_and_reply --skip slow_disk; \
+	    STELE_SERVER=$$STELE_BINARY tests/clients/run.sh tours; \
+	done; \
+	tests/package/exchange.sh '$(portable)'/{$(firstword $(ARCHITECTURES)),$(lastword $(ARCHITECTURES))}/wrapped; \
+	tests/package/exchange.sh '$(portable)'/{$(lastword $(ARCHITECTURES)),$(firstword $(ARCHITECTURES))}/wrapped
 
 .PHONY: deb-test
 deb-test: dist etcd ## as root: install, run and remove the .deb in a new Debian with systemd
-	STELE_REFERENCE_ETCD=$(reference)/etcd tests/package/debian.sh '$(target)'/dist/*.deb
+	STELE_REFERENCE_ETCD=$(reference)/etcd tests/package/debian.sh '$(target)'/dist/*_$$(dpkg --print-architecture).deb
 
 .PHONY: prerequisites
 prerequisites: ## install missing compilers and build RocksDB, once

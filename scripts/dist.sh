@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Packs a built server for a release: a tar archive, a .deb, an SBOM and their checksums.
+# Packs a built server for a release: a tar archive, a .deb, an SBOM and their checksums. A
+# portable binary may be for another CPU, and the folder may already have other packages.
 # Both packages also carry etcd's own etcdctl, which this script builds. It installs Go if needed.
 #
 #   scripts/dist.sh BINARY FOLDER
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/apt.sh"
+source "$here/elf.sh"
 binary=$(realpath "${1:?the binary to pack}")
 out=$(realpath -m "${2:?the folder for the packages}")
 
@@ -14,14 +16,23 @@ command -v python3 >/dev/null || packages+=(python3)
 command -v dpkg-shlibdeps >/dev/null || packages+=(dpkg-dev)
 install_packages "${packages[@]}"
 
-version=$("$binary" version | sed -n 's/^stele version: //p')
-architecture=$(dpkg --print-architecture)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cpu=$(cpu_of "$binary")
+declare -A architectures=([x86_64]=amd64 [aarch64]=arm64)
+architecture=${architectures[$cpu]}
+# Empty for a portable binary.
+libraries=$(beyond_glibc "$binary")
+if [[ $cpu != "$(uname -m)" && -z ${STELE_HOST_BINARY:-} ]]; then
+    export STELE_HOST_BINARY=$work/emulated
+    "$here/wrap-portable.sh" "$binary" "$STELE_HOST_BINARY"
+fi
+
+version=$("${STELE_HOST_BINARY:-$binary}" version | sed -n 's/^stele version: //p')
 name=stele-$version-linux-$architecture
 deb=stele_${version}_$architecture.deb
 # Files get the time of the commit, so that the same binary gives the same packages.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$here" log -1 --format=%ct || date +%s)}
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
 umask 022
 
 # stage FOLDER PREFIX: installs the release's files into FOLDER, under PREFIX.
@@ -43,6 +54,17 @@ make_archive() {
         gzip --no-name >"$out/$name.tar.gz"
 }
 
+dependencies() {
+    if [[ -z $libraries ]]; then
+        # dpkg-shlibdeps would ask for this machine's glibc, and cannot read another CPU's binary.
+        echo "libc6 (>= $(newest_glibc "$binary"))"
+        return
+    fi
+    # dpkg-shlibdeps requires a source package, so fake one with an empty debian/control.
+    install -D /dev/null debian/control
+    dpkg-shlibdeps -O deb/usr/bin/stele | cut -d = -f 2-
+}
+
 make_deb() {
     local depends
     stage deb /usr
@@ -54,15 +76,13 @@ make_deb() {
     # Runs postinst when etcd-client is removed, so that it links our etcdctl in its place.
     echo 'interest-noawait /usr/bin/etcdctl' >deb/DEBIAN/triggers
     echo /etc/default/stele >deb/DEBIAN/conffiles
-    # dpkg-shlibdeps requires a source package, so fake one with an empty debian/control.
-    install -D /dev/null debian/control
-    depends=$(dpkg-shlibdeps -O deb/usr/bin/stele)
+    depends=$(dependencies)
     {
         cat "$here/deb/control"
         # Use a tilde for a prerelease, because dpkg sorts 1.0.0~rc1 before 1.0.0.
         echo "Version: ${version/-/\~}"
         echo "Architecture: $architecture"
-        echo "Depends: ${depends#*=}"
+        echo "Depends: $depends"
         echo "Installed-Size: $(du -sk --apparent-size deb/usr | cut -f 1)"
     } >deb/DEBIAN/control
     dpkg-deb --root-owner-group -Zxz --build deb "$out/$deb" >/dev/null
@@ -70,11 +90,14 @@ make_deb() {
 
 mkdir -p "$out"
 cd "$work"
+export GOARCH=$architecture
 # Without symbols, as in the image.
 GOFLAGS="${GOFLAGS:-} -ldflags=-s" "$here/build-reference.sh" . etcdctl >&2
-"$here/notices.py" --etcdctl >NOTICES
-"$here/notices.py" --etcdctl --sbom >"$out/$name.cdx.json"
+notices=("$here/notices.py" --etcdctl --target "$cpu-unknown-linux-gnu")
+[[ -n $libraries ]] || notices+=(--toolchain "$("$here/install-toolchain.sh")")
+"${notices[@]}" >NOTICES
+"${notices[@]}" --sbom >"$out/$name.cdx.json"
 make_archive
 make_deb
 cd "$out"
-sha256sum "$name.tar.gz" "$deb" "$name.cdx.json" | tee SHA256SUMS
+sha256sum stele-*.tar.gz stele_*.deb stele-*.cdx.json | tee SHA256SUMS

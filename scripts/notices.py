@@ -62,12 +62,11 @@ def bundled_library(crate: Component, folder: Path) -> Component:
     return Component("generic", name, version[1], licence, [], files)
 
 
-def linked_components() -> list[Component]:
+def linked_components(target: str) -> list[Component]:
     """Returns stele, then its dependencies. Build-time dependencies are left out."""
-    tree = run("cargo tree --locked --edges normal,no-proc-macro --prefix none")
+    tree = run(f"cargo tree --locked --edges normal,no-proc-macro --prefix none --target {target}")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
-    host = run("rustc --print host-tuple")
-    metadata = run(f"cargo metadata --locked --format-version 1 --filter-platform {host}")
+    metadata = run(f"cargo metadata --locked --format-version 1 --filter-platform {target}")
     components = []
     for package in json.loads(metadata)["packages"]:
         name, version = package["name"], package["version"]
@@ -82,6 +81,15 @@ def linked_components() -> list[Component]:
         if name in BUNDLED:
             components.append(bundled_library(crate, folder))
     return sorted(components, key=lambda each: (each.name != "stele", each.name))
+
+
+def gcc_runtime(toolchain: Path, target: str) -> Component:
+    """Returns libstdc++ and libgcc, which a portable binary contains."""
+    compiler = toolchain / "bin" / (target.replace("unknown", "conda") + "-gcc")
+    version = subprocess.check_output([compiler, "-dumpfullversion"], text=True).strip()
+    files = [toolchain / "share/licenses/libstdc++/RUNTIME.LIBRARY.EXCEPTION"]
+    licence = "GPL-3.0-or-later WITH GCC-exception-3.1"
+    return Component("generic", "gcc-runtime", version, licence, [], files)
 
 
 def kubernetes_names() -> list[Component]:
@@ -161,8 +169,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sbom", action="store_true", help="print the SBOM, not the licences")
     parser.add_argument("--etcdctl", action="store_true", help="add etcdctl; installs Go if needed")
+    parser.add_argument("--target", help="Rust's name of the platform; by default this machine's")
+    parser.add_argument("--toolchain", type=Path, help="the one that has built a portable binary")
     options = parser.parse_args()
-    stele, *libraries = linked_components() + kubernetes_names()
+    target = options.target or run("rustc --print host-tuple").strip()
+    stele, *libraries = linked_components(target) + kubernetes_names()
+    if options.toolchain:
+        libraries.append(gcc_runtime(options.toolchain, target))
     etcdctl = etcdctl_components() if options.etcdctl else []
     if options.sbom:
         print(sbom(stele, libraries + etcdctl))

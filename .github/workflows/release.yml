@@ -18,12 +18,11 @@ jobs:
   advisories:
     uses: ./.github/workflows/advisories.yml
 
-  # Each architecture is built on its own machine: under emulation it would take hours.
+  # Each architecture has its own machine, so that its tests and its image need no emulation.
   build:
     needs: [ci, advisories]
     strategy:
       matrix:
-        # The runner's glibc, 2.35, is the oldest that the binary runs with.
         include:
           - { arch: amd64, runner: ubuntu-22.04 }
           - { arch: arm64, runner: ubuntu-22.04-arm }
@@ -38,8 +37,10 @@ jobs:
       - uses: actions/checkout@v5
       - name: The tag is the version in Cargo.toml
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make dist-test etcd ARCHITECTURES=${{ matrix.arch }}
       # CI tests a quicker build, so the main checks run again on the one that users get.
-      - run: make crash differential dist-test etcd
+      - run: make crash differential STELE_BINARY="$PWD/target/portable/${{ matrix.arch }}/stele"
       - run: sudo STELE_REFERENCE_ETCD=target/reference/etcd tests/package/debian.sh target/dist/*.deb
       - uses: actions/upload-artifact@v4
         with:
@@ -48,7 +49,7 @@ jobs:
       - id: version
         name: The image's tag begins with etcd's version, for kubeadm
         run: |
-          etcd=$(target/release/stele --version | sed -n 's/^etcd Version: //p')
+          etcd=$(target/portable/${{ matrix.arch }}/stele --version | sed -n 's/^etcd Version: //p')
           echo "tag=${etcd}_stele${GITHUB_REF_NAME#v}" >>"$GITHUB_OUTPUT"
       - uses: docker/setup-buildx-action@v3
       - uses: docker/login-action@v3

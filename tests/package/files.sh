@@ -9,10 +9,15 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR
 
-equals "files with a checksum" 3 "$(sha256sum --check SHA256SUMS | grep -c OK)"
+# portable.sh checks the packages for the other architecture.
+architecture=$(dpkg --print-architecture)
+deb=$(echo ./*_"$architecture".deb)
+
+files=(stele*)
+equals "files with a checksum" ${#files[@]} "$(sha256sum --check SHA256SUMS | grep -c OK)"
 pass "checksums"
 
-tar -xf ./*.tar.gz -C "$scratch" --strip-components 1
+tar -xf ./*-"$architecture".tar.gz -C "$scratch" --strip-components 1
 [[ $("$scratch/bin/etcd" --version) == "etcd Version: 3.7."* ]]
 [[ $("$scratch/bin/etcdutl" version) == "etcdutl version: 3.7."* ]]
 [[ $("$scratch/bin/etcdctl" version) == "etcdctl version: 3.7."* ]]
@@ -44,8 +49,8 @@ done
 equals "build and test tools in the SBOM" "" "$(sed -En '/"(bindgen|proptest)"/p' ./*.cdx.json)"
 pass "notices and SBOM"
 
-[[ $(dpkg-deb --field ./*.deb Depends) == *libstdc++6* ]]
-dpkg-deb --extract ./*.deb "$scratch/deb"
+[[ $(dpkg-deb --field "$deb" Depends) == *libc6* ]]
+dpkg-deb --extract "$deb" "$scratch/deb"
 grep -qx ExecStart=/usr/bin/stele "$scratch/deb/usr/lib/systemd/system/stele.service"
 [[ -s $scratch/deb/usr/share/doc/stele/docs/operate/backup.md ]]
 pass "the .deb"
@@ -58,7 +63,7 @@ stand_in() {
 }
 # dpkg runs the triggers of a package only if its dependencies are met.
 stand_in 'Package: libraries' 'Status: install ok installed' \
-    "Provides: $(dpkg-deb --field ./*.deb Depends | tr -d '>')" >"$root/var/lib/dpkg/status"
+    "Provides: $(dpkg-deb --field "$deb" Depends | tr -d '>')" >"$root/var/lib/dpkg/status"
 stand_in 'Package: etcd-client' >"$scratch/client/DEBIAN/control"
 echo theirs >"$scratch/client/usr/bin/etcdctl"
 dpkg-deb --root-owner-group --build "$scratch/client" >/dev/null
@@ -68,17 +73,17 @@ in_root() {
 }
 has_ours() { cmp "$root/usr/bin/etcdctl" "$scratch/bin/etcdctl"; }
 has_theirs() { cmp "$root/usr/bin/etcdctl" "$scratch/client/usr/bin/etcdctl"; }
-in_root --install ./*.deb
+in_root --install "$deb"
 has_ours
 in_root --install "$scratch/client.deb"
 has_theirs
 in_root --purge stele
 has_theirs
-in_root --install ./*.deb
+in_root --install "$deb"
 has_theirs
 in_root --purge etcd-client
 has_ours
-in_root --install ./*.deb
+in_root --install "$deb"
 has_ours
 in_root --purge stele
 [[ ! -L $root/usr/bin/etcdctl ]]

@@ -12,7 +12,7 @@ const FOLDERS: &[&str] = &[
 ];
 
 /// Prefixes of words that only look like IDs.
-const OTHER_GROUPS: &[&str] = &["MPL", "SHA", "UTF"];
+const OTHER_GROUPS: &[&str] = &["GPL", "MPL", "SHA", "UTF"];
 
 #[test]
 fn every_cited_statement_exists() {
