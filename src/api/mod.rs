@@ -11,7 +11,10 @@
 //!   └───────> web ──────────────────────┘ └──> undo     resets keys to an earlier state
 //!              └──> health, metrics, version
 //! ```
+//!
+//! `rpc` and `web` report the likely errors in valid requests to `mistakes`.
 
+pub(crate) mod mistakes;
 pub mod rpc;
 pub mod traces;
 pub(crate) mod undo;

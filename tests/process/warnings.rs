@@ -52,3 +52,48 @@ async fn a_watch_far_in_the_future_is_logged() {
     assert_eq!(warning["start_revision"], 1002);
     assert_eq!(warning["revision"], 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compare_whose_operand_does_not_fit_is_logged_and_answered_as_in_etcd() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    for (compare, succeeds) in [
+        (
+            json!({"key": "eA==", "target": "MOD", "mod_revision": 7}),
+            false,
+        ),
+        (json!({"key": "eA==", "target": "CREATE"}), true),
+        (json!({"key": "YQ==", "mod_revision": 7}), true),
+        (json!({"key": "Yg==", "mod_revision": 8}), true),
+    ] {
+        let nested = json!({"request_txn": {"compare": [compare]}});
+        let response = post(&server, "kv/txn", json!({"success": [nested]})).await;
+        assert_eq!(
+            response["responses"][0]["response_txn"]["succeeded"] == true,
+            succeeds
+        );
+    }
+    let warning = only_warning(server, "has a mistake").await;
+    assert_eq!(warning["key"], "a");
+    assert!(
+        warning["mistake"]
+            .as_str()
+            .unwrap()
+            .contains("set the target to MOD")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unknown_json_field_is_logged() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    for request in [
+        json!({"TTL": 100}),
+        json!({"ttl": 100}),
+        json!({"ttl": 200}),
+    ] {
+        let response = post(&server, "lease/grant", request).await;
+        assert!(response["ID"].is_string(), "{response}");
+    }
+    let warning = only_warning(server, "has a mistake").await;
+    let expected = "LeaseGrantRequest has no field 'ttl', so it is ignored; use one of TTL, ID";
+    assert_eq!(warning["mistake"], expected);
+}

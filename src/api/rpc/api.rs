@@ -105,7 +105,7 @@ impl Api {
             }
             function(Call { caller, message }).await
         };
-        if let Some(trial) = trial {
+        if let Some(mut trial) = trial {
             let ending = Box::pin(trial.after(outcome.as_ref().map(Out::message)));
             outcome = ending.await.and(outcome);
         }

@@ -304,6 +304,7 @@ impl Handles {
             max_request_bytes: self.settings.max_request_bytes,
             max_txn_ops: self.settings.max_txn_ops,
             txn_ops_warning: Default::default(),
+            mistakes: Default::default(),
         }
     }
 

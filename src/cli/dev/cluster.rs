@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::children::{self, Children, exit_code};
 use super::control::{self, MemberOrder};
 use super::load::InitialData;
-use super::members::DevMember;
+use super::members::{DevMember, Verbosity};
 use super::options::Job;
 use super::record::RunRecord;
 use super::stderr::Stderr;
@@ -133,17 +133,20 @@ impl<'a> DevCluster<'a> {
         positions: impl IntoIterator<Item = usize>,
         purpose: StartPurpose<'_>,
     ) -> Result<(), Failure> {
-        let shows_warnings =
-            !self.job.options.explore && matches!(purpose, StartPurpose::Serving(_));
+        let verbosity = match purpose {
+            StartPurpose::Serving(_) if self.job.options.trace => Verbosity::Calls,
+            StartPurpose::Serving(_) if !self.job.options.explore => Verbosity::Warnings,
+            _ => Verbosity::Errors,
+        };
         let mut starting = Vec::new();
         for position in positions {
             let (member, options) = (&self.members[position], self.options_of(position, purpose));
             let started = member
-                .start(&self.members, &options, self.stderr.clone(), shows_warnings)
+                .start(&self.members, &options, self.stderr.clone(), verbosity)
                 .map_err(|error| failure(format!("cannot start {}: {error}", member.name)))?;
             self.running.insert(position, started.pid);
             self.resting.remove(&position);
-            self.records.push(started.record);
+            self.records.extend(started.records);
             starting.push(started.is_ready);
         }
         if self.running.len() <= self.members.len() / 2 {

@@ -1,7 +1,7 @@
-//! The members of a throwaway cluster: their ports, their command lines and their logs.
+//! The members of a throwaway cluster: their ports and their command lines.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead as _, BufReader, ErrorKind, PipeReader};
+use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -13,16 +13,11 @@ use tokio::net::TcpSocket;
 use tokio::sync::oneshot;
 
 use super::children::{self, own_program};
+use super::member_log;
 use super::options::DevOptions;
 use super::record::RunRecord;
 use super::stderr::Stderr;
 use crate::cli::print::printable;
-
-/// The log message of a member that has a leader and serves clients.
-const READY_MESSAGE: &str = "ready to serve client requests";
-
-/// Members never start at the same moment, so this warning is normal until a member is ready.
-const EARLY_MESSAGE: &str = "failed to connect to a member";
 
 /// The beginnings of the names of variables that would configure a member.
 const HIDDEN_VARIABLES: [&str; 4] = [
@@ -45,7 +40,16 @@ pub(super) struct StartedMember {
     pub(super) pid: Pid,
     /// Resolves when the member serves clients.
     pub(super) is_ready: oneshot::Receiver<()>,
-    pub(super) record: JoinHandle<RunRecord>,
+    /// The threads that read its journal and its log.
+    pub(super) records: [JoinHandle<RunRecord>; 2],
+}
+
+/// What a member shows on stderr.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verbosity {
+    Errors,
+    Warnings,
+    Calls,
 }
 
 impl DevMember {
@@ -107,7 +111,7 @@ impl DevMember {
         all: &[DevMember],
         options: &[String],
         stderr: Stderr,
-        shows_warnings: bool,
+        verbosity: Verbosity,
     ) -> io::Result<StartedMember> {
         let mut command = own_program()?;
         command.arg("serve").args(self.identity(all)).args([
@@ -131,15 +135,29 @@ impl DevMember {
         command.stdin(Stdio::null()).stdout(stdout).process_group(0);
         let pid = children::start(command.stderr(writer))?;
         let (ready, is_ready) = oneshot::channel();
+        let trace = self.tracer(stderr.clone(), verbosity);
+        let journal_reader = thread::Builder::new().spawn(|| RunRecord::read(journal, trace))?;
         let name = self.name.clone();
-        thread::Builder::new()
-            .spawn(move || copy_log(&name, log, ready, &stderr, shows_warnings))?;
-        let record = thread::Builder::new().spawn(|| RunRecord::read(journal))?;
+        let log_reader = thread::Builder::new().spawn(move || {
+            let shows_warnings = verbosity >= Verbosity::Warnings;
+            let mistakes = member_log::read(&name, log, ready, &stderr, shows_warnings);
+            RunRecord::of_mistakes(mistakes)
+        })?;
         Ok(StartedMember {
             pid,
             is_ready,
-            record,
+            records: [journal_reader, log_reader],
         })
+    }
+
+    /// The function that shows one of this member's calls.
+    fn tracer(&self, stderr: Stderr, verbosity: Verbosity) -> impl Fn(&str) + use<> {
+        let name = self.name.clone();
+        move |call| {
+            if verbosity == Verbosity::Calls {
+                stderr.tell(format!("{name}: {}\n", printable(call.as_bytes())));
+            }
+        }
     }
 
     /// The flags that a restore and the server must agree on.
@@ -151,33 +169,6 @@ impl DevMember {
             format!("--initial-advertise-peer-urls={}", self.peer.url).into(),
             format!("--initial-cluster={}", Vec::from_iter(peers).join(",")).into(),
         ]
-    }
-}
-
-fn copy_log(
-    name: &str,
-    log: PipeReader,
-    ready: oneshot::Sender<()>,
-    stderr: &Stderr,
-    shows_warnings: bool,
-) {
-    let mut ready = Some(ready);
-    for line in BufReader::new(log).split(b'\n').map_while(Result::ok) {
-        let line = String::from_utf8_lossy(&line);
-        let shown = match Vec::from_iter(line.split('\t')).as_slice() {
-            [_, "info", _, READY_MESSAGE, ..] => {
-                // Sending fails only if the start was given up.
-                let _ = ready.take().map(|ready| ready.send(()));
-                continue;
-            }
-            [_, "info", ..] => continue,
-            [_, "warn", ..] if !shows_warnings => continue,
-            [_, "warn", _, EARLY_MESSAGE, ..] if ready.is_some() => continue,
-            [time, level, _caller, rest @ ..] => format!("{time} {level} {}", rest.join(" ")),
-            // For example, the text of a panic.
-            other => other.join(" "),
-        };
-        stderr.tell(format!("{name}: {}\n", printable(shown.as_bytes())));
     }
 }
 

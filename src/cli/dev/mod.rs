@@ -21,6 +21,7 @@ mod control;
 mod explore;
 mod guards;
 mod load;
+mod member_log;
 mod members;
 mod options;
 mod record;

@@ -9,7 +9,7 @@ use clap::{Args, Parser};
 use rustix::process::Pid;
 
 use crate::api::rpc::faults::FaultAction;
-use crate::api::rpc::faults::place::FaultPlace;
+use crate::api::rpc::faults::place::{FaultPlace, key_text};
 use crate::cli::parent::Parent;
 use crate::config::{parse_bool, parse_duration};
 
@@ -48,6 +48,9 @@ pub(in crate::cli) struct DevOptions {
     /// Start with the keys of a snapshot, of `etcdctl get -w json`, or of a JSON or YAML map
     #[arg(long, value_name = "FILE")]
     pub(super) load: Option<PathBuf>,
+    /// Print each call and event on stderr: connection, method, keys, compares, outcome and revision
+    #[arg(long)]
+    pub(super) trace: bool,
     /// Inject random faults that a real cluster can also have [default seed: a random one]
     #[arg(long, value_name = "SEED", group = "search")]
     chaos: Option<Option<u64>>,
@@ -75,6 +78,9 @@ pub(in crate::cli) struct DevOptions {
     /// Let --explore go on after the first wrong result or hang
     #[arg(long)]
     pub(super) keep_going: bool,
+    /// Let --explore pass a run in which the client only gave up at the injected error
+    #[arg(long, requires = "explore")]
+    pub(super) allow_give_up: bool,
     /// --explore takes a longer run for a hang [default: 5m without faults, then by that run's time]
     #[arg(long, value_parser = parse_duration)]
     pub(super) run_timeout: Option<Duration>,
@@ -118,6 +124,11 @@ impl DevOptions {
         self.explore || !self.replay.is_empty()
     }
 
+    /// `--prefix`, in the notation of recorded keys.
+    pub(super) fn prefix_text(&self) -> String {
+        key_text(self.prefix.as_deref().unwrap_or_default().as_bytes())
+    }
+
     pub(super) fn has_tls(&self) -> bool {
         let is_tls = |it: &String| {
             let (name, value) = it.split_once('=').unwrap_or((it, "true"));
@@ -155,6 +166,8 @@ impl DevOptions {
         let texts = [
             self.choose_seed().map(|seed| format!("--chaos={seed}")),
             self.explore.then(|| "--explore".to_owned()),
+            self.trace.then(|| "--trace".to_owned()),
+            self.allow_give_up.then(|| "--allow-give-up".to_owned()),
             self.keep_going.then(|| "--keep-going".to_owned()),
             self.prefix.as_ref().map(|it| format!("--prefix={it}")),
             self.runs.map(|it| format!("--runs={it}")),

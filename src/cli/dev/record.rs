@@ -1,4 +1,4 @@
-//! What happened in one run, from the members' journals.
+//! What happened in one run, from the members' journals and logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, PipeReader};
@@ -16,6 +16,8 @@ pub(super) const MAX_KEPT_CALLS: usize = 20_000;
 pub(super) struct RecordedCall {
     pub(super) method: String,
     pub(super) key: String,
+    /// The address of its connection.
+    pub(super) client: String,
     pub(super) end: CallEnd,
 }
 
@@ -26,27 +28,47 @@ pub(super) struct RunRecord {
     pub(super) call_count: u64,
     /// For each planned fault that has hit, its position in the plan and its call.
     pub(super) hits: BTreeMap<usize, usize>,
+    /// The likely mistakes in the clients' requests.
+    pub(super) mistakes: BTreeSet<String>,
     faults: BTreeMap<&'static str, u64>,
     /// Whether each rule has fired. Equal rules are numbered, and so count as one across members.
     rules: BTreeMap<(String, usize), bool>,
 }
 
 impl RunRecord {
-    /// Returns when the member has exited.
-    pub(super) fn read(journal: PipeReader) -> RunRecord {
+    pub(super) fn of_mistakes(mistakes: BTreeSet<String>) -> RunRecord {
+        RunRecord {
+            mistakes,
+            ..RunRecord::default()
+        }
+    }
+
+    /// Passes the description of each call to `trace`. Returns when the member has exited.
+    pub(super) fn read(journal: PipeReader, trace: impl Fn(&str)) -> RunRecord {
         let (mut record, mut rules) = (RunRecord::default(), BTreeMap::new());
         let lines = BufReader::new(journal).split(b'\n').map_while(Result::ok);
         // A kill can cut the last line, and an option can send other text here.
         for line in lines.filter_map(|line| serde_json::from_slice(&line).ok()) {
             match line {
-                JournalLine::Call { method, key, .. } => {
+                JournalLine::Trace(call) => trace(&call),
+                JournalLine::Call {
+                    method,
+                    key,
+                    client,
+                    ..
+                } => {
                     record.call_count += u64::from(method != EVENT);
                     if record.calls.len() < MAX_KEPT_CALLS {
                         let end = CallEnd {
                             result: "no answer".to_owned(),
                             ..CallEnd::default()
                         };
-                        record.calls.push(RecordedCall { method, key, end });
+                        record.calls.push(RecordedCall {
+                            method,
+                            key,
+                            client,
+                            end,
+                        });
                     }
                 }
                 JournalLine::End { id, end } => {
@@ -79,9 +101,10 @@ impl RunRecord {
         record
     }
 
-    /// Adds the counts of another process.
+    /// Adds the counts and mistakes of another record.
     pub(super) fn merged(mut self, other: RunRecord) -> RunRecord {
         self.call_count += other.call_count;
+        self.mistakes.extend(other.mistakes);
         for (action, count) in other.faults {
             *self.faults.entry(action).or_default() += count;
         }
@@ -115,7 +138,7 @@ impl RunRecord {
         if is_json {
             return format!(
                 "{}\n",
-                json!({"calls": calls, "faults": faults, "never_fired": unused})
+                json!({"calls": calls, "faults": faults, "never_fired": unused, "mistakes": self.mistakes})
             );
         }
         let counts = Vec::from_iter(
@@ -131,6 +154,11 @@ impl RunRecord {
         let mut text = format!("Calls: {calls}. Faults: {counts}.");
         text.extend(chaos_seed.map(|seed| format!(" Chaos seed: {seed}.")));
         text.extend(unused.iter().map(|rule| format!("\nNever fired: {rule}")));
-        text + "\n"
+        text + "\n" + &mistake_lines(&self.mistakes)
     }
+}
+
+pub(super) fn mistake_lines(mistakes: &BTreeSet<String>) -> String {
+    let line = |mistake| format!("Likely mistake: {mistake}\n");
+    mistakes.iter().map(line).collect()
 }

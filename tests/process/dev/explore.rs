@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Sandbox;
 use crate::command_line::output_of;
@@ -108,4 +108,38 @@ fn a_key_that_changes_only_in_later_runs_is_still_hit() {
     let script = r#"echo >>runs; "$STELE" put "/at/$(($(wc -l <runs) / 3))" 1"#;
     let report = explore(&Sandbox::new(), "--actions error", script);
     assert_eq!(report["failures"][0]["faults"], "error:Put:/at/*:1");
+}
+
+#[test]
+fn giving_up_can_be_allowed_but_a_double_count_still_fails() {
+    let sandbox = Sandbox::new();
+    let options = "--actions lose-reply --allow-give-up";
+    let correct = r#""$STELE" put /a/leader ann --if-mod-revision 0"#;
+    let report = explore(&sandbox, options, correct);
+    assert_eq!(report["passed"], true, "{report:#}");
+    assert_eq!(report["gave_up"], json!(["lose-reply:Txn:/a/leader:1"]));
+
+    let wrong = r#"count() { "$STELE" get /a/n --print-value-only; }
+        until "$STELE" put /a/n $(($(count) + 1)); do :; done
+        test "$(count)" = 1"#;
+    let report = explore(&sandbox, options, wrong);
+    assert_eq!(report["passed"], false, "{report:#}");
+    assert_eq!(report["failures"][0]["same_connection"], false);
+}
+
+#[test]
+fn a_passing_search_remarks_on_blind_puts_and_on_pages_without_a_revision() {
+    let script = r#"s() { "$STELE" "$@"; }
+        s put /a/1 x; s put /a/2 x; s put /b/1 x; s put /b/2 x
+        s get /blind; s put /blind 1
+        s get /guarded; s put /guarded 1 --if-mod-revision 0; s put /guarded 2
+        s get /a/ /a0 --limit 1; s get /a/2 /a0 --limit 1
+        s get /b/ /b0 --limit 1; s get /b/ /b0 --limit 1; s get /b/2 /b0 --limit 1 --rev 5"#;
+    let report = explore(&Sandbox::new(), "--actions delay --runs 1", script);
+    let expected = json!([
+        {"kind": "put-without-compare", "key": "/blind"},
+        {"kind": "page-without-revision", "key": "/a/"},
+    ]);
+    assert_eq!(report["remarks"], expected, "{report:#}");
+    assert_eq!(report["passed"], true);
 }

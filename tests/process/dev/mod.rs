@@ -2,6 +2,7 @@
 
 mod cluster;
 mod explore;
+mod trace;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -313,7 +314,7 @@ fn errors_name_their_cause() {
         (b"[a]", "expected a map"),
         (br#"{"a": 1,5}"#, "broken JSON"),
         (br#"{"header": {}, "a": 1}"#, "expected a string"),
-        (b" a: !!binary YQ==", "!!binary in line 1"),
+        (b" a: !!binary YQ==", r#"YAML tag "!!binary""#),
         (&vec![b'['; 100_000], "open brackets"),
         (aliases.as_bytes(), "aliases expand"),
         (b"a: b\nc: {d: e}", "line 2"),

@@ -90,7 +90,7 @@ pub(crate) struct AuditEntry {
 
 impl AuditEntry {
     pub(crate) fn finish(mut self, outcome: Result<&dyn Any, &Status>) {
-        self.line.revision = outcome.ok().and_then(revision);
+        self.line.revision = outcome.ok().and_then(response_revision);
         let txn = outcome
             .ok()
             .and_then(<dyn Any>::downcast_ref::<pb::TxnResponse>);
@@ -241,7 +241,7 @@ fn describe(message: &dyn Any, line: &mut Line) {
     }
 }
 
-fn revision(reply: &dyn Any) -> Option<i64> {
+pub(crate) fn response_revision(reply: &dyn Any) -> Option<i64> {
     macro_rules! header_of {
         ($($type:ty),*) => { None$(.or_else(|| reply.downcast_ref::<$type>()?.header))* };
     }

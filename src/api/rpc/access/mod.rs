@@ -11,7 +11,7 @@ mod guarded_read;
 mod guarded_watch;
 mod keys;
 
-pub(super) use audit::Auditor;
+pub(super) use audit::{Auditor, response_revision};
 pub use authorizer::{Authorizer, Principal};
 pub(super) use authorizer::{Right, WriteRefusal};
 pub use caller::{Call, Caller};

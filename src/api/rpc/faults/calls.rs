@@ -10,11 +10,13 @@ use tonic::{Result, Status};
 use super::holders::LeaseUse;
 use super::injector::Injector;
 use super::journal::{CallEnd, JournalLine};
+use super::key_uses::KeyUse;
 use super::late::{LateWrite, Ranges};
 use super::place::KEEP_ALIVE;
 use super::rivals::rivals;
 use super::rule::{ETCD_PACKAGES, FaultAction, LATE_METHODS};
 use super::rules::{DrawnFault, Fault, Opportunity};
+use super::trace;
 use crate::api::rpc::access::{Call, Caller, visit_keys};
 use crate::api::rpc::grpc::BoxFuture;
 use crate::api::rpc::services::WriteSource;
@@ -22,8 +24,8 @@ use crate::api::rpc::services::contender_error;
 use crate::api::rpc::status::{self, Refusal};
 use crate::api::rpc::validate;
 use crate::proto::etcdserverpb::{
-    LeaseGrantResponse, LeaseKeepAliveRequest, RangeRequest, TxnRequest, TxnResponse,
-    WatchCreateRequest,
+    LeaseGrantResponse, LeaseKeepAliveRequest, RangeRequest, RangeResponse, TxnRequest,
+    TxnResponse, WatchCreateRequest,
 };
 use crate::state::auth::Access;
 use crate::state::machine::txn;
@@ -52,6 +54,9 @@ const WRITES: [&str; 11] = [
 ];
 const READS: [&str; 4] = ["Range", "RangeStream", "Leader", "LeaseTimeToLive"];
 
+/// These calls may wait for long, so the trace also shows their arrival.
+const WAITING: [&str; 2] = ["Lock", "Campaign"];
+
 /// A call of etcd's API, or one request on a watch or keep-alive stream, as the rules see it.
 pub(crate) struct Trial<'a> {
     injector: &'a Injector,
@@ -69,6 +74,15 @@ pub(crate) struct Trial<'a> {
     relied_lease: Option<i64>,
     lease_uses: Vec<LeaseUse>,
     late_writes: Vec<LateWrite>,
+    key_uses: Vec<KeyUse>,
+    /// The request in words, until its outcome is traced.
+    description: Option<String>,
+}
+
+impl Drop for Trial<'_> {
+    fn drop(&mut self) {
+        self.trace_outcome("no answer: it was cancelled, or its deadline has passed");
+    }
 }
 
 impl<'a> Trial<'a> {
@@ -104,6 +118,10 @@ impl<'a> Trial<'a> {
             .unwrap_or_default();
         let conflict = Fault::planned(FaultAction::Conflict, method);
         let revision = injector.kv.reader.store.revision();
+        let description = trace::request(method, request);
+        if WAITING.contains(&method) {
+            injector.trace(caller, &format!("{description} -> waiting"));
+        }
         Some(Trial {
             injector,
             caller: caller.clone(),
@@ -121,7 +139,9 @@ impl<'a> Trial<'a> {
             lease_uses: LeaseUse::all_in(request),
             late_writes: injector.late.due_after(&ranges, request.downcast_ref()),
             ranges,
-            at: injector.rules.lock().arrive(method, key),
+            key_uses: KeyUse::all_in(request),
+            description: Some(description),
+            at: injector.rules.lock().arrive(method, key, caller.address()),
         })
     }
 
@@ -189,7 +209,7 @@ impl<'a> Trial<'a> {
 
     /// Called with the call's outcome. An error replaces its response.
     pub(crate) fn after(
-        &self,
+        &mut self,
         outcome: Result<&dyn Any, &Status>,
     ) -> impl Future<Output = Result<()>> + use<> {
         let response = outcome.ok();
@@ -207,6 +227,15 @@ impl<'a> Trial<'a> {
             .inject(FaultAction::LoseReply, can_lose)
             .map(|_| self.error(status::TIMEOUT));
         let granted = response.and_then(|it| it.downcast_ref::<LeaseGrantResponse>());
+        let range = response.and_then(<dyn Any>::downcast_ref::<RangeResponse>);
+        let mut traced = outcome.map_or_else(trace::error, trace::response);
+        if lost.is_some() {
+            traced += ", but the reply is lost";
+        }
+        self.trace_outcome(&traced);
+        if !has_effect {
+            self.key_uses.clear();
+        }
         let end = CallEnd {
             result: match (outcome, compared) {
                 (Err(status), _) => status.message().to_owned(),
@@ -219,6 +248,8 @@ impl<'a> Trial<'a> {
                 .filter(|it| self.fits(*it, has_effect))
                 .collect(),
             ttl_seconds: granted.map_or(0, |it| it.ttl),
+            key_uses: std::mem::take(&mut self.key_uses),
+            has_more: range.is_some_and(|range| range.more),
         };
         self.injector.rules.lock().journal.write(&JournalLine::End {
             id: self.at.id,
@@ -230,6 +261,14 @@ impl<'a> Trial<'a> {
                 write.await;
             }
             lost.map_or(Ok(()), Err)
+        }
+    }
+
+    /// Only the first outcome of a call is traced.
+    fn trace_outcome(&mut self, outcome: &str) {
+        if let Some(description) = self.description.take() {
+            self.injector
+                .trace(&self.caller, &format!("{description} -> {outcome}"));
         }
     }
 

@@ -20,6 +20,8 @@ use super::mark::Marker;
 use super::place::EVENT;
 use super::rule::FaultAction;
 use super::rules::{FaultRules, Opportunity};
+use super::trace;
+use crate::api::rpc::access::Caller;
 use crate::api::rpc::grpc::BoxFuture;
 use crate::api::rpc::responses::run_blocking;
 use crate::api::rpc::services::{KvService, LeaseService};
@@ -83,13 +85,18 @@ impl Injector {
     }
 
     /// Called before a watch stream sends these encoded events. An error ends the stream instead.
-    pub(crate) async fn before_events(&self, events: &[Bytes]) -> Result<()> {
+    pub(crate) async fn before_events(&self, caller: &Caller, events: &[Bytes]) -> Result<()> {
         let changes = events
             .iter()
             .filter_map(|event| Event::decode(event.clone()).ok()?.kv);
         let changes: Vec<KeyValue> = changes.filter(|kv| kv.key != SCRATCH_KEY).collect();
-        match self.cut(&changes) {
-            None => return Ok(()),
+        match self.cut(caller, &changes) {
+            None => {
+                for change in &changes {
+                    self.trace(caller, &trace::event(change));
+                }
+                return Ok(());
+            }
             Some((FaultAction::Compact, missed_revision)) => {
                 self.compact_beyond(missed_revision).await;
             }
@@ -98,14 +105,19 @@ impl Injector {
         Err(status::STOPPED.into())
     }
 
+    pub(super) fn trace(&self, caller: &Caller, text: &str) {
+        let line = JournalLine::Trace(format!("{} {text}", caller.address()));
+        self.rules.lock().journal.write(&line);
+    }
+
     /// The action that keeps these events from their watcher, and the revision that it is about. A
     /// place names one event, while a rule has one opportunity for the whole response.
-    fn cut(&self, changes: &[KeyValue]) -> Option<(FaultAction, i64)> {
+    fn cut(&self, caller: &Caller, changes: &[KeyValue]) -> Option<(FaultAction, i64)> {
         const CUTS: [FaultAction; 2] = [FaultAction::Compact, FaultAction::CutWatch];
         let below = |prefix: &[u8]| changes.iter().find(|kv| kv.key.starts_with(prefix));
         let mut rules = self.rules.lock();
         for (position, change) in changes.iter().enumerate() {
-            let at = rules.arrive(EVENT, change.key.clone());
+            let at = rules.arrive(EVENT, change.key.clone(), caller.address());
             let end = CallEnd {
                 fits: CUTS.into(),
                 ..CallEnd::default()

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use serde::{Deserialize, Serialize};
 
+use super::key_uses::KeyUse;
 use super::rule::FaultAction;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -17,7 +18,11 @@ pub(crate) enum JournalLine {
         id: u64,
         method: String,
         key: String,
+        /// The address of the client's connection.
+        client: String,
     },
+    /// A line for `--trace`.
+    Trace(String),
     End {
         id: u64,
         end: CallEnd,
@@ -40,6 +45,10 @@ pub(crate) struct CallEnd {
     pub(crate) fits: Vec<FaultAction>,
     /// The TTL, if the call has granted a lease.
     pub(crate) ttl_seconds: i64,
+    /// Empty if the call or its compare has failed.
+    pub(crate) key_uses: Vec<KeyUse>,
+    /// Whether a limit has cut its list short.
+    pub(crate) has_more: bool,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -4,7 +4,7 @@
 //! rule       what a rule says, and whether it is valid
 //! place      one fault at one call, for `stele dev --explore` and `--replay`
 //! rules      this member's rules, places and chaos; draws the next fault
-//! journal    tells `stele dev` the calls and the faults
+//! journal    tells `stele dev` the calls and the faults, with `trace` and `key_uses`
 //! calls      faults before and after a call, with `rivals`, `late` and `holders`
 //! injector   faults of watches, and those that need no call: expire-lease, no-leader
 //! mark       `stele mark` and `stele reset`
@@ -17,12 +17,14 @@ mod calls;
 mod holders;
 mod injector;
 pub(crate) mod journal;
+pub(crate) mod key_uses;
 mod late;
 mod mark;
 pub(crate) mod place;
 mod rivals;
 mod rule;
 mod rules;
+mod trace;
 
 use std::any::Any;
 use std::sync::Arc;
@@ -105,7 +107,7 @@ impl Faults {
         caller: &Caller,
         request: &(impl Any + Sync),
     ) -> Result<()> {
-        let Some(trial) = self.trial(path, caller, request) else {
+        let Some(mut trial) = self.trial(path, caller, request) else {
             return Ok(());
         };
         let outcome = Box::pin(trial.before(request)).await;

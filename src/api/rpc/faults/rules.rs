@@ -176,7 +176,12 @@ impl FaultRules {
     }
 
     /// Counts and journals a call or an event.
-    pub(super) fn arrive(&mut self, method: &'static str, key: Bytes) -> Opportunity {
+    pub(super) fn arrive(
+        &mut self,
+        method: &'static str,
+        key: Bytes,
+        client: String,
+    ) -> Opportunity {
         let (id, text, mut planned) = (self.calls, key_text(&key), Vec::new());
         self.calls += 1;
         for (position, (place, seen)) in self.places.iter_mut().enumerate() {
@@ -189,6 +194,7 @@ impl FaultRules {
             id,
             method: method.to_owned(),
             key: text,
+            client,
         });
         Opportunity {
             id,

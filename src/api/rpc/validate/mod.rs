@@ -6,6 +6,8 @@
 //!
 //! Most of this file detects duplicate keys in a transaction; see [`Footprint`].
 
+pub(super) mod compares;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;

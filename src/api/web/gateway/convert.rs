@@ -20,15 +20,15 @@ const LONG_REQUEST_BYTES: usize = 64 << 10;
 const LONG_RESPONSE_BYTES: usize = 256 << 10;
 
 /// Converts a JSON request to protobuf, preceded by gRPC's message prefix. A long request waits for
-/// one of `turns`.
+/// one of `permits`. Also returns the mistakes in the request.
 pub(super) async fn from_json(
     method: &'static GatewayMethod,
     text: Bytes,
-    turns: &Arc<Semaphore>,
-) -> Result<Bytes> {
+    permits: &Arc<Semaphore>,
+) -> Result<(Bytes, Vec<String>)> {
     let is_long = text.len() >= LONG_REQUEST_BYTES;
     let permit = if is_long {
-        Arc::clone(turns).acquire_owned().await.ok()
+        Arc::clone(permits).acquire_owned().await.ok()
     } else {
         None
     };
@@ -37,12 +37,12 @@ pub(super) async fn from_json(
         let _permit = permit;
         let mut encoded = Vec::with_capacity(PREFIX_BYTES + text.len());
         encoded.resize(PREFIX_BYTES, 0);
-        json::read(&method.input, &text, &mut encoded)
+        let mistakes = json::read(&method.input, &text, &mut encoded)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         // The cast is safe, because requests are limited to far less than 4 GiB.
         let len = (encoded.len() - PREFIX_BYTES) as u32;
         encoded[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
-        Ok(encoded.into())
+        Ok((encoded.into(), mistakes))
     };
     run(is_long, read).await
 }
@@ -67,10 +67,10 @@ pub(super) async fn to_json(method: &'static GatewayMethod, message: Bytes) -> R
     run(is_long, write).await
 }
 
-async fn run(
+async fn run<T: Send + 'static>(
     is_long: bool,
-    work: impl FnOnce() -> Result<Bytes> + Send + 'static,
-) -> Result<Bytes> {
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     if !is_long {
         return work();
     }

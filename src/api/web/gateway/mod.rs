@@ -36,6 +36,7 @@ use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 use tower::ServiceExt as _;
 
+use crate::api::mistakes::MistakeLog;
 use crate::net::access::is_websocket;
 use crate::net::h2::STALL_LIMIT;
 use crate::net::{ClientInfo, GrpcChannel};
@@ -55,7 +56,8 @@ pub struct Gateway {
     stall_limit: Duration,
     /// Limits how many long requests are parsed at once, because even unauthenticated clients can
     /// send them. Long responses are already limited by the services' memory budget.
-    parsing_turns: Arc<Semaphore>,
+    parsing_permits: Arc<Semaphore>,
+    mistakes: Arc<MistakeLog>,
 }
 
 impl Gateway {
@@ -68,14 +70,15 @@ impl Gateway {
                 .saturating_mul(2)
                 .saturating_add(TEXT_OVERHEAD_BYTES),
             stall_limit: STALL_LIMIT,
-            parsing_turns: Arc::new(Semaphore::new(1)),
+            parsing_permits: Arc::new(Semaphore::new(1)),
+            mistakes: Arc::default(),
         }
     }
 
     /// Parses up to `turns` long requests at once, instead of one.
     #[must_use]
     pub fn with_turns(mut self, turns: usize) -> Gateway {
-        self.parsing_turns = Arc::new(Semaphore::new(turns));
+        self.parsing_permits = Arc::new(Semaphore::new(turns));
         self
     }
 
@@ -122,7 +125,9 @@ impl Gateway {
         {
             Arc::make_mut(client).common_name = None;
         }
-        let body = requests::to_grpc(method, body, self).await?;
+        let client = head.extensions.get::<Arc<ClientInfo>>();
+        let remote = client.and_then(|client| client.remote);
+        let body = requests::to_grpc(method, body, remote, self).await?;
         Ok(Request::from_parts(head, body))
     }
 }

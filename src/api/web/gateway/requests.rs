@@ -3,6 +3,7 @@
 //! The body is read only when the call asks for its next message.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tracing::debug;
 use super::json::ValueSplitter;
 use super::methods::GatewayMethod;
 use super::{Gateway, convert};
+use crate::api::mistakes::MistakeLog;
 
 /// The task yields after this many messages, because one chunk may hold thousands.
 const YIELD_MESSAGES: usize = 64;
@@ -26,6 +28,7 @@ const YIELD_MESSAGES: usize = 64;
 pub(super) async fn to_grpc(
     method: &'static GatewayMethod,
     body: Body,
+    client: Option<SocketAddr>,
     gateway: &Gateway,
 ) -> Result<GrpcBody> {
     let mut reader = RequestReader {
@@ -34,11 +37,13 @@ pub(super) async fn to_grpc(
         values: ValueSplitter::default(),
         max_text_bytes: gateway.max_text_bytes,
         stall_limit: gateway.stall_limit,
-        turns: Arc::clone(&gateway.parsing_turns),
+        permits: Arc::clone(&gateway.parsing_permits),
+        client,
+        mistakes: Arc::clone(&gateway.mistakes),
     };
     if !method.is_client_streaming {
         let text = reader.next_value().await?.unwrap_or_default();
-        let message = convert::from_json(method, text, &reader.turns).await?;
+        let message = reader.parse(text).await?;
         // As in etcd, the rest of the body is read and ignored.
         while reader.next_chunk().await?.is_some() {}
         return Ok(GrpcBody::new(Full::new(message)));
@@ -63,17 +68,26 @@ struct RequestReader {
     values: ValueSplitter,
     max_text_bytes: usize,
     stall_limit: Duration,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
+    /// `None` on a Unix socket.
+    client: Option<SocketAddr>,
+    mistakes: Arc<MistakeLog>,
 }
 
 impl RequestReader {
     async fn next_message(&mut self) -> Result<Option<Bytes>> {
         match self.next_value().await? {
-            Some(text) => convert::from_json(self.method, text, &self.turns)
-                .await
-                .map(Some),
+            Some(text) => self.parse(text).await.map(Some),
             None => Ok(None),
         }
+    }
+
+    async fn parse(&mut self, text: Bytes) -> Result<Bytes> {
+        let (message, mistakes) = convert::from_json(self.method, text, &self.permits).await?;
+        for mistake in mistakes {
+            self.mistakes.warn(self.client, &mistake, None);
+        }
+        Ok(message)
     }
 
     /// Returns the next JSON value. An incomplete last value is returned for the parser to reject.

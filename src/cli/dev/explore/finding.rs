@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::runs::CommandRun;
 use crate::api::rpc::faults::place::{EVENT, FaultPlace, KEEP_ALIVE};
 use crate::api::rpc::faults::{FaultAction, PLANNED_DELAY};
-use crate::cli::dev::record::RecordedCall;
+use crate::cli::dev::record::{RecordedCall, RunRecord};
 
 const SHOWN_CALLS: usize = 4;
 
@@ -29,7 +29,11 @@ pub(super) struct Finding {
     /// The faults that hit.
     pub(super) plan: Vec<FaultPlace>,
     pub(super) behaviour: Behaviour,
+    /// The address of the connection that the last fault hit.
+    pub(super) connection: Option<String>,
+    /// Those of that connection. If it made none, those of the other connections.
     pub(super) next_calls: Vec<String>,
+    pub(super) is_same_connection: bool,
     pub(super) output: String,
     pub(super) tries: u32,
     pub(super) failures: u32,
@@ -37,38 +41,23 @@ pub(super) struct Finding {
 
 impl Finding {
     pub(super) fn of(plan: &[FaultPlace], run: &CommandRun, number: (usize, usize)) -> Finding {
-        use FaultAction::{Conflict, Delay, LoseLease};
-        let (calls, hits) = (&run.record.calls, &run.record.hits);
-        let plan = Vec::from_iter(hits.keys().map(|position| plan[*position].clone()));
-        let (mut next, mut went_on) = (Vec::new(), false);
-        if let Some([hit, later @ ..]) = hits.values().max().and_then(|it| calls.get(*it..)) {
-            let later = || {
-                later
-                    .iter()
-                    .filter(|it| ![EVENT, KEEP_ALIVE].contains(&&*it.method))
-            };
-            next.extend(later().filter(|it| is_related(hit, it)));
-            let is_retry = |call: &RecordedCall| call.method == hit.method && call.key == hit.key;
-            went_on = next
-                .iter()
-                .any(|it| is_retry(it) || !CLEANUP.contains(&&*it.method));
-            // These show the client no error at which it could give up.
-            went_on |= plan
-                .last()
-                .is_some_and(|it| matches!(it.action, Conflict | Delay | LoseLease))
-                && matches!(&*hit.end.result, "" | "succeeded");
-            if !went_on {
-                next = later().collect();
-            }
+        let hits = &run.record.hits;
+        let plan: Vec<FaultPlace> = hits
+            .keys()
+            .map(|position| plan[*position].clone())
+            .collect();
+        let aftermath = Aftermath::of(&run.record);
+        let mut went_on = false;
+        let mut next = Vec::new();
+        if let Some(aftermath) = &aftermath {
+            went_on = aftermath.has_more_work() || aftermath.showed_no_error(&plan);
+            next = aftermath.next_calls(went_on);
         }
-        let describe = |call: &&RecordedCall| {
-            let name = format!("{} {}", call.method, call.key);
-            match &*call.end.result {
-                "" => name.trim_end().to_owned(),
-                result => format!("{} ({result})", name.trim_end()),
-            }
-        };
-        let mut next_calls = Vec::from_iter(next.iter().map(describe));
+        let connection = aftermath.map(|aftermath| aftermath.hit.client.clone());
+        let is_same_connection = next
+            .iter()
+            .all(|call| Some(&call.client) == connection.as_ref());
+        let mut next_calls: Vec<String> = next.into_iter().map(describe).collect();
         next_calls.dedup();
         next_calls.truncate(SHOWN_CALLS);
         Finding {
@@ -80,11 +69,17 @@ impl Finding {
                 Some(_) => Behaviour::GaveUp,
             },
             plan,
+            connection,
             next_calls,
+            is_same_connection,
             output: run.output.clone(),
             tries: 1,
             failures: 1,
         }
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.behaviour == Behaviour::GaveUp
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
@@ -96,6 +91,60 @@ impl Finding {
             [] => "No fault had hit, so the command fails by itself at times.".to_owned(),
             plan => Vec::from_iter(plan.iter().map(sentence)).join(" "),
         }
+    }
+}
+
+/// The call that the last fault hit, and the later calls, without events and keep-alives.
+struct Aftermath<'a> {
+    hit: &'a RecordedCall,
+    later: Vec<&'a RecordedCall>,
+}
+
+impl<'a> Aftermath<'a> {
+    fn of(record: &'a RunRecord) -> Option<Aftermath<'a>> {
+        let position = *record.hits.values().max()?;
+        let (hit, later) = record.calls.get(position..)?.split_first()?;
+        let is_own_decision =
+            |call: &&RecordedCall| ![EVENT, KEEP_ALIVE].contains(&call.method.as_str());
+        let later = later.iter().filter(is_own_decision).collect();
+        Some(Aftermath { hit, later })
+    }
+
+    /// Any connection counts, because a client with a pool may retry on another one.
+    fn has_more_work(&self) -> bool {
+        self.later.iter().any(|call| {
+            let is_retry = call.method == self.hit.method && call.key == self.hit.key;
+            let is_cleanup = CLEANUP.contains(&call.method.as_str()) && !is_retry;
+            is_related(self.hit, call) && !is_cleanup
+        })
+    }
+
+    /// Whether the last fault left the client without an error at which it could give up.
+    fn showed_no_error(&self, plan: &[FaultPlace]) -> bool {
+        use FaultAction::{Conflict, Delay, LoseLease};
+        let action = plan.last().map(|place| place.action);
+        let has_succeeded = matches!(self.hit.end.result.as_str(), "" | "succeeded");
+        matches!(action, Some(Conflict | Delay | LoseLease)) && has_succeeded
+    }
+
+    fn next_calls(&self, only_related: bool) -> Vec<&'a RecordedCall> {
+        let mut calls = self.later.clone();
+        if only_related {
+            calls.retain(|call| is_related(self.hit, call));
+        }
+        let is_same_connection = |call: &&RecordedCall| call.client == self.hit.client;
+        if calls.iter().any(is_same_connection) {
+            calls.retain(is_same_connection);
+        }
+        calls
+    }
+}
+
+fn describe(call: &RecordedCall) -> String {
+    let name = format!("{} {}", call.method, call.key);
+    match call.end.result.as_str() {
+        "" => name.trim_end().to_owned(),
+        result => format!("{} ({result})", name.trim_end()),
     }
 }
 
@@ -153,5 +202,27 @@ fn sentence(place: &FaultPlace) -> String {
         }
         FaultAction::Compact => format!("Just before the {call}, its revision was compacted."),
         _ => format!("The {call} timed out, and had no effect."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::rpc::faults::journal::CallEnd;
+
+    #[test]
+    fn the_next_calls_are_those_of_the_connection_that_was_hit() {
+        let call = |client: &str, method: &str| RecordedCall {
+            method: method.to_owned(),
+            key: "/a/n".to_owned(),
+            client: client.to_owned(),
+            end: CallEnd::default(),
+        };
+        let mut record = RunRecord::default();
+        record.calls = vec![call("ann", "Txn"), call("bob", "Put"), call("ann", "Range")];
+        record.hits.insert(0, 0);
+        let next = Aftermath::of(&record).unwrap().next_calls(true);
+        let shown: Vec<String> = next.into_iter().map(describe).collect();
+        assert_eq!(shown, ["Range /a/n"]);
     }
 }

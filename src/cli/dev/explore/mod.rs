@@ -3,10 +3,12 @@
 //! Two runs without faults show the calls, and which parts of their keys are random (`patterns`).
 //! `places` orders the faults that fit these calls. Each run has a new member, so nothing is left of
 //! the last one. A failure is repeated, reduced, and told in words (`finding`, `report`).
+//! `remarks` names risky calls that no fault can expose.
 
 mod finding;
 mod patterns;
 mod places;
+mod remarks;
 mod report;
 mod runs;
 
@@ -24,7 +26,7 @@ use finding::{Behaviour, Finding};
 use patterns::KeyPatterns;
 use places::Places;
 use report::{Obstacle, SearchReport};
-use runs::{CommandRun, Runner};
+use runs::Runner;
 
 const DEFAULT_RUNS: u32 = 100;
 
@@ -55,6 +57,7 @@ impl Search {
                 run.verdict(),
                 run.record.call_count
             ));
+            self.report.mistakes.clone_from(&run.record.mistakes);
             if let Some(obstacle) = Obstacle::in_plain(&run, is_second) {
                 self.report.obstacle = Some((obstacle, run.output));
                 return Ok(());
@@ -76,6 +79,7 @@ impl Search {
             patterns: KeyPatterns::learn(&plain[0].record.calls, calls),
             options,
         };
+        self.report.remarks = remarks::find(calls, &options.prefix_text(), &places.patterns);
         let singles = Vec::from_iter(places.singles(calls).into_iter().map(|it| vec![it]));
         if singles.is_empty() {
             self.report.obstacle = Some((Obstacle::NoPlace, String::new()));
@@ -122,13 +126,24 @@ impl Search {
             } else {
                 ""
             };
-            runner.tell(format!(
-                "run {number} of {total}: {text} {}{remark}\n",
+            let finding = (!run.has_passed()).then(|| Finding::of(&plan, &run, (number, total)));
+            let has_given_up = finding.as_ref().is_some_and(Finding::has_given_up);
+            let is_allowed = has_given_up && options.allow_give_up;
+            let verdict = if is_allowed {
+                "gave up".to_owned()
+            } else {
                 run.verdict()
+            };
+            runner.tell(format!(
+                "run {number} of {total}: {text} {verdict}{remark}\n"
             ));
-            self.report.missed.extend(has_missed.then_some(text));
-            if !run.has_passed() {
-                self.examine(runner, &plan, &run, (number, total)).await?;
+            if has_missed {
+                self.report.missed.push(text.clone());
+            }
+            if is_allowed {
+                self.report.gave_up.push(text);
+            } else if let Some(finding) = finding {
+                self.examine(runner, finding).await?;
             } else if let ([first], Some(call)) = (&plan[..], run.record.hits.get(&0)) {
                 let seconds = places.after(&run.record.calls, *call).into_iter();
                 pairs.extend(
@@ -146,18 +161,19 @@ impl Search {
     async fn examine(
         &mut self,
         runner: &mut Runner<'_, '_>,
-        plan: &[FaultPlace],
-        run: &CommandRun,
-        number: (usize, usize),
+        finding: Finding,
     ) -> Result<(), Failure> {
-        self.report.findings.push(Finding::of(plan, run, number));
+        self.report.findings.push(finding);
         let finding = self.report.findings.last_mut().expect("it was just added");
         // The first fault of a pair has already passed alone.
         if let [_, second] = &finding.plan[..] {
             let shorter = [second.clone()];
             let run = runner.run(&shorter).await?;
-            if !run.has_passed() && !run.record.hits.is_empty() {
-                *finding = Finding::of(&shorter, &run, number);
+            let reduced = Finding::of(&shorter, &run, finding.number);
+            // A client that gives up at the second fault alone says nothing about the pair.
+            let is_milder = reduced.has_given_up() && !finding.has_given_up();
+            if !run.has_passed() && !run.record.hits.is_empty() && !is_milder {
+                *finding = reduced;
             }
         }
         for _ in 0..CONFIRMATIONS {

@@ -85,6 +85,7 @@ mod tests {
                 [RecordedCall {
                     method: "Put".into(),
                     key: key.into(),
+                    client: String::new(),
                     end: CallEnd::default(),
                 }]
             };

@@ -6,7 +6,7 @@ use std::hash::Hash;
 use super::finding::is_related;
 use super::patterns::KeyPatterns;
 use crate::api::rpc::faults::FaultAction;
-use crate::api::rpc::faults::place::{EVENT, FaultPlace, key_matches, key_text};
+use crate::api::rpc::faults::place::{EVENT, FaultPlace, key_matches};
 use crate::cli::dev::options::DevOptions;
 use crate::cli::dev::record::RecordedCall;
 
@@ -60,10 +60,8 @@ impl Places<'_> {
 
     /// Numbers the calls as the member will.
     fn by_call(&self, calls: &[RecordedCall]) -> Vec<Vec<FaultPlace>> {
-        let DevOptions {
-            prefix, actions, ..
-        } = self.options;
-        let prefix = key_text(prefix.as_deref().unwrap_or_default().as_bytes());
+        let actions = &self.options.actions;
+        let prefix = self.options.prefix_text();
         let patterns = Vec::from_iter(calls.iter().map(|it| self.patterns.of(&it.key)));
         let starred: HashSet<&String> = patterns.iter().filter(|it| it.contains('*')).collect();
         let (mut seen, mut found) = (HashMap::new(), Vec::new());

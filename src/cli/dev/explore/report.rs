@@ -1,5 +1,6 @@
 //! The result of a search, as text and as JSON.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
@@ -7,12 +8,14 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::finding::{Behaviour, Finding};
+use super::remarks::Remark;
 use super::runs::CommandRun;
 use crate::cli::dev::cluster::plan_text;
 use crate::cli::dev::options::DevOptions;
+use crate::cli::dev::record::mistake_lines;
 use crate::logging::is_control_or_direction;
 
-/// The text shows this many runs in which the client gave up, and this many faults that missed.
+/// The text shows this many runs in which the client gave up, faults that missed, and keys of a remark.
 const MAX_SHOWN: usize = 3;
 
 /// Why there was no search.
@@ -68,6 +71,11 @@ pub(super) struct SearchReport {
     /// The plans of which a fault did not hit.
     pub(super) missed: Vec<String>,
     pub(super) findings: Vec<Finding>,
+    /// With `--allow-give-up`, the plans at which the client gave up. They are no findings.
+    pub(super) gave_up: Vec<String>,
+    pub(super) remarks: Vec<Remark>,
+    /// Those of a run without faults.
+    pub(super) mistakes: BTreeSet<String>,
 }
 
 impl SearchReport {
@@ -78,7 +86,12 @@ impl SearchReport {
 
     pub(super) fn text(&self, options: &DevOptions) -> String {
         if let Some((obstacle, output)) = &self.obstacle {
-            return format!("{}\n{}", obstacle.text(), indented(output));
+            return format!(
+                "{}\n{}{}",
+                obstacle.text(),
+                indented(output),
+                self.warnings()
+            );
         }
         let (mut text, mut gave_up) = (String::new(), 0);
         for (position, finding) in self.findings.iter().enumerate() {
@@ -90,13 +103,24 @@ impl SearchReport {
                 text += &indented(&finding.output);
             }
         }
+        let warnings = self.warnings();
+        if !warnings.is_empty() {
+            text += &format!("\n{warnings}");
+        }
         text += &format!("\n{} of {} runs failed.", self.findings.len(), self.runs);
         if self.is_interrupted {
             text += " The search was interrupted.";
         }
         if gave_up > 0 {
             text += &format!(
-                " In {gave_up}, the client seems to have given up; --prefix and --actions keep fixtures out."
+                " In {gave_up}, the client seems to have given up; --prefix and --actions keep fixtures out, and --allow-give-up lets such runs pass."
+            );
+        }
+        if !self.gave_up.is_empty() {
+            text += &format!(
+                "\nIn {} runs the client gave up, which is allowed: {}",
+                self.gave_up.len(),
+                first_few(&self.gave_up)
             );
         }
         if self.untried > 0 {
@@ -114,6 +138,17 @@ impl SearchReport {
         text + "\n"
     }
 
+    /// What a passing test can hide.
+    fn warnings(&self) -> String {
+        let mut text = mistake_lines(&self.mistakes);
+        for of_kind in self.remarks.chunk_by(|left, right| left.kind == right.kind) {
+            let keys: Vec<String> = of_kind.iter().map(|remark| remark.key.clone()).collect();
+            text += &of_kind[0].kind.text(&first_few(&keys));
+            text += "\n";
+        }
+        text
+    }
+
     pub(super) fn json(&self, options: &DevOptions) -> String {
         let of_finding = |it: &Finding| {
             json!({
@@ -121,7 +156,9 @@ impl SearchReport {
                 "kind": it.behaviour,
                 "faults": plan_text(&it.plan),
                 "story": it.story(),
+                "connection": it.connection,
                 "next_calls": it.next_calls,
+                "same_connection": it.is_same_connection,
                 "confirmed": it.is_confirmed(),
                 "replay": replay(it, options),
                 "output": it.output,
@@ -135,6 +172,9 @@ impl SearchReport {
             "runs": self.runs,
             "untried": self.untried,
             "missed": self.missed,
+            "gave_up": self.gave_up,
+            "remarks": self.remarks,
+            "mistakes": self.mistakes,
             "failures": Vec::from_iter(self.findings.iter().map(of_finding)),
         });
         format!("{object}\n")
@@ -153,10 +193,12 @@ fn describe(finding: &Finding, options: &DevOptions) -> String {
         text += "The client seems to have given up: it did no more work in that key's folder.\n";
     }
     if !finding.next_calls.is_empty() {
-        text += &format!(
-            "The client's next calls: {}\n",
-            finding.next_calls.join(", ")
-        );
+        let heading = if finding.is_same_connection {
+            "The client's next calls"
+        } else {
+            "The next calls, on other connections"
+        };
+        text += &format!("{heading}: {}\n", finding.next_calls.join(", "));
     }
     if finding.failures < finding.tries {
         text += &format!(
@@ -165,6 +207,13 @@ fn describe(finding: &Finding, options: &DevOptions) -> String {
         );
     }
     text + &format!("Again: {}\n", replay(finding, options))
+}
+
+fn first_few(items: &[String]) -> String {
+    match items.split_at_checked(MAX_SHOWN) {
+        Some((shown, rest @ [_, ..])) => format!("{} and {} more", shown.join(" "), rest.len()),
+        _ => items.join(" "),
+    }
 }
 
 fn indented(output: &str) -> String {

@@ -13,6 +13,7 @@ use tonic::Result;
 
 use super::contention::ContentionRecorder;
 use super::once_a_minute::OnceAMinute;
+use crate::api::mistakes::MistakeLog;
 use crate::api::rpc::access::{Authorizer, Call, Caller, guarded_read};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::quota;
@@ -45,6 +46,7 @@ pub(crate) struct KvService {
     /// The limit on a transaction's operations (TXN-20).
     pub(crate) max_txn_ops: usize,
     pub(crate) txn_ops_warning: OnceAMinute,
+    pub(crate) mistakes: MistakeLog,
 }
 
 impl KvService {
@@ -131,6 +133,10 @@ impl KvService {
             let (cost, operations) = run_blocking(measure).await?;
             self.warn_if_too_many(&caller, operations);
             return Err(self.refuse_invalid(refusal, cost).await);
+        }
+        if let Some((compare, mistake)) = validate::compares::first_mistake(&message) {
+            self.mistakes
+                .warn(caller.remote(), &mistake, Some(&compare.key));
         }
         if !txn::has_write(&message) {
             return self.read_txn(&caller, message).await;

@@ -179,7 +179,7 @@ impl WatchService {
             if let (Some(injector), Body::Events { events, .. }) =
                 (self.faults.injector_for(caller), &response.body)
             {
-                Box::pin(injector.before_events(events)).await?;
+                Box::pin(injector.before_events(caller, events)).await?;
             }
             let may_cut = matches!(response.body, Body::Events { fragment: true, .. });
             let kind = match response.body {

@@ -2,7 +2,8 @@
 //!
 //! The rules and error texts match Go's `protojson`, which etcd uses; no Rust library matches them.
 //! Field names may be spelled as in the `.proto` file or in camel case. Unknown fields and unknown
-//! enum names are ignored, except in [`STRICT_PACKAGE`]. `writer` does the opposite conversion.
+//! enum names are ignored and reported as mistakes, except in [`STRICT_PACKAGE`]. `writer` does the
+//! opposite conversion.
 
 mod scalars;
 mod tokens;
@@ -11,9 +12,10 @@ mod values;
 use std::borrow::Cow;
 
 use prost::encoding::{WireType, encode_key, encode_varint, key_len};
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
 use thiserror::Error;
 
+use crate::api::mistakes::{MAX_MISTAKES, excerpt};
 use scalars::integer;
 use tokens::{Lexer, SyntaxError, Token};
 pub(super) use values::ValueSplitter;
@@ -40,15 +42,17 @@ pub(super) enum JsonError {
 }
 
 /// Appends the first JSON value in `text` to `encoded` as protobuf. Empty input counts as `{}`.
+/// Returns a description of the first few names that were ignored.
 pub(super) fn read(
     descriptor: &MessageDescriptor,
     text: &[u8],
     encoded: &mut Vec<u8>,
-) -> Result<(), JsonError> {
+) -> Result<Vec<String>, JsonError> {
     let mut reader = JsonReader {
         text,
         tokens: Lexer::new(text),
         encoded,
+        mistakes: Vec::new(),
     };
     if !text.is_empty() {
         let first = reader.tokens.next()?;
@@ -59,13 +63,14 @@ pub(super) fn read(
         }
         outcome?;
     }
-    Ok(())
+    Ok(reader.mistakes)
 }
 
 struct JsonReader<'a> {
     text: &'a [u8],
     tokens: Lexer<'a>,
     encoded: &'a mut Vec<u8>,
+    mistakes: Vec<String>,
 }
 
 impl<'a> JsonReader<'a> {
@@ -89,9 +94,11 @@ impl<'a> JsonReader<'a> {
             let field = descriptor.get_field_by_name(&name);
             let Some(field) = field.or_else(|| descriptor.get_field_by_json_name(&name)) else {
                 if descriptor.package_name() == STRICT_PACKAGE {
-                    let problem = unknown_field(descriptor, key);
+                    let problem =
+                        format!("unknown field {}; {}", shown(key), known_fields(descriptor));
                     return Err(JsonError::Field(self.position(key), problem));
                 }
+                self.add_mistake(|| ignored_field(descriptor, &name));
                 self.skip_value()?;
                 continue;
             };
@@ -182,14 +189,19 @@ impl<'a> JsonReader<'a> {
             (Kind::Int64, _) => self.put_integer(number, integer(digits)?),
             (Kind::Uint64, _) => self.put_integer(number, integer::<u64>(digits)?.cast_signed()),
             (Kind::Enum(_), None) => self.put_integer(number, integer::<i32>(digits)?.into()),
-            (Kind::Enum(values), Some(name)) => {
-                if let Some(value) = values.get_value_by_name(name) {
-                    self.put_integer(number, value.number().into());
-                }
-            }
+            (Kind::Enum(values), Some(name)) => match values.get_value_by_name(name) {
+                Some(value) => self.put_integer(number, value.number().into()),
+                None => self.add_mistake(|| ignored_value(values, name)),
+            },
             _ => return None,
         }
         Some(())
+    }
+
+    fn add_mistake(&mut self, describe: impl FnOnce() -> String) {
+        if self.mistakes.len() < MAX_MISTAKES {
+            self.mistakes.push(describe());
+        }
     }
 
     fn put_integer(&mut self, number: u32, value: i64) {
@@ -240,16 +252,37 @@ impl<'a> JsonReader<'a> {
     }
 }
 
-fn unknown_field(descriptor: &MessageDescriptor, key: Token<'_>) -> String {
-    let known = Vec::from_iter(descriptor.fields().map(|field| field.name().to_owned()));
-    match known.is_empty() {
-        true => format!("unknown field {}; this request has no fields", shown(key)),
-        false => format!(
-            "unknown field {}; use one of {}",
-            shown(key),
-            known.join(", ")
-        ),
+fn ignored_field(message: &MessageDescriptor, name: &str) -> String {
+    format!(
+        "{} has no field '{}', so it is ignored; {}",
+        message.name(),
+        excerpt(name.as_bytes()),
+        known_fields(message)
+    )
+}
+
+fn ignored_value(values: &EnumDescriptor, name: &str) -> String {
+    let known: Vec<String> = values
+        .values()
+        .map(|value| value.name().to_owned())
+        .collect();
+    format!(
+        "{} has no value '{}', so it is ignored; use one of {}",
+        values.name(),
+        excerpt(name.as_bytes()),
+        known.join(", ")
+    )
+}
+
+fn known_fields(message: &MessageDescriptor) -> String {
+    let known: Vec<String> = message
+        .fields()
+        .map(|field| field.name().to_owned())
+        .collect();
+    if known.is_empty() {
+        return "this request has no fields".to_owned();
     }
+    format!("use one of {}", known.join(", "))
 }
 
 fn shown(token: Token<'_>) -> Cow<'_, str> {
@@ -271,7 +304,7 @@ mod tests {
 
     fn encode(path: &str, text: &str) -> Result<Vec<u8>, JsonError> {
         let (input, mut encoded) = (&methods::find(path).unwrap().input, Vec::new());
-        read(input, text.as_bytes(), &mut encoded).map(|()| encoded)
+        read(input, text.as_bytes(), &mut encoded).map(|_| encoded)
     }
 
     #[test]
