@@ -62,6 +62,7 @@ async fn a_compare_whose_operand_does_not_fit_is_logged_and_answered_as_in_etcd(
             false,
         ),
         (json!({"key": "eA==", "target": "CREATE"}), true),
+        (json!({"key": "eA==", "create_revision": 0}), true),
         (json!({"key": "YQ==", "mod_revision": 7}), true),
         (json!({"key": "Yg==", "mod_revision": 8}), true),
     ] {

@@ -155,7 +155,7 @@ impl DevMember {
         let name = self.name.clone();
         move |call| {
             if verbosity == Verbosity::Calls {
-                stderr.tell(format!("{name}: {}\n", printable(call.as_bytes())));
+                stderr.tell_if_room(format!("{name}: {}\n", printable(call.as_bytes())));
             }
         }
     }

@@ -78,7 +78,7 @@ pub(in crate::cli) struct DevOptions {
     /// Let --explore go on after the first wrong result or hang
     #[arg(long)]
     pub(super) keep_going: bool,
-    /// Let --explore pass a run in which the client only gave up at the injected error
+    /// Let --explore pass a run in which the client only gave up at the injected fault
     #[arg(long, requires = "explore")]
     pub(super) allow_give_up: bool,
     /// --explore takes a longer run for a hang [default: 5m without faults, then by that run's time]

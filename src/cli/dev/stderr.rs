@@ -10,6 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 /// Enough for a burst of warnings, in about a megabyte. Further texts are dropped and counted.
 const MAX_WAITING_TEXTS: usize = 4096;
 
+/// The supervisor itself prints a few lines for each member.
+const RESERVED_TEXTS: usize = 64;
+
 /// How long to wait for a slow reader of stderr.
 const READER_LIMIT: Duration = Duration::from_secs(2);
 
@@ -49,6 +52,15 @@ impl Stderr {
 
     pub(super) fn tell(&self, text: String) {
         self.queue(text, None);
+    }
+
+    /// For texts that can come in floods. They leave room in the queue for errors and the summary.
+    pub(super) fn tell_if_room(&self, text: String) {
+        if self.texts.capacity() > RESERVED_TEXTS {
+            self.tell(text);
+        } else {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Also waits a short time until the text is written.

@@ -114,10 +114,11 @@ fn a_key_that_changes_only_in_later_runs_is_still_hit() {
 fn giving_up_can_be_allowed_but_a_double_count_still_fails() {
     let sandbox = Sandbox::new();
     let options = "--actions lose-reply --allow-give-up";
-    let correct = r#""$STELE" put /a/leader ann --if-mod-revision 0"#;
+    let correct = r#"trap '"$STELE" del --prefix /a/' EXIT; "$STELE" del --prefix /a/
+        "$STELE" put /a/leader ann --if-mod-revision 0"#;
     let report = explore(&sandbox, options, correct);
     assert_eq!(report["passed"], true, "{report:#}");
-    assert_eq!(report["gave_up"], json!(["lose-reply:Txn:/a/leader:1"]));
+    assert_eq!(report["gave_up"][0]["faults"], "lose-reply:Txn:/a/leader:1");
 
     let wrong = r#"count() { "$STELE" get /a/n --print-value-only; }
         until "$STELE" put /a/n $(($(count) + 1)); do :; done
@@ -125,12 +126,18 @@ fn giving_up_can_be_allowed_but_a_double_count_still_fails() {
     let report = explore(&sandbox, options, wrong);
     assert_eq!(report["passed"], false, "{report:#}");
     assert_eq!(report["failures"][0]["same_connection"], false);
+
+    let careless = r#""$STELE" put /a/n job || true; "$STELE" get '' --prefix | grep job"#;
+    let report = explore(&sandbox, "--actions error --allow-give-up", careless);
+    assert_eq!(report["failures"][0]["faults"], "error:Put:/a/n:1");
 }
 
 #[test]
 fn a_passing_search_remarks_on_blind_puts_and_on_pages_without_a_revision() {
     let script = r#"s() { "$STELE" "$@"; }
         s put /a/1 x; s put /a/2 x; s put /b/1 x; s put /b/2 x
+        s get /t/1; s del --prefix /t/; s put /t/1 x
+        s get /b/1 /c --limit 1; s get / /c
         s get /blind; s put /blind 1
         s get /guarded; s put /guarded 1 --if-mod-revision 0; s put /guarded 2
         s get /a/ /a0 --limit 1; s get /a/2 /a0 --limit 1

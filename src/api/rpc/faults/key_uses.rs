@@ -20,6 +20,7 @@ pub(crate) enum KeyUse {
     BlindPut(String),
     /// A put after a compare, or the deletion of one key.
     OtherWrite(String),
+    DeleteMany,
     List {
         key: String,
         range_end: String,
@@ -34,12 +35,12 @@ impl KeyUse {
         match_type! { request;
             pb::RangeRequest(range) => uses.push(KeyUse::of_range(range));
             pb::PutRequest(put) => uses.extend(KeyUse::of_put(put, false));
-            pb::DeleteRangeRequest(deletion) => uses.push(KeyUse::OtherWrite(key_text(&deletion.key)));
+            pb::DeleteRangeRequest(deletion) => uses.push(KeyUse::of_deletion(deletion));
             pb::TxnRequest(txn) => for op in txn.success.iter().take(MAX_USES) {
                 match &op.request {
                     Some(Op::RequestRange(range)) => uses.push(KeyUse::of_range(range)),
                     Some(Op::RequestPut(put)) => uses.extend(KeyUse::of_put(put, !txn.compare.is_empty())),
-                    Some(Op::RequestDeleteRange(deletion)) => uses.extend(KeyUse::all_in(deletion)),
+                    Some(Op::RequestDeleteRange(deletion)) => uses.push(KeyUse::of_deletion(deletion)),
                     Some(Op::RequestTxn(_)) | None => {}
                 }
             };
@@ -57,6 +58,13 @@ impl KeyUse {
             range_end: key_text(&range.range_end),
             names_revision: range.revision > 0,
         }
+    }
+
+    fn of_deletion(deletion: &pb::DeleteRangeRequest) -> KeyUse {
+        if deletion.range_end.is_empty() {
+            return KeyUse::OtherWrite(key_text(&deletion.key));
+        }
+        KeyUse::DeleteMany
     }
 
     /// A put that keeps the value overwrites nothing.

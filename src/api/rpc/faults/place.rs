@@ -11,6 +11,9 @@ use super::rule::{self, FaultAction};
 /// Takes the place of the method for an event of a watch.
 pub(crate) const EVENT: &str = "Event";
 
+/// The [`key_text`] with which a range of all keys begins.
+pub(crate) const ALL_KEYS: &str = "%00";
+
 /// Its key is the first one of its lease.
 pub(crate) const KEEP_ALIVE: &str = "LeaseKeepAlive";
 

@@ -32,15 +32,12 @@ pub(super) fn request(method: &str, request: &dyn Any) -> String {
         text += &format!(" {}", keys(key, end))
     });
     match_type! { request;
-        pb::RangeRequest(range) => text += &unless_zero("revision", range.revision);
-        pb::RangeRequest(range) => text += &unless_zero("limit", range.limit);
-        pb::RangeRequest(range) => if range.serializable {
-            text += " serializable";
-        };
+        pb::RangeRequest(range) => text += &range_options(range);
         pb::PutRequest(put) => if !put.ignore_value {
             text += &format!(" {}", quoted(&put.value));
         };
         pb::PutRequest(put) => text += &lease(put.lease);
+        pb::PutRequest(put) => text += &flag("ignore_lease", put.ignore_lease);
         pb::WatchCreateRequest(watch) => text += &unless_zero("start_revision", watch.start_revision);
         pb::CompactionRequest(compaction) => text += &format!(" revision={}", compaction.revision);
         pb::LeaseGrantRequest(grant) => text += &format!(" TTL={}", grant.ttl);
@@ -59,9 +56,7 @@ pub(super) fn response(response: &dyn Any) -> String {
     let mut text = "OK".to_owned();
     match_type! { response;
         pb::RangeResponse(range) => text += &format!(" count={}", range.count);
-        pb::RangeResponse(range) => if range.more {
-            text += " more";
-        };
+        pb::RangeResponse(range) => text += &flag("more", range.more);
         pb::DeleteRangeResponse(deletion) => text += &format!(" deleted={}", deletion.deleted);
         pb::TxnResponse(txn) => text += &format!(" succeeded={}", txn.succeeded);
         pb::LeaseGrantResponse(grant) => text += &format!("{} TTL={}", lease(grant.id), grant.ttl);
@@ -85,6 +80,23 @@ pub(super) fn event(change: &KeyValue) -> String {
             quoted(&change.value)
         ),
     }
+}
+
+fn range_options(range: &pb::RangeRequest) -> String {
+    let options = [
+        unless_zero("revision", range.revision),
+        unless_zero("limit", range.limit),
+        flag(range.sort_target().as_str_name(), range.sort_target != 0),
+        flag(range.sort_order().as_str_name(), range.sort_order != 0),
+        flag("serializable", range.serializable),
+        flag("keys_only", range.keys_only),
+        flag("count_only", range.count_only),
+        unless_zero("min_mod_revision", range.min_mod_revision),
+        unless_zero("max_mod_revision", range.max_mod_revision),
+        unless_zero("min_create_revision", range.min_create_revision),
+        unless_zero("max_create_revision", range.max_create_revision),
+    ];
+    options.concat()
 }
 
 fn transaction(txn: &pb::TxnRequest, room: &mut usize) -> String {
@@ -165,6 +177,14 @@ fn keys(key: &[u8], end: &[u8]) -> String {
 
 fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", excerpt(bytes))
+}
+
+fn flag(name: &str, is_set: bool) -> String {
+    if is_set {
+        format!(" {name}")
+    } else {
+        String::new()
+    }
 }
 
 fn unless_zero(name: &str, number: i64) -> String {

@@ -59,8 +59,9 @@ fn mistake_in(compare: &Compare) -> Option<String> {
         ));
     };
     // Many clients leave out an operand that is zero.
-    let meant = target_of(compare.target_union.as_ref()?);
-    if meant == target {
+    let operand = compare.target_union.as_ref()?;
+    let meant = target_of(operand);
+    if meant == target || tests_existence(target, operand) {
         return None;
     }
     let zero = match target {
@@ -75,4 +76,15 @@ fn mistake_in(compare: &Compare) -> Option<String> {
         field_of(target),
         meant.as_str_name(),
     ))
+}
+
+/// All three fields are 0 exactly if the key does not exist, so such a compare does what was meant.
+/// A `mod_revision` of 0 is not exempt, because it is often the first round of a compare-and-swap.
+fn tests_existence(target: CompareTarget, operand: &TargetUnion) -> bool {
+    use CompareTarget::{Create, Mod, Version};
+    let is_zero = matches!(
+        operand,
+        TargetUnion::Version(0) | TargetUnion::CreateRevision(0)
+    );
+    is_zero && matches!(target, Version | Create | Mod)
 }

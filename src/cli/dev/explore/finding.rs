@@ -3,7 +3,8 @@
 use serde::Serialize;
 
 use super::runs::CommandRun;
-use crate::api::rpc::faults::place::{EVENT, FaultPlace, KEEP_ALIVE};
+use crate::api::rpc::faults::key_uses::KeyUse;
+use crate::api::rpc::faults::place::{ALL_KEYS, EVENT, FaultPlace, KEEP_ALIVE};
 use crate::api::rpc::faults::{FaultAction, PLANNED_DELAY};
 use crate::cli::dev::record::{RecordedCall, RunRecord};
 
@@ -113,7 +114,10 @@ impl<'a> Aftermath<'a> {
     /// Any connection counts, because a client with a pool may retry on another one.
     fn has_more_work(&self) -> bool {
         self.later.iter().any(|call| {
-            let is_retry = call.method == self.hit.method && call.key == self.hit.key;
+            // Many tests delete the same range before and after their work.
+            let is_teardown = matches!(call.end.key_uses[..], [KeyUse::DeleteMany]);
+            let is_retry =
+                call.method == self.hit.method && call.key == self.hit.key && !is_teardown;
             let is_cleanup = CLEANUP.contains(&call.method.as_str()) && !is_retry;
             is_related(self.hit, call) && !is_cleanup
         })
@@ -158,7 +162,7 @@ pub(super) fn is_related(hit: &RecordedCall, call: &RecordedCall) -> bool {
             .rfind('/')
             .filter(|it| *it > 0)
             .map_or(left, |slash| &left[..=slash]);
-        right.starts_with(folder)
+        left == ALL_KEYS || right.starts_with(folder)
     };
     is_near(&hit.key, &call.key) || is_near(&call.key, &hit.key)
 }

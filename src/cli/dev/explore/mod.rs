@@ -138,10 +138,10 @@ impl Search {
                 "run {number} of {total}: {text} {verdict}{remark}\n"
             ));
             if has_missed {
-                self.report.missed.push(text.clone());
+                self.report.missed.push(text);
             }
             if is_allowed {
-                self.report.gave_up.push(text);
+                self.report.gave_up.extend(finding);
             } else if let Some(finding) = finding {
                 self.examine(runner, finding).await?;
             } else if let ([first], Some(call)) = (&plan[..], run.record.hits.get(&0)) {

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::patterns::KeyPatterns;
 use crate::api::rpc::faults::key_uses::KeyUse;
+use crate::api::rpc::faults::place::ALL_KEYS;
 use crate::cli::dev::record::RecordedCall;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -76,6 +77,8 @@ fn puts_without_compare(calls: &[RecordedCall]) -> Vec<&str> {
                         found.push(key.as_str());
                     }
                 }
+                // Usually the cleanup between two tests.
+                KeyUse::DeleteMany => read.clear(),
                 KeyUse::List { .. } => {}
             }
         }
@@ -91,7 +94,18 @@ struct UnfinishedList<'a> {
     range_end: &'a str,
 }
 
-/// The first key of each such list. A next page keeps one end of the range, and moves the other.
+impl UnfinishedList<'_> {
+    /// A next page keeps one end of the range, and moves the other inwards.
+    fn is_continued_by(&self, key: &str, range_end: &str) -> bool {
+        let is_open = |end: &str| end == ALL_KEYS;
+        let begins_later = key > self.key;
+        let ends_earlier =
+            (is_open(range_end), range_end) < (is_open(self.range_end), self.range_end);
+        begins_later || ends_earlier
+    }
+}
+
+/// The first key of each such list.
 fn pages_without_revision(calls: &[RecordedCall]) -> Vec<&str> {
     let mut found = Vec::new();
     let mut unfinished: Vec<UnfinishedList<'_>> = Vec::new();
@@ -110,7 +124,7 @@ fn pages_without_revision(calls: &[RecordedCall]) -> Vec<&str> {
             .iter()
             .rposition(|list| list.key == key || list.range_end == range_end);
         let previous = position.map(|position| unfinished.remove(position));
-        let continued = previous.filter(|list| list.key != key || list.range_end != range_end);
+        let continued = previous.filter(|list| list.is_continued_by(key, range_end));
         if let Some(list) = &continued
             && !names_revision
         {

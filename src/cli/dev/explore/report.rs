@@ -71,8 +71,8 @@ pub(super) struct SearchReport {
     /// The plans of which a fault did not hit.
     pub(super) missed: Vec<String>,
     pub(super) findings: Vec<Finding>,
-    /// With `--allow-give-up`, the plans at which the client gave up. They are no findings.
-    pub(super) gave_up: Vec<String>,
+    /// With `--allow-give-up`, the runs in which the client gave up. They do not count as failed.
+    pub(super) gave_up: Vec<Finding>,
     pub(super) remarks: Vec<Remark>,
     /// Those of a run without faults.
     pub(super) mistakes: BTreeSet<String>,
@@ -117,10 +117,15 @@ impl SearchReport {
             );
         }
         if !self.gave_up.is_empty() {
+            let plans: Vec<String> = self
+                .gave_up
+                .iter()
+                .map(|run| plan_text(&run.plan))
+                .collect();
             text += &format!(
                 "\nIn {} runs the client gave up, which is allowed: {}",
                 self.gave_up.len(),
-                first_few(&self.gave_up)
+                first_few(&plans)
             );
         }
         if self.untried > 0 {
@@ -172,7 +177,7 @@ impl SearchReport {
             "runs": self.runs,
             "untried": self.untried,
             "missed": self.missed,
-            "gave_up": self.gave_up,
+            "gave_up": Vec::from_iter(self.gave_up.iter().map(of_finding)),
             "remarks": self.remarks,
             "mistakes": self.mistakes,
             "failures": Vec::from_iter(self.findings.iter().map(of_finding)),

@@ -133,6 +133,9 @@ fn is_meant_as_json(text: &str) -> bool {
 
 fn parse_yaml(text: &str) -> Result<Pairs, String> {
     check_depth(text)?;
+    if text.lines().any(|line| line.starts_with("%TAG ")) {
+        return Err("the YAML directive %TAG is not supported: remove it".to_owned());
+    }
     let mut documents = serde_norway::Deserializer::from_str(text);
     let first = documents.next().ok_or("it is empty")?;
     let pairs = Pairs::deserialize(first).map_err(|error| error.to_string())?;
@@ -225,6 +228,11 @@ mod tests {
                 r#""b" has the YAML tag "!secret""#,
             ),
             ("a: !ENV ${HOME}", r#""!ENV""#),
+            ("a: !<tag:example.com,2000:s> x", "example.com"),
+            (
+                "%TAG !e! tag:yaml.org,2002:\n---\na: !e!binary YQ==",
+                "%TAG",
+            ),
             ("a: ! b", r#""!""#),
             ("!x a: b", r#""!x""#),
             ("a:\n  !!binary YWJj", r#""!!binary""#),

@@ -8,25 +8,28 @@ use serde::de::{
 };
 
 /// A scalar with one of these tags means the text that is written after it.
-const HARMLESS: [&str; 6] = [
+const HARMLESS: [&str; 8] = [
     "!!str",
     "!!int",
     "!!float",
     "!!bool",
     "!!null",
     "!!timestamp",
+    "!!python/str",
+    "!!python/unicode",
 ];
 
 /// The parser reports only local tags, which begin with one `!`. So a copy of the text has this in
-/// place of the two spellings of YAML's own tags. Within a string, the change does no harm.
-const LOCAL_PREFIX: &str = "!yaml.org/";
+/// place of `!!`, and a `!` within each `!<...>`. Within a string, these changes do no harm.
+const LOCAL_PREFIX: &str = "!~";
 
 /// The position of the first entry with a tag that is not harmless, and the tag. The first document
-/// in `text` must be a map of scalars.
+/// in `text` must be a map of scalars, and the text must have no `%TAG` directive.
 pub(super) fn first_tagged(text: &str) -> Result<Option<(usize, String)>, serde_norway::Error> {
     let copy = text
         .replace("!!", LOCAL_PREFIX)
-        .replace("!<tag:yaml.org,2002:", &format!("!<{LOCAL_PREFIX}"));
+        .replace("!<", "!<!")
+        .replace("!tag:yaml.org,2002:", LOCAL_PREFIX);
     match serde_norway::Deserializer::from_str(&copy).next() {
         Some(document) => document.deserialize_map(Entries),
         None => Ok(None),

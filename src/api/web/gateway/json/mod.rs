@@ -253,6 +253,9 @@ impl<'a> JsonReader<'a> {
 }
 
 fn ignored_field(message: &MessageDescriptor, name: &str) -> String {
+    // A wrongly built login can have its password in the place of a name.
+    let has_secret = message.get_field_by_name("password").is_some();
+    let name = if has_secret { "(hidden)" } else { name };
     format!(
         "{} has no field '{}', so it is ignored; {}",
         message.name(),
