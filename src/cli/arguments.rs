@@ -82,7 +82,7 @@ fn name_first(args: Vec<OsString>) -> Vec<OsString> {
     while let Some(arg) = args.next() {
         let text = arg.to_string_lossy();
         if !text.starts_with('-') {
-            let has_subcommands = ordered.len() == 1 && text == "snapshot";
+            let has_subcommands = ordered.len() == 1 && matches!(&*text, "snapshot" | "lease");
             ordered.push(arg);
             if has_subcommands {
                 continue;

@@ -5,6 +5,9 @@ use std::path::Path;
 
 pub(super) const EXIT_ERROR: u8 = 1;
 pub(super) const EXIT_USAGE: u8 = 2;
+/// A call of `lease timetolive`, `lease list` or `lease keep-alive` has failed.
+pub(super) const EXIT_BAD_CONNECTION: u8 = 2;
+pub(super) const EXIT_INVALID_INPUT: u8 = 3;
 /// The output format is not supported.
 pub(super) const EXIT_BAD_FEATURE: u8 = 4;
 /// A call to a server has failed.
@@ -12,19 +15,24 @@ pub(super) const EXIT_INTERRUPTED: u8 = 5;
 pub(super) const EXIT_BAD_ARGS: u8 = 128;
 
 /// What each exit code means, for the manual.
-pub(super) const EXIT_CODES: [(u8, &str); 6] = [
+pub(super) const EXIT_CODES: [(u8, &str); 7] = [
     (
         0,
         "Success. The server exits with 0 after SIGINT or SIGTERM, and after its member is removed.",
     ),
     (
         EXIT_ERROR,
-        "An error, such as a missing or invalid option, a damaged file or a failed check. For put, get, del \
-         and status, also a failed call or compare.",
+        "An error, such as a missing or invalid option, a damaged file or a failed check. For put, get, del, \
+         txn, lease grant, lease revoke and status, also a failed call. For put, also a failed compare.",
     ),
     (
         EXIT_USAGE,
-        "The server has an unknown flag, or a flag's value has the wrong type.",
+        "The server has an unknown flag, or a flag's value has the wrong type. For the other lease \
+         commands, a failed call.",
+    ),
+    (
+        EXIT_INVALID_INPUT,
+        "The input of txn is invalid. Nothing was sent.",
     ),
     (
         EXIT_BAD_FEATURE,
@@ -36,7 +44,8 @@ pub(super) const EXIT_CODES: [(u8, &str); 6] = [
     ),
     (
         EXIT_BAD_ARGS,
-        "The arguments contradict each other, or a file name or put's value is missing.",
+        "The arguments contradict each other, a file name or put's value is missing, or a lease \
+         command has no valid ID or TTL.",
     ),
 ];
 

@@ -30,14 +30,14 @@ use std::process::ExitCode;
 use crate::node::priority;
 
 /// The commands of etcdctl that stele lacks.
-const ETCDCTL_COMMANDS: &str = "alarm auth compact compaction downgrade elect endpoint lease lock \
-    make-mirror member move-leader role txn user";
+const ETCDCTL_COMMANDS: &str = "alarm auth compact compaction downgrade elect endpoint lock \
+    make-mirror member move-leader role user";
 
 /// Runs the process and returns its exit code.
 pub fn run() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     if is_called_etcdutl() {
-        return tools::run(args);
+        return tools::run(&args);
     }
     let word = |position: usize| args.get(position).and_then(|arg| arg.to_str());
     if let Some(hint) = missing_command(&args) {
@@ -46,9 +46,9 @@ pub fn run() -> ExitCode {
     }
     match (word(1), word(2)) {
         (Some("help"), None | Some("serve" | "--help" | "-h")) => print(&tools::help()),
-        (Some("help"), _) => tools::run(args),
+        (Some("help"), _) => tools::run(&args),
         (Some(name), _) if tools::has(name) || arguments::is_client_option(name) => {
-            tools::run(args)
+            tools::run(&args)
         }
         (Some(priority::TRIAL_ARGUMENT), None) => priority::trial(),
         (Some(dev::GUARD_ARGUMENT), _) => dev::guard(args.into_iter().skip(1)),

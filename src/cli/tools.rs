@@ -6,13 +6,15 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::error::ContextKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use super::archive::ArchiveTool;
 use super::client::fault::{self, FaultTool};
 use super::client::{
-    CheckTool, ClientOptions, DeleteOptions, GetOptions, HistoryOptions, PutOptions, QuotaTool,
-    RestoreRangeOptions, SaveOptions, StatusOptions, TopOptions, WatchOptions,
+    CheckTool, ClientOptions, DeleteOptions, GetOptions, HistoryOptions, LeaseTool, PutOptions,
+    QuotaTool, RestoreRangeOptions, SaveOptions, StatusOptions, TopOptions, TxnOptions,
+    WatchOptions,
 };
 use super::convert::ConvertOptions;
 use super::dev::{self, DevOptions};
@@ -51,8 +53,13 @@ enum Tool {
     Get(GetOptions),
     /// Deletes a key or a range of keys
     Del(DeleteOptions),
+    /// Runs a transaction from stdin: compares, then requests for success and for failure
+    Txn(TxnOptions),
     /// Prints the changes of a key or a range of keys as they happen
     Watch(WatchOptions),
+    /// Grants, renews, shows and revokes leases
+    #[command(subcommand)]
+    Lease(LeaseTool),
     /// Lists the last revisions that changed a prefix, to find the one before a mistake
     History(HistoryOptions),
     /// Shows each endpoint's role, lag, space and trouble; in a pipe or with -w, prints what
@@ -81,6 +88,7 @@ enum Tool {
     #[command(aliases = ["r", "re", "res"])]
     RestoreRange(RestoreRangeOptions),
     /// Shows the largest prefixes, the hottest keys or the last conflicts of a running member
+    #[command(alias = "t")]
     Top(TopOptions),
     /// Sets, lists and removes quotas on key prefixes
     #[command(subcommand)]
@@ -150,19 +158,19 @@ pub(super) fn help() -> String {
 }
 
 /// Runs a subcommand. `args` begins with the program's name.
-pub(super) fn run(args: Vec<OsString>) -> ExitCode {
-    if let Some(program) = program_of_watch(&args) {
+pub(super) fn run(args: &[OsString]) -> ExitCode {
+    if let Some(program) = program_of_watch(args) {
         eprintln!(
             "Error: watch cannot run the program {program:?}; use etcdctl for that. If it is a \
              range end, put -- before the key"
         );
         return ExitCode::from(EXIT_BAD_ARGS);
     }
-    let tools: Tools = match arguments::parse(args) {
+    let tools: Tools = match arguments::parse(args.to_vec()) {
         Ok(tools) => tools,
         Err(error) if error.use_stderr() => {
             eprint!("{}", escape_controls(&error.to_string()));
-            return ExitCode::from(EXIT_ERROR);
+            return ExitCode::from(usage_exit_code(args, &error));
         }
         // clap reports `--help` as an error.
         Err(error) => return print(&error.to_string()),
@@ -179,6 +187,16 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
     }
 }
 
+/// etcdctl's `txn` and `lease` tell a wrong positional argument from a wrong option.
+fn usage_exit_code(args: &[OsString], error: &clap::Error) -> u8 {
+    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    let is_positional = argument.is_some_and(|name| !name.starts_with('-'));
+    match arguments::command_name(args).as_deref() {
+        Some("txn" | "lease") if is_positional => EXIT_BAD_ARGS,
+        _ => EXIT_ERROR,
+    }
+}
+
 /// Finds the program in etcdctl's `watch KEY -- PROGRAM`. clap would take it for a range end.
 fn program_of_watch(args: &[OsString]) -> Option<String> {
     let (command, rest) = args.split_at(args.iter().position(|arg| arg == "--")?);
@@ -192,7 +210,13 @@ impl Tools {
     fn run(self) -> Result<String, Failure> {
         let is_like_etcdctl = matches!(
             self.tool,
-            Tool::Put(_) | Tool::Get(_) | Tool::Del(_) | Tool::Watch(_) | Tool::Status(_)
+            Tool::Put(_)
+                | Tool::Get(_)
+                | Tool::Del(_)
+                | Tool::Txn(_)
+                | Tool::Watch(_)
+                | Tool::Lease(_)
+                | Tool::Status(_)
         );
         let variable = std::env::var("ETCDCTL_WRITE_OUT").ok();
         let variable = variable.filter(|name| is_like_etcdctl && !name.is_empty());
@@ -206,6 +230,8 @@ impl Tools {
             }
             Tool::Del(options) => options.run(is_json(form?, "del")?),
             Tool::Watch(options) => options.run(is_json(form?, "watch")?),
+            Tool::Txn(options) => options.run(is_json(form?, "txn")?),
+            Tool::Lease(tool) => tool.run(is_json(form?, "lease")?),
             Tool::History(options) => options.run(is_json(form?, "history")?),
             Tool::Status(options) if chosen.is_none() && std::io::stdout().is_terminal() => {
                 options.run_on_terminal()

@@ -15,11 +15,15 @@ fn stele(line: &str) -> (i32, String) {
     output_of(Command::new(Program::Stele.path()).args(line.split(' ')))
 }
 
-const COMMANDS: [&str; 24] = [
+const COMMANDS: [&str; 28] = [
     "put",
     "get",
     "del",
+    "txn",
     "watch",
+    "lease",
+    "lease grant",
+    "lease keep-alive",
     "history",
     "status",
     "dev",
@@ -112,7 +116,7 @@ fn other_commands_of_etcdctl_get_a_one_line_answer() {
     for (line, name) in [
         ("member list", "member"),
         ("endpoint health", "endpoint"),
-        ("--endpoints a:1 lease grant 5", "lease"),
+        ("--endpoints a:1 user list", "user"),
     ] {
         let (code, text) = stele(line);
         assert_eq!((code, text.lines().count()), (1, 1), "{text}");

@@ -14,7 +14,7 @@ use crate::command_line::output_of;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
 
-fn shell(server: &Server, line: &str) -> Command {
+pub fn shell(server: &Server, line: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!(r#"stele() {{ "$STELE" "$@"; }}; {line}"#)]);
     shell.env("STELE", Program::Stele.path());
@@ -24,14 +24,14 @@ fn shell(server: &Server, line: &str) -> Command {
     shell
 }
 
-fn check(server: &Server, steps: &[(&str, i32, &str)]) {
+pub fn check(server: &Server, steps: &[(&str, i32, &str)]) {
     for &(line, code, text) in steps {
         let found = output_of(&mut shell(server, line));
         assert_eq!(found, (code, text.to_owned()), "{line}");
     }
 }
 
-async fn start() -> Server {
+pub async fn start() -> Server {
     Server::start(Settings::new(Program::Stele)).await
 }
 
@@ -172,10 +172,10 @@ async fn the_history_shows_the_revision_of_a_mistake() {
 }
 
 /// A command that runs until it is dropped.
-struct Running(Child);
+pub struct Running(Child);
 
 impl Running {
-    fn start(server: &Server, line: &str, output: &Path) -> Running {
+    pub fn start(server: &Server, line: &str, output: &Path) -> Running {
         let mut command = shell(server, &format!("exec {line}"));
         command.stdout(File::create(output).unwrap());
         Running(command.stderr(Stdio::null()).spawn().unwrap())
@@ -189,7 +189,7 @@ impl Drop for Running {
     }
 }
 
-async fn wait_for_text(output: &Path, text: &str) -> String {
+pub async fn wait_for_text(output: &Path, text: &str) -> String {
     let wait = Wait::until("the command has printed the text").every_ms(50);
     loop {
         let found = fs::read_to_string(output).unwrap();

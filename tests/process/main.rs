@@ -27,5 +27,6 @@ mod start;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;
+mod txn_and_lease;
 mod warnings;
 mod write_rates;

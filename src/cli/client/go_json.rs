@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use prost::Name;
-use prost_reflect::{DynamicMessage, Value};
+use prost_reflect::{DynamicMessage, ReflectMessage as _, Value};
 
 use crate::logging::escape_controls;
 use crate::proto::POOL;
@@ -22,7 +22,12 @@ fn of_value(value: &Value) -> String {
         Value::Message(message) => {
             let fields = message.fields();
             let fields = fields.map(|(it, value)| format!("\"{}\":{}", it.name(), of_value(value)));
-            format!("{{{}}}", Vec::from_iter(fields).join(","))
+            let object = format!("{{{}}}", Vec::from_iter(fields).join(","));
+            // Go has a field for the `oneof` itself.
+            match message.descriptor().name() {
+                "ResponseOp" => format!("{{\"Response\":{object}}}"),
+                _ => object,
+            }
         }
         Value::List(items) => format!("[{}]", Vec::from_iter(items.iter().map(of_value)).join(",")),
         Value::Bytes(bytes) => format!("\"{}\"", BASE64_STANDARD.encode(bytes)),

@@ -8,6 +8,7 @@ pub(super) mod fault;
 mod fill;
 mod go_json;
 mod keys;
+mod lease;
 mod newest_write;
 mod quota;
 mod restore_range;
@@ -28,7 +29,10 @@ use tokio::runtime::Runtime;
 pub(super) use self::check::CheckTool;
 use self::error::{CallError, CallErrorKind};
 pub(super) use self::fill::put_all;
-pub(super) use self::keys::{DeleteOptions, GetOptions, HistoryOptions, PutOptions, WatchOptions};
+pub(super) use self::keys::{
+    DeleteOptions, GetOptions, HistoryOptions, PutOptions, TxnOptions, WatchOptions,
+};
+pub(super) use self::lease::LeaseTool;
 pub(super) use self::newest_write::NewestWrite;
 pub(super) use self::quota::{QuotaRows, QuotaTool, quota_table};
 pub(super) use self::restore_range::RestoreRangeOptions;
@@ -109,7 +113,7 @@ pub(super) struct ClientOptions {
     /// Timeout for connecting
     #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", default_value = "2s", value_parser = parse_duration)]
     dial_timeout: Duration,
-    /// Timeout for the whole command [default: 5s for put, get, del and status, else none]
+    /// Timeout for the whole command [default: 5s for put, get, del, txn, lease and status, else none]
     #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_parser = parse_duration)]
     command_timeout: Option<Duration>,
 }
@@ -160,20 +164,27 @@ impl ClientOptions {
         report: impl Fn(&CallError),
         work: impl AsyncFn(Link) -> Result<T, CallError>,
     ) -> Result<T, Failure> {
-        let mut client = self.clone();
-        let attempts = async {
-            loop {
-                match client.connected(async |link, _| work(link).await).await {
-                    Err(error) if has_begun.get() && error.kind != CallErrorKind::Refused => {
-                        report(&error);
-                    }
-                    outcome => return outcome,
-                }
-                client.endpoints.rotate_left(1);
-                tokio::time::sleep(RECONNECT_PAUSE).await;
-            }
-        };
+        let attempts = self.reconnecting(has_begun, report, work);
         Ok(runtime()?.block_on(self.limited(attempts))?)
+    }
+
+    async fn reconnecting<T>(
+        &self,
+        has_begun: &Cell<bool>,
+        report: impl Fn(&CallError),
+        work: impl AsyncFn(Link) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let mut client = self.clone();
+        loop {
+            match client.connected(async |link, _| work(link).await).await {
+                Err(error) if has_begun.get() && error.kind != CallErrorKind::Refused => {
+                    report(&error);
+                }
+                outcome => return outcome,
+            }
+            client.endpoints.rotate_left(1);
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
     }
 
     async fn within_timeout<T>(
@@ -345,6 +356,14 @@ async fn while_connected<T>(
             Err(error) => CallError::broken(&error),
         }),
     }
+}
+
+/// Makes a request that fails at once if the member has no leader.
+fn requiring_leader<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    let yes = tonic::metadata::MetadataValue::from_static("true");
+    request.metadata_mut().insert("hasleader", yes);
+    request
 }
 
 /// Converts a message between its server-side and client-side generated types.

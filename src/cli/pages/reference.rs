@@ -20,6 +20,9 @@ const EXAMPLES: &[&str] = &[
     "stele get /jobs/ --prefix --keys-only",
     "stele del /jobs/ --prefix",
     "stele watch /jobs/ --prefix --rev 42",
+    "stele txn -i",
+    "stele lease grant 60",
+    "stele lease timetolive 694da2cc9dd49e03 --keys",
     "stele history /jobs/ --deletions",
     "stele status --cluster",
     "stele dev --port 0 -- go test ./...",
@@ -126,6 +129,9 @@ fn section(parent: &str, command: &Command, built_parent: &Command) -> String {
         text += " It takes the [connection options](#connection).";
     }
     text += &format!("\n\n```text\n{}\n```\n", usage(built));
+    if let Some(details) = command.get_after_help() {
+        text += &format!("\n```text\n{details}\n```\n");
+    }
     if !own.is_empty() {
         text += &format!("\n{HEAD}");
         text.extend(own.iter().copied().map(row));

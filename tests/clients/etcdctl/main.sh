@@ -140,6 +140,44 @@ del same/g --prefix --prev-kv
 del same/gone -w json
 del same/absent
 END
+    # outcome INPUT COMMAND...: the output and the exit code, from the same keys each time.
+    outcome() {
+        etcdctl put same/txn 1 >/dev/null
+        { "${@:2}" <<<"$1" 2>/dev/null || echo "exit $?"; } | without_revisions
+    }
+    # A bar is a line break.
+    while read -r line; do
+        for option in -i --hex --write-out=json; do
+            input=${line//|/$'\n'}
+            equals "stele txn $option: $line" "$(outcome "$input" etcdctl txn $option)" \
+                "$(outcome "$input" "$STELE_SERVER" txn $option)"
+        done
+    done <<'END'
+value("same/txn") = "1"|ver("same/txn") > "0"||put same/txn "a \"\t\u00e9\x41\101\\" --prev-kv|get same/txn||
+c(`same/txn`) < "1"||put same/txn 2||get same/ --prefix --keys-only --limit 2|del same/txn --prev-kv|
+mod("same/a") != "0"||put same/txn '\n "x"'|get same/txn|get absent|del absent||
+|put same/txn {"a":"it's"}|get same/txn||
+|put same/txn 1|put same/txn 2||
+||
+mod(same/txn) = 1|||
+END
+    # lease_outcome PROGRAM WORDS: the same for a lease command. ID is a new lease with one key.
+    lease_outcome() {
+        local id words
+        id=$(etcdctl lease grant 600 | cut -d ' ' -f 2)
+        etcdctl put same/leased 1 --lease "$id" >/dev/null
+        read -ra words <<<"${2/ID/$id}"
+        outcome '' "$1" lease "${words[@]}" |
+            sed -E 's/\b[0-9a-f]{16}\b/HEX/; s/[0-9]{17,}/DECIMAL/g; s/(remaining\(|"ttl":)[0-9]+/\1/'
+        etcdctl lease revoke "$id" &>/dev/null || true
+    }
+    for line in list 'timetolive ID' 'timetolive ID --keys' 'timetolive 5' 'keep-alive --once ID' \
+        'keep-alive --once 5' 'keep-alive 5' 'revoke ID' 'revoke 5' 'revoke 5 6' 'grant 600' 'grant x' grant; do
+        for form in simple json; do
+            equals "stele lease $line -w $form" "$(lease_outcome etcdctl "$line -w $form")" \
+                "$(lease_outcome "$STELE_SERVER" "$line -w $form")"
+        done
+    done
     watch_briefly() {
         : >"$scratch/events"
         "$@" >"$scratch/events" &

@@ -13,6 +13,17 @@ use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse};
 #[derive(Debug, Args)]
 pub(in crate::cli) struct GetOptions {
     #[command(flatten)]
+    get: GetArguments,
+    #[command(flatten)]
+    output: OutputOptions,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+/// The arguments that `get` also has in a transaction.
+#[derive(Debug, Args)]
+pub(super) struct GetArguments {
+    #[command(flatten)]
     range: RangeOptions,
     /// Read at this revision; 0: the current one
     #[arg(long, alias = "revision", default_value_t = 0)]
@@ -38,10 +49,6 @@ pub(in crate::cli) struct GetOptions {
     /// l: linearizable; s: serializable, which needs no quorum but may be stale
     #[arg(long, default_value = "l", value_parser = ["l", "s"])]
     consistency: String,
-    #[command(flatten)]
-    output: OutputOptions,
-    #[command(flatten)]
-    client: ClientOptions,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -61,7 +68,7 @@ enum Direction {
 
 impl GetOptions {
     pub(in crate::cli) fn run(&self, form: Form) -> Result<String, Failure> {
-        let request = self.request()?;
+        let request = self.get.request()?;
         let range = async |link| Ok(kv_client(link).range(request).await?);
         let response = self.client.call(range)?.into_inner();
         let mut output = self.output.begin();
@@ -69,17 +76,25 @@ impl GetOptions {
             output.json(&response);
         } else if form == Form::Fields {
             print_fields(&mut output, &response);
-        } else if self.count_only {
+        } else {
+            self.get.print(&mut output, &response);
+        }
+        output.finish()
+    }
+}
+
+impl GetArguments {
+    pub(super) fn print(&self, output: &mut Printout, response: &RangeResponse) {
+        if self.count_only {
             output.line(response.count.to_string());
         } else if self.print_value_only {
             response.kvs.iter().for_each(|kv| output.value(&kv.value));
         } else {
             output.pairs(&response.kvs);
         }
-        output.finish()
     }
 
-    fn request(&self) -> Result<RangeRequest, Failure> {
+    pub(super) fn request(&self) -> Result<RangeRequest, Failure> {
         let (key, range_end) = self.range.bounds()?;
         let sort_target = match self.sort_by {
             SortBy::Key => SortTarget::Key,

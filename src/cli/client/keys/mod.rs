@@ -1,11 +1,12 @@
-//! The commands on keys: `put`, `get`, `del`, `watch` and `history`.
+//! The commands on keys: `put`, `get`, `del`, `txn`, `watch` and `history`.
 //!
-//! The first four have etcdctl's common options and its output. All use only etcd's API, so they
+//! The first five have etcdctl's common options and its output. All use only etcd's API, so they
 //! work with etcd too.
 
 mod get;
 mod history;
 mod output;
+mod txn;
 mod watch;
 mod write;
 
@@ -17,6 +18,7 @@ use clap::Args;
 
 pub(in crate::cli) use self::get::GetOptions;
 pub(in crate::cli) use self::history::HistoryOptions;
+pub(in crate::cli) use self::txn::TxnOptions;
 pub(in crate::cli) use self::watch::WatchOptions;
 pub(in crate::cli) use self::write::{DeleteOptions, PutOptions};
 use super::Link;

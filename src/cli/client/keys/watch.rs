@@ -5,12 +5,12 @@ use std::collections::HashSet;
 
 use clap::Args;
 use futures_util::{Stream, StreamExt as _, stream};
-use tonic::{Request, Streaming};
+use tonic::Streaming;
 
 use super::RangeOptions;
 use super::output::{OutputOptions, Printout};
 use crate::cli::client::go_json::go_json;
-use crate::cli::client::{CallError, ClientOptions, Link};
+use crate::cli::client::{CallError, ClientOptions, Link, requiring_leader};
 use crate::cli::failure::{EXIT_INTERRUPTED, Failure};
 use crate::cli::print::printable;
 use crate::proto::client::etcdserverpb::watch_client::WatchClient;
@@ -133,11 +133,9 @@ pub(super) async fn open(
     later: impl Stream<Item = RequestUnion> + Send + 'static,
 ) -> Result<Streaming<WatchResponse>, CallError> {
     let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(later);
-    let mut request = Request::new(requests.map(|it| WatchRequest {
+    let request = requiring_leader(requests.map(|it| WatchRequest {
         request_union: Some(it),
     }));
-    let yes = tonic::metadata::MetadataValue::from_static("true");
-    request.metadata_mut().insert("hasleader", yes);
     let mut client = WatchClient::new(link).max_decoding_message_size(usize::MAX);
     Ok(client.watch(request).await?.into_inner())
 }
