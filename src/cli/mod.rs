@@ -21,6 +21,7 @@ mod serve;
 mod signals;
 mod snapshot_path;
 mod tools;
+mod unknown_command;
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write as _};
@@ -36,7 +37,7 @@ const ETCDCTL_COMMANDS: &str = "alarm auth compact compaction downgrade elect en
 /// Runs the process and returns its exit code.
 pub fn run() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    if is_called_etcdutl() {
+    if is_called("etcdutl") {
         return tools::run(&args);
     }
     let word = |position: usize| args.get(position).and_then(|arg| arg.to_str());
@@ -54,6 +55,9 @@ pub fn run() -> ExitCode {
         (Some(dev::GUARD_ARGUMENT), _) => dev::guard(args.into_iter().skip(1)),
         (Some(dev::SUPERVISOR_ARGUMENT), _) => dev::supervise(args.into_iter().skip(1)),
         (Some("serve"), _) => serve::run(args.into_iter().skip(2)),
+        (Some(word), _) if !word.starts_with('-') && !is_called("etcd") => {
+            tools::refuse_unknown(&args, word)
+        }
         _ => serve::run(args.into_iter().skip(1)),
     }
 }
@@ -81,9 +85,9 @@ fn missing_command(args: &[OsString]) -> Option<String> {
     }
 }
 
-fn is_called_etcdutl() -> bool {
+fn is_called(name: &str) -> bool {
     let program = std::env::args_os().next();
-    program.is_some_and(|path| Path::new(&path).ends_with("etcdutl"))
+    program.is_some_and(|path| Path::new(&path).ends_with(name))
 }
 
 /// The environment. Variables that are not UTF-8 are skipped.

@@ -12,7 +12,7 @@ use tracing::info;
 
 use super::archive::{ArchiveKeyOption, ArchiveMoment, on_replay_thread};
 use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, check_exists};
-use super::is_called_etcdutl;
+use super::is_called;
 use super::progress::ProgressBar;
 use super::snapshot_path::SnapshotPath;
 use crate::archive::{Catalog, SCRATCH_PREFIX, SeenRevisions, has_writer, is_archive};
@@ -107,7 +107,7 @@ impl RestoreOptions {
         // create NAME.stele if NAME.etcd already has stele data: a server would then choose
         // NAME.stele and ignore the data in NAME.etcd.
         if data_dir.is_none()
-            && !is_called_etcdutl()
+            && !is_called("etcdutl")
             && DirContent::of(&config.data_dir)? != DirContent::Stele
         {
             config.data_dir = format!("{}.stele", config.name).into();

@@ -6,8 +6,8 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::error::ContextKind;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Command, CommandFactory, Parser, Subcommand};
 
 use super::archive::ArchiveTool;
 use super::client::fault::{self, FaultTool};
@@ -24,7 +24,7 @@ use super::inspect::{self, InspectOptions};
 use super::print::Form;
 use super::restore::RestoreOptions;
 use super::snapshot_path::SnapshotPath;
-use super::{arguments, pages, print};
+use super::{arguments, pages, print, unknown_command};
 use crate::formats::snapshot::{self, SnapshotFile};
 use crate::logging::escape_controls;
 use crate::node::SERVER_VERSION;
@@ -169,6 +169,11 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
     let tools: Tools = match arguments::parse(args.to_vec()) {
         Ok(tools) => tools,
         Err(error) if error.use_stderr() => {
+            if error.kind() == ErrorKind::InvalidSubcommand
+                && let Some(word) = error.get(ContextKind::InvalidSubcommand)
+            {
+                return refuse_unknown(args, &word.to_string());
+            }
             eprint!("{}", escape_controls(&error.to_string()));
             return ExitCode::from(usage_exit_code(args, &error));
         }
@@ -185,6 +190,15 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
             ExitCode::from(failure.code)
         }
     }
+}
+
+/// Reports that `word`, one of `args`, is not a command.
+pub(super) fn refuse_unknown(args: &[OsString], word: &str) -> ExitCode {
+    let root = Tools::command().subcommands(["serve", "help"].map(Command::new));
+    // `help lease grnat` gets the same answer as `lease grnat`.
+    let args = Vec::from_iter(args.iter().filter(|arg| *arg != "help").cloned());
+    eprintln!("Error: {}", unknown_command::message(&root, &args, word));
+    ExitCode::from(EXIT_ERROR)
 }
 
 /// etcdctl's `txn` and `lease` tell a wrong positional argument from a wrong option.

@@ -1,5 +1,6 @@
 //! Tests the command line: help, versions, manual pages and error messages.
 
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use crate::support::process::Program;
@@ -100,6 +101,33 @@ fn mistyped_flags_get_a_suggestion() {
         let hint = text.split("Usage").next().unwrap();
         assert!(code != 0 && hint.contains("--data-dir"), "{text}");
     }
+}
+
+#[test]
+fn mistyped_commands_get_a_suggestion() {
+    for (line, advice) in [
+        ("gte a", "`stele get`?"),
+        ("GET a", "`stele get`?"),
+        ("--endpoints a:1 gte a", "`stele get`?"),
+        ("set a b", "`stele put`?"),
+        ("start", "`stele serve`?"),
+        ("lease grnat 5", "`stele lease grant`?"),
+        ("help lease grnat", "`stele lease grant`?"),
+        ("lease xyz", "`stele lease --help` lists"),
+        ("\x1b[J", r#""\u{1b}[J"; `stele --help` lists"#),
+    ] {
+        let (code, text) = stele(line);
+        assert!(text.starts_with("Error: unknown command \""), "{text}");
+        assert!(code == 1 && text.contains(advice), "{line}: {text}");
+    }
+    assert_eq!(stele("-w json t --help"), stele("top --help"));
+}
+
+#[test]
+fn under_the_name_etcd_a_word_is_an_invalid_flag() {
+    let mut command = Command::new(Program::Stele.path());
+    let (code, text) = output_of(command.arg0("etcd").arg("start"));
+    assert!(code == 1 && text.contains("is not a valid flag"), "{text}");
 }
 
 #[test]
