@@ -11,6 +11,7 @@ use stele::proto::client::etcdserverpb::{
 };
 
 use crate::command_line::output_of;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
 
@@ -169,6 +170,23 @@ async fn the_history_shows_the_revision_of_a_mistake() {
         ("stele watch a --rev 2", 5, canceled),
     ];
     check(&server, &steps);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_quorum_is_explained() {
+    let mut cluster = Cluster::start(&[Program::Stele; 2], Settings::new(Program::Stele)).await;
+    cluster.servers[1].kill();
+    for words in ["get a", "put a 1 --user ann:x", "lease grant 5", "watch a"] {
+        let line = format!("stele {words} --command-timeout 300ms");
+        let wait = Wait::until("the error names the cause").every_ms(50);
+        loop {
+            let (code, text) = output_of(&mut shell(&cluster.servers[0], &line));
+            if code != 0 && text.contains("cannot reach a majority") {
+                break;
+            }
+            wait.again((words, text)).await;
+        }
+    }
 }
 
 /// A command that runs until it is dropped.

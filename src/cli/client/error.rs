@@ -9,6 +9,10 @@ use tonic::{Code, Status};
 use crate::cli::failure::{EXIT_INTERRUPTED, Failure};
 use crate::net::dial::DialError;
 
+pub(super) const NO_LEADER: &str = "etcdserver: no leader";
+pub(super) const NO_LEADER_EXPLANATION: &str =
+    "A member without a leader cannot reach a majority, or an election is running.";
+
 #[derive(Debug)]
 pub(super) struct CallError {
     pub(super) kind: CallErrorKind,
@@ -23,6 +27,8 @@ pub(super) enum CallErrorKind {
     Lagging,
     /// The member has refused the password, or the request.
     Refused,
+    /// The command timeout has passed.
+    TimedOut,
     /// Any other error, such as a broken connection.
     Other,
 }
@@ -51,6 +57,17 @@ impl CallError {
             kind: CallErrorKind::Unavailable,
             text: "it has not started yet".to_owned(),
         }
+    }
+
+    pub(super) fn timed_out() -> CallError {
+        CallError {
+            kind: CallErrorKind::TimedOut,
+            text: "context deadline exceeded".to_owned(),
+        }
+    }
+
+    pub(super) fn is_no_leader(&self) -> bool {
+        self.text.ends_with(NO_LEADER)
     }
 
     pub(super) fn other(reason: impl ToString) -> CallError {

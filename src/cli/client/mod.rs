@@ -10,6 +10,7 @@ mod go_json;
 mod keys;
 mod lease;
 mod newest_write;
+mod no_leader;
 mod quota;
 mod restore_range;
 mod save;
@@ -143,7 +144,7 @@ impl ClientOptions {
     /// Connects and runs `work`, within the command timeout.
     fn run<T>(&self, work: impl AsyncFnOnce(Link) -> Result<T, CallError>) -> Result<T, Failure> {
         let working = self.within_timeout(async |link, _| work(link).await);
-        Ok(runtime()?.block_on(working)?)
+        runtime()?.block_on(no_leader::explained(self, working))
     }
 
     /// Runs a command of one call, with etcdctl's default timeout and exit code.
@@ -165,7 +166,7 @@ impl ClientOptions {
         work: impl AsyncFn(Link) -> Result<T, CallError>,
     ) -> Result<T, Failure> {
         let attempts = self.reconnecting(has_begun, report, work);
-        Ok(runtime()?.block_on(self.limited(attempts))?)
+        runtime()?.block_on(no_leader::explained(self, self.limited(attempts)))
     }
 
     async fn reconnecting<T>(
@@ -202,7 +203,7 @@ impl ClientOptions {
             None => working.await,
             Some(limit) => match tokio::time::timeout(limit, working).await {
                 Ok(result) => result,
-                Err(_) => Err(CallError::other("context deadline exceeded")),
+                Err(_) => Err(CallError::timed_out()),
             },
         }
     }

@@ -5,7 +5,7 @@ use indexmap::IndexSet;
 use unicode_width::UnicodeWidthStr as _;
 
 use super::survey::{Reading, Sighting, Vitals};
-use crate::cli::client::error::CallErrorKind;
+use crate::cli::client::error::{CallErrorKind, NO_LEADER, NO_LEADER_EXPLANATION};
 use crate::cli::print::{printable, rounded_bytes};
 
 const MAX_COLUMNS: usize = 100;
@@ -19,11 +19,7 @@ const HEADERS: [&str; 7] = ["NAME", "ID", "ROLE", "SERVER", "LAG", "SPACE", "TRO
 
 /// For each known error of `Status`: a part of its text, the table's words, and the note.
 const KNOWN_ERRORS: [(&str, &str, &str); 3] = [
-    (
-        "etcdserver: no leader",
-        "no leader",
-        "A member without a leader cannot reach a majority, or an election is running.",
-    ),
+    (NO_LEADER, "no leader", NO_LEADER_EXPLANATION),
     (
         "alarm:NOSPACE",
         "no space",
