@@ -66,10 +66,22 @@ inBothSetups("the first view shows the limit and an alarm", { flags: quota }, as
   await tab.sees("of 50 MB", "dd");
 });
 
-scenario("a banner warns of fault injection", { flags: ["--stele-faults"] }, async ({ tab }) => {
+const withFaults = { flags: ["--stele-faults"] };
+inBothSetups("a neutral banner lists the active fault rules", withFaults, async ({ tab, page, server }) => {
   await tab.open();
-  await tab.sees("Fault injection is on. This server is for tests only.", "[role=alert]");
+  await tab.sees("No rule is active", "[role=status]");
+  await server.call("stele/fault/add", { action: "delay", prefix: btoa("/<b>"), milliseconds: 5, count: 1 });
+  await tab.sees("delay: 5 ms, prefix /<b>, count 1", "[role=status]");
+  assert.equal(await page.locator("[role=alert]:not(:empty)").count(), 0);
   await tab.checkAccessibility();
+  await server.put("/<b>", "uses up the rule");
+  await tab.sees("No rule is active", "[role=status]");
+});
+
+scenario("only root sees the fault rules", { ...withFaults, isSecure: true }, async ({ tab, server }) => {
+  await server.addUser("ann", { "/ann/": "READ" });
+  await tab.open("", "ann");
+  await tab.sees("Only root can see the rules.", "[role=status]");
 });
 
 const flags = ["--warning-unary-request-duration=1ns"];

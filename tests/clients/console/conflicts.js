@@ -22,7 +22,9 @@ inBothSetups("a conflict shows what the winning write changed", {}, async ({ tab
 
   await tab.open("conflicts");
   await tab.sees("3 failed and 0 succeeded");
-  await tab.sees(/^1\/quota$|3\/quota39 B\/quota/, "tr");
+  await tab.sees("1/quota", "[aria-label='Most failed compares'] tr");
+  await tab.sees("3/quota", "[aria-label='Most writes'] tr");
+  await tab.sees("39 B/quota", "[aria-label='Most bytes written'] tr");
   await tab.expand(`/quota: expected mod_revision = ${seen}, found ${won}`);
   await tab.sees("used: 1", "del");
   await tab.sees("used: 2", "ins");
@@ -32,7 +34,7 @@ inBothSetups("a conflict shows what the winning write changed", {}, async ({ tab
   await tab.expand("/never");
   await tab.sees("The key did not exist.");
   await tab.checkAccessibility();
-  assert.equal(await page.getByText("Fault injection is on.").count(), 0);
+  assert.equal(await page.getByText("This server is for tests").count(), 0);
 
   await server.call("kv/compaction", { revision: created });
   await tab.open("conflicts?prefix=/q");

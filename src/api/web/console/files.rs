@@ -22,7 +22,7 @@ files! {
     "image/svg+xml" in "page/": "icon.svg";
     "text/javascript; charset=utf-8" in "page/scripts/":
         "api.js" "bytes.js" "changes.js" "charts.js" "cluster.js" "conflicts.js" "diff.js" "dom.js"
-        "editor.js" "format.js" "history.js" "key.js" "keys.js" "leases.js" "live.js" "login.js"
+        "editor.js" "faults.js" "format.js" "history.js" "key.js" "keys.js" "leases.js" "live.js" "login.js"
         "main.js" "route.js" "search.js" "tree.js" "users.js" "value.js";
 }
 

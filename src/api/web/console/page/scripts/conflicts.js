@@ -29,16 +29,20 @@ export function conflictsView({ prefix, signal }) {
 /** @param {Bytes} prefix @param {AbortSignal} signal */
 async function hotPanel(prefix, signal) {
   const hot = await call("Contention.HotKeys", { prefix: btoa(prefix), limit: SHOWN_HOT_KEYS }, signal);
-  /** @param {HotKey | undefined} entry @param {(amount: Int64) => string} format */
-  const cells = (entry, format) => {
-    if (!entry) return ["", ""];
-    return [format(entry.amount), entry.is_truncated ? keyName(entry) : keyLink(atob(entry.key))];
-  };
-  const { by_failed_compares: failed = [], by_writes: writes = [], by_bytes: bytes = [] } = hot;
-  const rows = Array.from({ length: Math.max(failed.length, writes.length, bytes.length) }, (_, rank) =>
-    row([...cells(failed[rank], count), ...cells(writes[rank], count), ...cells(bytes[rank], size)]),
+  const rankings = [
+    ranking("Most failed compares", "Failed", count, hot.by_failed_compares),
+    ranking("Most writes", "Writes", count, hot.by_writes),
+    ranking("Most bytes written", "Bytes", size, hot.by_bytes),
+  ];
+  return [el("div", "rankings", ...rankings)];
+}
+
+/** @param {string} title @param {string} column @param {(amount: Int64) => string} format @param {HotKey[]} entries */
+function ranking(title, column, format, entries = []) {
+  const rows = entries.map((entry) =>
+    row([format(entry.amount), entry.is_truncated ? keyName(entry) : keyLink(atob(entry.key))]),
   );
-  return [table("Hot keys", ["Failed compares", "Key", "Writes", "Key", "Bytes", "Key"], el("tbody", {}, ...rows))];
+  return el("div", {}, el("h3", {}, title), table(title, [column, "Key"], el("tbody", {}, ...rows)));
 }
 
 /** @param {HotKey | Conflict} entry */

@@ -25,8 +25,9 @@ const NO_LEADER = "No quorum: this member knows no leader, so reads and writes w
 
 const links = VIEWS.map(({ title }) => el("a", {}, title));
 const [account, failure, heading] = [el("div", "bar"), el("div", "toast"), el("h1", "unseen")];
-const [storeLine, quorumLine, alarmLine, faultsLine] = [el("p", "store"), problem(""), problem(""), problem("")];
+const [storeLine, quorumLine, alarmLine] = [el("p", "store"), problem(""), problem("")];
 const damageLine = problem("");
+const faultsLine = el("p", { className: "notice", role: "status" });
 const content = new Slot(new AbortController().signal);
 
 function showView() {
@@ -43,7 +44,7 @@ function showView() {
     // The session is a promise, so that the view's own calls need not wait for it.
     const visit = { prefix: "", ...place, session: loadSession(), signal };
     watchCapacity(signal);
-    const [elements] = await Promise.all([view.load().then((build) => build(visit)), visit.session]);
+    const [elements] = await Promise.all([view.load().then((build) => build(visit)), showFaults(visit)]);
     return elements;
   });
 }
@@ -71,9 +72,16 @@ async function watchCapacity(signal) {
   poll(signal, refreshOrClear);
 }
 
+/** @param {import("./route.js").Visit} visit */
+async function showFaults(visit) {
+  const session = await visit.session;
+  if (!session.has_faults) return setText(faultsLine, "");
+  const { watchFaults } = await import("./faults.js");
+  watchFaults(faultsLine, session, visit.signal);
+}
+
 async function loadSession() {
   const session = await call("Console.Session", {});
-  setText(faultsLine, session.has_faults ? "Fault injection is on. This server is for tests only." : "");
   fill(
     account,
     !connection.isWritable && badge("read-only"),

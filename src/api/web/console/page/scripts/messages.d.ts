@@ -23,6 +23,18 @@ type Difference = { key: Base64; is_created?: true; is_deleted?: true };
 type RevisionChanges = { revision: Int64; put?: Int64; deleted?: Int64; first_key: Base64 };
 type Permission = { permType?: "WRITE" | "READWRITE"; key?: Base64; range_end?: Base64 };
 type Member = { ID: Int64; name?: string; clientURLs?: string[]; isLearner?: true };
+type RuleStatus = {
+  rule: {
+    action: string;
+    prefix?: Base64;
+    method?: string;
+    count?: Int64;
+    probability?: string;
+    milliseconds?: Int64;
+    error?: string;
+  };
+  injected?: Int64;
+};
 type Session = { user?: string; is_unrestricted?: true; oldest_revision: Int64; revision: Int64; has_faults?: true };
 type HotKey = { key: Base64; is_truncated?: true; amount: Int64 };
 type Conflict = {
@@ -74,6 +86,7 @@ type Responses = {
   "Console.Versions": { versions?: { revision: Int64; is_deletion?: true }[]; next?: Int64 };
   "Contention.Conflicts": { conflicts?: Conflict[]; succeeded_compares?: Int64; failed_compares?: Int64 };
   "Contention.HotKeys": { by_writes?: HotKey[]; by_bytes?: HotKey[]; by_failed_compares?: HotKey[] };
+  "Faults.ListRules": { rules?: RuleStatus[] };
   "KV.Range": { kvs?: KeyValue[]; count?: Int64 };
   "KV.Txn": { succeeded?: true };
   "Maintenance.Snapshot": { blob?: Base64 };
