@@ -34,6 +34,9 @@ link=(-C "linker=$tools-gcc" -L "$static" -C link-arg=-specs=builtin.specs)
 suffix=${triple//-/_}
 export "CC_$suffix=$tools-gcc" "CXX_$suffix=$tools-g++" "AR_$suffix=$tools-ar"
 export "BINDGEN_EXTRA_CLANG_ARGS_$suffix=--sysroot='$("$tools-gcc" -print-sysroot)'"
+# One dependency also links a shared library, which nothing uses. For this machine's CPU the default
+# linker can do that, and the variable would make Cargo rebuild all build scripts.
+[[ $cpu == "$(uname -m)" ]] || export "CARGO_TARGET_${suffix^^}_LINKER=$tools-gcc"
 
 scripts/cargo.sh rustc --release --locked --bin stele --target "$triple" --target-dir "$folder/build" -- "${link[@]}"
 install -D "$folder/build/$triple/release/stele" "$folder/$architecture/stele"

@@ -141,7 +141,7 @@ macro_rules! with_methods {
             // Root only. A server without `--stele-faults` says first that it lacks the service.
             "stele.faults.Faults" faults {
                 Unary "AddRule" => add_rule: InMethod, audit Admin, console Never, ["stele/fault/add"];
-                Unary "ListRules" => list_rules: InMethod, audit Admin, console Read, ["stele/fault/list"];
+                Unary "ListRules" => list_rules: InMethod, audit Read, console Read, ["stele/fault/list"];
                 Unary "ClearRules" => clear_rules: InMethod, audit Admin, console Never, ["stele/fault/clear"];
                 Unary "Mark" => mark: InMethod, audit Admin, console Never, ["stele/mark"];
                 Unary "Reset" => reset: InMethod, audit Admin, console Never, ["stele/reset"];

@@ -46,9 +46,10 @@ async fn a_transaction_is_read_as_people_type_it() {
         ),
         ("\nget '' --prefix --count-only", "SUCCESS\n\n2\n"),
     ] {
-        assert_eq!(txn(&server, input), (0, output.to_owned()), "{input}");
+        let input = format!("{input}\n\n\n");
+        assert_eq!(txn(&server, &input), (0, output.to_owned()), "{input}");
     }
-    assert!(txn(&server, "\n\nput a 1").1.contains("never run"));
+    assert!(txn(&server, "\n\nput a 1\n\n").1.contains("never run"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,6 +57,9 @@ async fn an_unclear_transaction_is_not_sent() {
     let server = start().await;
     for (input, error) in [
         ("", "stdin is empty"),
+        ("\nput a cut", "ends too early"),
+        ("\nput a 1\n", "ends too early"),
+        ("\nput a 1\n\n ", "ends too early"),
         ("put a 1", "line 1: requests must follow an empty line"),
         ("\nmod('a') = '1'", "line 2: compares must come before"),
         ("\nput a 1\n\n\nput b 1", "line 5: the third empty line"),
@@ -95,7 +99,7 @@ async fn a_write_with_a_lost_reply_is_not_repeated() {
     let mut command = Command::new(Program::Stele.path());
     let script = r#"export ETCDCTL_ENDPOINTS="$ETCDCTL_ENDPOINTS,$ETCDCTL_ENDPOINTS"
         "$0" fault add lose-reply --method Txn --count 1
-        printf '\nput a 1' | "$0" txn && exit 1
+        printf '\nput a 1\n\n\n' | "$0" txn && exit 1
         "$0" get a -w fields"#;
     command.args(["dev", "--port", "0", "--", "sh", "-c", script]);
     let (code, text) = output_of(command.arg(Program::Stele.path()));
@@ -109,7 +113,11 @@ async fn a_lease_holds_keys_until_it_is_revoked() {
     for (line, code, expected) in [
         ("stele put 'a\x1b' 1 --lease ID", 0, "OK"),
         ("stele lease timetolive ID --keys", 0, "keys([a\\x1b])\n"),
-        ("echo \"lease('a\x1b') = 'ID'\" | stele txn", 0, "SUCCESS"),
+        (
+            "echo \"lease('a\x1b') = 'ID'\n\n\n\" | stele txn",
+            0,
+            "SUCCESS",
+        ),
         ("stele lease --dial-timeout 1m list", 0, "1 leases\nID\n"),
         ("stele lease keep-alive --once ID", 0, "with TTL(600)\n"),
         ("stele lease revoke ID", 0, "lease ID revoked\n"),
@@ -147,4 +155,19 @@ async fn keep_alive_outlasts_a_restart_but_not_a_ttl_without_a_server() {
     .await;
     server.kill();
     wait_for_text(output.path(), "expired or revoked").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_alive_does_not_wait_for_a_frozen_member_or_for_its_reader() {
+    let server = start().await;
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let frozen = frozen.local_addr().unwrap();
+    let id = grant(&server, 9);
+    // `yes` keeps the pipe full, until the reader has looked at the lease and exits.
+    let line = format!(
+        r#"{{ yes & ETCDCTL_ENDPOINTS={frozen},$ETCDCTL_ENDPOINTS stele lease keep-alive {id}; }} |
+        {{ sleep 14; stele lease timetolive {id}; }}"#
+    );
+    let (_, text) = output_of(&mut shell(&server, &line));
+    assert!(text.contains("remaining"), "{text}");
 }

@@ -274,8 +274,8 @@ mod tests {
         assert_eq!(
             reads.join(" "),
             "Capacity Changes Children Conflicts Damage Differences Fields Hash HashKV Health \
-             HotKeys Leader LeaseLeases LeaseTimeToLive Leases Locks MemberList Observe QuotaList \
-             Range RangeStream Search Session SlowCalls Status Usage Versions Watch WriteRateList"
+             HotKeys Leader LeaseLeases LeaseTimeToLive Leases ListRules Locks MemberList Observe \
+             QuotaList Range RangeStream Search Session SlowCalls Status Usage Versions Watch WriteRateList"
         );
         unaudited.retain(|name| !name.starts_with("grpc.health."));
         assert_eq!(unaudited, [""; 0]);

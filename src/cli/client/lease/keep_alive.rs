@@ -1,21 +1,36 @@
-//! `lease keep-alive`: renews a lease three times per TTL, and reconnects after an error.
+//! `lease keep-alive`: renews a lease three times per TTL.
+//!
+//! It renews through all endpoints at once, so a frozen member costs no time. Another thread than
+//! the one that renews does the printing, so a blocked terminal cannot lose the lease.
 //!
 //! Like etcdctl, it also ends if no renewal succeeds for a whole TTL, because a script must then
 //! assume that the lease is lost.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-use futures_util::stream;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::output;
-use crate::cli::client::{CallError, ClientOptions, Link, runtime};
+use crate::cli::client::{CALL_TIMEOUT, CallError, CallErrorKind, ClientOptions, Link, runtime};
 use crate::cli::failure::Failure;
 use crate::cli::print::printable;
 use crate::cli::write_stdout;
 use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::client::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+
+/// The pause before a reconnect, and between checks of the deadline. The shortest TTL is 2 s.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Further lines are dropped while the output is blocked, as in etcd's Go client.
+const MAX_WAITING_LINES: usize = 16;
+
+enum RenewerOutput {
+    Renewed(LeaseKeepAliveResponse),
+    Warning(String),
+}
 
 pub(super) fn once(client: &ClientOptions, id: i64, is_json: bool) -> Result<String, Failure> {
     let renewal = client.call(async |link| renew(link, id).await)?;
@@ -30,70 +45,112 @@ pub(super) fn until_ended(
     id: i64,
     is_json: bool,
 ) -> Result<String, Failure> {
-    // An error of the first renewal ends the command, because the options may be wrong.
-    let first = client.call(async |link| renew(link, id).await)?;
-    if let Some(first) = first
-        && write_stdout(output::renewed(&first, is_json).as_bytes())?
-    {
-        let renewer = LeaseRenewer {
-            id,
-            is_json,
-            ttl: Duration::from_secs(first.ttl.unsigned_abs()),
-            renewed_at: Cell::new(Instant::now()),
-        };
-        runtime()?.block_on(renewer.run(client))?;
+    let (lines, waiting_lines) = sync_channel(MAX_WAITING_LINES);
+    let renewer = LeaseRenewer {
+        client: client.clone(),
+        id,
+        lines,
+        patience: Cell::new(client.command_timeout.unwrap_or(CALL_TIMEOUT)),
+        renewed_at: Cell::new(Instant::now()),
+        printed_at: Cell::new(None),
+        last_error: RefCell::new(CallError::timed_out()),
+    };
+    let runtime = runtime()?;
+    let renewing = std::thread::Builder::new().spawn(move || runtime.block_on(renewer.run()))?;
+    for line in waiting_lines {
+        match line {
+            RenewerOutput::Warning(text) => eprintln!("{}", printable(text.as_bytes())),
+            RenewerOutput::Renewed(renewal) => {
+                if !write_stdout(output::renewed(&renewal, is_json).as_bytes())? {
+                    return Ok(String::new());
+                }
+            }
+        }
     }
+    renewing
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     Ok(output::ended(id, is_json))
 }
 
 struct LeaseRenewer {
+    client: ClientOptions,
     id: i64,
-    is_json: bool,
-    ttl: Duration,
+    lines: SyncSender<RenewerOutput>,
+    /// How long to go on without a renewal: the command timeout at first, and then the TTL.
+    patience: Cell<Duration>,
     renewed_at: Cell<Instant>,
+    /// `None` until a renewal has succeeded.
+    printed_at: Cell<Option<Instant>>,
+    last_error: RefCell<CallError>,
 }
 
 impl LeaseRenewer {
-    async fn run(&self, client: &ClientOptions) -> Result<(), Failure> {
-        let has_begun = Cell::new(true);
-        let last_error = Cell::new(String::new());
-        let report = |error: &CallError| {
-            let text = printable(error.to_string().as_bytes());
-            if last_error.replace(text.clone()) != text {
-                eprintln!("{text}; reconnecting");
+    async fn run(self) -> Result<(), CallError> {
+        let endpoints = self.client.named_endpoints();
+        let mut renewals: FuturesUnordered<_> =
+            endpoints.map(|url| self.renew_through(url)).collect();
+        while self.renewed_at.get().elapsed() < self.patience.get() {
+            if let Ok(outcome) = timeout(PAUSE, renewals.next()).await {
+                return outcome.unwrap_or_else(|| Err(CallError::other("no endpoints")));
             }
+        }
+        drop(renewals);
+        if self.printed_at.get().is_none() {
+            return Err(self.last_error.into_inner());
+        }
+        let warning = "Warning: no renewal succeeded within the lease's TTL.";
+        self.print(RenewerOutput::Warning(warning.to_owned()));
+        Ok(())
+    }
+
+    /// Returns when the lease has ended, or the member has refused the user.
+    async fn renew_through(&self, endpoint: &str) -> Result<(), CallError> {
+        let client = ClientOptions {
+            endpoints: vec![endpoint.to_owned()],
+            ..self.client.clone()
         };
-        let work = async |link| self.renew_repeatedly(link).await;
-        tokio::select! {
-            outcome = client.reconnecting(&has_begun, report, work) => outcome??,
-            () = self.expiry() => eprintln!("Warning: no renewal succeeded within the lease's TTL."),
+        let mut last_warning = String::new();
+        loop {
+            let work = async |link, _: &_| self.renew_repeatedly(link).await;
+            let error = match client.connected(work).await {
+                Err(error) if error.kind != CallErrorKind::Refused => error,
+                outcome => return outcome,
+            };
+            let warning = format!("{error}; reconnecting");
+            if warning != last_warning {
+                self.print(RenewerOutput::Warning(warning.clone()));
+                last_warning = warning;
+            }
+            self.last_error.replace(error);
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn renew_repeatedly(&self, link: Link) -> Result<(), CallError> {
+        while let Some(renewal) = renew(link.clone(), self.id).await? {
+            let ttl = Duration::from_secs(renewal.ttl.unsigned_abs());
+            let interval = ttl / 3;
+            let now = Instant::now();
+            self.patience.set(ttl);
+            self.renewed_at.set(now);
+            // One line for each interval, however many endpoints there are.
+            if self
+                .printed_at
+                .get()
+                .is_none_or(|time| now - time >= interval)
+            {
+                self.printed_at.set(Some(now));
+                self.print(RenewerOutput::Renewed(renewal));
+            }
+            sleep(interval).await;
         }
         Ok(())
     }
 
-    /// The inner error is one of stdout, which a new connection would not cure.
-    async fn renew_repeatedly(&self, link: Link) -> Result<std::io::Result<()>, CallError> {
-        // After the pause and an unanswered renewal, a third of the TTL is left for another member.
-        let interval = self.ttl / 3;
-        loop {
-            sleep_until(self.renewed_at.get() + interval).await;
-            let answer = timeout(interval, renew(link.clone(), self.id)).await;
-            let answer = answer.map_err(|_| CallError::other("the renewal timed out"))?;
-            let Some(renewal) = answer? else {
-                return Ok(Ok(()));
-            };
-            self.renewed_at.set(Instant::now());
-            match write_stdout(output::renewed(&renewal, self.is_json).as_bytes()) {
-                Ok(true) => {}
-                outcome => return Ok(outcome.map(drop)),
-            }
-        }
-    }
-
-    async fn expiry(&self) {
-        while let Some(remaining) = self.ttl.checked_sub(self.renewed_at.get().elapsed()) {
-            sleep(remaining).await;
-        }
+    fn print(&self, line: RenewerOutput) {
+        // This fails only while the output is blocked or closed.
+        let _ = self.lines.try_send(line);
     }
 }
 

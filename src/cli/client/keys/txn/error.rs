@@ -6,6 +6,10 @@ pub(super) enum TxnInputError {
     Line { number: usize, error: TxnLineError },
     #[error("stdin is empty; `stele txn --help` shows how to write a transaction")]
     Empty,
+    #[error(
+        "the input ends too early; end each of the three parts with an empty line, also an empty part"
+    )]
+    Incomplete,
     #[error("canceled; on a terminal, end each of the three parts with an empty line")]
     Canceled,
     #[error("cannot read the transaction: {0}")]
@@ -16,6 +20,8 @@ pub(super) enum TxnInputError {
 pub(super) enum TxnLineError {
     #[error(r#"the input must be UTF-8; convert it, or write other bytes like "\xff""#)]
     Encoding,
+    #[error("the terminal has cut this long line; pass the transaction in a file")]
+    TooLong,
     #[error(r#"a line must end with LF or CRLF; write any other carriage return as "\r""#)]
     CarriageReturn,
     #[error("the third empty line has ended the transaction; put only one between its parts")]

@@ -1,8 +1,8 @@
 //! Divides a transaction's input into compares, success requests and failure requests.
 //!
-//! An empty line ends each part. A file or a pipe may leave out the last empty lines. It is read to
-//! its end, so that a surplus empty line cannot drop requests unnoticed. On a terminal, the third
-//! empty line sends the transaction, and Ctrl-D cancels it.
+//! As in etcdctl, an empty line ends each part, so input that was cut short is never sent. A file or
+//! a pipe is read to its end, so that a surplus empty line cannot drop requests unnoticed. On a
+//! terminal, the third empty line sends the transaction, and Ctrl-D cancels it.
 
 use std::io::BufRead;
 
@@ -12,6 +12,9 @@ use crate::cli::write_stdout;
 use crate::proto::client::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// Linux silently cuts a longer line on a terminal to this length.
+const MAX_TERMINAL_LINE_BYTES: usize = 4096;
 
 pub(super) struct Transaction {
     pub(super) compares: Vec<Compare>,
@@ -76,28 +79,34 @@ impl<R: BufRead> TxnReader<R> {
             write_stdout(prompt.as_bytes())?;
         }
         let mut items = Vec::new();
-        while let Some(line) = self.next_line()?
-            && !line.is_empty()
-        {
+        while let Some(line) = self.next_line()? {
+            if line.is_empty() {
+                return Ok(items);
+            }
             let item = parse(&line).map_err(|error| self.locate(error))?;
             items.push(item);
         }
-        Ok(items)
+        match self.lines_read {
+            0 => Err(TxnInputError::Empty),
+            _ => Err(TxnInputError::Incomplete),
+        }
     }
 
     /// Returns the next line without the white space around it.
     fn next_line(&mut self) -> Result<Option<String>, TxnInputError> {
         let mut bytes = Vec::new();
-        if self.input.read_until(b'\n', &mut bytes)? == 0 {
-            if self.is_terminal {
-                return Err(TxnInputError::Canceled);
-            }
-            if self.lines_read == 0 {
-                return Err(TxnInputError::Empty);
-            }
+        self.input.read_until(b'\n', &mut bytes)?;
+        let is_at_end = !bytes.ends_with(b"\n");
+        if is_at_end && self.is_terminal {
+            return Err(TxnInputError::Canceled);
+        }
+        if is_at_end && bytes.trim_ascii().is_empty() {
             return Ok(None);
         }
         self.lines_read += 1;
+        if self.is_terminal && bytes.len() >= MAX_TERMINAL_LINE_BYTES {
+            return Err(self.locate(TxnLineError::TooLong));
+        }
         let line = String::from_utf8(bytes).map_err(|_| self.locate(TxnLineError::Encoding))?;
         let line = line.trim_start_matches(BYTE_ORDER_MARK).trim_end();
         if line.contains('\r') {

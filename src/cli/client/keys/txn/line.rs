@@ -128,7 +128,7 @@ fn explain(error: &clap::Error) -> TxnLineError {
     let paragraph = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
     let mut text = paragraph.join(" ");
     if error.kind() == ErrorKind::UnknownArgument {
-        text += "; quote a key or value that has spaces, and put -- before one that begins with -";
+        text += "; `stele get --help` and the like list the options; quote a key or value that has spaces, and put -- before one that begins with -";
     }
     TxnLineError::Arguments(text)
 }

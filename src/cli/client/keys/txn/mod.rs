@@ -29,6 +29,7 @@ compares are true, and the requests to run otherwise. For example:
   put greeting "hello, world"
 
   get greeting
+  (an empty line)
 
 A compare tests value, version, create, mod or lease (in hex) with =, !=, < or >.
 A request is a put, get or del. Double quotes allow escapes such as \n and \xff; single quotes do not.
