@@ -85,10 +85,12 @@ install: ## install the server below DESTDIR and PREFIX (/usr/local)
 	@[[ -x '$(server)' ]] || $(MAKE) server
 	scripts/install.sh '$(server)'
 
+# The architectures are built at once, because whole-program optimisation uses only one core.
 .PHONY: portable
 portable: ## the packages' servers, which need only an old glibc: portable/ARCHITECTURE/stele in the target directory
 	@scripts/install-build.sh
-	for architecture in $(ARCHITECTURES); do $(git_sha) scripts/build-portable.sh '$(portable)' $$architecture; done
+	@scripts/install-toolchain.sh
+	printf '%s\n' $(ARCHITECTURES) | $(git_sha) xargs --max-procs 0 --max-args 1 scripts/build-portable.sh '$(portable)'
 
 .PHONY: dist
 dist: $(if $(STELE_BINARY),prerequisites,portable) ## tar archives, .debs, SBOMs and checksums, in dist/ of the target directory; ARCHITECTURES=amd64 for one

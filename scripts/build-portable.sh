@@ -5,8 +5,8 @@
 #   scripts/build-portable.sh FOLDER amd64|arm64
 set -euo pipefail
 usage="usage: build-portable.sh FOLDER amd64|arm64"
-folder=$(realpath -m "${1:?$usage}")
 architecture=${2:?$usage}
+folder=$(realpath -m "$1/$architecture")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 case $architecture in
@@ -35,8 +35,8 @@ suffix=${triple//-/_}
 export "CC_$suffix=$tools-gcc" "CXX_$suffix=$tools-g++" "AR_$suffix=$tools-ar"
 export "BINDGEN_EXTRA_CLANG_ARGS_$suffix=--sysroot='$("$tools-gcc" -print-sysroot)'"
 # One dependency also links a shared library, which nothing uses. For this machine's CPU the default
-# linker can do that, and the variable would make Cargo rebuild all build scripts.
+# linker can do that, and the variable would also apply to the build scripts.
 [[ $cpu == "$(uname -m)" ]] || export "CARGO_TARGET_${suffix^^}_LINKER=$tools-gcc"
 
 scripts/cargo.sh rustc --release --locked --bin stele --target "$triple" --target-dir "$folder/build" -- "${link[@]}"
-install -D "$folder/build/$triple/release/stele" "$folder/$architecture/stele"
+install -D "$folder/build/$triple/release/stele" "$folder/stele"
