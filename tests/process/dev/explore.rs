@@ -138,7 +138,7 @@ fn a_passing_search_remarks_on_blind_puts_and_on_pages_without_a_revision() {
         s put /a/1 x; s put /a/2 x; s put /b/1 x; s put /b/2 x
         s get /t/1; s del --prefix /t/; s put /t/1 x
         s get /b/1 /c --limit 1; s get / /c
-        s get /blind; s put /blind 1
+        s get /blind; s del --prefix /other; s put /blind 1
         s get /guarded; s put /guarded 1 --if-mod-revision 0; s put /guarded 2
         s get /a/ /a0 --limit 1; s get /a/2 /a0 --limit 1
         s get /b/ /b0 --limit 1; s get /b/ /b0 --limit 1; s get /b/2 /b0 --limit 1 --rev 5"#;

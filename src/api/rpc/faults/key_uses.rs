@@ -20,7 +20,8 @@ pub(crate) enum KeyUse {
     BlindPut(String),
     /// A put after a compare, or the deletion of one key.
     OtherWrite(String),
-    DeleteMany,
+    /// The first key of the range, which is usually a prefix.
+    DeleteMany(String),
     List {
         key: String,
         range_end: String,
@@ -64,7 +65,7 @@ impl KeyUse {
         if deletion.range_end.is_empty() {
             return KeyUse::OtherWrite(key_text(&deletion.key));
         }
-        KeyUse::DeleteMany
+        KeyUse::DeleteMany(key_text(&deletion.key))
     }
 
     /// A put that keeps the value overwrites nothing.

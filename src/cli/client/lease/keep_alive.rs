@@ -128,7 +128,7 @@ impl LeaseRenewer {
     }
 
     async fn renew_repeatedly(&self, link: Link) -> Result<(), CallError> {
-        while let Some(renewal) = renew(link.clone(), self.id).await? {
+        while let Some(renewal) = self.renew_in_time(link.clone()).await? {
             let ttl = Duration::from_secs(renewal.ttl.unsigned_abs());
             let interval = ttl / 3;
             let now = Instant::now();
@@ -146,6 +146,12 @@ impl LeaseRenewer {
             sleep(interval).await;
         }
         Ok(())
+    }
+
+    /// After the pause and an unanswered renewal, a third of the TTL is left for a new connection.
+    async fn renew_in_time(&self, link: Link) -> Result<Option<LeaseKeepAliveResponse>, CallError> {
+        let answer = timeout(self.patience.get() / 3, renew(link, self.id)).await;
+        answer.map_err(|_| CallError::other("the renewal timed out"))?
     }
 
     fn print(&self, line: RenewerOutput) {

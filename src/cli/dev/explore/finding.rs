@@ -115,7 +115,7 @@ impl<'a> Aftermath<'a> {
     fn has_more_work(&self) -> bool {
         self.later.iter().any(|call| {
             // Many tests delete the same range before and after their work.
-            let is_teardown = matches!(call.end.key_uses[..], [KeyUse::DeleteMany]);
+            let is_teardown = matches!(call.end.key_uses[..], [KeyUse::DeleteMany(_)]);
             let is_retry =
                 call.method == self.hit.method && call.key == self.hit.key && !is_teardown;
             let is_cleanup = CLEANUP.contains(&call.method.as_str()) && !is_retry;

@@ -62,7 +62,7 @@ pub(super) fn find(calls: &[RecordedCall], prefix: &str, patterns: &KeyPatterns)
 /// The keys whose first write after a read, in a later call, is a put without a compare.
 fn puts_without_compare(calls: &[RecordedCall]) -> Vec<&str> {
     let mut found = Vec::new();
-    let mut read = HashSet::new();
+    let mut read: HashSet<&String> = HashSet::new();
     for call in calls {
         let mut read_now = HashSet::new();
         for key_use in &call.end.key_uses {
@@ -78,7 +78,8 @@ fn puts_without_compare(calls: &[RecordedCall]) -> Vec<&str> {
                     }
                 }
                 // Usually the cleanup between two tests.
-                KeyUse::DeleteMany => read.clear(),
+                KeyUse::DeleteMany(prefix) if prefix == ALL_KEYS => read.clear(),
+                KeyUse::DeleteMany(prefix) => read.retain(|key| !key.starts_with(prefix)),
                 KeyUse::List { .. } => {}
             }
         }

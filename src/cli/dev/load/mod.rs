@@ -133,7 +133,7 @@ fn is_meant_as_json(text: &str) -> bool {
 
 fn parse_yaml(text: &str) -> Result<Pairs, String> {
     check_depth(text)?;
-    if text.lines().any(|line| line.starts_with("%TAG ")) {
+    if text.lines().any(|line| line.starts_with("%TAG")) {
         return Err("the YAML directive %TAG is not supported: remove it".to_owned());
     }
     let mut documents = serde_norway::Deserializer::from_str(text);
