@@ -29,7 +29,7 @@ pub(super) fn request(method: &str, request: &dyn Any) -> String {
         return text + &transaction(txn, &mut room);
     }
     visit_keys(request, &mut |_, key, end| {
-        text += &format!(" {}", keys(key, end))
+        text += &format!(" {}", keys(key, end));
     });
     match_type! { request;
         pb::RangeRequest(range) => text += &range_options(range);
