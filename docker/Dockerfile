@@ -16,20 +16,39 @@ FROM ${BUILD_IMAGE} AS build
 # you set it, also write the output of scripts/notices.py to NOTICES.
 ARG PREBUILT=
 WORKDIR /src
-# Install the build tools before copying the sources, so that this layer stays cached.
-COPY scripts scripts
+# Each step copies only the files that it reads, so an edit of the sources recompiles only stele.
+# These are layers and not cache mounts: they work without BuildKit, and architectures and clones
+# cannot mix their results.
+COPY scripts/apt.sh scripts/install-build.sh scripts/
 RUN [ -n "$PREBUILT" ] || { scripts/install-build.sh && \
     bash -c 'command -v python3 || { source scripts/apt.sh && install_packages python3; }'; }
-COPY . .
+
+# RocksDB and the crates are built for an empty program.
+COPY .cargo .cargo
+COPY Cargo.toml Cargo.lock ./
+COPY scripts/build-rocksdb.sh scripts/cargo.sh scripts/configure-cargo.sh scripts/
+RUN [ -n "$PREBUILT" ] || { mkdir src && touch src/lib.rs && \
+    echo 'fn main() {}' | tee build.rs >src/main.rs && \
+    scripts/configure-cargo.sh; }
+# Cargo would keep the empty program if the real sources are older, so clean it away.
+RUN [ -n "$PREBUILT" ] || { scripts/cargo.sh build --release --locked --lib && \
+    scripts/cargo.sh clean --release --locked --package stele && \
+    rm -r build.rs src; }
+
+COPY Makefile build.rs ./
+COPY proto proto
+COPY src src
 # The commit that `stele --version` prints.
 ARG STELE_GIT_SHA
+RUN [ -n "$PREBUILT" ] || make server
+
+COPY . .
 # Strip the debug information, which is most of the binary's size. The other names are hard links,
 # because installers take them out with `docker cp`, which does not follow a symbolic link.
 RUN mkdir /out /licences && \
     if [ -n "$PREBUILT" ]; then \
         install -m 0755 "$PREBUILT" /out/stele; \
     else \
-        make server && \
         strip --strip-debug -o /out/stele target/release/stele && \
         scripts/notices.py >NOTICES; \
     fi && \
@@ -46,7 +65,7 @@ RUN mkdir /out /licences && \
 FROM ${GO_IMAGE} AS tools
 ARG PREBUILT_ETCDCTL=
 WORKDIR /src
-COPY . .
+COPY ${PREBUILT_ETCDCTL:-tests/reference} ./
 RUN mkdir -p /out /licences /certificates && \
     if [ -e /etc/ssl/certs/ca-certificates.crt ]; then \
         cp /etc/ssl/certs/ca-certificates.crt /certificates/; \
@@ -54,9 +73,8 @@ RUN mkdir -p /out /licences /certificates && \
         echo 'warning: the Go image has no root certificates to put into the image' >&2; \
     fi && \
     if [ -n "$PREBUILT_ETCDCTL" ]; then \
-        install -m 0755 "$PREBUILT_ETCDCTL" /out/etcdctl; \
+        install -m 0755 "${PREBUILT_ETCDCTL##*/}" /out/etcdctl; \
     else \
-        cd tests/reference && \
         CGO_ENABLED=0 go build -mod=readonly -trimpath -ldflags '-s -w' \
             -o /out/etcdctl go.etcd.io/etcd/etcdctl/v3 && \
         go list -deps -f '{{with .Module}}{{.Dir}}{{end}}' go.etcd.io/etcd/etcdctl/v3 >/tmp/modules && \

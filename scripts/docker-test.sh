@@ -119,7 +119,7 @@ if $local; then
         binary=${STELE_BINARY:-$target/release/stele}
         context=$scratch/context
         mkdir -p "$context/prebuilt"
-        cp -r .dockerignore LICENSE docker scripts "$context"
+        cp -r .cargo .dockerignore Cargo.{lock,toml} LICENSE Makefile build.rs docker proto scripts src "$context"
         scripts/notices.py >"$context/NOTICES"
         strip --strip-debug -o "$context/prebuilt/stele" "$binary"
         cp "$ETCDCTL" "$context/prebuilt/etcdctl"
