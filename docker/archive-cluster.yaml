@@ -13,6 +13,7 @@
 # `docker compose down --volumes` deletes the bucket too. cluster.yaml explains the other settings.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
+  extends: {file: image/services.yaml, service: reuse}
   user: "1001:1001"
   restart: unless-stopped
   stop_grace_period: 30s
@@ -36,6 +37,7 @@ x-environment: &environment
 services:
   stele1:
     <<: *member
+    extends: {file: image/services.yaml, service: build}
     environment:
       <<: *environment
       ETCD_NAME: stele1

@@ -6,6 +6,7 @@
 services:
   stele:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: image/services.yaml, service: build}
     command:
       - --data-dir=/var/lib/etcd
       - --stele-archive=s3://backup/stele

@@ -10,16 +10,10 @@
 # advertise localhost, which suits only the host. If clients in containers discover members, set
 # STELE_ADVERTISE_HOST to an address of the host, or add cluster-internal.yaml.
 #
-# BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
+# `extends` builds the image. Delete it in a copy of this file outside the clone.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
-  build:
-    context: ..
-    dockerfile: docker/Dockerfile
-    args:
-      BUILD_IMAGE: ${BUILD_IMAGE:-rust:1-bookworm}
-      GO_IMAGE: ${GO_IMAGE:-golang:1.26-bookworm}
-      RUNTIME_IMAGE: ${RUNTIME_IMAGE:-debian:bookworm-slim}
+  extends: {file: image/services.yaml, service: reuse}
   user: "1001:1001"
   restart: unless-stopped
   # A clean stop usually takes under a second. This leaves more margin than Docker's default 10 s.
@@ -39,6 +33,7 @@ x-environment: &environment
 services:
   stele1:
     <<: *member
+    extends: {file: image/services.yaml, service: build}
     environment:
       <<: *environment
       ETCD_NAME: stele1

@@ -6,6 +6,7 @@
 services:
   stele:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: image/services.yaml, service: build}
     command:
       - --stele-chaos=${SEED:-1}
       - --stele-console=write

@@ -4,17 +4,11 @@
 #
 # This file sets no `name:`, so its volume is docker_data and not that of ../compose.yaml.
 #
-# BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
+# `extends` builds the image. Delete it in a copy of this file outside the clone.
 services:
   stele:
     image: ${STELE_IMAGE:-stele}
-    build:
-      context: ..
-      dockerfile: docker/Dockerfile
-      args:
-        BUILD_IMAGE: ${BUILD_IMAGE:-rust:1-bookworm}
-        GO_IMAGE: ${GO_IMAGE:-golang:1.26-bookworm}
-        RUNTIME_IMAGE: ${RUNTIME_IMAGE:-debian:bookworm-slim}
+    extends: {file: image/services.yaml, service: build}
     user: "1001:1001"
     command:
       - etcd

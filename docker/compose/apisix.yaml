@@ -3,6 +3,7 @@
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: ../image/services.yaml, service: build}
     restart: always
     volumes:
       - etcd_data:/bitnami/etcd

@@ -4,6 +4,7 @@
 services:
   etcd1:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: ../image/services.yaml, service: build}
     environment:
       - ALLOW_NONE_AUTHENTICATION=yes
       - ETCD_NAME=etcd1
@@ -18,6 +19,7 @@ services:
       - 2379:2379
   etcd2:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: ../image/services.yaml, service: reuse}
     environment:
       - ALLOW_NONE_AUTHENTICATION=yes
       - ETCD_NAME=etcd2
@@ -30,6 +32,7 @@ services:
       - ETCD_INITIAL_CLUSTER_STATE=new
   etcd3:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: ../image/services.yaml, service: reuse}
     environment:
       - ALLOW_NONE_AUTHENTICATION=yes
       - ETCD_NAME=etcd3

@@ -4,6 +4,7 @@
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: ../image/services.yaml, service: build}
     environment:
       - ALLOW_NONE_AUTHENTICATION=yes
       - ETCD_ADVERTISE_CLIENT_URLS=http://etcd:2379

@@ -3,10 +3,12 @@
 #   docker compose -f docker/compose/flags.yaml up
 x-member: &member
   image: ${STELE_IMAGE:-stele}
+  extends: {file: ../image/services.yaml, service: reuse}
 
 services:
   etcd-node-0:
     <<: *member
+    extends: {file: ../image/services.yaml, service: build}
     command: >-
       /usr/local/bin/etcd --data-dir=/etcd-data --name etcd-node-0
       --initial-advertise-peer-urls http://etcd-node-0:2380 --listen-peer-urls http://0.0.0.0:2380

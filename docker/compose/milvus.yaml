@@ -3,6 +3,7 @@
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: ../image/services.yaml, service: build}
     environment:
       - ETCD_AUTO_COMPACTION_MODE=revision
       - ETCD_AUTO_COMPACTION_RETENTION=1000

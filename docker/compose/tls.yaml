@@ -5,6 +5,7 @@
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}
+    extends: {file: ../image/services.yaml, service: build}
     environment:
       ETCD_NAME: etcd
       ETCD_DATA_DIR: /etcd-data

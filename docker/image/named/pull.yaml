@@ -1,0 +1,3 @@
+# With STELE_IMAGE: Compose's default policy applies.
+services:
+  pull: {}
