@@ -53,5 +53,13 @@ done
 expect "Bitnami's image without a password" 1 "$(docker run --rm --env ALLOW_NONE_AUTHENTICATION=no "$STELE_IMAGE" \
     2>&1 | grep --count 'The ETCD_ROOT_PASSWORD environment variable is empty or not set')"
 
+# No program of the base image may hide a command. `healthcheck` is the image's own script.
+commands=$(docker exec "$container" stele --help | sed -n '/^Commands:/,/^$/s/^  \([a-z-]\+\) .*/\1/p' | grep -vx healthcheck)
+for name in $commands; do
+    expect "the command $name" "$(docker exec "$container" stele "$name" --help)" \
+        "$(docker exec "$container" entry "$name" --help)"
+done
+expect 'a shell' hello "$(docker run --rm "$STELE_IMAGE" sh -c 'echo hello')"
+
 docker run --rm "$STELE_IMAGE" grep --quiet jemalloc /usr/share/doc/stele/NOTICES
 echo 'ok licence notices'

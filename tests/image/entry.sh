@@ -5,7 +5,8 @@ set -euo pipefail
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 printf '#!/bin/sh\nIFS="|" && echo "$*"\n' >"$scratch/etcd"
-chmod +x "$scratch/etcd"
+printf '#!/bin/sh\nIFS="|" && echo "stele|$*"\n' >"$scratch/stele"
+chmod +x "$scratch"/{etcd,stele}
 
 # gives EXPECTED [VARIABLE=VALUE...] entry [ARGUMENT...]: EXPECTED has a bar between arguments.
 gives() {
@@ -38,3 +39,11 @@ done
 gives "$both|--name|a" STELE_BITNAMI_VARIABLES=no ETCD_ROOT_PASSWORD=secret entry --name a
 gives --version entry --version
 gives '--name|a' entry etcd --name a
+gives "$both|--name|a" entry serve --name a
+gives 'stele|put|a|b c' entry put a 'b c'
+gives 'stele|a-future-command' entry a-future-command
+gives 'stele|dev' entry stele dev
+gives 'stele|dev|--host|0.0.0.0' entry dev
+gives 'stele|dev|--host|127.0.0.1' entry dev --host 127.0.0.1
+gives 'stele|dev|--chaos|--host=127.0.0.1' entry dev --chaos --host=127.0.0.1
+gives 'stele|dev|--host|0.0.0.0|--|test|--host|a' entry dev -- test --host a
