@@ -26,10 +26,14 @@ x-environment: &environment
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: stele1=http://stele1:2380,stele2=http://stele2:2380,stele3=http://stele3:2380
+  # Give a real cluster its own ETCD_INITIAL_CLUSTER_TOKEN before its first start. An archive that was
+  # written with another token is not restored.
   # With `auto`, one member restores and the others join it.
   ETCD_INITIAL_CLUSTER_STATE: auto
   ETCD_STELE_ARCHIVE: s3://backup/cluster
   ETCD_STELE_ARCHIVE_RESTORE: "true"
+  # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
+  ETCD_STELE_CONSOLE:
   AWS_ENDPOINT_URL: http://s3:9000
   AWS_ACCESS_KEY_ID: stele
   AWS_SECRET_ACCESS_KEY: ${S3_SECRET:-only-for-trying}

@@ -11,6 +11,8 @@ services:
       - --data-dir=/var/lib/etcd
       - --stele-archive=s3://backup/stele
     environment:
+      # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
+      ETCD_STELE_CONSOLE:
       AWS_ENDPOINT_URL: http://s3:9000
       AWS_ACCESS_KEY_ID: stele
       AWS_SECRET_ACCESS_KEY: ${S3_SECRET:-only-for-trying}

@@ -29,6 +29,8 @@ x-environment: &environment
   # add such a member with etcdctl, and start it with `existing`.
   ETCD_INITIAL_CLUSTER_STATE: ${ETCD_INITIAL_CLUSTER_STATE:-new}
   ETCD_INITIAL_CLUSTER_TOKEN: stele-cluster
+  # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
+  ETCD_STELE_CONSOLE:
 
 services:
   stele1:

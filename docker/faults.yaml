@@ -3,6 +3,7 @@
 #   docker compose -f docker/faults.yaml up --exit-code-from app
 #
 # SEED selects the faults, and stele's log names each one. Replace `app` with your own tests.
+# `extends` builds the image. Delete it in a copy of this file outside the clone.
 services:
   stele:
     image: ${STELE_IMAGE:-stele}

@@ -17,6 +17,9 @@ services:
       - --listen-client-urls=http://0.0.0.0:2379
       # Advertise the host's port, because `etcdctl --cluster` and clientv3's Sync dial this URL.
       - --advertise-client-urls=http://localhost:2379
+    environment:
+      # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
+      ETCD_STELE_CONSOLE:
     ports:
       - "2379:2379"
     volumes:
