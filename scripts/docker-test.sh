@@ -9,9 +9,10 @@
 #   scripts/docker-test.sh --local --compile   compiles inside that base image, with this
 #                                     machine's Rust and Go
 #
-# Further arguments select tests: entry, single, commands, health, compose, volume, hooks, cluster,
-# repair, archive, mounts, swarm, grpc, faults, testcontainers, bitnami-chart. The last needs helm,
-# PyYAML and the chart in BITNAMI_CHART. The test archive gets MinIO from scripts/install-s3.sh.
+# Further arguments select tests: entry, clone, manual, single, commands, health, compose, volume,
+# hooks, cluster, repair, archive, mounts, swarm, grpc, faults, testcontainers, bitnami-chart. The last
+# needs helm, PyYAML and the chart in BITNAMI_CHART. The test archive gets MinIO from
+# scripts/install-s3.sh.
 #
 # With --local, STELE_BINARY selects a different stele binary. STELE_REFERENCE_ETCD is the path of
 # real etcd. ETCDCTL is the path of etcdctl (default: built by `make compat`, or else from PATH).
@@ -24,16 +25,16 @@ for argument in "$@"; do
     case $argument in
     --local) local=true ;;
     --compile) compile=true ;;
-    entry | single | commands | health | compose | volume | hooks | cluster | repair | archive | mounts | \
-        swarm | grpc | faults | testcontainers | bitnami-chart)
+    entry | clone | manual | single | commands | health | compose | volume | hooks | cluster | repair | \
+        archive | mounts | swarm | grpc | faults | testcontainers | bitnami-chart)
         tests+=("$argument")
         ;;
     *) echo "docker-test.sh: unknown argument $argument" >&2 && exit 2 ;;
     esac
 done
 ((${#tests[@]} > 0)) ||
-    tests=(entry single commands health compose volume hooks cluster repair archive mounts swarm grpc faults
-        testcontainers ${BITNAMI_CHART:+bitnami-chart})
+    tests=(entry clone manual single commands health compose volume hooks cluster repair archive mounts
+        swarm grpc faults testcontainers ${BITNAMI_CHART:+bitnami-chart})
 scripts/install-docker.sh
 if [[ -z ${ETCDCTL:-} ]]; then
     ETCDCTL=$(type -P etcdctl || true)
@@ -106,6 +107,13 @@ COPY certs /etc/ssl/certs
 DOCKERFILE
 }
 
+# Builds what the README's command would build.
+compile_image() {
+    local command
+    command=$(grep '^docker compose .* up$' README.md)
+    bash -ec "${command% up} build"
+}
+
 if $local; then
     make_base_image
     # jetcd's launcher uses this image to remove directories.
@@ -114,7 +122,7 @@ if $local; then
     if $compile; then
         make_toolchain_image
         export BUILD_IMAGE=$TOOLCHAIN GO_IMAGE=$TOOLCHAIN
-        docker compose -f docker/single.yaml build
+        compile_image
     else
         binary=${STELE_BINARY:-$target/release/stele}
         context=$scratch/context
@@ -128,7 +136,7 @@ if $local; then
             --build-arg BUILD_IMAGE="$BUILD_IMAGE" --build-arg RUNTIME_IMAGE="$RUNTIME_IMAGE" "$context"
     fi
 else
-    docker compose -f docker/single.yaml build
+    compile_image
 fi
 docker image inspect --format 'image: {{.Size}} bytes' "$STELE_IMAGE"
 

@@ -12,6 +12,8 @@ etcdctl() { "$ETCDCTL" --endpoints localhost:2379 "$@"; }
 start() { container=$(docker run --detach --label "$label" "$@"); }
 remove() { docker rm --force --volumes "$@" >/dev/null; }
 
+is_compose_1() { [[ $(docker compose version --short) == 1.* ]]; }
+
 # A test redefines this if it has more to remove. The argument is its exit code.
 before_finish() { :; }
 
