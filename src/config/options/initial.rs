@@ -215,7 +215,7 @@ fn check_not_started(member: &Member) -> Result<(), ConfigError> {
         false => invalid(format!(
             "member {id:x} has already been bootstrapped, but its data is not here; run \
              `etcdctl member remove {id:x}`, empty the data directory and any --wal-dir, and add \
-             the member again"
+             the member again; or start it with --initial-cluster-state auto, which does that itself"
         )),
     }
 }
