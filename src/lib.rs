@@ -13,7 +13,7 @@
 //! formats               etcd's bytes and files
 //! state                 the data, and how commands change it
 //!
-//! logging, metrics, pinned, proto
+//! logging, metrics, proto
 //! ```
 //!
 //! A layer imports only the layers below it. [`net`] serves [`api`] and [`cluster`], and knows no
@@ -35,7 +35,6 @@ pub mod net;
 
 pub mod logging;
 pub mod metrics;
-mod pinned;
 pub mod proto;
 
 #[cfg(feature = "internals")]

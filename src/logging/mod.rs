@@ -29,7 +29,7 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::pinned::with_real_paths;
+use crate::state::storage::data_dir::pinned::with_real_paths;
 pub use audit::{AuditClass, AuditLog, AuditSettings};
 pub(crate) use escape::{escape_controls, is_control_or_direction};
 use outbox::Outbox;

@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tracing::{error, warn};
 
 use super::discovery::initial_cluster;
-use super::participant::Participant;
+use super::running_member::RunningMember;
 use super::settings;
 use super::side_runtime::SideRuntime;
 use crate::archive::{ArchiveSettings, Archiver, Bucket, LocalHistory};
@@ -43,7 +43,7 @@ impl Archiving {
     pub(super) fn start(
         config: &Config,
         bucket: Option<Bucket>,
-        member: &Participant,
+        member: &RunningMember,
     ) -> std::io::Result<Option<Archiving>> {
         let Some((options, bucket)) = config.archive.as_ref().zip(bucket) else {
             return Ok(None);
@@ -56,7 +56,7 @@ impl Archiving {
             cluster_id: member.identity.cluster_id,
             owner: initial_cluster::archive_owner(config),
             published: member.published.clone(),
-            comes_back: config.private().restores_archive,
+            restores_at_start: config.private().restores_archive,
             member_dirs: [member.data_dir.snap_dir(), wal_dir.clone()],
             release: format!("{} {commit}", env!("CARGO_PKG_VERSION")),
             decoder: settings::decoder(config),

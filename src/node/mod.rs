@@ -22,11 +22,11 @@ mod divergence;
 mod listeners;
 mod live_copy;
 mod opening;
-mod participant;
 pub(crate) mod priority;
 mod probe;
 mod repair;
 mod root_user;
+mod running_member;
 mod settings;
 mod side_runtime;
 mod size_metrics;
@@ -69,8 +69,8 @@ use clients::Clients;
 pub use discovery::DiscoveryError;
 use listeners::{Listeners, Ports, bind};
 pub(crate) use opening::NotStarted;
-use participant::Participant;
 pub(crate) use repair::restart::StartMode;
+use running_member::RunningMember;
 use side_runtime::SideRuntime;
 
 /// Why a node did not start.
@@ -225,7 +225,7 @@ impl Node {
             let _there = peer_runtime.enter();
             bind(&config, &config.listen.peer)?
         };
-        let member = Participant::start(&config, opened, drive_runtime).await?;
+        let member = RunningMember::start(&config, opened, drive_runtime).await?;
         let data = member.data(&config);
         probes.report_damage(Box::new(move || data.damage()));
         probes.serve(Arc::new(member.probe()));

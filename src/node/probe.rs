@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::api::rpc::status;
 use crate::api::web;
 use crate::api::web::BoxFuture;
-use crate::cluster::consensus::{Consensus, Fitness, ProposeError};
+use crate::cluster::consensus::{Consensus, ProposeError, ServingState};
 use crate::metrics;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member, RangeRequest};
 use crate::state::machine::Published;
@@ -48,7 +48,7 @@ impl web::MemberProbe for Probe {
             let passed = tokio::select! {
                 biased;
                 // etcd gives this error too, but only after the request timeout.
-                () = self.consensus.wait_for_fitness(Fitness::is_unfit) => Err(ProposeError::Timeout),
+                () = self.consensus.wait_for_serving_state(ServingState::is_unfit) => Err(ProposeError::Timeout),
                 passed = self.consensus.read_barrier() => passed,
             };
             passed.map_err(status::text)?;

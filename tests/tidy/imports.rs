@@ -25,9 +25,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("formats", &["state"]),
     ("state", &[]),
     ("net", &[]),
-    ("logging", &[]),
+    ("logging", &["state"]),
     ("metrics", &[]),
-    ("pinned", &[]),
     ("proto", &[]),
 ];
 
@@ -36,7 +35,6 @@ const LAYERS: &[(&str, &[&str])] = &[
 const IMPORTS: &[(&str, &[&str])] = &[
     // Every module may import these (see FOR_ALL), so they must not import any module themselves.
     ("metrics", &[]),
-    ("pinned", &[]),
     ("proto", &[]),
     // The lowest layer handles only bytes, so it may not import `proto` (see `NO_PROTO`).
     ("bolt", &[]),
@@ -202,7 +200,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("h2", &[]),
     ("net", &["h2"]),
     ("web", &["h2::STALL_LIMIT", "mistakes", "net"]),
-    ("logging", &[]),
+    // The log shows pinned paths as the real ones.
+    ("logging", &["storage::data_dir::pinned"]),
     // The exporter needs `net` to dial the collector.
     ("traces", &["net"]),
     // `config` imports these modules because it builds their settings.
@@ -273,7 +272,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
 ];
 
 /// Every module may import these, except as listed in [`NO_PROTO`].
-const FOR_ALL: &[&str] = &["metrics", "pinned", "proto"];
+const FOR_ALL: &[&str] = &["metrics", "proto"];
 
 /// Modules that may not import the generated messages.
 const NO_PROTO: &[&str] = &["bolt", "storage", "logging", "main"];

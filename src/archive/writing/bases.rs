@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use tracing::info;
 
 use super::open_run::OpenRun;
-use super::retry::insist;
+use super::retry::retry_forever;
 use crate::archive::ArchiveError;
 use crate::archive::format::{BaseName, BaseSize, Moment, Sealer, Time};
 use crate::formats::snapshot::{self, Piece, SaveError};
@@ -35,7 +35,7 @@ pub(super) async fn keep_writing(run: &OpenRun<'_>) -> Infallible {
         let interval = run.retention().upkeep_interval();
         if run.chain.borrow().needs_base(Time::now(), interval) {
             // The pause is long, because an attempt may have read the whole store before it failed.
-            let base = insist(run.heartbeat_interval, || write_base(run, last)).await;
+            let base = retry_forever(run.heartbeat_interval, || write_base(run, last)).await;
             run.chain.send_modify(|it| it.add_base(&run.name, base));
             last = base.moment;
         }

@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::chain::RestoreChain;
 use super::open_run::OpenRun;
-use super::retry::insist;
+use super::retry::retry_forever;
 use crate::archive::ArchiveError;
 use crate::archive::error::unless_bad_object;
 use crate::archive::format::{ArchiveSegment, BaseName, RunName, RunStart};
@@ -88,7 +88,7 @@ pub(super) async fn read_back(run: &OpenRun<'_>, objects: Vec<(String, u64)>) {
             return;
         }
         let attempt = || async { unless_bad_object(read(run, name, *bytes).await) };
-        if let Err(problem) = insist(run.heartbeat_interval, attempt).await
+        if let Err(problem) = retry_forever(run.heartbeat_interval, attempt).await
             && report(run, vec![(name.clone(), problem)])
         {
             return;
@@ -133,7 +133,7 @@ pub(super) async fn keep_checking(run: &OpenRun<'_>) {
     for round in (1..=HEARTBEATS_PER_CHECK).cycle() {
         sleep(run.heartbeat_interval).await;
         let attempt = || check(run, round == HEARTBEATS_PER_CHECK);
-        if !insist(run.heartbeat_interval, attempt).await {
+        if !retry_forever(run.heartbeat_interval, attempt).await {
             metrics::STELE_ARCHIVE_FAILURES_TOTAL.inc();
             return warn!(
                 run = run.name.text,

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::open_run::OpenRun;
-use super::retry::insist;
+use super::retry::retry_forever;
 use crate::archive::format::{KeptTime, Moment, Time};
 use crate::archive::reading::{line_of, lines_of, read_runs};
 use crate::archive::removal::RunRemoval;
@@ -47,7 +47,7 @@ pub(super) async fn keep_expiring(run: &OpenRun<'_>) -> Infallible {
 /// Expires the line of `run`. Until that run has a segment, this is the line of its parent.
 async fn expire(run: &OpenRun<'_>, retention: KeptTime) {
     let pause = RETRY_PAUSE.min(retention.upkeep_interval());
-    let lines = insist(pause, || read_own_lines(run)).await;
+    let lines = retry_forever(pause, || read_own_lines(run)).await;
     let of_parent = || line_of(&lines, &run.start.parent.as_ref()?.run);
     let Some(own) = line_of(&lines, &run.name.text).or_else(of_parent) else {
         return;
@@ -68,7 +68,7 @@ async fn expire(run: &OpenRun<'_>, retention: KeptTime) {
     for removal in expired(&lines, own, oldest) {
         let (bases, segments, bytes) = removal.size();
         info!(run = removal.folder(), bases, segments, bytes, before = %oldest, "deleting expired objects of the archive");
-        insist(pause, || removal.carry_out(&run.patient_bucket)).await;
+        retry_forever(pause, || removal.carry_out(&run.patient_bucket)).await;
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::age::ArchiveAge;
 use super::open_run::OpenRun;
-use super::retry::insist;
+use super::retry::retry_forever;
 use crate::archive::error::unless_bad_object;
 use crate::archive::format::{RunName, Time, WriterHeartbeat};
 use crate::archive::{ArchiveError, Bucket};
@@ -36,7 +36,7 @@ pub(super) async fn keep_writing(run: &OpenRun<'_>, age: impl Fn() -> Duration) 
             .await
     };
     loop {
-        insist(run.heartbeat_interval / 4, attempt).await;
+        retry_forever(run.heartbeat_interval / 4, attempt).await;
         sleep(run.heartbeat_interval).await;
     }
 }
@@ -60,10 +60,10 @@ where
         }
         Ok(found)
     };
-    let mut seen = insist(interval, attempt).await;
+    let mut seen = retry_forever(interval, attempt).await;
     loop {
         sleep(interval).await;
-        let found = insist(interval, attempt).await;
+        let found = retry_forever(interval, attempt).await;
         if let Some(new) = found.iter().find(|it| !seen.contains(it)) {
             age.lock()
                 .note_heartbeat(Duration::from_millis(new.age_ms), Instant::now());

@@ -51,7 +51,7 @@ use chain::RestoreChain;
 pub(crate) use history::{LocalHistory, kept_log_segments};
 use open_run::OpenRun;
 use retention::{MAX_HEARTBEAT_INTERVAL, heartbeat_interval};
-use retry::insist;
+use retry::retry_forever;
 use segments::SegmentStart;
 #[cfg(test)]
 pub(super) use {
@@ -85,7 +85,7 @@ pub(crate) struct ArchiveSettings {
     pub(crate) owner: ArchiveOwner,
     pub(crate) published: Arc<Published>,
     /// `--stele-archive-restore`.
-    pub(crate) comes_back: bool,
+    pub(crate) restores_at_start: bool,
     /// The directories of the store and of the raft log.
     pub(crate) member_dirs: [PathBuf; 2],
     /// Names this build of stele.
@@ -250,7 +250,7 @@ impl Archiver {
     /// The runs of this cluster's id, and the newest of all runs. Fails if this member must not write.
     async fn runs(&self) -> Result<(Vec<RunName>, Option<RunName>), ArchiveError> {
         let bucket = &self.settings.bucket;
-        if self.settings.comes_back {
+        if self.settings.restores_at_start {
             // A founder would take a directory underneath a missing volume for the archive.
             bucket.check_present().await?;
         }
@@ -267,7 +267,7 @@ impl Archiver {
         // After a gap, the end of the last run is the only link to the line.
         let mut written = None;
         loop {
-            let (run, start) = insist(TICK, || self.open_run(written.as_ref())).await;
+            let (run, start) = retry_forever(TICK, || self.open_run(written.as_ref())).await;
             // Expiry waits for no write, because a full bucket refuses writes until something expires.
             tokio::select! {
                 () = self.write_run(&run, start) => {}
@@ -346,7 +346,7 @@ impl Archiver {
 
     /// Returns if the raft log no longer has the run's next entry, or if the run's folder is gone.
     async fn write_run(&self, run: &OpenRun<'_>, start: SegmentStart) {
-        insist(TICK, || run.put_start()).await;
+        retry_forever(TICK, || run.put_start()).await;
         let inherited = checks::inherit(run).await;
         let objects = inherited.objects();
         self.chain.send_replace(inherited);
@@ -363,8 +363,8 @@ impl Archiver {
         tokio::select! {
             () = segments::keep_uploading(run, start) => {}
             () = checks::keep_checking(run) => {}
-            never = succession::keep_rehearsing(run), if self.settings.comes_back => match never {},
-            never = room::keep_checking(run, member_dirs), if self.settings.comes_back => match never {},
+            never = succession::check_auto_restore(run), if self.settings.restores_at_start => match never {},
+            never = room::keep_checking(run, member_dirs), if self.settings.restores_at_start => match never {},
             never = upkeep => match never {},
         }
     }

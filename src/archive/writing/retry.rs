@@ -12,7 +12,7 @@ use crate::metrics;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Repeats `attempt` after each `pause` until it succeeds.
-pub(super) async fn insist<T, F>(pause: Duration, mut attempt: impl FnMut() -> F) -> T
+pub(super) async fn retry_forever<T, F>(pause: Duration, mut attempt: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, ArchiveError>>,
 {

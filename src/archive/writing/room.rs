@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::open_run::OpenRun;
-use super::retry::insist;
+use super::retry::retry_forever;
 use crate::archive::ArchiveError;
 use crate::archive::error::unless_bad_object;
 use crate::archive::format::{BaseName, RunName, WriterHeartbeat};
@@ -50,7 +50,7 @@ pub(super) async fn keep_checking(run: &OpenRun<'_>, member_dirs: &[PathBuf; 2])
     // Each attempt lists the member's files.
     let pause = run.heartbeat_interval * 3;
     loop {
-        insist(pause, attempt).await;
+        retry_forever(pause, attempt).await;
         sleep(pause).await;
     }
 }

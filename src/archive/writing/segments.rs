@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 
 use super::open_run::OpenRun;
-use super::retry::insist;
+use super::retry::retry_forever;
 use crate::archive::ArchiveError;
 use crate::archive::format::{ArchiveSegment, ClockStep, Moment, SegmentName};
 use crate::metrics;
@@ -70,12 +70,12 @@ async fn upload(
         let ends_group = group.len() + 1 >= SEGMENTS_PER_GROUP;
         let mut segment = None;
         if ends_group && group.iter().map(|it| it.bytes).sum::<u64>() < MAX_SEGMENT_BYTES {
-            let merged = insist(RETRY_PAUSE, || encode(run, group_start, last)).await;
+            let merged = retry_forever(RETRY_PAUSE, || encode(run, group_start, last)).await;
             segment = merged.filter(|it| it.name.end.index >= next.first);
         }
         let is_merged = segment.is_some();
         if !is_merged {
-            segment = insist(RETRY_PAUSE, || encode(run, next, last)).await;
+            segment = retry_forever(RETRY_PAUSE, || encode(run, next, last)).await;
         }
         let Some(segment) = segment else {
             return;
@@ -107,11 +107,11 @@ async fn put(run: &OpenRun<'_>, segment: &Encoded, new: SegmentStart) {
     for step in &segment.steps[segment.steps.partition_point(|it| it.from.index < known)..] {
         let (object, from, to) = (run.name.step(step), step.from, step.to);
         warn!(%from, %to, "the clock went back, so restore the times between by their revisions");
-        insist(RETRY_PAUSE, || run.bucket.put(&object, Bytes::new())).await;
+        retry_forever(RETRY_PAUSE, || run.bucket.put(&object, Bytes::new())).await;
     }
     // A retry sends the same object, in case the first attempt has arrived after all.
     let object = run.name.segment(&segment.name);
-    insist(RETRY_PAUSE, || {
+    retry_forever(RETRY_PAUSE, || {
         run.bucket.put(&object, segment.stored.clone())
     })
     .await;
@@ -129,7 +129,7 @@ async fn keep_deleting(
     loop {
         let group = queue.recv().await.expect("the uploader has the sender");
         let names = Vec::from_iter(group.iter().map(|it| run.name.segment(it)));
-        insist(run.heartbeat_interval, || run.bucket.delete(names.clone())).await;
+        retry_forever(run.heartbeat_interval, || run.bucket.delete(names.clone())).await;
     }
 }
 

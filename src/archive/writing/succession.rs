@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::open_run::OpenRun;
 use super::resume::compare;
-use super::retry::insist;
+use super::retry::retry_forever;
 use crate::archive::error::unless_bad_object;
 use crate::archive::format::{
     ArchiveSegment, ReplacedRun, RunName, RunStart, SegmentName, WriterHeartbeat,
@@ -145,7 +145,7 @@ async fn may_be_past(run: &OpenRun<'_>, other: &RunName) -> Result<bool, Archive
 }
 
 /// Counts as a failing task while an empty founder would not choose this run's line.
-pub(super) async fn keep_rehearsing(run: &OpenRun<'_>) -> Infallible {
+pub(super) async fn check_auto_restore(run: &OpenRun<'_>) -> Infallible {
     drop(
         run.chain
             .subscribe()
@@ -164,11 +164,11 @@ pub(super) async fn keep_rehearsing(run: &OpenRun<'_>) -> Infallible {
             run.name.short()
         )))
     };
-    insist(RETRY_PAUSE, attempt).await;
+    retry_forever(RETRY_PAUSE, attempt).await;
     // A replaced line that is still alive has had a heartbeat by then.
     sleep(run.heartbeat_interval * 3).await;
     loop {
-        insist(RETRY_PAUSE, attempt).await;
+        retry_forever(RETRY_PAUSE, attempt).await;
         sleep(run.retention().upkeep_interval()).await;
     }
 }

@@ -4,7 +4,7 @@
 //! snapshots. Both implement traits of [`consensus`](crate::cluster::consensus), so raft's module
 //! knows no protocol.
 
-pub(crate) mod questions;
+pub(crate) mod requests;
 pub mod transfer;
 pub mod transport;
 

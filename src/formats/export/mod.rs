@@ -34,7 +34,7 @@ use crate::state::machine::members::{FIRST_ENTRY, Identity};
 use crate::state::machine::version::Version;
 use crate::state::machine::{Contents, is_just_installed};
 use crate::state::mvcc::{ReadError, Store};
-use crate::state::storage::data_dir::{Conversion, DirContent, Note};
+use crate::state::storage::data_dir::{Conversion, DirContent, MarkerFile};
 use crate::state::storage::{Engine, IncompleteState, OpenError, Settings, StorageError};
 use fitness::Unfit;
 
@@ -121,7 +121,7 @@ fn build(
     if dir.diverged_file().exists() {
         return Err(Unfit::Diverged.into());
     }
-    if dir.notes().path(Note::Forgot).exists() {
+    if dir.markers().path(MarkerFile::Forgot).exists() {
         return Err(Unfit::Forgot.into());
     }
     if let Some(state) = IncompleteState::find(&dir.state_dir())? {
@@ -137,11 +137,14 @@ fn build(
     let contents = Contents::read(&store.changes()?)?;
     fitness::check_state(identity.member_id, &contents, release)?;
     let applied = contents.last_applied();
-    if applied == FIRST_ENTRY && store.revision() > 1 && !dir.notes().path(Note::Origin).exists() {
+    if applied == FIRST_ENTRY
+        && store.revision() > 1
+        && !dir.markers().path(MarkerFile::Origin).exists()
+    {
         return Err(Unfit::JustRestored.into());
     }
     // A sole member accepts a truncated log only at a start, which warns of it.
-    let losses = Losses::of(dir.notes().is_original(), false);
+    let losses = Losses::of(dir.markers().is_original(), false);
     let (hard_state, entries) =
         read_log(files.old_wal_dir(), identity, applied, losses, is_installed)?;
     fitness::check_entries(&contents, &entries)?;

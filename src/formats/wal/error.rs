@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rustix::io::Errno;
 use thiserror::Error;
 
-use crate::pinned::with_real_paths;
+use crate::state::storage::data_dir::pinned::with_real_paths;
 
 const WAY_OUT: &str =
     "remove this member and add it again with empty directories, or restore a snapshot";

@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 use tracing::{info, warn};
 
 use crate::cluster::peers::Peers;
-use crate::cluster::peers::questions::{Applicant, PeerStanding, Seat};
+use crate::cluster::peers::requests::{Applicant, MemberInfo, PeerState};
 use crate::config::Config;
 use crate::net::Url;
 use crate::node::repair::MemberData;
@@ -54,13 +54,13 @@ impl Admitter {
         let new = applicant.seat;
         let former = self.former_self(member, &new)?;
         let urls = &former.as_ref().unwrap_or(&new).urls;
-        match member.inquiry.standing(urls).await {
-            Ok((_, PeerStanding::Joining { id })) if id == new.id => {}
+        match member.inquiry.peer_state(urls).await {
+            Ok((_, PeerState::Joining { id })) if id == new.id => {}
             Ok((url, _)) => return Err(format!("another server answers at {url}")),
             Err(error) => return Err(format!("it cannot call back: {error}")),
         }
         let new_id = format!("{:x}", new.id);
-        if let Some(Seat { id, .. }) = former {
+        if let Some(MemberInfo { id, .. }) = former {
             change(
                 member,
                 Change::Remove,
@@ -76,7 +76,7 @@ impl Admitter {
             );
         }
         // As after `member add`, the name appears when the member has started.
-        let learner = Seat {
+        let learner = MemberInfo {
             name: String::new(),
             is_learner: true,
             ..new
@@ -87,7 +87,7 @@ impl Admitter {
     }
 
     fn check(&self, member: &MemberData, applicant: &Applicant) -> Result<(), &'static str> {
-        let Seat { id, urls, .. } = &applicant.seat;
+        let MemberInfo { id, urls, .. } = &applicant.seat;
         match &self.token {
             None => Err("it does not run with --initial-cluster-state auto"),
             Some(token) if *token != applicant.token => {
@@ -109,14 +109,18 @@ impl Admitter {
         }
     }
 
-    fn former_self(&self, member: &MemberData, new: &Seat) -> Result<Option<Seat>, String> {
-        let seats = member.seats();
-        let former = seats.iter().find(|seat| seat.shares_url(&new.urls));
-        match (former, seats.iter().find(|seat| seat.name == new.name)) {
-            (Some(Seat { id, .. }), _) if self.peers.connected_for(*id).is_some() => Err(format!(
-                "member {id:x} has the same URL, and is still connected"
-            )),
-            (None, Some(Seat { id, urls, .. })) => Err(format!(
+    fn former_self(
+        &self,
+        member: &MemberData,
+        new: &MemberInfo,
+    ) -> Result<Option<MemberInfo>, String> {
+        let members = member.members();
+        let former = members.iter().find(|seat| seat.shares_url(&new.urls));
+        match (former, members.iter().find(|seat| seat.name == new.name)) {
+            (Some(MemberInfo { id, .. }), _) if self.peers.connected_for(*id).is_some() => Err(
+                format!("member {id:x} has the same URL, and is still connected"),
+            ),
+            (None, Some(MemberInfo { id, urls, .. })) => Err(format!(
                 "member {id:x} has the same name, at {}; run `etcdctl member remove {id:x}` if it \
                  is gone, or choose another --name",
                 urls.join(",")

@@ -17,13 +17,15 @@ use super::StartError;
 use super::discovery::first_start;
 use super::opening::creation::NewMember;
 use crate::cluster::peers::PeerInquiry;
-use crate::cluster::peers::questions::{Applicant, MemberReport, PeerStanding, Question, Seat};
+use crate::cluster::peers::requests::{
+    Applicant, MemberInfo, MemberReport, PeerRequest, PeerState,
+};
 use crate::config::{Config, FirstStart};
 use crate::state::machine::members::{Identity, Start};
 use crate::state::storage::data_dir::FORMAT_VERSION;
 
 /// The only member of a new cluster.
-pub(super) fn founder(own: &Seat) -> NewMember {
+pub(super) fn founder(own: &MemberInfo) -> NewMember {
     let own = with_voter_id(own);
     NewMember {
         start: Start::NewCluster,
@@ -39,18 +41,18 @@ pub(super) fn founder(own: &Seat) -> NewMember {
 /// the new id in `reply`. The error has each member's reason for refusing.
 pub(super) async fn join(
     config: &Config,
-    own: &Seat,
+    own: &MemberInfo,
     inquiry: &PeerInquiry,
-    reply: &watch::Sender<Option<PeerStanding>>,
+    reply: &watch::Sender<Option<PeerState>>,
     serving: &[(String, MemberReport)],
 ) -> Result<NewMember, Vec<String>> {
     let mut refusals = Vec::new();
     for (url, report) in serving {
         let applicant = applicant(config, own, report);
         let id = applicant.seat.id;
-        reply.send_replace(Some(PeerStanding::Joining { id }));
+        reply.send_replace(Some(PeerState::Joining { id }));
         match inquiry
-            .ask_json::<Vec<Seat>>(url, &Question::Join(applicant))
+            .ask_json::<Vec<MemberInfo>>(url, &PeerRequest::Join(applicant))
             .await
         {
             Ok(members) => {
@@ -71,10 +73,10 @@ pub(super) async fn join(
     Err(refusals)
 }
 
-fn applicant(config: &Config, own: &Seat, cluster: &MemberReport) -> Applicant {
+fn applicant(config: &Config, own: &MemberInfo, cluster: &MemberReport) -> Applicant {
     let mut own = with_voter_id(own);
     let former = cluster
-        .seats
+        .members
         .iter()
         .find(|member| member.shares_url(&own.urls));
     if former.is_some_and(|member| member.is_learner && !settling::is_voter_id(member.id)) {
@@ -89,20 +91,20 @@ fn applicant(config: &Config, own: &Seat, cluster: &MemberReport) -> Applicant {
     }
 }
 
-fn with_voter_id(own: &Seat) -> Seat {
-    Seat {
+fn with_voter_id(own: &MemberInfo) -> MemberInfo {
+    MemberInfo {
         id: settling::voter_id(),
         ..own.clone()
     }
 }
 
 /// This member and the others, as the options list them. Their ids are not used.
-pub(super) async fn listed(config: &Config) -> Result<(Seat, Vec<Seat>), StartError> {
+pub(super) async fn listed(config: &Config) -> Result<(MemberInfo, Vec<MemberInfo>), StartError> {
     let FirstStart::New(listed) = first_start(config).await? else {
         unreachable!("only `existing` joins under a given id");
     };
-    let seats = listed.members.iter().map(Seat::from);
+    let members = listed.members.iter().map(MemberInfo::from);
     let (mut own, others): (Vec<_>, _) =
-        seats.partition(|seat| seat.id == listed.identity.member_id);
+        members.partition(|seat| seat.id == listed.identity.member_id);
     Ok((own.remove(0), others))
 }

@@ -73,7 +73,7 @@ pub(in crate::node) async fn settle(
     };
     while is_new()
         && member
-            .seats()
+            .members()
             .iter()
             .filter(|seat| !seat.is_learner)
             .count()

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::cluster::peers::Peers;
-use crate::cluster::peers::questions::{PeerStanding, Seat, SpaceReport};
+use crate::cluster::peers::requests::{MemberInfo, PeerState, SpaceReport};
 use crate::cluster::space::StoreLimit;
 use crate::node::repair::{MemberData, ROUND};
 
@@ -108,13 +108,13 @@ async fn hand_over(
 
 /// A connected voter that does not answer in time keeps its `earlier` report.
 async fn ask_voters(member: &MemberData, own: &SpaceReport, earlier: &[Voter]) -> Vec<Voter> {
-    let ask = async |voter: Seat| {
+    let ask = async |voter: MemberInfo| {
         let id = voter.id;
         if !own.connected.contains(&id) {
             return Voter { id, report: None };
         }
-        let report = match timeout(REPLY_TIMEOUT, member.inquiry.standing(&voter.urls)).await {
-            Ok(Ok((_, PeerStanding::Member(report)))) if report.member_id == id => report.space,
+        let report = match timeout(REPLY_TIMEOUT, member.inquiry.peer_state(&voter.urls)).await {
+            Ok(Ok((_, PeerState::Member(report)))) if report.member_id == id => report.space,
             _ => earlier
                 .iter()
                 .find(|voter| voter.id == id)

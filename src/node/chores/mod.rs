@@ -10,9 +10,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::discovery::initial_cluster;
-use super::participant::Participant;
 use super::repair::running::{Fetched, Repairer};
 use super::repair::{containing, late_volume, records, scrub};
+use super::running_member::RunningMember;
 use super::{divergence, live_copy, settings};
 use crate::api::rpc::LocalPeerCalls;
 use crate::cluster::chores::{
@@ -36,7 +36,7 @@ impl Chores {
     /// differs from etcd's. `is_ready` becomes true when clients are served.
     pub(super) fn start(
         config: &Config,
-        member: &Participant,
+        member: &RunningMember,
         peer_service: Arc<LocalPeerCalls>,
         unfit: CancellationToken,
         is_ready: &value::Receiver<bool>,

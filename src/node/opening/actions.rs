@@ -12,13 +12,14 @@ use super::inspection::{Inspection, MemberFiles};
 use super::loading::Opened;
 use super::restoring::{self, NotRestored, RestoredStore};
 use super::{FromArchive, NotStarted, Pass, Startup, advice, bootstrap};
+use crate::metrics;
 use crate::node::repair::fetching::Fetcher;
 use crate::node::repair::late_volume;
 use crate::node::repair::records::{self, Repaired};
 use crate::node::{StartError, auto};
 use crate::state::machine::members::Start;
+use crate::state::storage::data_dir::pinned;
 use crate::state::storage::remove_dir;
-use crate::{metrics, pinned};
 
 /// `None` asks for another pass.
 type PassResult = Result<Option<Opened>, NotStarted>;

@@ -12,7 +12,7 @@ use super::survey::{ClusterView, PeerSurvey};
 use crate::api::rpc::{SERVER_VERSION, STORAGE_VERSION};
 use crate::api::web;
 use crate::cluster::peers::PeerInquiry;
-use crate::cluster::peers::questions::{self, PeerStanding, Seat};
+use crate::cluster::peers::requests::{self, MemberInfo, PeerState};
 use crate::config::{Config, Discovery, FirstStart};
 use crate::net::listener::PortServices;
 use crate::node::discovery::first_start;
@@ -22,10 +22,10 @@ use crate::node::{StartError, auto, settings};
 /// It outlasts the passes, because the peers would take a closed port for a stopped member.
 pub(super) struct PeerContact {
     /// This member, as the options describe it. Its id is not used.
-    pub(super) own: Seat,
+    pub(super) own: MemberInfo,
     pub(super) inquiry: PeerInquiry,
     /// What this member tells its peers about itself.
-    pub(super) reply: watch::Sender<Option<PeerStanding>>,
+    pub(super) reply: watch::Sender<Option<PeerState>>,
     survey: Arc<Mutex<PeerSurvey>>,
     /// Why the options list no peers. A member that has recorded its peers does not need the list.
     list_error: Option<StartError>,
@@ -57,7 +57,7 @@ impl PeerContact {
     fn listen(&mut self, config: &Config) -> Result<(), StartError> {
         let survey = self.survey.clone();
         let on_caller = move |urls: Vec<String>| survey.lock().add_peer(&urls);
-        let service = questions::waiting_service(self.reply.subscribe(), on_caller);
+        let service = requests::waiting_service(self.reply.subscribe(), on_caller);
         let state = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
         let services = PortServices::from_router(web::peer_router(state, service));
         let ports = bind(config, &config.listen.peer)?;
@@ -84,7 +84,7 @@ impl PeerContact {
         if let Some(error) = self.list_error.take() {
             return Err(error);
         }
-        let replies = self.inquiry.standings(&self.peers()).await;
+        let replies = self.inquiry.peer_states(&self.peers()).await;
         Ok(self.survey.lock().evaluate(None, &replies))
     }
 
@@ -110,13 +110,13 @@ impl PeerContact {
         for urls in data.peers.iter().flatten() {
             self.survey.lock().add_peer(urls);
         }
-        let replies = self.inquiry.standings(&self.peers()).await;
+        let replies = self.inquiry.peer_states(&self.peers()).await;
         self.survey.lock().evaluate(data.identity, &replies)
     }
 }
 
 /// This member, and the URLs of each other member that the options list.
-async fn listed(config: &Config) -> Result<(Seat, Vec<Vec<String>>), StartError> {
+async fn listed(config: &Config) -> Result<(MemberInfo, Vec<Vec<String>>), StartError> {
     if config.private().is_auto {
         let (own, others) = auto::listed(config).await?;
         return Ok((own, others.into_iter().map(|other| other.urls).collect()));
@@ -133,8 +133,8 @@ async fn listed(config: &Config) -> Result<(Seat, Vec<Vec<String>>), StartError>
     Ok((advertised(config), peers))
 }
 
-fn advertised(config: &Config) -> Seat {
-    Seat {
+fn advertised(config: &Config) -> MemberInfo {
+    MemberInfo {
         id: 0,
         name: config.name.clone(),
         urls: config

@@ -46,7 +46,7 @@ pub(super) async fn plan(config: &Config) -> Result<NewMember, StartError> {
 /// started before.
 async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartError> {
     let admission = Admission::new(config);
-    // A founder that does not answer now tells raft later; see `replica::amnesia`.
+    // A founder that does not answer now tells raft later; see `replica::log_loss`.
     let (mut peers, _) = admission.ask(new.other_urls(), FOUNDERS_LIMIT).await;
     let own = new.identity.cluster_id;
     // Another cluster runs at the peers' URLs. This is not an error, because the operator may be

@@ -14,7 +14,7 @@ use crate::node::repair::records::{self, Repaired};
 use crate::node::{StartError, StartMode};
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::members::{Identity, Start};
-use crate::state::storage::data_dir::{DataDir, Note};
+use crate::state::storage::data_dir::{DataDir, MarkerFile};
 use crate::state::storage::{Engine, OpenError};
 
 /// How a member without data begins.
@@ -86,15 +86,15 @@ impl Destination {
 
 fn set_aside(config: &Config, dir: &DataDir, found: DiskState) -> Result<(), OpenError> {
     dir.set_all_aside(&dir.wal_dir(config.wal_dir.as_deref()))?;
-    let notes = dir.notes();
-    notes.remove(Note::Origin)?;
-    notes.remove(Note::Forgot)?;
+    let markers = dir.markers();
+    markers.remove(MarkerFile::Origin)?;
+    markers.remove(MarkerFile::Forgot)?;
     match found {
         // This completes an earlier replacement, so it does not count towards the limit.
         DiskState::Removed => warn!(
             "moved the files of this member's former id to set-aside*; delete them once it serves"
         ),
-        _ => records::count(&notes, Repaired::Member),
+        _ => records::count(&markers, Repaired::Member),
     }
     Ok(())
 }

@@ -102,7 +102,7 @@ fn read(config: &Config, mode: &StartMode, dir: Arc<DataDir>) -> Result<MemberFi
         Err(unusable) => return Err(unusable.into_error()),
     };
 
-    let known = KnownPeers::read(&dir.notes());
+    let known = KnownPeers::read(&dir.markers());
     let owner = owner_of_log(config, &dir);
     let recorded = known.as_ref().map(KnownPeers::identity);
     let identity = match state {
@@ -115,7 +115,7 @@ fn read(config: &Config, mode: &StartMode, dir: Arc<DataDir>) -> Result<MemberFi
         }),
         _ => recorded.or(owner),
     };
-    let limit = records::check_limit(&dir.notes(), config.private().max_repairs);
+    let limit = records::check_limit(&dir.markers(), config.private().max_repairs);
     Ok(MemberFiles::Unusable(UnusableData {
         dir,
         state,

@@ -19,7 +19,7 @@ use crate::node::{StartError, settings};
 use crate::state::machine::Machine;
 use crate::state::machine::members::{FIRST_ENTRY, Identity};
 use crate::state::mvcc::{self, Store};
-use crate::state::storage::data_dir::{DataDir, Note};
+use crate::state::storage::data_dir::{DataDir, MarkerFile};
 use crate::state::storage::{
     Engine, IncompleteState, OpenError, Settings, StorageError, check_lack_of_space, is_io_error,
 };
@@ -105,23 +105,23 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
     }
 
     let raft = settings::consensus(config, &dir, identity);
-    let notes = dir.notes();
+    let markers = dir.markers();
     // A list of one is out of date if the log has added a member since the last flush.
     let is_alone = machine.conf().voters == [identity.member_id]
-        && KnownPeers::read(&notes)
+        && KnownPeers::read(&markers)
             .is_none_or(|known| known.peers.iter().all(|peer| peer.is_learner));
-    let losses = Losses::of(notes.is_original() && !raft.is_forced_new, is_alone);
+    let losses = Losses::of(markers.is_original() && !raft.is_forced_new, is_alone);
     let kept = config
         .archive
         .as_ref()
         .map_or(0, |_| kept_log_segments(&raft.raft_dir));
     let wal = raft.wal().with_reserve(dir.reserves().log());
     let log = consensus::open_log_checked(&raft, &wal, &machine, &engine, kept, losses)?;
-    notes.remove(Note::Forgot)?;
+    markers.remove(MarkerFile::Forgot)?;
     let noted = match config.unsafe_no_fsync {
         // After a power loss, such a log is like a copy.
-        true => notes.write(Note::Origin, "not synced"),
-        false => notes.set_original(),
+        true => markers.write(MarkerFile::Origin, "not synced"),
+        false => markers.set_original(),
     };
     if let Err(error) = noted {
         warn!(%error, "cannot write member/snap/origin; the next start may overlook a truncated raft log");
@@ -137,12 +137,12 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
 }
 
 fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Result<(), Unusable> {
-    let notes = dir.notes();
-    if notes.exists(Note::Forgot)? && !config.cluster.is_forced_new {
-        let proof = notes.read(Note::Forgot).unwrap_or_default();
+    let markers = dir.markers();
+    if markers.exists(MarkerFile::Forgot)? && !config.cluster.is_forced_new {
+        let proof = markers.read(MarkerFile::Forgot).unwrap_or_default();
         let problem = format!("the raft log has lost writes ({proof})");
         // The real log may be on a volume that is not mounted.
-        let error = refused(&notes.path(Note::Forgot), problem);
+        let error = refused(&markers.path(MarkerFile::Forgot), problem);
         return Err(Unusable::Log(FaultKind::Unreadable, error.into()));
     }
 
@@ -152,7 +152,7 @@ fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Resu
         // The log of a running member must not make this one fetch a store under its id.
         wal::WalReader::open(&wal_dir)?;
     }
-    let has_run = notes.exists(Note::Origin)?;
+    let has_run = markers.exists(MarkerFile::Origin)?;
     match owner {
         None if has_run => return Err(WalError::NoLog(wal_dir).into()),
         None if !dir.has_store()? => return Err(Unusable::Empty),
@@ -162,7 +162,7 @@ fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Resu
     }
 
     if dir.take_repaired()? {
-        records::count(&notes, Repaired::Store);
+        records::count(&markers, Repaired::Store);
         // The new store was verified when it arrived.
         read_error = None;
     }
@@ -201,13 +201,14 @@ fn examine_store(
         return Ok(());
     };
     // A shortened manifest can bring back the id of the peer that has sent the state.
-    let known = KnownPeers::read(&dir.notes());
+    let known = KnownPeers::read(&dir.markers());
     let is_own_log = known
         .as_ref()
         .is_some_and(|known| known.member_id == owner.member_id);
     let applied = mvcc::applied_in(&state)?.index;
     let member_id = Identity::load(&state)?.map(|identity| identity.member_id);
-    let has_never_run = applied == FIRST_ENTRY.index && !dir.notes().exists(Note::Origin)?;
+    let has_never_run =
+        applied == FIRST_ENTRY.index && !dir.markers().exists(MarkerFile::Origin)?;
     if has_never_run
         && config.wal_dir.is_some()
         && Store::open_read_only(Arc::new(state))?.revision() > 1

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::decision::{ClusterState, DiskState, PassHistory};
-use crate::cluster::peers::questions::{Heard, MemberReport, PeerStanding, Seat};
+use crate::cluster::peers::requests::{MemberInfo, MemberReport, PeerReply, PeerState};
 use crate::state::machine::members::Identity;
 
 /// Callers can claim any URL. No real cluster has this many members.
@@ -67,23 +67,23 @@ impl PeerSurvey {
     }
 
     /// What this member tells its peers. It makes no claim while its volume may only be late.
-    pub(super) fn own_reply(&self, history: &PassHistory) -> Option<PeerStanding> {
+    pub(super) fn own_reply(&self, history: &PassHistory) -> Option<PeerState> {
         match history.lasting_disk()? {
-            DiskState::Empty => Some(PeerStanding::Empty { plan: self.digest }),
-            _ => Some(PeerStanding::Lost),
+            DiskState::Empty => Some(PeerState::Empty { plan: self.digest }),
+            _ => Some(PeerState::Lost),
         }
     }
 
     /// `own` has the ids that are in this member's directory. Adds the peers that the replies name.
-    pub(super) fn evaluate(&mut self, own: Option<Identity>, replies: &[Heard]) -> ClusterView {
+    pub(super) fn evaluate(&mut self, own: Option<Identity>, replies: &[PeerReply]) -> ClusterView {
         let mut cluster_ids: BTreeSet<_> = own.iter().map(|own| own.cluster_id).collect();
         let mut serving = Vec::new();
         for (url, reply) in replies.iter().flatten() {
-            let PeerStanding::Member(report) = reply else {
+            let PeerState::Member(report) = reply else {
                 continue;
             };
             cluster_ids.insert(report.cluster_id);
-            for member in &report.seats {
+            for member in &report.members {
                 self.add_peer(&member.urls);
             }
             if report.leader != 0 {
@@ -101,7 +101,7 @@ impl PeerSurvey {
         serving.sort_by_key(|(_, report)| report.leader != report.member_id);
         match serving.first() {
             Some((_, report)) => ClusterView {
-                state: self.find_self(own, &report.seats),
+                state: self.find_self(own, &report.members),
                 serving,
                 reasons: Vec::new(),
             },
@@ -109,7 +109,7 @@ impl PeerSurvey {
         }
     }
 
-    fn find_self(&self, own: Option<Identity>, members: &[Seat]) -> ClusterState {
+    fn find_self(&self, own: Option<Identity>, members: &[MemberInfo]) -> ClusterState {
         let own_id = own.map(|own| own.member_id);
         if members.iter().any(|member| Some(member.id) == own_id) {
             ClusterState::ListsId
@@ -123,7 +123,7 @@ impl PeerSurvey {
         }
     }
 
-    fn check_all_empty(&self, replies: &[Heard]) -> ClusterView {
+    fn check_all_empty(&self, replies: &[PeerReply]) -> ClusterView {
         let mut reasons: Vec<_> = replies
             .iter()
             .filter_map(|reply| self.objection(reply))
@@ -143,26 +143,24 @@ impl PeerSurvey {
     }
 
     /// Why this reply rules out a new cluster. Silence always does.
-    fn objection(&self, reply: &Heard) -> Option<String> {
+    fn objection(&self, reply: &PeerReply) -> Option<String> {
         let (url, reply) = match reply {
             Ok(reply) => reply,
             Err(silence) => return Some(silence.clone()),
         };
-        let is_awaited = |member: &Seat| {
+        let is_awaited = |member: &MemberInfo| {
             member.shares_url(&self.own_urls) && member.name.is_empty() && !member.is_learner
         };
         let objection = match reply {
-            PeerStanding::Empty { plan } if *plan == self.digest => return None,
-            PeerStanding::Empty { .. } => {
-                "has another --initial-cluster or --initial-cluster-token"
-            }
-            PeerStanding::Joining { .. } => "is joining a cluster",
-            PeerStanding::Lost => "has data that it cannot use",
-            PeerStanding::Member(report) if report.seats.iter().any(is_awaited) => {
+            PeerState::Empty { plan } if *plan == self.digest => return None,
+            PeerState::Empty { .. } => "has another --initial-cluster or --initial-cluster-token",
+            PeerState::Joining { .. } => "is joining a cluster",
+            PeerState::Lost => "has data that it cannot use",
+            PeerState::Member(report) if report.members.iter().any(is_awaited) => {
                 "has no leader, and expects this member since a `member add`; start it once with \
                  --initial-cluster-state existing"
             }
-            PeerStanding::Member(_) => {
+            PeerState::Member(_) => {
                 "has data, but no leader; check the disks and mounts of all members \
                  (docs/operate/repair.md)"
             }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::MemberData;
 use crate::cluster::peers::Peers;
-use crate::cluster::peers::questions::{
-    self, MemberReport, PeerAnswer, PeerStanding, Question, SpaceReport, json,
+use crate::cluster::peers::requests::{
+    self, MemberReport, PeerAnswer, PeerRequest, PeerState, SpaceReport, json,
 };
 use crate::cluster::peers::transfer::OutgoingSnapshots;
 use crate::cluster::space::StoreLimit;
@@ -23,21 +23,21 @@ pub(in crate::node) struct Answerer {
 }
 
 impl Answerer {
-    /// Serves the questions, and passes other requests to `others`.
+    /// Serves the requests, and passes other requests to `others`.
     pub(in crate::node) fn before(self, others: GrpcChannel) -> GrpcChannel {
         let answerer = Arc::new(self);
-        questions::service(move |question| answerer.clone().answer(question), others)
+        requests::service(move |question| answerer.clone().answer(question), others)
     }
 
-    async fn answer(self: Arc<Self>, question: Question) -> PeerAnswer {
+    async fn answer(self: Arc<Self>, question: PeerRequest) -> PeerAnswer {
         let member = &self.member;
         match question {
-            Question::Standing => {
+            PeerRequest::Standing => {
                 let space = full_disks::own_report(member, &self.peers, &self.limit);
                 let report = member.blocking(|member| report(member, space)).await;
-                Ok(json(&PeerStanding::Member(report)))
+                Ok(json(&PeerState::Member(report)))
             }
-            Question::State {
+            PeerRequest::State {
                 cluster_id,
                 member_id,
             } => {
@@ -53,14 +53,14 @@ impl Answerer {
                 }
                 self.outgoing.lend(member_id).await
             }
-            Question::Verify => {
+            PeerRequest::Verify => {
                 member.engine.suspect();
                 Ok(json(&()))
             }
-            Question::Join(_) if is_corrupt(member, member.consensus.status().leader) => {
+            PeerRequest::Join(_) if is_corrupt(member, member.consensus.status().leader) => {
                 Err("the leader has a CORRUPT alarm; run `etcdctl move-leader`".to_owned())
             }
-            Question::Join(applicant) => {
+            PeerRequest::Join(applicant) => {
                 // If the applicant disconnects, its removal must still be followed by its addition.
                 let answerer = self.clone();
                 let admit =
@@ -68,7 +68,7 @@ impl Answerer {
                 tokio::spawn(admit)
                     .await
                     .map_err(|error| error.to_string())??;
-                Ok(json(&member.seats()))
+                Ok(json(&member.members()))
             }
         }
     }
@@ -97,7 +97,7 @@ fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
         } else {
             status.leader
         },
-        seats: member.seats(),
+        members: member.members(),
         is_damaged: is_unsound(member),
         applied_index: status.applied_index,
         state_bytes: member.engine.total_bytes(),

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::{MemberData, ROUND};
-use crate::cluster::peers::questions::PeerStanding;
+use crate::cluster::peers::requests::PeerState;
 use crate::metrics;
 
 /// A handover that fails holds up writes for an election timeout, so it is not repeated at once.
@@ -57,9 +57,9 @@ async fn sound_voter(member: &MemberData, index: u64) -> Option<u64> {
     let mut voters = member.peers();
     voters.retain(|seat| !seat.is_learner);
     let urls = Vec::from_iter(voters.iter().map(|seat| seat.urls.clone()));
-    let heard = member.inquiry.standings(&urls).await;
+    let heard = member.inquiry.peer_states(&urls).await;
     voters.iter().zip(heard).find_map(|(voter, heard)| {
-        let (_, PeerStanding::Member(report)) = heard.ok()? else {
+        let (_, PeerState::Member(report)) = heard.ok()? else {
             return None;
         };
         let serves = report.leader != 0 && report.applied_index >= index;

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::{Reminder, blocking};
 use crate::cluster::peers::PeerInquiry;
-use crate::cluster::peers::questions::{Heard, PeerStanding};
+use crate::cluster::peers::requests::{PeerReply, PeerState};
 use crate::cluster::peers::transfer::lending;
 use crate::config::Config;
 use crate::formats::wal;
@@ -86,7 +86,7 @@ impl Fetcher {
         }
         let mut sources = Vec::new();
         let mut reasons = Vec::new();
-        for reply in self.inquiry.standings(peers).await {
+        for reply in self.inquiry.peer_states(peers).await {
             let fetcher = self.clone();
             match blocking(move || fetcher.judge(reply)).await {
                 Ok(source) => sources.push(source),
@@ -140,9 +140,9 @@ impl Fetcher {
         .await
     }
 
-    fn judge(&self, heard: Heard) -> Result<StoreSource, String> {
-        let (url, standing) = heard?;
-        let PeerStanding::Member(report) = standing else {
+    fn judge(&self, heard: PeerReply) -> Result<StoreSource, String> {
+        let (url, peer_state) = heard?;
+        let PeerState::Member(report) = peer_state else {
             return Err(format!("{url} has no usable data"));
         };
         let Identity {
@@ -152,7 +152,7 @@ impl Fetcher {
         let first = wal::first_index(&self.wal_dir).map_err(|error| error.to_string())?;
         let problem = if report.cluster_id != cluster_id {
             format!("belongs to another cluster, {:x}", report.cluster_id)
-        } else if !report.seats.iter().any(|seat| seat.id == member_id) {
+        } else if !report.members.iter().any(|seat| seat.id == member_id) {
             format!(
                 "does not list member {member_id:x}; if it was removed, empty any --wal-dir too"
             )

@@ -16,7 +16,7 @@ use super::{MemberData, blocking};
 use crate::config::Config;
 use crate::metrics;
 use crate::state::machine::members::Identity;
-use crate::state::storage::data_dir::{DirLocation, Notes};
+use crate::state::storage::data_dir::{DirLocation, MarkerFiles};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -44,7 +44,7 @@ pub(in crate::node) async fn watch(
         metrics::STELE_DATA_DIR_REPLACED.set(0);
         let path = until_replaced(&location).await;
         metrics::STELE_DATA_DIR_REPLACED.set(1);
-        let found = Notes::in_data_dir(&config.data_dir);
+        let found = MarkerFiles::in_data_dir(&config.data_dir);
         let owner = blocking(move || KnownPeers::read(&found)).await;
         error!(
             path = %path.display(),
@@ -79,13 +79,13 @@ fn advice(config: &Config, own: Identity, owner: Option<KnownPeers>) -> &'static
 /// Whether the volume has the data of an earlier cluster. Without `auto`, two clusters can have the
 /// same ids. Their logs must never meet, so only a sole member may switch between them.
 async fn hides_real_cluster(config: &Config, member: &MemberData, location: &DirLocation) -> bool {
-    let found = Notes::in_data_dir(&config.data_dir);
+    let found = MarkerFiles::in_data_dir(&config.data_dir);
     let location = location.clone();
     let check = move |member: &MemberData| {
         // A copy or a restore may still be incomplete.
-        let is_earlier = found.is_original() && found.is_older_than(&member.notes);
+        let is_earlier = found.is_original() && found.is_older_than(&member.markers);
         // An unmount reveals only leftovers.
-        if !is_earlier || !location.is_wholly_replaced() || member.notes.is_detached() {
+        if !is_earlier || !location.is_wholly_replaced() || member.markers.is_detached() {
             return false;
         }
         KnownPeers::read(&found).is_some_and(|known| {

@@ -34,13 +34,13 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::consensus::Consensus;
 use crate::cluster::peers::PeerInquiry;
-use crate::cluster::peers::questions::Seat;
+use crate::cluster::peers::requests::MemberInfo;
 use crate::config::Config;
 use crate::formats::wal::Wal;
 use crate::state::machine::Published;
 use crate::state::machine::members::Identity;
 use crate::state::storage::Engine;
-use crate::state::storage::data_dir::Notes;
+use crate::state::storage::data_dir::MarkerFiles;
 
 /// How often a member looks for a change. Asking the peers this often costs them little.
 pub(super) const ROUND: Duration = Duration::from_millis(250);
@@ -75,7 +75,7 @@ pub(super) struct MemberData {
     pub(super) published: Arc<Published>,
     pub(super) engine: Arc<Engine>,
     pub(super) log: Arc<Wal>,
-    pub(super) notes: Notes,
+    pub(super) markers: MarkerFiles,
     pub(super) inquiry: PeerInquiry,
 }
 
@@ -84,14 +84,18 @@ impl MemberData {
         self.engine.damage().or_else(|| self.log.damage())
     }
 
-    pub(super) fn seats(&self) -> Vec<Seat> {
-        self.published.members().iter().map(Seat::from).collect()
+    pub(super) fn members(&self) -> Vec<MemberInfo> {
+        self.published
+            .members()
+            .iter()
+            .map(MemberInfo::from)
+            .collect()
     }
 
-    pub(super) fn peers(&self) -> Vec<Seat> {
-        let mut seats = self.seats();
-        seats.retain(|seat| seat.id != self.identity.member_id);
-        seats
+    pub(super) fn peers(&self) -> Vec<MemberInfo> {
+        let mut members = self.members();
+        members.retain(|seat| seat.id != self.identity.member_id);
+        members
     }
 
     /// Runs `work` on a thread that may block.

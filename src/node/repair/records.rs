@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::{MemberData, ROUND, Reminder};
-use crate::cluster::peers::questions::Seat;
+use crate::cluster::peers::requests::MemberInfo;
 use crate::metrics;
 use crate::state::machine::members::Identity;
-use crate::state::storage::data_dir::{Note, Notes};
+use crate::state::storage::data_dir::{MarkerFile, MarkerFiles};
 
 /// The period for which `--stele-max-repairs` counts.
 const DAY_SECONDS: u64 = 24 * 60 * 60;
@@ -19,12 +19,12 @@ const DAY_SECONDS: u64 = 24 * 60 * 60;
 pub(in crate::node) struct KnownPeers {
     pub(in crate::node) cluster_id: u64,
     pub(in crate::node) member_id: u64,
-    pub(in crate::node) peers: Vec<Seat>,
+    pub(in crate::node) peers: Vec<MemberInfo>,
 }
 
 impl KnownPeers {
-    pub(in crate::node) fn read(notes: &Notes) -> Option<KnownPeers> {
-        serde_json::from_str(&notes.read(Note::Peers)?).ok()
+    pub(in crate::node) fn read(markers: &MarkerFiles) -> Option<KnownPeers> {
+        serde_json::from_str(&markers.read(MarkerFile::Peers)?).ok()
     }
 
     pub(in crate::node) fn identity(&self) -> Identity {
@@ -37,7 +37,7 @@ impl KnownPeers {
 
 /// Keeps [`KnownPeers`] up to date.
 pub(in crate::node) async fn record_peers(member: MemberData) {
-    let mut recorded = member.blocking(|it| KnownPeers::read(&it.notes)).await;
+    let mut recorded = member.blocking(|it| KnownPeers::read(&it.markers)).await;
     let mut reminder = Reminder::default();
     loop {
         let known = KnownPeers {
@@ -48,7 +48,7 @@ pub(in crate::node) async fn record_peers(member: MemberData) {
         if recorded.as_ref() != Some(&known) {
             let text = serde_json::to_string(&known).expect("members are plain data");
             match member
-                .blocking(move |it| it.notes.write(Note::Peers, &text))
+                .blocking(move |it| it.markers.write(MarkerFile::Peers, &text))
                 .await
             {
                 Ok(()) => recorded = Some(known),
@@ -97,9 +97,9 @@ pub(in crate::node) fn measure(repaired: Repaired) {
 }
 
 /// Logs and counts a repair.
-pub(in crate::node) fn count(notes: &Notes, repaired: Repaired) {
+pub(in crate::node) fn count(markers: &MarkerFiles, repaired: Repaired) {
     let (_, text) = KINDS[repaired as usize];
-    let mut times = recent(notes);
+    let mut times = recent(markers);
     times.push(unix_time().as_secs());
     warn!(
         repairs_in_24_hours = times.len(),
@@ -107,14 +107,14 @@ pub(in crate::node) fn count(notes: &Notes, repaired: Repaired) {
     );
     measure(repaired);
     let times = Vec::from_iter(times.iter().map(u64::to_string));
-    if let Err(error) = notes.write(Note::Repairs, &times.join(" ")) {
+    if let Err(error) = markers.write(MarkerFile::Repairs, &times.join(" ")) {
         warn!(%error, "cannot record the repair, so it does not count towards --stele-max-repairs");
     }
 }
 
 /// Fails if the member has used up its repairs.
-pub(in crate::node) fn check_limit(notes: &Notes, max_repairs: u64) -> Result<(), String> {
-    match recent(notes).len() as u64 {
+pub(in crate::node) fn check_limit(markers: &MarkerFiles, max_repairs: u64) -> Result<(), String> {
+    match recent(markers).len() as u64 {
         count if count < max_repairs => Ok(()),
         count => Err(format!(
             "--stele-max-repairs is {max_repairs}, and this member has had {count} in 24 hours; \
@@ -123,9 +123,9 @@ pub(in crate::node) fn check_limit(notes: &Notes, max_repairs: u64) -> Result<()
     }
 }
 
-fn recent(notes: &Notes) -> Vec<u64> {
+fn recent(markers: &MarkerFiles) -> Vec<u64> {
     let (text, now) = (
-        notes.read(Note::Repairs).unwrap_or_default(),
+        markers.read(MarkerFile::Repairs).unwrap_or_default(),
         unix_time().as_secs(),
     );
     let times = text.split(' ').filter_map(|time| time.parse().ok());

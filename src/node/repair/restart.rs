@@ -5,7 +5,7 @@ use tracing::error;
 use super::{CHECK_DISK, salvage_advice};
 use crate::config::Config;
 use crate::node::{Ending, Node};
-use crate::state::storage::data_dir::Note;
+use crate::state::storage::data_dir::MarkerFile;
 use crate::state::storage::is_io_error;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub(crate) enum StartMode {
     /// Inside another program. The node reports a damaged store, but does not replace it.
     Embedded,
     /// As the only node of its process, which can therefore keep its folders open for good
-    /// ([`crate::pinned`]), and restart it.
+    /// ([`crate::state::storage::data_dir::pinned`]), and restart it.
     Process,
     /// Like `Process`, after this error has stopped the previous node. The whole store is verified.
     AfterFailedRead(String),
@@ -57,7 +57,7 @@ impl Node {
             .proof_of_loss(self.store.revision() > 1)
             .filter(|_| is_auto || !config.unsafe_no_fsync);
         if let Some(proof) = &proof
-            && let Err(error) = self.data_dir.notes().write(Note::Forgot, proof)
+            && let Err(error) = self.data_dir.markers().write(MarkerFile::Forgot, proof)
         {
             error!(%error, "cannot record that the raft log has lost writes; do not start this member again");
             return None;

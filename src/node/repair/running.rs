@@ -128,7 +128,7 @@ impl Repairer {
         }
         let max_repairs = self.max_repairs;
         member
-            .blocking(move |member| records::check_limit(&member.notes, max_repairs))
+            .blocking(move |member| records::check_limit(&member.markers, max_repairs))
             .await?;
         // The log comes first, because the restart on a new store must read it.
         if member.log.damage().is_some() {
@@ -176,7 +176,7 @@ impl Repairer {
             sleep(ROUND).await;
             if member.log.damage().is_none() {
                 member
-                    .blocking(|member| records::count(&member.notes, Repaired::Log))
+                    .blocking(|member| records::count(&member.markers, Repaired::Log))
                     .await;
                 return Ok(());
             }

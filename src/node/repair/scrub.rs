@@ -13,7 +13,7 @@ use super::MemberData;
 use super::records::unix_time;
 use crate::metrics;
 use crate::state::storage::StorageError;
-use crate::state::storage::data_dir::Note;
+use crate::state::storage::data_dir::MarkerFile;
 
 /// The pause between two passes is about this share of the period.
 const BREAK: f64 = 0.05;
@@ -22,7 +22,9 @@ const BREAK: f64 = 0.05;
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
 pub(in crate::node) async fn run(member: MemberData, period: Duration) {
-    let note = member.blocking(|it| it.notes.read(Note::Scrub)).await;
+    let note = member
+        .blocking(|it| it.markers.read(MarkerFile::Scrub))
+        .await;
     let mut below = u64::MAX;
     match note.as_deref().and_then(parse) {
         Some((number, due)) => {
@@ -88,7 +90,7 @@ fn unless_failed<T: Default>(outcome: Result<T, StorageError>) -> T {
 async fn pause(member: &MemberData, below: u64, length: Duration) {
     let text = format!("{below} {}", (unix_time() + length).as_millis());
     if let Err(error) = member
-        .blocking(move |it| it.notes.write(Note::Scrub, &text))
+        .blocking(move |it| it.markers.write(MarkerFile::Scrub, &text))
         .await
     {
         warn!(%error, "cannot record the progress of the scrub");

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use super::Column;
-use crate::pinned::with_real_paths;
+use crate::state::storage::data_dir::pinned::with_real_paths;
 
 const IO_ERROR: &str = "Input/output error";
 

@@ -104,13 +104,14 @@ impl Service for GrpcConnection {
         let is_go_stream = metadata.requires_leader && metadata.is_of_go_client();
         let is_go_watch = is_go_stream && head.path() == WATCH.as_bytes();
         if is_go_stream && api.consensus.sends_away() {
-            let fitness = api.consensus.fitness();
+            let serving_state = api.consensus.serving_state();
             let now = stream.now();
             let detours = self.detours.get_or_insert_with(|| Detours::new(now));
-            if fitness.is_cut_off && head.path() == KEEP_ALIVE.as_bytes() {
+            if serving_state.is_cut_off && head.path() == KEEP_ALIVE.as_bytes() {
                 detours.pause(now);
             }
-            let ends_watches = fitness.is_cut_off || self.alternative.is_better(fitness);
+            let ends_watches =
+                serving_state.is_cut_off || self.alternative.is_better(serving_state);
             if is_go_watch && ends_watches && detours.grant_watch() {
                 stream.reset(ErrorCode::RefusedStream);
                 return None;
@@ -158,7 +159,7 @@ impl Service for GrpcConnection {
             call.record.finish(code, &mut self.tally);
             if let Some(detours) = &mut self.detours
                 && call.record.method.path == KEEP_ALIVE
-                && self.services.api.consensus.fitness().is_cut_off
+                && self.services.api.consensus.serving_state().is_cut_off
             {
                 detours.pause(Instant::now());
             }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::detour::CHECK_PERIOD;
 use super::{BoxFuture, Method};
-use crate::cluster::consensus::{Consensus, Fitness};
+use crate::cluster::consensus::{Consensus, ServingState};
 
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -18,13 +18,13 @@ pub(super) fn lost(consensus: &Consensus) -> BoxFuture<()> {
     let consensus = consensus.clone();
     Box::pin(async move {
         consensus
-            .wait_for_fitness(|fitness| fitness.is_cut_off)
+            .wait_for_serving_state(|serving_state| serving_state.is_cut_off)
             .await;
     })
 }
 
 pub(super) fn is_lost(consensus: &Consensus, method: &Method) -> bool {
-    !method.is_unary() && consensus.fitness().is_cut_off
+    !method.is_unary() && consensus.serving_state().is_cut_off
 }
 
 /// Another member that serves the client of one connection. It is known once the calls that were
@@ -40,8 +40,8 @@ impl Alternative {
     }
 
     /// Whether the client's watches should move there.
-    pub(super) fn is_better(&self, fitness: Fitness) -> bool {
-        fitness.is_unfit() && self.is_known.load(Ordering::Relaxed)
+    pub(super) fn is_better(&self, serving_state: ServingState) -> bool {
+        serving_state.is_unfit() && self.is_known.load(Ordering::Relaxed)
     }
 
     /// Resolves when [`Alternative::is_better`] holds.
@@ -49,8 +49,10 @@ impl Alternative {
         let alternative = self.clone();
         let consensus = consensus.clone();
         Box::pin(async move {
-            while !alternative.is_better(consensus.fitness()) {
-                consensus.wait_for_fitness(Fitness::is_unfit).await;
+            while !alternative.is_better(consensus.serving_state()) {
+                consensus
+                    .wait_for_serving_state(ServingState::is_unfit)
+                    .await;
                 tokio::time::sleep(CHECK_PERIOD).await;
             }
         })

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::Consensus;
 use crate::cluster::consensus::error::ProposeError;
 use crate::cluster::consensus::queues::inbox::DriveEvent;
-use crate::cluster::consensus::replica::Amnesia;
+use crate::cluster::consensus::replica::LogLoss;
 
 impl Consensus {
     /// What is wrong with this member's store or log.
@@ -38,10 +38,10 @@ impl Consensus {
     /// There is none for a member that `has_keys` from a restore and has not run yet. It has only
     /// met the cluster that it replaces, which has the same ids.
     pub(crate) fn proof_of_loss(&self, has_keys: bool) -> Option<String> {
-        match self.inner.shared.damage.amnesia.get()? {
-            Amnesia::Wiped(_) if has_keys => None,
-            Amnesia::Wiped(id) => Some(format!("member {id:x} has already been bootstrapped")),
-            shortened @ Amnesia::Shortened { .. } => Some(shortened.to_string()),
+        match self.inner.shared.damage.log_loss.get()? {
+            LogLoss::Wiped(_) if has_keys => None,
+            LogLoss::Wiped(id) => Some(format!("member {id:x} has already been bootstrapped")),
+            shortened @ LogLoss::Shortened { .. } => Some(shortened.to_string()),
         }
     }
 

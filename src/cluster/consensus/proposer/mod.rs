@@ -28,7 +28,7 @@ use super::queues::callers::{CallerQueue, CallerQueues};
 use super::queues::channel::Sender;
 use super::queues::inbox::DriveEvent;
 use super::queues::waiter::{Milestone, Outcome, Reader, Waiter};
-use super::replica::{Fitness, Progress, Proposal};
+use super::replica::{Progress, Proposal, ServingState};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use super::ticket::Ticket;
@@ -260,7 +260,8 @@ impl Consensus {
     fn cause_of_timeout(&self, began: Instant, ticket: &Ticket) -> ProposeError {
         let shared = &self.inner.shared;
         let two_elections = 2 * self.inner.election_timeout.as_millis() as u64;
-        if (shared.raft.leader() == 0 || self.fitness() != Fitness::default()) && ticket.withdraw()
+        if (shared.raft.leader() == 0 || self.serving_state() != ServingState::default())
+            && ticket.withdraw()
         {
             ProposeError::NoLeader
         } else if self.inner.permits.is_exhausted() && ticket.withdraw() {
@@ -396,17 +397,17 @@ impl Consensus {
         self.bounded(answered).await
     }
 
-    pub(crate) fn fitness(&self) -> Fitness {
-        self.inner.shared.fitness.get()
+    pub(crate) fn serving_state(&self) -> ServingState {
+        self.inner.shared.serving_state.get()
     }
 
-    /// [`Fitness::sends_away`], without a lock.
+    /// [`ServingState::sends_away`], without a lock.
     pub(crate) fn sends_away(&self) -> bool {
-        self.inner.shared.fitness.sends_away()
+        self.inner.shared.serving_state.sends_away()
     }
 
-    pub(crate) async fn wait_for_fitness(&self, is_wanted: fn(Fitness) -> bool) {
-        self.inner.shared.fitness.wait_for(is_wanted).await;
+    pub(crate) async fn wait_for_serving_state(&self, is_wanted: fn(ServingState) -> bool) {
+        self.inner.shared.serving_state.wait_for(is_wanted).await;
     }
 
     /// Resolves when this member is removed from the cluster. It should then be stopped (CLU-8).

@@ -116,7 +116,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     fn must_apply_first(&self) -> bool {
         self.applying.is_held() && self.applying.may_have_unsent_conf()
             || self
-                .recollection
+                .started_peers
                 .is_incomplete(self.node.store().applied_index())
     }
 

@@ -49,18 +49,17 @@
 //! | `backlog` | the size and the age of the unfinished writes |
 //! | `elections` | what has happened since the leader was lost |
 //! | `resigning` | which voters respond to the leader, and whose disks are late |
-//! | `amnesia` | whether this member has forgotten what its peers remember |
-//! | `fitness` | whether this member can serve its clients |
+//! | `log_loss` | whether this member has forgotten what its peers remember |
+//! | `serving_state` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
 //! | `log_view` | the log as raft sees it |
 //! | `trimming`, `transfers` | which applied entries the peers still need |
 
-mod amnesia;
 mod applying;
 mod backlog;
 mod elections;
-mod fitness;
 mod held;
+mod log_loss;
 mod log_view;
 mod members;
 mod output;
@@ -68,6 +67,7 @@ mod proposals;
 pub(super) mod raft_logger;
 mod reads;
 mod resigning;
+mod serving_state;
 mod shortcuts;
 mod step;
 #[cfg(test)]
@@ -85,15 +85,13 @@ use super::ticket::Ticket;
 use crate::state::log_id::LogId;
 use crate::state::machine::Conf;
 use crate::state::machine::members::FIRST_ENTRY;
-pub(super) use amnesia::Amnesia;
-use amnesia::Recollection;
 use applying::Applying;
 use backlog::Backlog;
 pub(super) use backlog::MAX_WRITES;
 use elections::Election;
-pub(crate) use fitness::Fitness;
-use fitness::{Contact, Standstill};
 use held::HeldMessages;
+pub(super) use log_loss::LogLoss;
+use log_loss::StartedPeers;
 pub(super) use log_view::LogView;
 pub use log_view::{Recovered, StoredLog};
 use members::Farewell;
@@ -103,6 +101,8 @@ use proposals::Proposals;
 pub use proposals::{Cancellable, Proposal};
 use reads::{ForwardedReads, ReadRounds};
 use resigning::Resigning;
+pub(crate) use serving_state::ServingState;
+use serving_state::{Contact, StallTimer};
 use transfers::Transfers;
 use trimming::Trimming;
 pub use writes::LogWrite;
@@ -148,8 +148,8 @@ pub struct Replica<L: StoredLog, W, R> {
     election: Election,
     resigning: Resigning,
     contact: Contact,
-    standstill: Standstill,
-    recollection: Recollection,
+    stall_timer: StallTimer,
+    started_peers: StartedPeers,
 
     // Input that waits for raft.
     proposals: Proposals<W>,
@@ -180,7 +180,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let ReplicaStart { config, conf, .. } = start;
         let id = config.id;
         let writes = Writes::new(&start.recovered.hard_state);
-        let recollection = Recollection::new(start.recovered.hard_state.commit);
+        let started_peers = StartedPeers::new(start.recovered.hard_state.commit);
         let applying = Applying::new(config.applied, start.recovered.last_index);
         let view = LogView::new(
             start.log,
@@ -209,8 +209,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             election: Election::default(),
             resigning: Resigning::default(),
             contact: Contact::default(),
-            standstill: Standstill::default(),
-            recollection,
+            stall_timer: StallTimer::default(),
+            started_peers,
             proposals: Proposals::new(),
             reads: ReadRounds::new(id, start.run, start.read_retry_ticks),
             forwarded_reads: ForwardedReads::default(),
@@ -297,7 +297,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.request_read_index(context);
         }
         self.backlog.tick();
-        self.tick_standstill();
+        self.tick_stall_timer();
         self.tick_raft();
         self.tick_contact();
         self.urgent.extend(self.late_response.take());

@@ -86,7 +86,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             .flat_map(|write| &mut write.messages);
         for message in output.messages.iter_mut().chain(after_write) {
             ForwardedReads::restore_context(message);
-            self.recollection.remind(message);
+            self.started_peers.remind(message);
         }
         Some(output)
     }

@@ -5,12 +5,12 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 
-use crate::cluster::consensus::replica::Amnesia;
+use crate::cluster::consensus::replica::LogLoss;
 
 #[derive(Default)]
 pub(in crate::cluster::consensus) struct SharedDamage {
     pub(in crate::cluster::consensus) finding: Mutex<Option<String>>,
     /// Whether this member is damaged, and a sound one can serve its clients.
     pub(in crate::cluster::consensus) prefers_others: AtomicBool,
-    pub(in crate::cluster::consensus) amnesia: OnceLock<Amnesia>,
+    pub(in crate::cluster::consensus) log_loss: OnceLock<LogLoss>,
 }

@@ -5,36 +5,36 @@
 //! | `raft_status` | leader, term, indexes, and when contact was lost |
 //! | `membership` | whether this member is alone, a learner, or removed |
 //! | `lifecycle` | whether it has caught up, is stopping, or has failed |
-//! | `fitness` | whether it can serve its clients |
+//! | `serving_state` | whether it can serve its clients |
 //! | `damage` | what is wrong with its files |
 //! | `lease_entries` | the grants and revocations that are not applied yet |
 //!
 //! This file has the checks that need state from more than one of those files.
 
 mod damage;
-mod fitness;
 mod lease_entries;
 mod lifecycle;
 mod membership;
 mod raft_status;
+mod serving_state;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::queues::callers::CallerQueues;
 use crate::state::machine::Conf;
 use damage::SharedDamage;
-use fitness::SharedFitness;
 use lease_entries::LeaseEntries;
 use lifecycle::Lifecycle;
 use membership::Membership;
 pub use raft_status::GroupStatus;
 use raft_status::RaftStatus;
+use serving_state::SharedServingState;
 
 pub(super) struct SharedState {
     pub(super) raft: RaftStatus,
     pub(super) membership: Membership,
     pub(super) lifecycle: Lifecycle,
-    pub(super) fitness: SharedFitness,
+    pub(super) serving_state: SharedServingState,
     pub(super) damage: SharedDamage,
     pub(super) waiting: CallerQueues,
     pub(super) lease_entries: LeaseEntries,
@@ -57,7 +57,7 @@ impl SharedState {
             raft: RaftStatus::new(term, applied_index),
             lifecycle: Lifecycle::new(membership.is_alone()),
             membership,
-            fitness: SharedFitness::default(),
+            serving_state: SharedServingState::default(),
             damage: SharedDamage::default(),
             waiting,
             lease_entries: LeaseEntries::default(),

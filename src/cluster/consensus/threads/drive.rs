@@ -262,9 +262,9 @@ impl Drive {
             DriveEvent::Gone(id) => replica.peer_gone(id),
             DriveEvent::Received(received) => {
                 replica.step(received.take());
-                if let Some(amnesia) = replica.amnesia() {
-                    self.parts.shared.damage.amnesia.get_or_init(|| amnesia);
-                    self.parts.shared.lifecycle.fail(amnesia);
+                if let Some(log_loss) = replica.log_loss() {
+                    self.parts.shared.damage.log_loss.get_or_init(|| log_loss);
+                    self.parts.shared.lifecycle.fail(log_loss);
                 }
             }
             DriveEvent::Unreachable(id) => replica.unreachable(id),
@@ -331,7 +331,7 @@ impl Drive {
     fn dispatch(&mut self, output: ReadyOutput<Waiter, Reader>, is_inline: bool) {
         let shared = &self.parts.shared;
         if let Some(write) = &output.write {
-            // Note these entries before a peer can receive them and acknowledge them to a client.
+            // Record these entries before a peer can receive them and acknowledge them to a client.
             shared.lease_entries.appended(&write.entries);
         }
         if let Some(role) = output.role {
@@ -341,7 +341,7 @@ impl Drive {
             }
             let is_leader = role.role == raft::StateRole::Leader;
             // A client that sees the leader must not find the member cut off.
-            shared.fitness.set(self.parts.replica.fitness());
+            shared.serving_state.set(self.parts.replica.serving_state());
             shared.raft.set_role(role.leader, role.term, is_leader);
         }
         if !output.messages.is_empty() {
@@ -434,7 +434,7 @@ impl Drive {
         if replica.tick(shared.raft.applied_index()) {
             metrics::SERVER_SLOW_READ_INDEXES_TOTAL.inc();
         }
-        shared.fitness.set(replica.fitness());
+        shared.serving_state.set(replica.serving_state());
         let followers = replica.followers();
         if is_late && followers > 0 {
             metrics::SERVER_HEARTBEAT_SEND_FAILURES_TOTAL.inc_by(followers as u64);

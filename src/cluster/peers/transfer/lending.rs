@@ -21,7 +21,7 @@ use super::files::send_chunks;
 use super::incoming::check_files;
 use super::receiving::{PartialSnapshot, ReceivedDir, blocking};
 use super::{CHUNKS_AHEAD, Sent};
-use crate::cluster::peers::questions::Question;
+use crate::cluster::peers::requests::PeerRequest;
 use crate::cluster::peers::transport::{BodyReader, PeerInquiry};
 use crate::proto::peer::snapshot_part::Part;
 use crate::proto::peer::{SnapshotHeader, SnapshotPart};
@@ -79,7 +79,7 @@ pub(crate) async fn fetch(
     let body = inquiry
         .ask(
             url,
-            &Question::State {
+            &PeerRequest::State {
                 cluster_id,
                 member_id,
             },
@@ -87,7 +87,7 @@ pub(crate) async fn fetch(
         .await?;
     let received = receive(body, parent).await;
     if matches!(received, Err(ReceiveError::Unsound(_)))
-        && let Err(error) = inquiry.ask(url, &Question::Verify).await
+        && let Err(error) = inquiry.ask(url, &PeerRequest::Verify).await
     {
         tracing::warn!(
             error,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::decision::{ClusterState, DiskState, PassFinding, PassHistory};
 use super::survey::PeerSurvey;
-use crate::cluster::peers::questions::{Heard, MemberReport, PeerStanding, Seat};
+use crate::cluster::peers::requests::{MemberInfo, MemberReport, PeerReply, PeerState};
 
 const CLUSTER_ID: u64 = 7;
 
@@ -26,18 +26,18 @@ fn survey(member: usize, token: &str) -> PeerSurvey {
     PeerSurvey::new(urls(member), others.map(urls).collect(), token)
 }
 
-fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerStanding {
-    let seat = |&member: &usize| Seat {
+fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerState {
+    let seat = |&member: &usize| MemberInfo {
         id: member_id(member),
         name: member.to_string(),
         urls: urls(member),
         is_learner: false,
     };
-    PeerStanding::Member(MemberReport {
+    PeerState::Member(MemberReport {
         cluster_id,
         member_id: 1,
         leader: has_leader.into(),
-        seats: listed.iter().map(seat).collect(),
+        members: listed.iter().map(seat).collect(),
         is_damaged: false,
         applied_index: 9,
         state_bytes: 0,
@@ -45,11 +45,11 @@ fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerStanding 
     })
 }
 
-fn answer(standing: PeerStanding) -> Heard {
-    Ok((String::new(), standing))
+fn answer(peer_state: PeerState) -> PeerReply {
+    Ok((String::new(), peer_state))
 }
 
-fn empty(token: &str) -> Heard {
+fn empty(token: &str) -> PeerReply {
     let finding = PassFinding {
         disk: DiskState::Empty,
         cluster: ClusterState::Unknown,

@@ -12,7 +12,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use super::{CLUSTER_ID, answer, empty, member_id, running, survey};
-use crate::cluster::peers::questions::PeerStanding;
+use crate::cluster::peers::requests::PeerState;
 use crate::node::opening::decision::{
     ClusterState, Decision, DiskState, PassFinding, PassHistory, decide,
 };
@@ -253,7 +253,7 @@ impl Search {
             return Reply::Empty;
         }
         match self.survey.own_reply(&host.history) {
-            Some(PeerStanding::Empty { .. }) => Reply::Empty,
+            Some(PeerState::Empty { .. }) => Reply::Empty,
             Some(_) => Reply::Lost,
             None => Reply::Silence,
         }
@@ -264,7 +264,7 @@ impl Search {
         let real_reply = |reply| match reply {
             Reply::Silence if !silence_is_empty => Err("silence".to_owned()),
             Reply::Silence | Reply::Empty => empty("token"),
-            Reply::Lost => answer(PeerStanding::Lost),
+            Reply::Lost => answer(PeerState::Lost),
             Reply::Running { has_leader, listed } => {
                 let listed: Vec<_> = (0..3).filter(|member| listed[*member]).collect();
                 answer(running(CLUSTER_ID, has_leader, &listed))

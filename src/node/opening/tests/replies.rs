@@ -1,7 +1,7 @@
 //! Replies that `orders` lacks: other tokens, other clusters, and members that are not listed.
 
 use super::{CLUSTER_ID, answer, empty, member_id, running, survey, urls};
-use crate::cluster::peers::questions::PeerStanding;
+use crate::cluster::peers::requests::PeerState;
 use crate::node::opening::decision::ClusterState;
 use crate::state::machine::members::Identity;
 
@@ -12,8 +12,8 @@ fn founding_needs_the_same_reply_from_every_known_peer() {
     for other in [
         Err("silence".to_owned()),
         empty("another token"),
-        answer(PeerStanding::Lost),
-        answer(PeerStanding::Joining { id: 1 }),
+        answer(PeerState::Lost),
+        answer(PeerState::Joining { id: 1 }),
         answer(running(CLUSTER_ID, false, &[0, 3])),
     ] {
         assert_eq!(state(empty("t")), ClusterState::AllEmpty);

@@ -20,7 +20,7 @@ use super::files::{
     at, create_dir_durably, exchange_log, exists, has_segments, lock, lock_file, move_entries,
     names_in, refused, remove_durably, rename_durably, sync_dir, write_durably,
 };
-use super::notes::NOTES;
+use super::marker_files::NOTES;
 use super::{BALLAST_FOLDER, DataDir, FORMAT, MEMBER, MEMBER_FILES, SNAP, WAL, etcd_database};
 use super::{is_placeholder, is_state_file, look_into, read_format, replacement};
 use crate::state::storage::OpenError;

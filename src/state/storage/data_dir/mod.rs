@@ -18,7 +18,8 @@ mod damaged;
 mod files;
 mod kept;
 mod location;
-mod notes;
+mod marker_files;
+pub(crate) mod pinned;
 mod repairs;
 mod replacement;
 mod reserves;
@@ -35,7 +36,6 @@ use std::path::{Path, PathBuf};
 
 use super::OpenError;
 use super::disk::BALLAST_FOLDER;
-use crate::pinned;
 pub use conversion::Conversion;
 pub(crate) use damaged::DamagedDir;
 pub(super) use files::refused;
@@ -43,7 +43,7 @@ use files::{at, exists, has_entries, lock, lock_file, names_in, write_durably};
 pub(crate) use files::{create_dir_durably, parent_of, remove_dir, rename_durably, sync_dir};
 use kept::KeptLock;
 pub(crate) use location::DirLocation;
-pub(crate) use notes::{Note, Notes};
+pub(crate) use marker_files::{MarkerFile, MarkerFiles};
 pub use replacement::Replacement;
 pub(crate) use reserves::MemberReserves;
 pub use restoring::NewDataDir;
@@ -64,7 +64,7 @@ const OUTGOING: &str = "outgoing";
 const INCOMING: &str = "incoming";
 const ALARM: &str = "nospace";
 const DIVERGED: &str = "diverged";
-/// The names that stele uses in [`SNAP`], except for the placeholder, the state and the notes.
+/// The names that stele uses in [`SNAP`], except for the placeholder, the state and the marker files.
 const MEMBER_FILES: [&str; 5] = [OUTGOING, INCOMING, ALARM, DIVERGED, repairs::REPAIRED];
 
 /// The content of [`DATABASE`], which keeps etcd from starting in this directory. etcd opens that

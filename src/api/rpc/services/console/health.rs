@@ -10,7 +10,7 @@ use tonic::{Code, Result};
 use super::ConsoleService;
 use crate::api::rpc::access::{Call, Right};
 use crate::api::rpc::timing::request_totals;
-use crate::cluster::peers::questions::PeerStanding;
+use crate::cluster::peers::requests::PeerState;
 use crate::proto::console::{HealthRequest, HealthResponse, MemberHealth};
 use crate::proto::damage::{DamageRequest, DamageResponse};
 use crate::proto::etcdserverpb::Member;
@@ -52,9 +52,9 @@ impl ConsoleService {
             return self.cluster.consensus.damage().is_some();
         }
         let inquiry = self.cluster.peers.inquiry();
-        match timeout(PEER_TIMEOUT, inquiry.standing(&member.peer_ur_ls)).await {
-            Ok(Ok((_, PeerStanding::Member(report)))) => report.is_damaged,
-            heard => matches!(heard, Ok(Ok((_, PeerStanding::Lost)))),
+        match timeout(PEER_TIMEOUT, inquiry.peer_state(&member.peer_ur_ls)).await {
+            Ok(Ok((_, PeerState::Member(report)))) => report.is_damaged,
+            heard => matches!(heard, Ok(Ok((_, PeerState::Lost)))),
         }
     }
 

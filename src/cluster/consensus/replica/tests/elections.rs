@@ -66,7 +66,7 @@ fn a_leader_stays_while_no_majority_writes_faster() {
         for id in 0..20 {
             group.tick_with_syncs(&syncs, 7);
             group.at(1).propose(id, "x");
-            assert_eq!(group.at(1).replica.fitness(), Fitness::default());
+            assert_eq!(group.at(1).replica.serving_state(), ServingState::default());
         }
         group.tick_with_syncs(&syncs, 7 * ELECTION_TICKS);
         assert_eq!(group.leader_at(2), (1, 2), "{syncs:?}");

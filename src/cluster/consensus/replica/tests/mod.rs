@@ -2,9 +2,9 @@
 //! writes become durable.
 
 mod elections;
-mod fitness;
 mod lost_commands;
 mod resigning;
+mod serving_state;
 mod shortcuts;
 
 use std::cell::RefCell;

@@ -81,8 +81,8 @@ fn after_resigning_in_vain_it_keeps_its_streams_and_helps_to_elect() {
     group.at(1).is_disk_fast = false;
     group.write(1);
     group.tick_all(10 * ELECTION_TICKS);
-    let fitness = group.at(1).replica.fitness();
-    assert!(fitness.is_unfit() && !fitness.is_cut_off);
+    let serving_state = group.at(1).replica.serving_state();
+    assert!(serving_state.is_unfit() && !serving_state.is_cut_off);
     group.tick_with_syncs(&[0, 0, 0], 10 * ELECTION_TICKS);
     assert_eq!(group.at(2).texts(), ["x"]);
 }

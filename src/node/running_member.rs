@@ -1,8 +1,8 @@
 //! Wires up the core of a member: consensus, the peer transport, snapshot transfers, and the
 //! consumers of commits (watch hub, lessor and tokens).
 //!
-//! Each service gets only the handles that it needs: [`Participant::handles`] for gRPC,
-//! [`Participant::probe`] for health checks, and [`Participant::subject`] for corruption checks.
+//! Each service gets only the handles that it needs: [`RunningMember::handles`] for gRPC,
+//! [`RunningMember::probe`] for health checks, and [`RunningMember::subject`] for corruption checks.
 //! The parent module starts the listeners and chores.
 
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use crate::state::storage::data_dir::{DataDir, DirLocation};
 use crate::state::watch::Hub;
 
 /// A member that runs raft but does not serve requests yet.
-pub(super) struct Participant {
+pub(super) struct RunningMember {
     pub(super) identity: Identity,
     pub(super) data_dir: Arc<DataDir>,
     pub(super) location: DirLocation,
@@ -53,7 +53,7 @@ pub(super) struct Participant {
     pub(super) incoming: Arc<IncomingSnapshots>,
 }
 
-impl Participant {
+impl RunningMember {
     /// Starts consensus on the opened state and begins to dial the peers. Both run on `runtime`.
     ///
     /// # Errors
@@ -62,7 +62,7 @@ impl Participant {
         config: &Config,
         opened: Opened,
         runtime: DriveRuntime,
-    ) -> Result<Participant, StartError> {
+    ) -> Result<RunningMember, StartError> {
         let Opened {
             data_dir,
             engine,
@@ -130,7 +130,7 @@ impl Participant {
             consensus.clone(),
             published.clone(),
         );
-        Ok(Participant {
+        Ok(RunningMember {
             limit,
             location,
             identity,
@@ -196,7 +196,7 @@ impl Participant {
             published: self.published.clone(),
             engine: self.engine.clone(),
             log: self.threads.log(),
-            notes: self.data_dir.notes(),
+            markers: self.data_dir.markers(),
             inquiry: settings::inquiry(config),
         }
     }

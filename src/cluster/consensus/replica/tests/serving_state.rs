@@ -10,12 +10,15 @@ fn a_member_that_is_cut_off_keeps_commands_and_then_gives_up() {
         group.tick_all(3);
         let ticket = group.at(id).propose(7, "kept");
         group.tick_all(ELECTION_TICKS);
-        assert_eq!(group.at(id).replica.fitness(), Fitness::default());
+        assert_eq!(
+            group.at(id).replica.serving_state(),
+            ServingState::default()
+        );
         group.tick_all(ELECTION_TICKS);
-        let fitness = group.at(id).replica.fitness();
-        assert!(fitness.sends_away && !fitness.is_unfit());
+        let serving_state = group.at(id).replica.serving_state();
+        assert!(serving_state.sends_away && !serving_state.is_unfit());
         group.tick_all(ELECTION_TICKS);
-        assert!(group.at(id).replica.fitness().is_cut_off && ticket.withdraw());
+        assert!(group.at(id).replica.serving_state().is_cut_off && ticket.withdraw());
     }
 }
 
@@ -26,7 +29,7 @@ fn a_member_is_fit_as_soon_as_it_knows_a_leader() {
     group.tick_all(4 * ELECTION_TICKS);
     group.cut.clear();
     group.tick(1);
-    assert_eq!(group.at(3).replica.fitness(), Fitness::default());
+    assert_eq!(group.at(3).replica.serving_state(), ServingState::default());
 }
 
 #[test]
@@ -36,11 +39,11 @@ fn after_a_lost_message_commands_wait_until_the_leader_responds() {
     group.at(3).replica.unreachable(1);
     group.at(3).propose(7, "x");
     group.tick_all(3 * ELECTION_TICKS);
-    assert!(group.at(3).replica.fitness().is_cut_off && group.at(1).texts().is_empty());
+    assert!(group.at(3).replica.serving_state().is_cut_off && group.at(1).texts().is_empty());
     group.lost = None;
     group.tick_all(2);
     assert_eq!(group.at(3).answered(), [7]);
-    assert_eq!(group.at(3).replica.fitness(), Fitness::default());
+    assert_eq!(group.at(3).replica.serving_state(), ServingState::default());
 }
 
 #[test]
@@ -50,18 +53,18 @@ fn a_stalled_follower_is_unfit_but_still_confirms_reads() {
     group.write(1);
     group.at(3).propose(7, "passes the disk");
     group.tick_all(ELECTION_TICKS);
-    assert!(group.at(3).replica.fitness().sends_away);
+    assert!(group.at(3).replica.serving_state().sends_away);
     group.at(3).propose(8, "kept");
     group.cut = vec![2];
     group.at(1).replica.read(vec![Name(9)]);
     group.tick_all(2 * ELECTION_TICKS);
     assert_eq!(group.at(1).texts(), ["x", "passes the disk"]);
     assert_eq!(group.at(1).reads.len(), 1);
-    let fitness = group.at(3).replica.fitness();
-    assert!(fitness.is_stalled && !fitness.is_cut_off);
+    let serving_state = group.at(3).replica.serving_state();
+    assert!(serving_state.is_stalled && !serving_state.is_cut_off);
     group.tick_with_syncs(&[0, 0, 0], 2);
     assert_eq!(group.at(3).answered(), [7, 8]);
-    assert_eq!(group.at(3).replica.fitness(), Fitness::default());
+    assert_eq!(group.at(3).replica.serving_state(), ServingState::default());
 }
 
 #[test]
@@ -89,7 +92,7 @@ fn a_stall_is_seen_even_if_no_entry_follows_it() {
     let _stalled = group.at(3).writes.split_off(1);
     group.sync(3);
     group.tick_all(ELECTION_TICKS);
-    assert!(group.at(3).replica.fitness().sends_away);
+    assert!(group.at(3).replica.serving_state().sends_away);
 }
 
 #[test]
@@ -100,17 +103,17 @@ fn without_a_majority_that_writes_no_member_is_ready() {
     group.write(1);
     group.tick_all(4 * ELECTION_TICKS);
     for id in [1, 3] {
-        let stuck = Fitness {
+        let stuck = ServingState {
             is_stuck: true,
-            ..Fitness::default()
+            ..ServingState::default()
         };
-        assert_eq!(group.at(id).replica.fitness(), stuck);
+        assert_eq!(group.at(id).replica.serving_state(), stuck);
         let ticket = group.at(id).propose(7, "kept");
         group.settle();
         assert!(ticket.withdraw());
     }
     group.tick_with_syncs(&[0, 0, 0], 2);
-    assert_eq!(group.at(1).replica.fitness(), Fitness::default());
+    assert_eq!(group.at(1).replica.serving_state(), ServingState::default());
 }
 
 #[test]
@@ -119,7 +122,19 @@ fn a_slow_election_sends_no_client_to_the_failed_leader() {
     group.cut = vec![1];
     group.tick_with_syncs(&[0, 50, 50], 3 * ELECTION_TICKS);
     let candidate = (2..=3).find(|id| group.leader_at(*id) == (0, 3));
-    assert!(!group.at(candidate.unwrap()).replica.fitness().sends_away);
+    assert!(
+        !group
+            .at(candidate.unwrap())
+            .replica
+            .serving_state()
+            .sends_away
+    );
     group.tick_all(3 * ELECTION_TICKS);
-    assert!(group.at(candidate.unwrap()).replica.fitness().sends_away);
+    assert!(
+        group
+            .at(candidate.unwrap())
+            .replica
+            .serving_state()
+            .sends_away
+    );
 }

@@ -28,37 +28,37 @@ const PATH: &str = "/stele/questions";
 const MAX_JSON_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
-    /// The answer is a [`PeerStanding`].
+pub(crate) enum PeerRequest {
+    /// The answer is a [`PeerState`].
     Standing,
     /// The answer is the peer's state; see `transfer::lending`.
     State { cluster_id: u64, member_id: u64 },
     /// The state has arrived damaged, so the peer should verify its files.
     Verify,
-    /// The answer is the new list of [`Seat`]s.
+    /// The answer is the new list of [`MemberInfo`]s.
     Join(Applicant),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Applicant {
     pub(crate) cluster_id: u64,
-    pub(crate) seat: Seat,
+    pub(crate) seat: MemberInfo,
     pub(crate) token: String,
     pub(crate) data_format: u32,
 }
 
 /// An entry of the member list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Seat {
+pub(crate) struct MemberInfo {
     pub(crate) id: u64,
     pub(crate) name: String,
     pub(crate) urls: Vec<String>,
     pub(crate) is_learner: bool,
 }
 
-impl From<&Member> for Seat {
-    fn from(member: &Member) -> Seat {
-        Seat {
+impl From<&Member> for MemberInfo {
+    fn from(member: &Member) -> MemberInfo {
+        MemberInfo {
             id: member.id,
             name: member.name.clone(),
             urls: member.peer_ur_ls.clone(),
@@ -67,8 +67,8 @@ impl From<&Member> for Seat {
     }
 }
 
-impl From<Seat> for Member {
-    fn from(seat: Seat) -> Member {
+impl From<MemberInfo> for Member {
+    fn from(seat: MemberInfo) -> Member {
         Member {
             id: seat.id,
             name: seat.name,
@@ -79,7 +79,7 @@ impl From<Seat> for Member {
     }
 }
 
-impl Seat {
+impl MemberInfo {
     pub(crate) fn shares_url(&self, urls: &[String]) -> bool {
         self.urls.iter().any(|url| urls.contains(url))
     }
@@ -87,7 +87,7 @@ impl Seat {
 
 /// What a server says about itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum PeerStanding {
+pub(crate) enum PeerState {
     /// It has no data. `plan` is a digest of its token and its list of members.
     Empty {
         plan: u32,
@@ -107,7 +107,8 @@ pub(crate) struct MemberReport {
     pub(crate) member_id: u64,
     /// 0 unless the member is in touch with a leader.
     pub(crate) leader: u64,
-    pub(crate) seats: Vec<Seat>,
+    #[serde(rename = "seats")]
+    pub(crate) members: Vec<MemberInfo>,
     pub(crate) is_damaged: bool,
     pub(crate) applied_index: u64,
     pub(crate) state_bytes: u64,
@@ -125,22 +126,25 @@ pub(crate) struct SpaceReport {
 }
 
 /// The URL at which a server has answered and its answer, or why it has not.
-pub(crate) type Heard = Result<(String, PeerStanding), String>;
+pub(crate) type PeerReply = Result<(String, PeerState), String>;
 
 impl PeerInquiry {
     /// Asks several servers at once. Each is given by its URLs.
-    pub(crate) async fn standings(&self, servers: &[Vec<String>]) -> Vec<Heard> {
-        join_all(servers.iter().map(|urls| self.standing(urls))).await
+    pub(crate) async fn peer_states(&self, servers: &[Vec<String>]) -> Vec<PeerReply> {
+        join_all(servers.iter().map(|urls| self.peer_state(urls))).await
     }
 
-    pub(crate) async fn standing(&self, urls: &[String]) -> Heard {
+    pub(crate) async fn peer_state(&self, urls: &[String]) -> PeerReply {
         if urls.is_empty() {
             return Err("a member has no peer URL".to_owned());
         }
         let asking = urls.iter().map(|url| {
-            Box::pin(
-                async move { Ok((url.clone(), self.ask_json(url, &Question::Standing).await?)) },
-            )
+            Box::pin(async move {
+                Ok((
+                    url.clone(),
+                    self.ask_json(url, &PeerRequest::Standing).await?,
+                ))
+            })
         });
         select_ok(asking).await.map(|(first, _)| first)
     }
@@ -148,19 +152,23 @@ impl PeerInquiry {
     pub(crate) async fn ask_json<T: DeserializeOwned>(
         &self,
         url: &str,
-        question: &Question,
+        question: &PeerRequest,
     ) -> Result<T, String> {
         let answer = read_json(self.ask(url, question).await?).await;
         answer.map_err(|problem| format!("{url}: {problem}"))
     }
 
-    pub(super) async fn ask(&self, url: &str, question: &Question) -> Result<BodyReader, String> {
+    pub(super) async fn ask(
+        &self,
+        url: &str,
+        question: &PeerRequest,
+    ) -> Result<BodyReader, String> {
         let limit = Duration::from_secs(match question {
-            Question::Standing | Question::Verify => 3,
+            PeerRequest::Standing | PeerRequest::Verify => 3,
             // The peer waits for a read barrier and two commits.
-            Question::Join(_) => 30,
+            PeerRequest::Join(_) => 30,
             // On a volume without hard links, the peer copies its state first.
-            Question::State { .. } => 300,
+            PeerRequest::State { .. } => 300,
         });
         PeerInquiry::look_up(url).await?;
         let answer = timeout(limit, self.post(url, PATH, to_json(question).into_bytes())).await;
@@ -173,7 +181,7 @@ pub(crate) type PeerAnswer = Result<Body, String>;
 
 /// Answers questions with `answer`, and passes other requests to `others`.
 pub(crate) fn service<Answering>(
-    answer: impl Fn(Question) -> Answering + Clone + Send + Sync + 'static,
+    answer: impl Fn(PeerRequest) -> Answering + Clone + Send + Sync + 'static,
     others: GrpcChannel,
 ) -> GrpcChannel
 where
@@ -201,17 +209,17 @@ where
     }))
 }
 
-/// The peer port of a server that is no member. It tells only its `standing`. If a member calls,
+/// The peer port of a server that is no member. It tells only its `peer_state`. If a member calls,
 /// `on_caller` gets that member's URLs.
 pub(crate) fn waiting_service(
-    standing: watch::Receiver<Option<PeerStanding>>,
+    peer_state: watch::Receiver<Option<PeerState>>,
     on_caller: impl Fn(Vec<String>) + Clone + Send + Sync + 'static,
 ) -> GrpcChannel {
     const NO_MEMBER: &str = "this server is not a member yet";
     let answer = move |question| {
         ready(match question {
-            Question::Standing => match &*standing.borrow() {
-                Some(standing) => Ok(json(standing)),
+            PeerRequest::Standing => match &*peer_state.borrow() {
+                Some(peer_state) => Ok(json(peer_state)),
                 None => Err("this server is starting, and its volume may be late".to_owned()),
             },
             _ => Err(NO_MEMBER.to_owned()),

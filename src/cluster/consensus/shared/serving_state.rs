@@ -4,34 +4,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-use crate::cluster::consensus::replica::Fitness;
+use crate::cluster::consensus::replica::ServingState;
 
 #[derive(Default)]
-pub(in crate::cluster::consensus) struct SharedFitness {
-    current: watch::Sender<Fitness>,
+pub(in crate::cluster::consensus) struct SharedServingState {
+    current: watch::Sender<ServingState>,
     /// A copy that is cheap enough to read on every request.
     sends_away: AtomicBool,
 }
 
-impl SharedFitness {
-    pub(in crate::cluster::consensus) fn set(&self, fitness: Fitness) {
+impl SharedServingState {
+    pub(in crate::cluster::consensus) fn set(&self, serving_state: ServingState) {
         let before = self.get();
-        if fitness == before {
+        if serving_state == before {
             return;
         }
-        if fitness.is_stalled && !before.is_stalled {
+        if serving_state.is_stalled && !before.is_stalled {
             tracing::warn!(
                 "this member is not ready: it waits for its disk while the other members write"
             );
         }
-        if fitness.is_stuck && !before.is_unfit() {
+        if serving_state.is_stuck && !before.is_unfit() {
             tracing::warn!("this member is not ready: no write commits; check the members' disks");
         }
-        self.sends_away.store(fitness.sends_away, Ordering::Relaxed);
-        self.current.send_replace(fitness);
+        self.sends_away
+            .store(serving_state.sends_away, Ordering::Relaxed);
+        self.current.send_replace(serving_state);
     }
 
-    pub(in crate::cluster::consensus) fn get(&self) -> Fitness {
+    pub(in crate::cluster::consensus) fn get(&self) -> ServingState {
         *self.current.borrow()
     }
 
@@ -39,9 +40,14 @@ impl SharedFitness {
         self.sends_away.load(Ordering::Relaxed)
     }
 
-    pub(in crate::cluster::consensus) async fn wait_for(&self, is_wanted: fn(Fitness) -> bool) {
+    pub(in crate::cluster::consensus) async fn wait_for(
+        &self,
+        is_wanted: fn(ServingState) -> bool,
+    ) {
         let mut receiver = self.current.subscribe();
         // Waiting cannot fail, because `self` owns the sender.
-        let _ = receiver.wait_for(|fitness| is_wanted(*fitness)).await;
+        let _ = receiver
+            .wait_for(|serving_state| is_wanted(*serving_state))
+            .await;
     }
 }

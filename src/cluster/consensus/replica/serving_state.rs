@@ -33,7 +33,7 @@ const TIMEOUTS_UNTIL_STUCK: u64 = 4;
 
 /// The default is a member that serves.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Fitness {
+pub(crate) struct ServingState {
     /// Another member would probably answer sooner.
     pub(crate) sends_away: bool,
     /// The member can do nothing that needs a leader.
@@ -44,7 +44,7 @@ pub(crate) struct Fitness {
     pub(crate) is_stuck: bool,
 }
 
-impl Fitness {
+impl ServingState {
     pub(crate) fn is_unfit(self) -> bool {
         self.is_cut_off || self.is_stalled || self.is_stuck
     }
@@ -52,7 +52,7 @@ impl Fitness {
 
 /// For how long nothing has committed. No change of the leader depends on this.
 #[derive(Default)]
-pub(super) struct Standstill {
+pub(super) struct StallTimer {
     committed: u64,
     /// The ticks for which a later entry has been waiting.
     ticks: u64,
@@ -70,14 +70,14 @@ pub(super) struct Contact {
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    pub(in crate::cluster::consensus) fn fitness(&self) -> Fitness {
+    pub(in crate::cluster::consensus) fn serving_state(&self) -> ServingState {
         let out_of_touch = (self.tick - self.contact.last_tick) / self.election_ticks;
         let log = &self.node.raft.raft_log;
         let stalled = match log.persisted < log.committed {
             true => self.backlog.overdue_ticks(self.election_ticks) / self.election_ticks,
             false => 0,
         };
-        Fitness {
+        ServingState {
             sends_away: out_of_touch >= self.election.longest_timeouts() || stalled >= 1,
             is_cut_off: self.contact.timely_ticks >= TIMEOUTS_UNTIL_UNFIT * self.election_ticks,
             is_stalled: stalled >= TIMEOUTS_UNTIL_UNFIT,
@@ -104,21 +104,21 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     fn is_stuck(&self) -> bool {
-        self.standstill.committed == self.node.raft.raft_log.committed
-            && self.standstill.ticks >= TIMEOUTS_UNTIL_STUCK * self.election_ticks
+        self.stall_timer.committed == self.node.raft.raft_log.committed
+            && self.stall_timer.ticks >= TIMEOUTS_UNTIL_STUCK * self.election_ticks
     }
 
-    pub(super) fn tick_standstill(&mut self) {
+    pub(super) fn tick_stall_timer(&mut self) {
         let log = &self.node.raft.raft_log;
         let committed = log.committed;
-        if committed != self.standstill.committed {
-            self.standstill = Standstill {
+        if committed != self.stall_timer.committed {
+            self.stall_timer = StallTimer {
                 committed,
                 ticks: 0,
             };
         }
         if committed < log.last_index() {
-            self.standstill.ticks += 1;
+            self.stall_timer.ticks += 1;
         }
     }
 

@@ -16,7 +16,7 @@ use crate::state::machine::members::FIRST_ENTRY;
 const HAS_STARTED: u64 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub(in crate::cluster::consensus) enum Amnesia {
+pub(in crate::cluster::consensus) enum LogLoss {
     #[error(
         "member {0:x} has already been bootstrapped, but its data is not here; check that its \
          volume is mounted; if the data is gone, empty the data directory and any --wal-dir, and \
@@ -30,20 +30,20 @@ pub(in crate::cluster::consensus) enum Amnesia {
 
 /// What the members know of each other's past.
 #[derive(Default)]
-pub(super) struct Recollection {
+pub(super) struct StartedPeers {
     /// The members that have published their client URLs.
     started: Vec<u64>,
     has_unstarted_peer: bool,
     /// The commit index at this member's start. Until it is applied, `started` may be incomplete.
     replay_end: u64,
-    amnesia: Option<Amnesia>,
+    log_loss: Option<LogLoss>,
 }
 
-impl Recollection {
-    pub(super) fn new(replay_end: u64) -> Recollection {
-        Recollection {
+impl StartedPeers {
+    pub(super) fn new(replay_end: u64) -> StartedPeers {
+        StartedPeers {
             replay_end,
-            ..Recollection::default()
+            ..StartedPeers::default()
         }
     }
 
@@ -64,13 +64,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(in crate::cluster::consensus) fn note_members(&mut self, members: &[Member]) {
         let peers = members.iter().filter(|member| member.id != self.id);
         let started = peers.clone().filter(|peer| !peer.client_ur_ls.is_empty());
-        self.recollection.started = started.map(|peer| peer.id).collect();
-        self.recollection.has_unstarted_peer = self.recollection.started.len() < peers.count();
+        self.started_peers.started = started.map(|peer| peer.id).collect();
+        self.started_peers.has_unstarted_peer = self.started_peers.started.len() < peers.count();
     }
 
     /// If set, this member takes no more messages, and must stop.
-    pub(in crate::cluster::consensus) fn amnesia(&self) -> Option<Amnesia> {
-        self.recollection.amnesia
+    pub(in crate::cluster::consensus) fn log_loss(&self) -> Option<LogLoss> {
+        self.started_peers.log_loss
     }
 
     /// Whether this message or an earlier one shows that this member has lost part of its log.
@@ -83,11 +83,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             && acknowledged > last;
         let has_started = is_request(message) && message.reject_hint == HAS_STARTED;
         if (is_short || has_started) && raft.raft_log.last_term() <= FIRST_ENTRY.term {
-            self.recollection.amnesia = Some(Amnesia::Wiped(self.id));
+            self.started_peers.log_loss = Some(LogLoss::Wiped(self.id));
         } else if is_short {
-            self.recollection.amnesia = Some(Amnesia::Shortened { acknowledged, last });
+            self.started_peers.log_loss = Some(LogLoss::Shortened { acknowledged, last });
         }
-        self.recollection.amnesia.is_some()
+        self.started_peers.log_loss.is_some()
     }
 }
 

@@ -13,8 +13,8 @@ use super::{DataDir, MEMBER, SNAP};
 use crate::state::storage::OpenError;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Note {
-    /// Exists once the member has had a log. See [`Notes::is_original`].
+pub(crate) enum MarkerFile {
+    /// Exists once the member has had a log. See [`MarkerFiles::is_original`].
     Origin,
     /// Exists if the log must never be used again. The text says why.
     Forgot,
@@ -26,27 +26,27 @@ pub(crate) enum Note {
     Scrub,
 }
 
-/// The file names, in the order of [`Note`].
+/// The file names, in the order of [`MarkerFile`].
 pub(super) const NOTES: [&str; 5] = ["origin", "forgot", "peers", "repairs", "scrub"];
 
-/// The notes of one member. All calls block.
+/// The marker files of one member. All calls block.
 #[derive(Debug, Clone)]
-pub(crate) struct Notes {
+pub(crate) struct MarkerFiles {
     dir: PathBuf,
 }
 
 impl DataDir {
-    pub(crate) fn notes(&self) -> Notes {
-        Notes {
+    pub(crate) fn markers(&self) -> MarkerFiles {
+        MarkerFiles {
             dir: self.snap_dir(),
         }
     }
 }
 
-impl Notes {
-    /// The notes that this path leads to, in a directory that need not be open.
-    pub(crate) fn in_data_dir(path: &Path) -> Notes {
-        Notes {
+impl MarkerFiles {
+    /// The marker files that this path leads to, in a directory that need not be open.
+    pub(crate) fn in_data_dir(path: &Path) -> MarkerFiles {
+        MarkerFiles {
             dir: path.join(MEMBER).join(SNAP),
         }
     }
@@ -57,20 +57,21 @@ impl Notes {
     }
 
     /// Whether this member is known to have first run before the other.
-    pub(crate) fn is_older_than(&self, other: &Notes) -> bool {
-        let first_run = |notes: &Notes| fs::metadata(notes.path(Note::Origin))?.modified();
+    pub(crate) fn is_older_than(&self, other: &MarkerFiles) -> bool {
+        let first_run =
+            |markers: &MarkerFiles| fs::metadata(markers.path(MarkerFile::Origin))?.modified();
         matches!((first_run(self), first_run(other)), (Ok(own), Ok(other)) if own < other)
     }
 
-    pub(crate) fn exists(&self, note: Note) -> Result<bool, OpenError> {
+    pub(crate) fn exists(&self, note: MarkerFile) -> Result<bool, OpenError> {
         exists(&self.path(note))
     }
 
-    pub(crate) fn path(&self, note: Note) -> PathBuf {
+    pub(crate) fn path(&self, note: MarkerFile) -> PathBuf {
         self.dir.join(NOTES[note as usize])
     }
 
-    pub(crate) fn read(&self, note: Note) -> Option<String> {
+    pub(crate) fn read(&self, note: MarkerFile) -> Option<String> {
         // An I/O error shows damage only if it repeats.
         let read = || fs::read_to_string(self.path(note));
         let content = read().or_else(|_| read()).ok()?;
@@ -78,36 +79,36 @@ impl Notes {
         (content == with_checksum(text)).then(|| text.to_owned())
     }
 
-    pub(crate) fn write(&self, note: Note, text: &str) -> io::Result<()> {
+    pub(crate) fn write(&self, note: MarkerFile, text: &str) -> io::Result<()> {
         let path = self.path(note);
         fs::rename(write_beside(&path, &with_checksum(text))?, path)?;
         sync_dir(&self.dir)
     }
 
-    pub(crate) fn remove(&self, note: Note) -> Result<(), OpenError> {
+    pub(crate) fn remove(&self, note: MarkerFile) -> Result<(), OpenError> {
         remove_durably(&self.path(note))
     }
 
-    /// Whether these are the very files on which [`Notes::set_original`] was called, and no copy.
-    /// [`Note::Origin`] names its own inode, which a move keeps and a copy does not.
+    /// Whether these are the very files on which [`MarkerFiles::set_original`] was called, and no copy.
+    /// [`MarkerFile::Origin`] names its own inode, which a move keeps and a copy does not.
     pub(crate) fn is_original(&self) -> bool {
         self.own_inode()
-            .is_ok_and(|inode| self.read(Note::Origin) == Some(inode))
+            .is_ok_and(|inode| self.read(MarkerFile::Origin) == Some(inode))
     }
 
     pub(crate) fn set_original(&self) -> io::Result<()> {
         if self.is_original() {
             return Ok(());
         }
-        let path = self.path(Note::Origin);
-        self.write(Note::Origin, "")?;
+        let path = self.path(MarkerFile::Origin);
+        self.write(MarkerFile::Origin, "")?;
         fs::write(&path, with_checksum(&self.own_inode()?))?;
         fs::File::open(path)?.sync_all()
     }
 
     /// Inode numbers are reused, so this includes the time of birth where the file system has it.
     fn own_inode(&self) -> io::Result<String> {
-        let file = fs::metadata(self.path(Note::Origin))?;
+        let file = fs::metadata(self.path(MarkerFile::Origin))?;
         let born = file
             .created()
             .ok()
