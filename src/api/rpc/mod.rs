@@ -157,23 +157,23 @@ pub(crate) fn build_services(
         }
     }
     tokio::spawn(access::cancel_suspended(Arc::downgrade(&handles.hub)));
-    let turns = max_turns(memory_bytes);
-    let api = Arc::new(handles.api(turns, faults, archive_age, has_eager_progress));
+    let max_tasks = max_turns(memory_bytes);
+    let api = Arc::new(handles.api(max_tasks, faults, archive_age, has_eager_progress));
     let for_peers = LocalPeerCalls {
         times: api.lease.times.clone(),
         cluster: api.cluster.clone(),
         hashing: api.maintenance.hashing.clone(),
     };
     let request_bytes = memory_bytes.map_or(REQUEST_BYTES, |bytes| bytes / 8);
-    let services = GrpcServices::new(api, turns, request_bytes);
+    let services = GrpcServices::new(api, max_tasks, request_bytes);
     (services, Arc::new(for_peers))
 }
 
 impl Handles {
-    /// `turns` is how many long tasks of one kind may run at once.
+    /// `max_tasks` is how many long tasks of one kind may run at once.
     fn api(
         &self,
-        turns: usize,
+        max_tasks: usize,
         faults: Option<(FaultSettings, FaultPlan)>,
         archive_age: Option<watch::Receiver<Duration>>,
         has_eager_progress: bool,
@@ -188,13 +188,13 @@ impl Handles {
         });
         let memory = MemoryBudget::new(
             settings.max_inflight_bytes,
-            turns,
+            max_tasks,
             settings.request_timeout(),
         );
         let memory = Arc::new(memory);
         let contenders = Arc::new(Contenders {
             kv: Arc::new(self.kv(memory.clone())),
-            lease: Arc::new(self.lease(memory, turns)),
+            lease: Arc::new(self.lease(memory, max_tasks)),
             watches: Watches {
                 hub: self.hub.clone(),
                 authorizer: self.authorizer(),
@@ -239,7 +239,7 @@ impl Handles {
                 kv: contenders.kv.clone(),
                 lease: contenders.lease.clone(),
                 cluster: cluster.clone(),
-                turns: Arc::new(Semaphore::new(turns)),
+                permits: Arc::new(Semaphore::new(max_tasks)),
                 slow_calls: SlowCalls::new(settings.slow_request),
                 has_faults,
                 archive_age,
@@ -265,7 +265,7 @@ impl Handles {
                 store: self.store.clone(),
                 header: self.header(),
                 authorizer: self.authorizer(),
-                turns: Arc::new(Semaphore::new(turns)),
+                permits: Arc::new(Semaphore::new(max_tasks)),
                 samples: Default::default(),
                 limit: self.limit.clone(),
                 published: self.published.clone(),
@@ -294,7 +294,7 @@ impl Handles {
                 reply_memory: ReplyBudget::beside(self.settings.max_inflight_bytes),
                 max_response_bytes: self.settings.max_response_bytes,
                 long_reads: self.long_reads.clone(),
-                disk_turns: Arc::new(Semaphore::new(responses::MAX_DISK_READS)),
+                disk_permits: Arc::new(Semaphore::new(responses::MAX_DISK_READS)),
             },
             published: self.published.clone(),
             limit: self.limit.clone(),
@@ -308,7 +308,7 @@ impl Handles {
         }
     }
 
-    fn lease(&self, memory: Arc<MemoryBudget>, turns: usize) -> LeaseService {
+    fn lease(&self, memory: Arc<MemoryBudget>, max_tasks: usize) -> LeaseService {
         LeaseService {
             consensus: self.consensus.clone(),
             engine: self.engine.clone(),
@@ -319,14 +319,14 @@ impl Handles {
                 engine: self.engine.clone(),
                 peers: self.peers.clone(),
                 request_timeout: self.settings.request_timeout(),
-                key_turns: Arc::new(Semaphore::new(turns)),
+                key_permits: Arc::new(Semaphore::new(max_tasks)),
             }),
             ids: LeaseIds::new(self.member_id),
             header: self.header(),
             limit: self.limit.clone(),
             authorizer: self.authorizer(),
             memory,
-            list_turns: Arc::new(Semaphore::new(turns)),
+            list_permits: Arc::new(Semaphore::new(max_tasks)),
         }
     }
 
@@ -342,7 +342,7 @@ impl Handles {
             hashing: Hashing {
                 store: self.store.clone(),
                 header: self.header(),
-                turn: Arc::new(Semaphore::new(1)),
+                permits: Arc::new(Semaphore::new(1)),
             },
             snapshots: Snapshots::new(self.store.clone(), self.shutdown.clone()),
             defragmenting: Arc::default(),

@@ -45,14 +45,14 @@ pub struct GrpcServices {
 impl GrpcServices {
     pub(in crate::api::rpc) fn new(
         api: Arc<Api>,
-        turns: usize,
+        max_tasks: usize,
         request_bytes: usize,
     ) -> GrpcServices {
         GrpcServices {
             api,
             // Leaked once per member. Every message refers to it, and a reference count that all
             // threads share would slow down small calls.
-            decoding: Box::leak(Box::new(DecodingBudget::new(turns, request_bytes))),
+            decoding: Box::leak(Box::new(DecodingBudget::new(max_tasks, request_bytes))),
             requests: Arc::new(RequestBudget::new(request_bytes)),
         }
     }

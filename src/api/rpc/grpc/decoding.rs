@@ -14,7 +14,7 @@ const FREE_BYTES: usize = 64 << 10;
 
 /// What all calls of a member share.
 pub(super) struct DecodingBudget {
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     memory: ByteBudget,
 }
 
@@ -25,9 +25,9 @@ pub(in crate::api::rpc) struct Decoded<M> {
 }
 
 impl DecodingBudget {
-    pub(super) fn new(turns: usize, bytes: usize) -> DecodingBudget {
+    pub(super) fn new(max_tasks: usize, bytes: usize) -> DecodingBudget {
         DecodingBudget {
-            turns: Arc::new(Semaphore::new(turns)),
+            permits: Arc::new(Semaphore::new(max_tasks)),
             memory: ByteBudget::new(bytes),
         }
     }
@@ -37,9 +37,9 @@ impl DecodingBudget {
     }
 
     /// Waits for the right to decode in the blocking pool.
-    pub(super) async fn turn(&self) -> OwnedSemaphorePermit {
-        let turn = Arc::clone(&self.turns).acquire_owned().await;
-        turn.expect("the semaphore is never closed")
+    pub(super) async fn permit(&self) -> OwnedSemaphorePermit {
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        permit.expect("the semaphore is never closed")
     }
 
     /// Waits for memory. A request that is larger than the budget takes all of it.

@@ -174,7 +174,7 @@ impl RawMessage {
         Ok(self.bytes)
     }
 
-    /// While a request waits for memory, it holds neither a turn nor its decompressed bytes. The
+    /// While a request waits for memory, it holds neither a permit nor its decompressed bytes. The
     /// reservations move into the pool, whose work continues if the caller gives up.
     async fn decode_in_pool<M: Message + Name + Default + 'static>(mut self) -> Result<Decoded<M>> {
         let reader = self.reader;
@@ -182,9 +182,9 @@ impl RawMessage {
             bytes: self.bytes.clone(),
             ..self
         };
-        let turn = reader.decoding.turn().await;
+        let permit = reader.decoding.permit().await;
         let measure = move || {
-            let _turn = turn;
+            let _permit = permit;
             let wire_bytes = copy.bytes.len();
             copy.decompress_all()?;
             Ok(copy.bytes.len().saturating_sub(wire_bytes) + copy.measure::<M>()?)
@@ -195,9 +195,9 @@ impl RawMessage {
             // The call that it waits for may need this memory.
             memory = None;
         }
-        let turn = reader.decoding.turn().await;
+        let permit = reader.decoding.permit().await;
         run_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             self.decompress_all()?;
             let message = self.decode_here()?;
             Ok(Decoded { message, memory })

@@ -10,13 +10,13 @@ use crate::api::rpc::status;
 
 /// A long task can need a few hundred megabytes, and the allocator holds on to each thread's freed
 /// memory for a few seconds.
-const BYTES_PER_TURN: usize = 1 << 30;
+const BYTES_PER_TASK: usize = 1 << 30;
 
 /// How many long tasks of one kind may run at once: [`max_readers`], but only one per GiB of the
 /// member's memory limit. Every limit on work that needs much memory comes from here.
 pub fn max_turns(memory_bytes: Option<usize>) -> usize {
     memory_bytes
-        .map_or(usize::MAX, |bytes| bytes / BYTES_PER_TURN)
+        .map_or(usize::MAX, |bytes| bytes / BYTES_PER_TASK)
         .clamp(1, max_readers())
 }
 
@@ -47,16 +47,16 @@ where
     async { task.await.map_err(|_| status::STOPPED)? }
 }
 
-/// Runs `work` with a permit from the semaphore `turn`. The permit is held until the work ends,
+/// Runs `work` with a permit from the semaphore `permits`. The permit is held until the work ends,
 /// even if the caller gives up.
-pub(crate) async fn in_turn<T: Send + 'static>(
-    turn: &Arc<Semaphore>,
+pub(crate) async fn run_with_permit<T: Send + 'static>(
+    permits: &Arc<Semaphore>,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let turn = turn.clone().acquire_owned().await;
-    let turn = turn.map_err(|_| Status::from(status::STOPPED))?;
+    let permit = permits.clone().acquire_owned().await;
+    let permit = permit.map_err(|_| Status::from(status::STOPPED))?;
     run_blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         work()
     })
     .await
@@ -71,19 +71,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn abandoned_work_keeps_its_turn() {
-        let turn = Arc::new(Semaphore::new(1));
+    async fn abandoned_work_keeps_its_permit() {
+        let permits = Arc::new(Semaphore::new(1));
         let (end, has_ended) = sync_channel::<()>(1);
-        let long = in_turn(&turn, move || {
+        let long = run_with_permit(&permits, move || {
             // Blocks until the sender is dropped.
             let _ = has_ended.recv();
             Ok(())
         });
         // The caller gives up once the work has started.
         assert!(long.now_or_never().is_none());
-        let mut next = Box::pin(in_turn(&turn, || Ok(7)));
+        let mut next = Box::pin(run_with_permit(&permits, || Ok(7)));
         assert!(next.as_mut().now_or_never().is_none());
-        assert_eq!(turn.available_permits(), 0);
+        assert_eq!(permits.available_permits(), 0);
         drop(end);
         assert_eq!(next.await.unwrap(), 7);
     }

@@ -1,8 +1,8 @@
 //! The memory budget for large responses (`--stele-max-inflight-bytes`).
 //!
-//! A large read waits for a turn (a concurrency permit), then reserves its estimated size. The
-//! response keeps the reservation until its last byte is sent. A read never waits for memory while
-//! it holds a reservation, so there is no deadlock.
+//! A large read waits for a read permit, which limits concurrency, then reserves its estimated size.
+//! The response keeps the reservation until its last byte is sent. A read never waits for memory
+//! while it holds a reservation, so there is no deadlock.
 //!
 //! A read that has waited for [`STARVED_AFTER`] is *starved*. Only then do the connections drop the
 //! responses in its portion of the budget whose clients have stalled.
@@ -35,12 +35,12 @@ pub(crate) fn side_budget_bytes(max_inflight_bytes: usize) -> usize {
 pub(crate) struct MemoryBudget {
     medium: Portion,
     huge: Portion,
-    /// How long a read waits for a turn, and then for memory.
+    /// How long a read waits for a read permit, and then for memory.
     max_wait: Duration,
 }
 
 struct Portion {
-    turns: Semaphore,
+    read_permits: Semaphore,
     memory: ByteBudget,
     starved: Waiters,
 }
@@ -66,7 +66,7 @@ impl Portion {
 
 /// Why a read has no response.
 pub(crate) enum HoldError {
-    /// The wait for a turn or for memory was too long.
+    /// The wait for a read permit or for memory was too long.
     Busy,
     Read(Status),
 }
@@ -81,9 +81,9 @@ impl From<HoldError> for Status {
 }
 
 impl MemoryBudget {
-    pub(crate) fn new(bytes: usize, turns: usize, max_wait: Duration) -> MemoryBudget {
+    pub(crate) fn new(bytes: usize, read_permits: usize, max_wait: Duration) -> MemoryBudget {
         let portion = |bytes: usize| Portion {
-            turns: Semaphore::new(turns),
+            read_permits: Semaphore::new(read_permits),
             memory: ByteBudget::new(bytes),
             starved: Waiters::default(),
         };
@@ -119,8 +119,8 @@ impl MemoryBudget {
         reading: impl Future<Output = Result<ListResponse<M>>>,
     ) -> Result<ListResponse<M>, HoldError> {
         let portion = self.portion(expected_bytes);
-        let turn = self.in_time(portion.turns.acquire()).await?;
-        let _turn = turn.expect("the semaphore is never closed");
+        let read_permit = self.in_time(portion.read_permits.acquire()).await?;
+        let _read_permit = read_permit.expect("the semaphore is never closed");
         let memory = self.reserve(expected_bytes).await?;
         let mut response = reading.await.map_err(HoldError::Read)?;
         response.memory = memory;
@@ -248,8 +248,8 @@ mod tests {
 
     #[tokio::test]
     async fn reads_that_outgrow_their_estimates_do_not_deadlock() {
-        for turns in [1, 3] {
-            let budget = MemoryBudget::new(16 * MIB, turns, Duration::from_secs(60));
+        for read_permits in [1, 3] {
+            let budget = MemoryBudget::new(16 * MIB, read_permits, Duration::from_secs(60));
             let grow = async || assert!(read(&budget, 4, 8).await.is_some());
             tokio::join!(grow(), grow(), grow(), grow());
         }
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn finished_reads_need_no_turn_and_writes_are_never_refused() {
         let mut budget = budget();
-        budget.huge.turns = Semaphore::new(0);
+        budget.huge.read_permits = Semaphore::new(0);
         let _read = budget.try_hold(response(8)).unwrap();
         assert_eq!(budget.try_hold(response(8)).err(), Some(8 * MIB));
         let written = [2, 8].map(|mib| budget.hold_anyway(response(mib)));

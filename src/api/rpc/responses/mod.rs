@@ -20,8 +20,8 @@ mod reservation;
 mod waiters;
 mod write_reply;
 
-pub(super) use blocking::{in_turn, run_blocking, spawn_on};
 pub use blocking::{max_readers, max_turns};
+pub(super) use blocking::{run_blocking, run_with_permit, spawn_on};
 pub(super) use deferred::MAX_VIEW_WAIT;
 pub(super) use fields::{field_bytes, put_field_head};
 pub(super) use list::{ListResponse, visit_records};

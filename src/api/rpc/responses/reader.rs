@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::Result;
 
-use super::blocking::{in_turn, run_blocking, spawn_on};
+use super::blocking::{run_blocking, run_with_permit, spawn_on};
 use super::deferred::Deferred;
 use super::estimate::{Estimate, stops_at_limit};
 use super::list::{ListResponse, Split};
@@ -96,7 +96,7 @@ pub(crate) struct KvReader {
     /// The pool for long reads. It has few threads, so its jobs must block on nothing but the disk.
     pub(crate) long_reads: Handle,
     /// Has [`MAX_DISK_READS`] permits.
-    pub(crate) disk_turns: Arc<Semaphore>,
+    pub(crate) disk_permits: Arc<Semaphore>,
 }
 
 impl KvReader {
@@ -147,7 +147,7 @@ impl KvReader {
             let (reader, request) = (self.clone(), request.clone());
             let read = move || read(&reader, &request).map_err(log_storage_error);
             // Boxed, to keep the futures of cached reads small.
-            Box::pin(in_turn(&self.disk_turns, read))
+            Box::pin(run_with_permit(&self.disk_permits, read))
         };
         from_disk().await
     }
@@ -535,8 +535,8 @@ mod tests {
             store,
             ..fixture.services.api.kv.reader.clone()
         };
-        let turns = &reader.disk_turns;
-        turns.forget_permits(usize::MAX);
+        let permits = &reader.disk_permits;
+        permits.forget_permits(usize::MAX);
         reader.store.engine().flush().unwrap();
         let request = Some(Request::RequestRange(filled_range(5)));
         let txn = TxnRequest {
@@ -547,9 +547,9 @@ mod tests {
         assert!(range.as_mut().now_or_never().is_none());
         assert!(reader.txn(txn.clone()).now_or_never().is_none());
 
-        turns.add_permits(1);
+        permits.add_permits(1);
         assert_eq!(range.await.unwrap().message.kvs.len(), 10);
-        assert_eq!(turns.forget_permits(1), 1);
+        assert_eq!(permits.forget_permits(1), 1);
         let cached = reader.txn(txn).now_or_never().unwrap();
         assert_eq!(cached.unwrap().message.records(), 5);
     }

@@ -13,8 +13,10 @@ async fn put_beside_another(request: PutRequest) -> (PutResponse, i64) {
     kv.put(put("cold", vec![7; 2000])).await.unwrap();
     reader.store.engine().flush().unwrap();
 
-    let turns = &reader.disk_turns;
-    let busy_disk = turns.acquire_many(turns.available_permits() as u32).await;
+    let permits = &reader.disk_permits;
+    let busy_disk = permits
+        .acquire_many(permits.available_permits() as u32)
+        .await;
     let mut cold = Box::pin(kv.put(request));
     assert!(cold.as_mut().now_or_never().is_none());
     let other = other_kv.put(put("other", "")).await.unwrap().into_inner();

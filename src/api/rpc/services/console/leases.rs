@@ -12,7 +12,7 @@ use tonic::Result;
 
 use super::{ConsoleService, PAGE_BYTES, PAGE_ITEMS};
 use crate::api::rpc::access::{Call, Principal, Right};
-use crate::api::rpc::responses::{in_turn, stop_if};
+use crate::api::rpc::responses::{run_with_permit, stop_if};
 use crate::api::rpc::services::contenders;
 use crate::api::rpc::status::log_storage_error;
 use crate::proto::console::{LeasesRequest, LeasesResponse, LocksRequest, LocksResponse};
@@ -37,7 +37,7 @@ impl ConsoleService {
         let all = self.lease.lease_leases(Call { caller, message }).await?;
         let engine = self.lease.engine.clone();
         let list = move || lease_page(&engine, &principal, &all.message.leases, start);
-        let mut page = in_turn(&self.turns, list).await?;
+        let mut page = run_with_permit(&self.permits, list).await?;
         try_join_all(page.leases.iter_mut().map(|lease| self.add_times(lease))).await?;
         Ok(page)
     }
@@ -46,7 +46,7 @@ impl ConsoleService {
         self.kv.consensus.read_barrier().await?;
         let principal = self.require(Right::User, &call.caller).await?;
         let engine = self.lease.engine.clone();
-        in_turn(&self.turns, move || find_locks(&engine, &principal)).await
+        run_with_permit(&self.permits, move || find_locks(&engine, &principal)).await
     }
 
     async fn add_times(&self, lease: &mut LeaseTimeToLiveResponse) -> Result<()> {

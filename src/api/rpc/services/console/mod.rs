@@ -20,7 +20,7 @@ use super::cluster::ClusterService;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use crate::api::rpc::access::{Call, Caller, Principal, Right, guarded_read};
-use crate::api::rpc::responses::in_turn;
+use crate::api::rpc::responses::run_with_permit;
 use crate::api::rpc::slow_calls::SlowCalls;
 use crate::api::rpc::status::log_storage_error;
 use crate::api::rpc::validate;
@@ -45,7 +45,7 @@ pub(crate) struct ConsoleService {
     pub(crate) kv: Arc<KvService>,
     pub(crate) lease: Arc<LeaseService>,
     pub(crate) cluster: Arc<ClusterService>,
-    pub(crate) turns: Arc<Semaphore>,
+    pub(crate) permits: Arc<Semaphore>,
     pub(crate) slow_calls: SlowCalls,
     pub(crate) has_faults: bool,
     pub(crate) archive_age: Option<watch::Receiver<Duration>>,
@@ -76,7 +76,7 @@ impl ConsoleService {
     pub(crate) async fn fields(&self, call: Call<FieldsRequest>) -> Result<FieldsResponse> {
         self.require(Right::User, &call.caller).await?;
         let decode = move || Ok(field_tree(&call.message.value).unwrap_or_default());
-        let tree = in_turn(&self.turns, decode).await?;
+        let tree = run_with_permit(&self.permits, decode).await?;
         Ok(FieldsResponse { tree })
     }
 
@@ -101,7 +101,7 @@ impl ConsoleService {
         validate::range(&range)?;
         let (kv, store) = (&self.kv, self.kv.reader.store.clone());
         let read_view = move || read(&store.view().map_err(log_storage_error)?);
-        let read = |_| in_turn(&self.turns, read_view);
+        let read = |_| run_with_permit(&self.permits, read_view);
         let (outcome, _) = guarded_read(&kv.consensus, &kv.authorizer, caller, range, read).await?;
         outcome
     }

@@ -10,7 +10,7 @@ use super::KvService;
 use super::write_limiter::WriteCharges;
 use crate::api::rpc::access::{Caller, Principal, WriteRefusal, guarded_read};
 use crate::api::rpc::quota;
-use crate::api::rpc::responses::{KvReader, in_turn};
+use crate::api::rpc::responses::{KvReader, run_with_permit};
 use crate::api::rpc::status::{self, Refusal, log_storage_error};
 use crate::api::rpc::timing::RequestKind;
 use crate::cluster::consensus::{Consensus, ProposeError};
@@ -82,7 +82,7 @@ impl KvService {
                 prefetch::fetch(&store, &keys);
                 Ok(())
             };
-            Box::pin(in_turn(&self.reader.disk_turns, fetch)).await?;
+            Box::pin(run_with_permit(&self.reader.disk_permits, fetch)).await?;
         }
         Ok(admitted)
     }

@@ -20,7 +20,7 @@ use crate::api::rpc::access::{Authorizer, Call, Caller, Principal, Right};
 use crate::api::rpc::grpc::Pipe;
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::quota;
-use crate::api::rpc::responses::{ListResponse, MemoryBudget, in_turn, run_blocking};
+use crate::api::rpc::responses::{ListResponse, MemoryBudget, run_blocking, run_with_permit};
 use crate::api::rpc::status::log_storage_error;
 use crate::api::rpc::timing::RequestKind;
 use crate::cluster::consensus::Consensus;
@@ -52,7 +52,7 @@ pub(crate) struct LeaseService {
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) memory: Arc<MemoryBudget>,
     /// Limits concurrent `LeaseLeases` calls, which read all leases. Renewals are not limited.
-    pub(crate) list_turns: Arc<Semaphore>,
+    pub(crate) list_permits: Arc<Semaphore>,
 }
 
 /// The outcome of a batch of keep-alives.
@@ -217,7 +217,7 @@ impl LeaseService {
     ) -> Result<ListResponse<LeaseLeasesResponse>> {
         let list = || async {
             let (service, principal) = (self.clone(), self.recognise(&call.caller).await?);
-            in_turn(&self.list_turns, move || service.list(&principal)).await
+            run_with_permit(&self.list_permits, move || service.list(&principal)).await
         };
         Ok(self.memory.hold_or_repeat(list).await?)
     }

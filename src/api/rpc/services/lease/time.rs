@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Result, Status};
 
 use super::renewal::{confirm_term, leading_term, renew_as_leader};
-use crate::api::rpc::responses::in_turn;
+use crate::api::rpc::responses::run_with_permit;
 use crate::api::rpc::status::{self, Refusal, log_storage_error};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::peers::Peers;
@@ -32,7 +32,7 @@ pub(crate) struct LeaseTimes {
     pub(crate) peers: Peers,
     pub(crate) request_timeout: Duration,
     /// Limits how many calls read all keys of a lease at the same time.
-    pub(crate) key_turns: Arc<Semaphore>,
+    pub(crate) key_permits: Arc<Semaphore>,
 }
 
 impl LeaseTimes {
@@ -144,7 +144,7 @@ impl LeaseTimes {
             if keys {
                 let engine = self.engine.clone();
                 let read = move || table::attached_keys(&engine, id).map_err(log_storage_error);
-                response.keys = in_turn(&self.key_turns, read).await?;
+                response.keys = run_with_permit(&self.key_permits, read).await?;
             }
         }
         Ok(response)

@@ -1,7 +1,7 @@
 //! Computes hashes of the store, one at a time.
 //!
-//! A hash reads the whole store and uses tens of megabytes. Concurrent requests wait for their
-//! turn, so they cannot exhaust memory or the threads that long reads need.
+//! A hash reads the whole store and uses tens of megabytes. Concurrent requests wait for the one
+//! permit, so they cannot exhaust memory or the threads that long reads need.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tonic::Result;
 
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::responses::in_turn;
+use crate::api::rpc::responses::run_with_permit;
 use crate::api::rpc::status::log_storage_error;
 use crate::metrics;
 use crate::proto::etcdserverpb::HashKvResponse;
@@ -20,7 +20,7 @@ use crate::state::mvcc::{Changes, Store};
 pub(crate) struct Hashing {
     pub(crate) store: Store,
     pub(crate) header: HeaderSource,
-    pub(crate) turn: Arc<Semaphore>,
+    pub(crate) permits: Arc<Semaphore>,
 }
 
 impl Hashing {
@@ -31,7 +31,7 @@ impl Hashing {
             let _timer = metrics::MVCC_HASH_DURATION_SECONDS.start_timer();
             store.hash().map_err(log_storage_error)
         };
-        in_turn(&self.turn, hash).await
+        run_with_permit(&self.permits, hash).await
     }
 
     /// The HashKV call (MNT-19).
@@ -55,7 +55,7 @@ impl Hashing {
             let changes = store.changes().map_err(log_storage_error)?;
             select(changes).hash_kv(revision).map_err(log_storage_error)
         };
-        let found = in_turn(&self.turn, hash).await?;
+        let found = run_with_permit(&self.permits, hash).await?;
         Ok(HashKvResponse {
             header: self.header.at(found.revision),
             hash: found.hash,

@@ -33,12 +33,12 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 const TIME_PER_PIECE: Duration = Duration::from_millis(31);
 
 /// The number of concurrent snapshots. Each takes a thread and tens of megabytes.
-const TURNS: usize = 3;
+const MAX_SNAPSHOTS: usize = 3;
 
 #[derive(Clone)]
 pub(crate) struct Snapshots {
     store: Store,
-    turn: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     waiters: Waiters,
     shutdown: CancellationToken,
 }
@@ -47,27 +47,27 @@ impl Snapshots {
     pub(crate) fn new(store: Store, shutdown: CancellationToken) -> Snapshots {
         Snapshots {
             store,
-            turn: Arc::new(Semaphore::new(TURNS)),
+            permits: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
             waiters: Waiters::default(),
             shutdown,
         }
     }
 
-    /// Waits until fewer than `TURNS` snapshots run, then starts a snapshot of the current
+    /// Waits until fewer than `MAX_SNAPSHOTS` snapshots run, then starts a snapshot of the current
     /// revision.
     pub(crate) async fn begin(&self) -> Result<mpsc::Receiver<Result<SnapshotResponse>>> {
-        let waiting = Arc::clone(&self.turn).acquire_owned();
+        let waiting = Arc::clone(&self.permits).acquire_owned();
         let waiter = self.waiters.join();
-        let turn = self.shutdown.run_until_cancelled(waiting).await;
+        let permit = self.shutdown.run_until_cancelled(waiting).await;
         drop(waiter);
-        let turn = turn.and_then(Result::ok).ok_or(status::STOPPED)?;
+        let permit = permit.and_then(Result::ok).ok_or(status::STOPPED)?;
         let (responses, stream) = mpsc::channel(PIECES_AHEAD + 1);
         // Reserve a queue slot for an error. Otherwise a failed stream could end with OK.
         let failure = responses.clone().try_reserve_owned();
         let failure = failure.expect("the queue is empty");
         let (snapshots, runtime) = (self.clone(), Handle::current());
         let work = move || {
-            let _turn = turn;
+            let _permit = permit;
             if let Err(status) = snapshots.send(&responses, &runtime) {
                 failure.send(Err(status));
             }
@@ -132,7 +132,7 @@ impl Snapshots {
 }
 
 /// How long the client may take to read the next piece. This is [`STALL_LIMIT`], unless another
-/// caller waits for a turn. Then the time shrinks if the client reads too slowly.
+/// caller waits for a permit. Then the time shrinks if the client reads too slowly.
 fn next_timeout(left: Duration, waited: Duration, has_waiters: bool) -> Duration {
     match has_waiters {
         false => STALL_LIMIT,

@@ -12,7 +12,7 @@ use tonic::{Code, Result};
 
 use crate::api::rpc::access::{Authorizer, Call, Caller, ReadRequest, guarded_read};
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::responses::in_turn;
+use crate::api::rpc::responses::run_with_permit;
 use crate::api::rpc::status::{self, log_storage_error};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::space::{Fill, StoreLimit};
@@ -40,7 +40,7 @@ pub(crate) struct SpaceService {
     pub(crate) store: Store,
     pub(crate) header: HeaderSource,
     pub(crate) authorizer: Arc<Authorizer>,
-    pub(crate) turns: Arc<Semaphore>,
+    pub(crate) permits: Arc<Semaphore>,
     pub(crate) samples: GrowthSamples,
     pub(crate) limit: Arc<StoreLimit>,
     pub(crate) published: Arc<Published>,
@@ -186,7 +186,7 @@ impl SpaceService {
     ) -> Result<T> {
         let store = self.store.clone();
         let query = move || query(&store).map_err(log_storage_error);
-        in_turn(&self.turns, query).await
+        run_with_permit(&self.permits, query).await
     }
 
     async fn read<R: ReadRequest, T, F: Future<Output = Result<T>>>(

@@ -19,7 +19,7 @@ use crate::api::rpc::access::end_status;
 use crate::api::rpc::byte_budget::ByteBudget;
 use crate::api::rpc::grpc::Pipe;
 use crate::api::rpc::responses::{
-    MAX_VIEW_WAIT, field_bytes, in_turn, put_field_head, side_budget_bytes,
+    MAX_VIEW_WAIT, field_bytes, put_field_head, run_with_permit, side_budget_bytes,
 };
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::state::mvcc::ReadError;
@@ -43,7 +43,7 @@ const EVENTS_FIELD: u32 = 11;
 
 /// What all streams of a member share.
 pub(crate) struct EventBudgets {
-    disk_turns: Arc<Semaphore>,
+    disk_permits: Arc<Semaphore>,
     memory: ByteBudget,
 }
 
@@ -61,8 +61,11 @@ pub(super) struct StoredEvents<'a> {
 impl EventBudgets {
     pub(crate) fn new(max_inflight_bytes: usize) -> EventBudgets {
         let memory = ByteBudget::new(side_budget_bytes(max_inflight_bytes));
-        let disk_turns = Arc::new(Semaphore::new(MAX_DISK_READS));
-        EventBudgets { disk_turns, memory }
+        let disk_permits = Arc::new(Semaphore::new(MAX_DISK_READS));
+        EventBudgets {
+            disk_permits,
+            memory,
+        }
     }
 }
 
@@ -97,7 +100,7 @@ impl<'a> StoredEvents<'a> {
                     unread.prefetch(later, PREFETCHED_RUNS, PREFETCHED_BYTES);
                     Ok(unread.peek(BLOCK_BYTES))
                 };
-                in_turn(&self.budgets.disk_turns, read).await?
+                run_with_permit(&self.budgets.disk_permits, read).await?
             }
         };
         if let Ok(block) = &block {
@@ -171,7 +174,7 @@ impl<'a> StoredEvents<'a> {
             let measured = unread.visit_lens(&mut |len| fragmenter.add(len));
             Ok(measured.map(|()| fragmenter.finish()))
         };
-        in_turn(&self.budgets.disk_turns, measure).await
+        run_with_permit(&self.budgets.disk_permits, measure).await
     }
 
     async fn read_more(&mut self) -> Result<()> {
