@@ -11,7 +11,7 @@ use crate::cluster::consensus::queues::inbox::DriveEvent;
 use crate::cluster::consensus::replica::LogLoss;
 
 impl Consensus {
-    /// What is wrong with this member's store or log.
+    /// Describes the damage to this member's store or log, if any was found.
     pub(crate) fn damage(&self) -> Option<String> {
         self.inner.shared.damage.finding.lock().clone()
     }
@@ -25,18 +25,19 @@ impl Consensus {
         self.inner.shared.damage.prefers_others.load(Relaxed)
     }
 
-    pub(crate) fn prefer_others(&self, is_preferred: bool) {
+    pub(crate) fn prefer_others(&self, prefers_others: bool) {
         self.inner
             .shared
             .damage
             .prefers_others
-            .store(is_preferred, Relaxed);
+            .store(prefers_others, Relaxed);
     }
 
-    /// A peer's proof that this member has lost its log or a part of it. The next peer may not know.
+    /// Describes a peer's proof that this member has lost its log or a part of it. The caller should
+    /// persist the proof, because the next peer may not know of the loss.
     ///
-    /// There is none for a member that `has_keys` from a restore and has not run yet. It has only
-    /// met the cluster that it replaces, which has the same ids.
+    /// Returns `None` for a member that `has_keys` from a restore and has not run yet. Its peer
+    /// belongs to the cluster that the restore replaces, which has the same member ids.
     pub(crate) fn proof_of_loss(&self, has_keys: bool) -> Option<String> {
         match self.inner.shared.damage.log_loss.get()? {
             LogLoss::Wiped(_) if has_keys => None,

@@ -1,4 +1,4 @@
-//! The log writes that the disk has not finished: their size, and the one measure of the disk.
+//! The log writes that the disk has not finished: their size, and the age of the running sync.
 //!
 //! The running sync is *overdue* by as much as it has taken longer than the previous one. So a disk
 //! that is always slow is not overdue, and a disk that hangs soon is. Every rule about a bad disk
@@ -65,6 +65,7 @@ impl Backlog {
                 self.last_sync_ticks = ticks;
             }
         }
+        debug_assert_eq!(self.writes.is_empty(), self.bytes == 0);
     }
 
     pub(super) fn tick(&mut self) {

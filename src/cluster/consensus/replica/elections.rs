@@ -23,7 +23,7 @@ pub(super) struct Election {
     /// The number of terms in which this member has voted, and the last of them.
     votes: u64,
     voted_term: u64,
-    /// Raft's clock stands still until this tick.
+    /// Raft's clock is paused until this tick.
     pause_ends: u64,
     /// The last term in which a voter has refused this member.
     refused_term: u64,
@@ -74,7 +74,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if is_contest {
             let log = &raft.raft_log;
             let own = (log.last_term(), log.last_index(), self.id);
-            if own > (request.log_term, request.index, request.from) {
+            let rival = (request.log_term, request.index, request.from);
+            if own > rival {
                 // The rival may have ignored the first request, while it still trusted the leader.
                 return self.campaign();
             }
@@ -99,7 +100,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             raft.election_elapsed = raft.election_timeout().min(raft.election_elapsed + 1);
         } else if self.may_campaign() && !self.waits_for_votes() {
             self.node.tick();
-            self.hurry_candidate();
+            self.shorten_retry_delay();
         }
     }
 
@@ -112,12 +113,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         !self.writes.is_installing() && (is_log_durable || !self.is_sole_voter())
     }
 
-    /// If so, an election would read all held entries into memory, or overlook a wiped member.
+    /// Whether this member must apply more entries before it campaigns. An election now would read
+    /// all held entries into memory, or overlook a wiped member.
     fn must_apply_first(&self) -> bool {
-        self.applying.is_held() && self.applying.may_have_unsent_conf()
-            || self
-                .started_peers
-                .is_incomplete(self.node.store().applied_index())
+        let may_hold_conf = self.applying.is_held() && self.applying.may_have_unsent_conf();
+        let applied = self.node.store().applied_index();
+        may_hold_conf || self.started_peers.is_incomplete(applied)
     }
 
     fn campaign(&mut self) {
@@ -126,9 +127,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Call this for each `Ready`.
-    pub(super) fn note_vote(&mut self) {
-        let (raft, election) = (&self.node.raft, &mut self.election);
+    /// Counts a new vote, or ends the election if there is a leader. Call this for each `Ready`.
+    pub(super) fn record_vote(&mut self) {
+        let raft = &self.node.raft;
+        let election = &mut self.election;
         if raft.leader_id != 0 {
             *election = Election::default();
         } else if raft.vote != 0
@@ -144,11 +146,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// sync took, and one more election timeout for each term that has failed. Without pre-vote, a
     /// failed term does not show that the voters were reachable, so it adds nothing.
     pub(super) fn pause_for_votes(&mut self) {
-        let Some(failed) = self.election.votes.checked_sub(1) else {
+        let Some(failed_terms) = self.election.votes.checked_sub(1) else {
             return;
         };
-        let failed = if self.has_pre_vote { failed } else { 0 };
-        let ticks = self.backlog.last_sync_ticks() + failed * self.election_ticks;
+        let extra_timeouts = if self.has_pre_vote { failed_terms } else { 0 };
+        let ticks = self.backlog.last_sync_ticks() + extra_timeouts * self.election_ticks;
         self.election.pause_ends = self.tick + ticks.min(MAX_EXTRA_TIMEOUTS * self.election_ticks);
     }
 
@@ -162,7 +164,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// and when the voters ignored a request because they had recently heard from the old leader.
     /// No two delays may be equal, or the same vote would split again and again.
     /// Without pre-vote, each retry would raise the term and reset the other voters' timers.
-    fn hurry_candidate(&mut self) {
+    fn shorten_retry_delay(&mut self) {
         let raft = &mut self.node.raft;
         let loses_nothing = match raft.state {
             // A retry forgets the pre-votes, but late responses count for the next request too.
@@ -173,11 +175,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if !self.has_pre_vote || !loses_nothing {
             return;
         }
+
         let voters = raft.prs().conf().voters().ids();
         let rank = voters.iter().filter(|voter| *voter < self.id).count();
-        let wait = raft.election_timeout() * (4 + 2 * rank) / 10;
-        let until = raft.randomized_election_timeout();
-        let waited = until.saturating_sub(wait.max(1));
-        raft.election_elapsed = raft.election_elapsed.max(waited);
+        let delay_ticks = raft.election_timeout() * (4 + 2 * rank) / 10;
+
+        // Advance raft's timer, so that at most this delay remains.
+        let timeout_ticks = raft.randomized_election_timeout();
+        let min_elapsed = timeout_ticks.saturating_sub(delay_ticks.max(1));
+        raft.election_elapsed = raft.election_elapsed.max(min_elapsed);
     }
 }

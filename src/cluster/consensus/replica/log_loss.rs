@@ -1,9 +1,9 @@
-//! Keeps a member from taking part if its peers remember more of it than it does.
+//! Stops a member whose log was wiped or truncated.
 //!
 //! A member with a wiped directory computes its old id again, and cannot tell that from a first
-//! start. But its peers can: it has published its client URLs, which needs an entry of a leader. So
-//! each request to such a member says so, in a field that raft and etcd ignore in requests. The
-//! evidence then arrives together with the first chance to do harm.
+//! start. But its peers can: it has published its client URLs, which needs an entry of a leader.
+//! They mark each request to such a member, in a field that raft and etcd ignore in requests. So a
+//! wiped member learns of its loss from the first request, before it can vote or acknowledge.
 
 use raft::eraftpb::{Message, MessageType};
 use thiserror::Error;
@@ -15,6 +15,7 @@ use crate::state::machine::members::FIRST_ENTRY;
 /// The `reject_hint` of a request to a member that has started before.
 const HAS_STARTED: u64 = 1;
 
+/// How much of its log this member has lost, as a peer's message has shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(in crate::cluster::consensus) enum LogLoss {
     #[error(
@@ -28,7 +29,7 @@ pub(in crate::cluster::consensus) enum LogLoss {
     Shortened { acknowledged: u64, last: u64 },
 }
 
-/// What the members know of each other's past.
+/// Tracks which peers have started before, and whether a peer has shown this member a log loss.
 #[derive(Default)]
 pub(super) struct StartedPeers {
     /// The members that have published their client URLs.
@@ -47,13 +48,14 @@ impl StartedPeers {
         }
     }
 
-    pub(super) fn remind(&self, message: &mut Message) {
+    /// Marks an outgoing request if its receiver has started before.
+    pub(super) fn mark_if_started(&self, message: &mut Message) {
         if is_request(message) && self.started.contains(&message.to) {
             message.reject_hint = HAS_STARTED;
         }
     }
 
-    /// Whether an election now might ask a wiped member for its vote without reminding it.
+    /// Whether an election now might ask a wiped member for its vote in an unmarked request.
     pub(super) fn is_incomplete(&self, applied: u64) -> bool {
         self.has_unstarted_peer && applied < self.replay_end
     }
@@ -61,7 +63,7 @@ impl StartedPeers {
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Call this whenever the member list changes.
-    pub(in crate::cluster::consensus) fn note_members(&mut self, members: &[Member]) {
+    pub(in crate::cluster::consensus) fn record_members(&mut self, members: &[Member]) {
         let peers = members.iter().filter(|member| member.id != self.id);
         let started = peers.clone().filter(|peer| !peer.client_ur_ls.is_empty());
         self.started_peers.started = started.map(|peer| peer.id).collect();
@@ -73,15 +75,17 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.started_peers.log_loss
     }
 
-    /// Whether this message or an earlier one shows that this member has lost part of its log.
-    pub(super) fn has_forgotten(&mut self, message: &Message) -> bool {
+    /// Records a log loss if the message shows one. Returns whether any message has shown one.
+    pub(super) fn detect_log_loss(&mut self, message: &Message) -> bool {
         let raft = &self.node.raft;
-        let (acknowledged, last) = (message.commit, raft.raft_log.last_index());
+        let last = raft.raft_log.last_index();
         // A heartbeat commits only what its receiver has acknowledged.
+        let acknowledged = message.commit;
         let is_short = message.msg_type == MessageType::MsgHeartbeat
             && message.term >= raft.term
             && acknowledged > last;
         let has_started = is_request(message) && message.reject_hint == HAS_STARTED;
+
         if (is_short || has_started) && raft.raft_log.last_term() <= FIRST_ENTRY.term {
             self.started_peers.log_loss = Some(LogLoss::Wiped(self.id));
         } else if is_short {

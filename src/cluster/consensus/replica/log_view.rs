@@ -41,9 +41,15 @@ pub(in crate::cluster::consensus) struct LogView<L> {
     truncated: LogId,
     last_index: u64,
     recent: VecDeque<Entry>,
-    /// Raft's recent requests for snapshots. Each is the receiver's id and, if a snapshot was
-    /// offered, that snapshot's index.
-    asked: RefCell<Vec<(u64, Option<u64>)>>,
+    /// Raft's requests since the last call of `take_snapshot_requests`.
+    snapshot_requests: RefCell<Vec<RaftSnapshotRequest>>,
+}
+
+/// Raft has asked for a snapshot to send to a peer.
+pub(super) struct RaftSnapshotRequest {
+    pub(super) receiver: u64,
+    /// The index of the snapshot that raft got, or `None` if no snapshot was ready.
+    pub(super) offered: Option<u64>,
 }
 
 impl<L: StoredLog> LogView<L> {
@@ -63,12 +69,12 @@ impl<L: StoredLog> LogView<L> {
             truncated: recovered.truncated.into(),
             last_index: recovered.last_index,
             recent: VecDeque::new(),
-            asked: RefCell::default(),
+            snapshot_requests: RefCell::default(),
         }
     }
 
-    pub(super) fn take_asked(&mut self) -> Vec<(u64, Option<u64>)> {
-        std::mem::take(self.asked.get_mut())
+    pub(super) fn take_snapshot_requests(&mut self) -> Vec<RaftSnapshotRequest> {
+        std::mem::take(self.snapshot_requests.get_mut())
     }
 
     pub(in crate::cluster::consensus) fn applied_index(&self) -> u64 {
@@ -104,7 +110,11 @@ impl<L: StoredLog> LogView<L> {
                 .all(|(index, entry)| entry.index == index),
             "appended entries are contiguous"
         );
-        while self.recent.back().is_some_and(|e| e.index >= first.index) {
+        while self
+            .recent
+            .back()
+            .is_some_and(|entry| entry.index >= first.index)
+        {
             self.recent.pop_back();
         }
         self.recent.extend(entries.iter().cloned());
@@ -115,7 +125,11 @@ impl<L: StoredLog> LogView<L> {
     /// stays, because raft often asks for its term.
     pub(in crate::cluster::consensus) fn forget_to(&mut self, index: u64) {
         let index = index.min(self.last_index.saturating_sub(1));
-        while self.recent.front().is_some_and(|e| e.index <= index) {
+        while self
+            .recent
+            .front()
+            .is_some_and(|entry| entry.index <= index)
+        {
             self.recent.pop_front();
         }
     }
@@ -127,7 +141,7 @@ impl<L: StoredLog> LogView<L> {
             while self
                 .recent
                 .front()
-                .is_some_and(|e| e.index <= truncated.index)
+                .is_some_and(|entry| entry.index <= truncated.index)
             {
                 self.recent.pop_front();
             }
@@ -171,6 +185,7 @@ impl<L: StoredLog> Storage for LogView<L> {
             high <= self.last_index + 1,
             "entries up to {high} asked for"
         );
+
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let recent_start = self.recent_start();
         let mut entries = Vec::new();
@@ -188,6 +203,7 @@ impl<L: StoredLog> Storage for LogView<L> {
                 return Ok(entries);
             }
         }
+
         if high > recent_start {
             let from = (low.max(recent_start) - recent_start) as usize;
             let to = (high - recent_start) as usize;
@@ -233,9 +249,15 @@ impl<L: StoredLog> Storage for LogView<L> {
             ..SnapshotMetadata::default()
         };
         current.set_conf_state(self.conf.clone());
+
         let offer = self.source.offer(to, &current, self.truncated.index);
         let offered = offer.as_ref().map(|offer| offer.get_metadata().index);
-        self.asked.borrow_mut().push((to, offered));
+        self.snapshot_requests
+            .borrow_mut()
+            .push(RaftSnapshotRequest {
+                receiver: to,
+                offered,
+            });
         offer.ok_or_else(|| raft::StorageError::SnapshotTemporarilyUnavailable.into())
     }
 }

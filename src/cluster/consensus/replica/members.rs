@@ -31,7 +31,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         true
     }
 
-    /// If this member leads, starts a transfer to the voter that is best fit to follow it.
+    /// If this member leads, starts a transfer to the responsive voter with the longest log.
     pub fn step_aside(&mut self) {
         if let Some(to) = self.best_successor() {
             self.transfer_leadership(to);
@@ -60,10 +60,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Updates raft's member list to match the machine's. The two differ by at most one change.
     pub(super) fn set_members(&mut self, conf: &Conf) {
         let raft = &self.node.raft;
-        let now = raft.prs().conf().to_conf_state();
-        let Some(change) = difference(&now, conf) else {
+        let current = raft.prs().conf().to_conf_state();
+        let Some(change) = difference(&current, conf) else {
             return;
         };
+
         let is_removed =
             change.node_id == self.id && change.get_change_type() == ConfChangeType::RemoveNode;
         if is_removed && self.is_leader() {
@@ -79,13 +80,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.step_down();
             self.send_farewell();
         }
+
         match self.node.apply_conf_change(&change) {
-            Ok(now) => {
+            Ok(current) => {
                 assert!(
-                    difference(&now, conf).is_none(),
-                    "raft's members {now:?} are not the machine's {conf:?}"
+                    difference(&current, conf).is_none(),
+                    "raft's members {current:?} are not the machine's {conf:?}"
                 );
-                self.node.mut_store().set_conf(now);
+                self.node.mut_store().set_conf(current);
             }
             Err(error) => panic!("raft refuses {change:?}, which was applied: {error}"),
         }
@@ -155,15 +157,15 @@ pub fn conf_state(conf: &Conf) -> ConfState {
 }
 
 /// The first change needed to turn raft's member list into `conf`, or `None` if they are equal.
-fn difference(now: &ConfState, conf: &Conf) -> Option<ConfChange> {
+fn difference(current: &ConfState, conf: &Conf) -> Option<ConfChange> {
     let added =
         |wanted: &[u64], present: &[u64]| wanted.iter().copied().find(|id| !present.contains(id));
-    let (change_type, node_id) = if let Some(id) = added(&conf.voters, &now.voters) {
+    let (change_type, node_id) = if let Some(id) = added(&conf.voters, &current.voters) {
         (ConfChangeType::AddNode, id)
-    } else if let Some(id) = added(&conf.learners, &now.learners) {
+    } else if let Some(id) = added(&conf.learners, &current.learners) {
         (ConfChangeType::AddLearnerNode, id)
     } else {
-        let mut present = now.voters.iter().chain(&now.learners);
+        let mut present = current.voters.iter().chain(&current.learners);
         let id = present.find(|id| !conf.voters.contains(id) && !conf.learners.contains(id));
         (ConfChangeType::RemoveNode, *id?)
     };

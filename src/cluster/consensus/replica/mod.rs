@@ -49,7 +49,7 @@
 //! | `backlog` | the size and the age of the unfinished writes |
 //! | `elections` | what has happened since the leader was lost |
 //! | `resigning` | which voters respond to the leader, and whose disks are late |
-//! | `log_loss` | whether this member has forgotten what its peers remember |
+//! | `log_loss` | whether this member has lost its log or the end of it |
 //! | `serving_state` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
 //! | `log_view` | the log as raft sees it |
@@ -170,7 +170,7 @@ pub struct Replica<L: StoredLog, W, R> {
 
     // What the peers need.
     /// The tick of each peer's last message.
-    heard: FxHashMap<u64, u64>,
+    last_message_ticks: FxHashMap<u64, u64>,
     transfers: Transfers,
     trimming: Trimming,
 }
@@ -189,12 +189,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             conf_state(&conf),
             start.source,
         );
+
         let mut node = RawNode::new(&config, view, &start.logger)?;
         if start.advance_election && config.pre_vote {
             // Start the first election early, like etcd's `advanceTicks`. Pre-vote keeps this from
             // disrupting an existing leader.
             node.raft.election_elapsed = config.election_tick.saturating_sub(2);
         }
+
         let last_role = Role {
             leader: 0,
             term: node.raft.term,
@@ -222,7 +224,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             late_response: None,
             farewell: None,
             last_role,
-            heard: FxHashMap::default(),
+            last_message_ticks: FxHashMap::default(),
             transfers: Transfers::default(),
             trimming: Trimming::new(start.catch_up_entries),
         })
@@ -253,20 +255,24 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Records that the machine has applied all entries up to `index`.
     pub fn applied(&mut self, index: u64) {
         let log = &self.node.raft.raft_log;
-        let unknown = self.applying.first_pending_conf().map(|index| index - 1);
-        let limit = log.committed.min(log.persisted);
-        let limit = limit.min(unknown.unwrap_or(u64::MAX));
+        let mut limit = log.committed.min(log.persisted);
+        if let Some(conf_index) = self.applying.first_pending_conf() {
+            limit = limit.min(conf_index - 1);
+        }
         let index = index.min(limit);
+
         // Raft uses its own applied index only to find membership changes that are not in effect
         // yet. Before each election it reads all later entries at once (raft-rs #530). So it may
-        // skip the waiting entries that are known to be no such changes.
-        let checked = match self.applying.may_have_unsent_conf() {
-            true => index.max(self.applying.sent().min(limit)),
-            false => limit,
+        // skip the waiting entries that are known not to be such changes.
+        let checked = if self.applying.may_have_unsent_conf() {
+            index.max(self.applying.sent().min(limit))
+        } else {
+            limit
         };
         if checked > log.applied {
             self.node.advance_apply_to(checked);
         }
+
         let view = self.node.mut_store();
         if index > view.applied_index() {
             view.set_applied(index);
@@ -291,19 +297,23 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.tick += 1;
         self.applied(applied);
         self.proposals.drop_abandoned(self.led_term());
+
         let context = self.reads.retry(self.tick, R::has_given_up);
         let is_read_slow = self.reads.is_stalled() || context.is_some();
         if let Some(context) = context {
             self.request_read_index(context);
         }
+
         self.backlog.tick();
         self.tick_stall_timer();
         self.tick_raft();
         self.tick_contact();
-        self.urgent.extend(self.late_response.take());
+        if let Some(response) = self.late_response.take() {
+            self.urgent.push(response);
+        }
         self.tick_resigning();
         self.send_farewell();
-        self.note_transfers();
+        self.record_snapshot_requests();
         self.check_indexes();
         is_read_slow
     }
@@ -326,14 +336,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.writes.are_all_persisted()
     }
 
-    /// Asserts the order of the places in the log, in builds with debug assertions.
+    /// Asserts the order of the log's indexes, in builds with debug assertions.
     fn check_indexes(&self) {
-        let (view, log) = (self.node.store(), &self.node.raft.raft_log);
+        let view = self.node.store();
+        let log = &self.node.raft.raft_log;
         let indexes = || {
-            let (trimmed, applied) = (view.truncated_index(), view.applied_index());
             [
-                trimmed,
-                applied,
+                view.truncated_index(),
+                view.applied_index(),
                 self.applying.sent(),
                 log.committed,
                 log.last_index(),
@@ -363,9 +373,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// The number of peers to which this member sends heartbeats.
     pub fn followers(&self) -> usize {
-        match self.is_leader() {
-            true => self.node.raft.prs().iter().count() - 1,
-            false => 0,
+        if self.is_leader() {
+            self.node.raft.prs().iter().count() - 1
+        } else {
+            0
         }
     }
 
@@ -379,11 +390,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if raft.leader_id != self.id {
             return self.has_heard(raft.leader_id, within_ticks);
         }
-        let voters = raft.prs().conf().voters();
-        let ids = voters.ids();
-        let heard = ids.iter();
-        let heard = heard.filter(|&id| id == self.id || self.has_heard(id, within_ticks));
-        heard.count() > ids.len() / 2
+
+        let voters = raft.prs().conf().voters().ids();
+        let in_contact = voters
+            .iter()
+            .filter(|&id| id == self.id || self.has_heard(id, within_ticks));
+        in_contact.count() > voters.len() / 2
     }
 }
 

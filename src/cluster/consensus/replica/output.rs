@@ -86,21 +86,23 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             .flat_map(|write| &mut write.messages);
         for message in output.messages.iter_mut().chain(after_write) {
             ForwardedReads::restore_context(message);
-            self.started_peers.remind(message);
+            self.started_peers.mark_if_started(message);
         }
         Some(output)
     }
 
     fn next_output(&mut self) -> Option<ReadyOutput<W, R>> {
         if !self.is_leader() {
-            self.let_messages_pass_the_disk();
+            self.send_without_sync();
         }
         if self.writes.is_installing() {
             let messages = std::mem::take(&mut self.urgent);
             return (!messages.is_empty()).then(|| ReadyOutput::sending(messages));
         }
+
         let log = &mut self.node.raft.raft_log;
-        let (persisted, committed) = (log.persisted, log.committed);
+        let persisted = log.persisted;
+        let committed = log.committed;
         if self.applying.is_held() {
             // Raft 0.7 cannot be told to keep committed entries, but it hands out only persisted
             // ones. So hide the held entries' persistence while raft builds its `Ready`.
@@ -124,16 +126,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Each heartbeat response makes the leader send an append, and each read causes a heartbeat.
     /// So a member whose disk is late sends only its last response of each tick, which confirms the
     /// earlier reads too. That response tells the leader of the late disk (`resigning`).
-    fn let_messages_pass_the_disk(&mut self) {
+    fn send_without_sync(&mut self) {
         use MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex};
         let is_late = self.is_disk_late();
-        let passing = self.node.raft.msgs.extract_if(.., |message| {
+        let without_sync = self.node.raft.msgs.extract_if(.., |message| {
             matches!(
                 message.msg_type,
                 MsgHeartbeatResponse | MsgPropose | MsgReadIndex
             )
         });
-        for mut message in passing {
+        for mut message in without_sync {
             if is_late && message.msg_type == MsgHeartbeatResponse {
                 message.reject = true;
                 self.late_response = Some(message);
@@ -164,12 +166,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let mut output = ReadyOutput::sending(std::mem::take(&mut self.urgent));
         output.deposed = self.proposals.take_deposed();
         self.take_role(&ready, &mut output);
-        self.note_vote();
+        self.record_vote();
         for state in ready.take_read_states() {
             if let Some(readers) = self.reads.answered(&state.request_ctx) {
                 output.apply.reads.push((state.index, readers));
             }
         }
+
         output.committed = ready.hs().map(|hard_state| hard_state.commit);
         let committed = ready.take_committed_entries();
         let mut write = LogWrite {
@@ -179,13 +182,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             hard_state: None,
             messages: ready.take_persisted_messages(),
         };
+
         // Raft lets a leader send messages at once, assuming that the leader's vote is durable. A
         // sole voter can lead before its vote is durable, and its messages must then wait for the
         // log write.
-        match self.writes.is_vote_persisted() {
-            true => output.messages.append(&mut ready.take_messages()),
-            false => write.messages.append(&mut ready.take_messages()),
+        if self.writes.is_vote_persisted() {
+            output.messages.append(&mut ready.take_messages());
+        } else {
+            write.messages.append(&mut ready.take_messages());
         }
+
         if !ready.snapshot().is_empty() {
             write.snapshot = Some(self.begin_install(ready.snapshot()).into());
             output.apply.snapshot = Some(ready.snapshot().clone());
@@ -208,6 +214,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.backlog.add(&write);
             output.write = Some(write);
         }
+
         self.node.advance_append_async(ready);
         if self.is_persisted() {
             self.node.on_persist_ready(self.writes.durable_ready());
@@ -229,9 +236,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     fn take_role(&mut self, ready: &Ready, output: &mut ReadyOutput<W, R>) {
         let raft = &self.node.raft;
         let role = Role {
-            leader: ready.ss().map_or(self.last_role.leader, |s| s.leader_id),
+            leader: ready
+                .ss()
+                .map_or(self.last_role.leader, |soft| soft.leader_id),
             term: raft.term,
-            role: ready.ss().map_or(self.last_role.role, |s| s.raft_state),
+            role: ready
+                .ss()
+                .map_or(self.last_role.role, |soft| soft.raft_state),
         };
         if role != self.last_role {
             self.last_role = role;
@@ -241,7 +252,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             output.role = Some(role);
             self.reads.leader_changed(role.leader, role.term);
             if role.leader != 0 {
-                self.note_leader(self.election.has_voted_in(role.term));
+                self.record_leader(self.election.has_voted_in(role.term));
             }
         }
     }

@@ -98,6 +98,7 @@ impl<R> ReadRounds<R> {
 
     /// Begins a round, and returns the context for its first read index request.
     pub(super) fn begin(&mut self, leader: u64, term: u64, tick: u64) -> Vec<u8> {
+        debug_assert!(self.round.is_none(), "only one round runs at a time");
         let context = self.next_context();
         self.stalled_ticks = 0;
         self.round = Some(Round {
@@ -162,8 +163,9 @@ impl<R> ReadRounds<R> {
         let ended = self
             .round
             .take_if(|round| leader != 0 && (round.leader != leader || round.term != term));
-        self.waiting
-            .extend(ended.into_iter().flat_map(|round| round.readers));
+        if let Some(round) = ended {
+            self.waiting.extend(round.readers);
+        }
     }
 
     /// A context consists of the member id, the run and the request number.

@@ -1,5 +1,7 @@
 //! A leader resigns if it is not part of a sound majority, and the other voters may be one.
 //!
+//! A voter is *sound* if it responds and its disk is not late.
+//!
 //! Raft's own quorum check is not enough, because heartbeats and their responses need no disk. So
 //! each response says whether its sender's disk is [late](super::backlog). If the other voters cannot
 //! be a sound majority, no other leader could commit either. The leader then stays, and reads and
@@ -43,17 +45,20 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.step_raft(message);
     }
 
-    /// The reason must last for an election timeout, because the members notice a common stall at
-    /// different times. The leader then hands over, and steps down if that fails.
+    /// Transfers the leadership if there is a reason to resign, and steps down if that fails. The
+    /// reason must last for an election timeout, because the members notice a common stall at
+    /// different times.
     pub(super) fn tick_resigning(&mut self) {
         if !self.is_leader() || !self.has_reason_to_resign() {
             self.resigning.ticks = 0;
             return;
         }
+
         self.resigning.ticks += 1;
-        let reason = match self.is_disk_late() {
-            true => "its log is not written (slow disk)",
-            false => "too many voters are unreachable or have a slow disk",
+        let reason = if self.is_disk_late() {
+            "its log is not written (slow disk)"
+        } else {
+            "too many voters are unreachable or have a slow disk"
         };
         if self.resigning.ticks == self.election_ticks {
             tracing::warn!(reason, "this member is transferring the leadership");
@@ -70,9 +75,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let others = voters.iter().filter(|id| *id != self.id);
         let others: Vec<Voter> = others.map(|id| self.voter(id)).collect();
         let count = |kind| others.iter().filter(|voter| **voter == kind).count();
+
         let has_sound_majority = !self.is_disk_late() && 1 + count(Voter::Sound) >= majority;
-        let others_may_be_one = count(Voter::Sound) + count(Voter::Silent) >= majority;
-        !has_sound_majority && others_may_be_one
+        let others_may_be_majority = count(Voter::Sound) + count(Voter::Silent) >= majority;
+        !has_sound_majority && others_may_be_majority
     }
 
     fn voter(&self, id: u64) -> Voter {

@@ -26,38 +26,41 @@ use raft::eraftpb::{Entry, MessageType};
 use super::{Cancellable, Replica, StoredLog};
 
 /// As in etcd, streams survive this many election timeouts without a leader (GEN-19).
-const TIMEOUTS_UNTIL_UNFIT: u64 = 3;
+const TIMEOUTS_UNTIL_UNREADY: u64 = 3;
 
 /// With syncs of this many election timeouts, most writes would time out anyway.
 const TIMEOUTS_UNTIL_STUCK: u64 = 4;
 
-/// The default is a member that serves.
+/// What keeps this member from serving its clients. In the default state, nothing does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ServingState {
-    /// Another member would probably answer sooner.
+    /// Clients are redirected, because another member would probably answer sooner.
     pub(crate) sends_away: bool,
     /// The member can do nothing that needs a leader.
     pub(crate) is_cut_off: bool,
-    /// The member applies nothing. It can still renew leases.
+    /// The member waits for its disk and applies nothing. It can still renew leases.
     pub(crate) is_stalled: bool,
     /// No write finishes here, and perhaps on no other member either.
     pub(crate) is_stuck: bool,
 }
 
 impl ServingState {
+    /// Whether the member reports that it is not ready.
     pub(crate) fn is_unfit(self) -> bool {
         self.is_cut_off || self.is_stalled || self.is_stuck
     }
 }
 
-/// For how long nothing has committed. No change of the leader depends on this.
+/// Measures for how long nothing has committed. It never causes a change of the leader.
 #[derive(Default)]
 pub(super) struct StallTimer {
+    /// The commit index at the last tick.
     committed: u64,
     /// The ticks for which a later entry has been waiting.
     ticks: u64,
 }
 
+/// Tracks a follower's contact with its leader, or a leader's with its majority.
 #[derive(Default)]
 pub(super) struct Contact {
     /// The last tick at which this member was in touch.
@@ -65,29 +68,31 @@ pub(super) struct Contact {
     /// The ticks since then at which this member's disk was not late.
     timely_ticks: u64,
     /// Messages to the leader may be getting lost, even if the leader's messages arrive. The
-    /// response to a read index request ends the doubt.
-    pub(super) is_in_doubt: bool,
+    /// response to a read index request confirms that they arrive.
+    pub(super) is_unconfirmed: bool,
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(in crate::cluster::consensus) fn serving_state(&self) -> ServingState {
-        let out_of_touch = (self.tick - self.contact.last_tick) / self.election_ticks;
+        let out_of_touch_timeouts = (self.tick - self.contact.last_tick) / self.election_ticks;
         let log = &self.node.raft.raft_log;
-        let stalled = match log.persisted < log.committed {
-            true => self.backlog.overdue_ticks(self.election_ticks) / self.election_ticks,
-            false => 0,
+        let stalled_timeouts = if log.persisted < log.committed {
+            self.backlog.overdue_ticks(self.election_ticks) / self.election_ticks
+        } else {
+            0
         };
         ServingState {
-            sends_away: out_of_touch >= self.election.longest_timeouts() || stalled >= 1,
-            is_cut_off: self.contact.timely_ticks >= TIMEOUTS_UNTIL_UNFIT * self.election_ticks,
-            is_stalled: stalled >= TIMEOUTS_UNTIL_UNFIT,
+            sends_away: out_of_touch_timeouts >= self.election.longest_timeouts()
+                || stalled_timeouts >= 1,
+            is_cut_off: self.contact.timely_ticks >= TIMEOUTS_UNTIL_UNREADY * self.election_ticks,
+            is_stalled: stalled_timeouts >= TIMEOUTS_UNTIL_UNREADY,
             is_stuck: self.is_stuck(),
         }
     }
 
     /// Whether a command that raft gets now is likely to be answered.
     pub(super) fn can_propose(&self) -> bool {
-        // A new leader counts only after `note_leader`.
+        // A new leader counts only after `record_leader`.
         self.node.raft.leader_id == self.last_role.leader
             && self.is_in_touch()
             && !self.is_disk_late()
@@ -122,18 +127,18 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// The longest pause that is no sign of trouble.
+    /// The longest pause that still counts as normal.
     pub(super) fn pause_ticks(&self) -> u64 {
         (self.election_ticks / 4).max(2)
     }
 
     /// Call this when the member learns of a leader. If it took no part in the election, it may be
     /// returning from a partition, and its own connection may still be broken.
-    pub(super) fn note_leader(&mut self, has_elected: bool) {
+    pub(super) fn record_leader(&mut self, has_voted: bool) {
         self.contact = Contact {
             last_tick: self.tick,
             timely_ticks: 0,
-            is_in_doubt: !has_elected,
+            is_unconfirmed: !has_voted,
         };
         self.probe_leader();
     }
@@ -145,10 +150,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         } else if !self.is_disk_late() {
             self.contact.timely_ticks += 1;
         }
-        self.contact.is_in_doubt |= self.reads.round_ticks(self.tick) >= self.election_ticks;
+
+        if self.reads.round_ticks(self.tick) >= self.election_ticks {
+            self.contact.is_unconfirmed = true;
+        }
         self.probe_leader();
     }
 
+    /// Sends a read index request without readers, to confirm that messages reach the leader.
     fn probe_leader(&mut self) {
         if self.needs_probe() && self.has_heard(self.node.raft.leader_id, self.pause_ticks()) {
             let context = Entry {
@@ -160,7 +169,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     fn needs_probe(&self) -> bool {
-        self.contact.is_in_doubt && !self.is_leader()
+        self.contact.is_unconfirmed && !self.is_leader()
     }
 
     fn is_in_touch(&self) -> bool {

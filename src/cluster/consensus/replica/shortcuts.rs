@@ -14,10 +14,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Asks raft for a read index. A follower puts its term into `log_term`, which raft ignores in
     /// this message. Raft would panic if it had to forward a request that has a `term`.
     pub(super) fn request_read_index(&mut self, context: Vec<u8>) {
-        let earlier = self.node.raft.msgs.len();
+        let queued_before = self.node.raft.msgs.len();
         self.node.read_index(context);
         let term = self.node.raft.term;
-        if let [request] = &mut self.node.raft.msgs[earlier..]
+        if let [request] = &mut self.node.raft.msgs[queued_before..]
             && request.msg_type == MessageType::MsgReadIndex
         {
             request.log_term = term;
@@ -33,6 +33,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if request.log_term != raft.term || !raft.prs().has_quorum(&both) {
             return self.step_raft(request);
         }
+
         let response = Message {
             msg_type: MessageType::MsgReadIndexResp,
             from: self.id,
@@ -49,10 +50,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// each heartbeat. Once the commit index stops rising, that append is answered.
     pub(super) fn step_empty_append(&mut self, append: Message) {
         let raft = &self.node.raft;
-        let (earlier, committed) = (raft.msgs.len(), raft.raft_log.committed);
+        let queued_before = raft.msgs.len();
+        let committed_before = raft.raft_log.committed;
+
         self.step_raft(append);
-        if self.node.raft.raft_log.committed > committed {
-            self.node.raft.msgs.truncate(earlier);
+        if self.node.raft.raft_log.committed > committed_before {
+            self.node.raft.msgs.truncate(queued_before);
         }
     }
 }

@@ -15,10 +15,10 @@ const MAX_FORWARD_BYTES: usize = 1 << 20;
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Handles a message from a peer.
     pub fn step(&mut self, message: Message) {
-        if message.to != self.id || self.has_forgotten(&message) {
+        if message.to != self.id || self.detect_log_loss(&message) {
             return;
         }
-        self.heard.insert(message.from, self.tick);
+        self.last_message_ticks.insert(message.from, self.tick);
         if let Err(reason) = check_changes(&message) {
             let from = format_args!("{:x}", message.from);
             tracing::warn!(from, %reason, "dropped an invalid membership change from a peer");
@@ -46,7 +46,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                 self.step_refused_vote(message);
             }
             MessageType::MsgReadIndexResp if message.term == self.node.raft.term => {
-                self.contact.is_in_doubt = false;
+                self.contact.is_unconfirmed = false;
                 self.step_raft(message);
             }
             _ => self.step_raft(message),
@@ -59,13 +59,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.release_held();
             self.propose_queued();
             self.propose_as_leader();
-            self.begin_round();
+            self.begin_read_round();
         }
     }
 
     /// Tells raft that the last message to this peer could not be sent.
     pub fn unreachable(&mut self, id: u64) {
-        self.contact.is_in_doubt |= id == self.node.raft.leader_id;
+        if id == self.node.raft.leader_id {
+            self.contact.is_unconfirmed = true;
+        }
         self.node.report_unreachable(id);
     }
 
@@ -77,7 +79,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             SnapshotStatus::Failure
         };
         self.node.report_snapshot(id, status);
-        self.note_transfers();
+        self.record_snapshot_requests();
         self.transfers.sent(id, ok, self.tick);
     }
 
@@ -101,6 +103,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             if message.index <= matched {
                 return;
             }
+
             let mut hint = message.reject_hint;
             if message.log_term > 0 {
                 let log = &raft.raft_log;
@@ -115,7 +118,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     pub(super) fn has_heard(&self, id: u64, within_ticks: u64) -> bool {
-        let heard_at = self.heard.get(&id);
+        let heard_at = self.last_message_ticks.get(&id);
         heard_at.is_some_and(|tick| self.tick <= tick + within_ticks)
     }
 
@@ -130,13 +133,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.held.hold(arrival);
             return;
         }
+
         let message = arrival.message;
         if self.is_leader() && message.msg_type == MessageType::MsgReadIndex {
             return self.step_read_request(message);
         }
-        match self.is_leader() && has_conf_change(&message) {
-            true => self.append_conf_change(message.entries.into_vec()),
-            false => self.step_raft(message),
+        if self.is_leader() && has_conf_change(&message) {
+            self.append_conf_change(message.entries.into_vec());
+        } else {
+            self.step_raft(message);
         }
     }
 
@@ -147,14 +152,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             MessageType::MsgPropose if is_leader => {
                 raft.lead_transferee.is_some()
                     || !self.has_room_for_entries()
-                    || raft.has_pending_conf() && has_conf_change(message)
+                    || (raft.has_pending_conf() && has_conf_change(message))
             }
             MessageType::MsgPropose => raft.leader_id == 0,
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
             MessageType::MsgTimeoutNow => {
                 // Delay the election: newly committed entries may contain a membership change.
-                let has_news = raft.raft_log.committed > self.applying.sent();
-                has_news
+                let has_unsent_commits = raft.raft_log.committed > self.applying.sent();
+                has_unsent_commits
                     || !self.may_campaign()
                     || self.applying.first_pending_conf().is_some()
                     || self.has_uncommitted_conf_change()
@@ -192,30 +197,39 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if !self.can_propose() || raft.lead_transferee.is_some() {
             return;
         }
+
         let term = raft.term;
         let entries = self.proposals.take_commands(term);
         if self.is_leader() {
             self.step_proposal(entries);
         } else {
-            let mut rest = entries.into_iter().peekable();
-            while rest.peek().is_some() {
-                let mut bytes = 0;
-                let mut part = Vec::new();
-                while let Some(entry) = rest.next_if(|_| bytes < MAX_FORWARD_BYTES) {
-                    bytes += entry.data.len();
-                    part.push(entry);
-                }
-                // Raft would forward the commands without a term, and any leader could append them.
-                self.send_to_leader(MessageType::MsgPropose, term, part);
-            }
+            self.forward_commands(term, entries);
         }
+
+        // A leader appends only one membership change at a time.
         while !(self.is_leader() && self.node.raft.has_pending_conf())
             && let Some(entry) = self.proposals.next_conf_change(term)
         {
-            match self.is_leader() {
-                true => self.append_conf_change(vec![entry]),
-                false => self.step_proposal(vec![entry]),
+            if self.is_leader() {
+                self.append_conf_change(vec![entry]);
+            } else {
+                self.step_proposal(vec![entry]);
             }
+        }
+    }
+
+    /// Sends commands to the leader of `term`, in messages of limited size.
+    fn forward_commands(&mut self, term: u64, entries: Vec<Entry>) {
+        let mut rest = entries.into_iter().peekable();
+        while rest.peek().is_some() {
+            let mut bytes = 0;
+            let mut part = Vec::new();
+            while let Some(entry) = rest.next_if(|_| bytes < MAX_FORWARD_BYTES) {
+                bytes += entry.data.len();
+                part.push(entry);
+            }
+            // Raft would forward the commands without a term, and any leader could append them.
+            self.send_to_leader(MessageType::MsgPropose, term, part);
         }
     }
 
@@ -264,7 +278,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    fn begin_round(&mut self) {
+    fn begin_read_round(&mut self) {
         let raft = &self.node.raft;
         if !self.reads.is_due() || raft.leader_id == 0 {
             return;
@@ -272,8 +286,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if self.is_leader() && !raft.commit_to_current_term() {
             return;
         }
-        let (leader, term) = (raft.leader_id, raft.term);
-        let context = self.reads.begin(leader, term, self.tick);
+
+        let context = self.reads.begin(raft.leader_id, raft.term, self.tick);
         self.request_read_index(context);
     }
 }
@@ -281,8 +295,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 /// Checks the membership changes that a peer proposes. An undecodable change in the log
 /// would stop every member.
 fn check_changes(message: &Message) -> Result<(), EntryError> {
+    if !has_conf_change(message) {
+        return Ok(());
+    }
     match message.entries.as_slice() {
-        _ if !has_conf_change(message) => Ok(()),
         [change] => EntryDecoder::default().command(change).map(drop),
         _ => Err(EntryError::JointChange),
     }

@@ -54,10 +54,11 @@ impl Transfers {
     /// Records the outcome of a transfer.
     pub(super) fn sent(&mut self, receiver: u64, is_ok: bool, tick: u64) {
         if let Some(transfer) = self.by_receiver.get_mut(&receiver) {
-            transfer.stage = match is_ok {
-                true => TransferStage::Installing { since: tick },
+            transfer.stage = if is_ok {
+                TransferStage::Installing { since: tick }
+            } else {
                 // Raft will ask for a snapshot again.
-                false => TransferStage::Wanted { since: tick },
+                TransferStage::Wanted { since: tick }
             };
         }
     }

@@ -23,7 +23,7 @@ pub(super) struct Trimming {
     postponed: u32,
 }
 
-/// The indexes that limit a trim. Each is the last entry that may go.
+/// The indexes that limit a trim. Each is the last entry that may be trimmed.
 struct Limits {
     flushed: u64,
     /// `None` if this member has no peers.
@@ -40,20 +40,25 @@ impl Trimming {
         }
     }
 
-    /// The index up to which a log that is trimmed up to `trimmed` is trimmed now, if any.
+    /// Returns the last index to trim now, or `None` if nothing after `trimmed` can be trimmed.
     fn decide(&mut self, trimmed: u64, limits: &Limits) -> Option<u64> {
         let mut index = limits.flushed;
         if let Some(needed_by_peers) = limits.peers {
             // Keep some entries that the store already contains, so that a slightly lagging peer
             // can catch up without a snapshot.
             let previous_flush = std::mem::replace(&mut self.last_flushed, limits.flushed);
-            let wanted = self.catch_up_entries;
-            index = wanted.map_or(previous_flush, |entries| index.saturating_sub(entries));
+            index = match self.catch_up_entries {
+                Some(entries) => index.saturating_sub(entries),
+                None => previous_flush,
+            };
             if self.postponed < MAX_POSTPONED_TRIMS {
                 index = index.min(needed_by_peers);
             }
         }
-        self.postponed += u32::from(index <= trimmed);
+        if index <= trimmed {
+            self.postponed += 1;
+        }
+
         let index = index.min(limits.receivers);
         if index <= trimmed {
             return None;
@@ -110,7 +115,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Entries after the returned index must be kept for the peers that are receiving a snapshot.
     fn needed_by_receivers(&mut self) -> u64 {
-        self.note_transfers();
+        self.record_snapshot_requests();
         let progress = self.node.raft.prs();
         let matched = |id| progress.get(id).map(|progress| progress.matched);
         self.transfers
@@ -118,11 +123,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Records raft's requests for snapshots.
-    pub(super) fn note_transfers(&mut self) {
+    pub(super) fn record_snapshot_requests(&mut self) {
         let view = self.node.mut_store();
         let applied = view.applied_index();
-        for (receiver, offered) in view.take_asked() {
-            self.transfers.asked(receiver, offered, applied, self.tick);
+        for request in view.take_snapshot_requests() {
+            self.transfers
+                .asked(request.receiver, request.offered, applied, self.tick);
         }
     }
 }

@@ -110,12 +110,14 @@ impl Writes {
         debug_assert!(ready.number() > self.ready && !self.is_installing());
         debug_assert!(self.vote_write <= self.issued, "a new vote is written");
         if let Some(first) = ready.entries().first() {
-            let (index, committed) = (first.index, self.committed);
+            let index = first.index;
+            let committed = self.committed;
             assert!(
                 index > committed,
                 "entry {index} would replace entries that are committed up to {committed}"
             );
         }
+
         self.ready = ready.number();
         if let Some(hard_state) = ready.hs() {
             debug_assert!(hard_state.commit >= self.committed);
@@ -128,7 +130,8 @@ impl Writes {
                     "{vote:?} must not follow {:?}",
                     self.vote
                 );
-                (self.vote, self.vote_write) = (vote, self.ready);
+                self.vote = vote;
+                self.vote_write = self.ready;
             }
         }
         if !ready.snapshot().is_empty() {
@@ -153,7 +156,8 @@ impl Writes {
 
     /// Records that the write with this number is durable, along with all earlier writes.
     pub(super) fn finish(&mut self, number: u64) {
-        let (persisted, issued) = (self.persisted, self.issued);
+        let persisted = self.persisted;
+        let issued = self.issued;
         assert!(
             (persisted..=issued).contains(&number),
             "write {number} is reported as durable, but {persisted} is durable and {issued} is \

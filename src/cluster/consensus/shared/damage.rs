@@ -1,4 +1,4 @@
-//! What is known to be wrong with this member's files.
+//! The known damage to this member's store and log, shared between threads.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
@@ -9,8 +9,10 @@ use crate::cluster::consensus::replica::LogLoss;
 
 #[derive(Default)]
 pub(in crate::cluster::consensus) struct SharedDamage {
+    /// Describes the damage, if any was found.
     pub(in crate::cluster::consensus) finding: Mutex<Option<String>>,
-    /// Whether this member is damaged, and a sound one can serve its clients.
+    /// Whether this member is damaged, and an undamaged one can serve its clients.
     pub(in crate::cluster::consensus) prefers_others: AtomicBool,
+    /// Set once a peer's message shows that this member's log was wiped or truncated.
     pub(in crate::cluster::consensus) log_loss: OnceLock<LogLoss>,
 }

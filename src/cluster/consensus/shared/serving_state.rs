@@ -1,4 +1,4 @@
-//! The replica's last verdict on whether this member can serve.
+//! Publishes the replica's latest [`ServingState`] to the other threads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,7 +9,7 @@ use crate::cluster::consensus::replica::ServingState;
 #[derive(Default)]
 pub(in crate::cluster::consensus) struct SharedServingState {
     current: watch::Sender<ServingState>,
-    /// A copy that is cheap enough to read on every request.
+    /// A copy of the field in `current` that is cheap enough to read on every request.
     sends_away: AtomicBool,
 }
 
@@ -19,6 +19,7 @@ impl SharedServingState {
         if serving_state == before {
             return;
         }
+
         if serving_state.is_stalled && !before.is_stalled {
             tracing::warn!(
                 "this member is not ready: it waits for its disk while the other members write"
@@ -27,6 +28,7 @@ impl SharedServingState {
         if serving_state.is_stuck && !before.is_unfit() {
             tracing::warn!("this member is not ready: no write commits; check the members' disks");
         }
+
         self.sends_away
             .store(serving_state.sends_away, Ordering::Relaxed);
         self.current.send_replace(serving_state);

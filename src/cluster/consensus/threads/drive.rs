@@ -278,7 +278,7 @@ impl Drive {
         let member_id = self.parts.shared.membership.member_id();
         self.parts
             .replica
-            .note_members(&self.parts.published.members());
+            .record_members(&self.parts.published.members());
         let peers = peers_of(&self.parts.published, member_id);
         self.parts
             .transport
