@@ -27,11 +27,13 @@ pub(super) fn open_bucket(config: &Config) -> Result<Option<Bucket>, ConfigError
              token, in a rolling restart if it already exists"
         );
     }
+
     let bucket = Bucket::open(&options.url, options.key_file.as_deref());
     let invalid = |error| ConfigError::Invalid(format!("--stele-archive: {error}"));
     bucket.map(Some).map_err(invalid)
 }
 
+/// The archiver, with the task and the thread that run it.
 pub(super) struct Archiving {
     pub(super) archiver: Arc<Archiver>,
     task: JoinHandle<()>,
@@ -39,7 +41,7 @@ pub(super) struct Archiving {
 }
 
 impl Archiving {
-    /// `None` without a bucket.
+    /// Starts the archiver. Returns `None` if no archive is configured.
     pub(super) fn start(
         config: &Config,
         bucket: Option<Bucket>,
@@ -48,6 +50,7 @@ impl Archiving {
         let Some((options, bucket)) = config.archive.as_ref().zip(bucket) else {
             return Ok(None);
         };
+
         let commit = option_env!("STELE_GIT_SHA").unwrap_or_default();
         let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
         let settings = ArchiveSettings {
@@ -63,10 +66,12 @@ impl Archiving {
         };
         let history = LocalHistory::new(member.threads.log(), wal_dir, member.store.clone());
         let archiver = Archiver::new(settings, member.consensus.clone(), history);
+
         let runtime = SideRuntime::for_archive()?;
+        let task = runtime.handle().spawn(archiver.clone().run());
         Ok(Some(Archiving {
-            task: runtime.handle().spawn(archiver.clone().run()),
             archiver,
+            task,
             _runtime: runtime,
         }))
     }

@@ -1,24 +1,54 @@
-//! The archive's age: the time since a restore would last have reached every write of this member.
+//! The archive's age: how far the archive lags behind this member (`stele_archive_age_seconds`).
 //!
-//! It uses only the monotonic clock. Only evidence lowers it, so it grows whatever else goes wrong,
-//! and a change of leader does not reset it.
+//! The age is `now - complete_at`, where `complete_at` is the latest time up to which all writes are
+//! known to be restorable. It grows by itself, and only evidence lowers it. So a task that hangs
+//! cannot make the archive look current, and a change of leader does not reset the age.
+//!
+//! **The leader** asks its [`RestoreChain`](super::chain::RestoreChain) for the last entry that can be
+//! restored, and converts that index to a time with samples of its own applied index:
+//!
+//! ```text
+//!  applied index                      5      7      9
+//!  last sampled at second            10     20    100 (now)
+//!  age if a restore ends there       90     80      0
+//! ```
+//!
+//! An idle cluster therefore has age 0, however old its last upload is. But a bucket can lose objects,
+//! so the leader trusts the chain only for a limited time after `checks` has compared it with the
+//! bucket. After that time, the age grows even without writes.
+//!
+//! **A follower** adopts the age in each new heartbeat that the leader writes to the bucket
+//! (`heartbeats`). It takes samples too, because it may become the leader.
+//!
+//! `Archiver::update_age` supplies the samples and the leader's evidence, and
+//! `Archiver::keep_publishing_age` sets the metric. All times are from this member's monotonic clock.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Half an hour of constant writes. Beyond that, every second note is dropped.
-const MAX_NOTES: usize = 4096;
+/// Enough for at least a quarter of an hour of constant writes. At this limit, every second sample is
+/// dropped, which makes the age less precise.
+const MAX_SAMPLES: usize = 4096;
 
 pub(super) struct ArchiveAge {
-    /// Applied indexes, each with the last time at which it was the newest. Sorted.
-    applied: VecDeque<(u64, Instant)>,
+    /// One sample per applied index, oldest first.
+    samples: VecDeque<AppliedSample>,
+    /// All writes that were applied up to this time can be restored. Until the first evidence, this
+    /// is the time at which the member started.
     complete_at: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct AppliedSample {
+    index: u64,
+    /// The last time at which `index` was seen to be the applied index.
+    last_seen_at: Instant,
 }
 
 impl ArchiveAge {
     pub(super) fn new(now: Instant) -> ArchiveAge {
         ArchiveAge {
-            applied: VecDeque::new(),
+            samples: VecDeque::new(),
             complete_at: now,
         }
     }
@@ -27,29 +57,37 @@ impl ArchiveAge {
         now.saturating_duration_since(self.complete_at)
     }
 
-    pub(super) fn note_applied(&mut self, index: u64, now: Instant) {
-        if self.applied.back().is_some_and(|(last, _)| *last == index) {
-            self.applied.pop_back();
+    /// Records that `index` is the applied index at `now`. This alone does not change the age.
+    pub(super) fn record_applied(&mut self, index: u64, now: Instant) {
+        if self.samples.back().is_some_and(|last| last.index == index) {
+            self.samples.pop_back();
         }
-        if self.applied.len() >= MAX_NOTES {
-            self.applied = self.applied.iter().copied().step_by(2).collect();
+        if self.samples.len() >= MAX_SAMPLES {
+            self.samples = self.samples.iter().copied().step_by(2).collect();
         }
-        self.applied.push_back((index, now));
+        self.samples.push_back(AppliedSample {
+            index,
+            last_seen_at: now,
+        });
     }
 
-    /// A leader's evidence: a restore reaches entry `index`, as far as is known until `trusted_until`.
-    pub(super) fn note_reach(&mut self, index: u64, trusted_until: Instant) {
-        let reached = self.applied.iter().rfind(|(applied, _)| *applied <= index);
-        self.complete_at = match (reached, self.applied.front()) {
-            (Some((_, at)), _) => trusted_until.min(*at),
-            (None, Some((_, first))) => self.complete_at.min(*first),
-            (None, None) => self.complete_at,
-        };
+    /// Records a leader's evidence: the entries up to `index` can be restored. It proves nothing about
+    /// the time after `trusted_until`. If objects were lost, `index` falls and the age jumps up.
+    pub(super) fn record_restorable(&mut self, index: u64, trusted_until: Instant) {
+        let newest_restorable = self.samples.iter().rfind(|sample| sample.index <= index);
+        if let Some(sample) = newest_restorable {
+            self.complete_at = sample.last_seen_at.min(trusted_until);
+        } else if let Some(oldest) = self.samples.front() {
+            // The archive ends before all samples, so it is at least as old as the oldest one.
+            self.complete_at = self.complete_at.min(oldest.last_seen_at);
+        }
     }
 
-    /// A follower's evidence: a new heartbeat has this age.
-    pub(super) fn note_heartbeat(&mut self, age: Duration, now: Instant) {
-        self.complete_at = now.checked_sub(age).unwrap_or(self.complete_at);
+    /// Records a follower's evidence: it has just read a new heartbeat that reports `age`.
+    pub(super) fn record_heartbeat(&mut self, age: Duration, now: Instant) {
+        if let Some(complete_at) = now.checked_sub(age) {
+            self.complete_at = complete_at;
+        }
     }
 }
 
@@ -60,22 +98,20 @@ mod tests {
     #[test]
     fn only_evidence_lowers_the_age() {
         let began = Instant::now();
-        let (at, mut age) = (
-            |second| began + Duration::from_secs(second),
-            ArchiveAge::new(began),
-        );
+        let at = |second| began + Duration::from_secs(second);
+        let mut age = ArchiveAge::new(began);
         for (index, second) in [(5, 0), (5, 10), (7, 20), (9, 30), (9, 100)] {
-            age.note_applied(index, at(second));
+            age.record_applied(index, at(second));
         }
-        for (reach, trusted_until, expected) in
+        for (restorable, trusted_until, expected) in
             [(9, 200, 0), (9, 70, 30), (8, 200, 80), (0, 200, 90)]
         {
-            age.note_reach(reach, at(trusted_until));
-            assert_eq!(age.at(at(100)).as_secs(), expected, "{reach}");
+            age.record_restorable(restorable, at(trusted_until));
+            assert_eq!(age.at(at(100)).as_secs(), expected, "{restorable}");
         }
         // A follower that has just started becomes the leader of a broken archive.
-        age.note_heartbeat(Duration::from_secs(500), at(100));
-        age.note_reach(0, at(200));
+        age.record_heartbeat(Duration::from_secs(500), at(100));
+        age.record_restorable(0, at(200));
         assert_eq!(age.at(at(100)).as_secs(), 500);
     }
 }

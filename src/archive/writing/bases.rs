@@ -24,27 +24,30 @@ const MAX_PARTS: u64 = 9000;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The encoding of a base rests for half as long after this much work, to leave CPU time to clients.
-const WORK: Duration = Duration::from_millis(2);
+/// The encoding of a base sleeps for half as long after this much work, to leave CPU time to clients.
+const WORK_SLICE: Duration = Duration::from_millis(2);
 
 pub(super) async fn keep_writing(run: &OpenRun<'_>) -> Infallible {
     // A run is found by its segments, so a base must not come before the first of them.
     run.until_uploaded(1).await;
     let mut last = Moment::default();
     loop {
-        let interval = run.retention().upkeep_interval();
+        let interval = run.retention().maintenance_interval();
         if run.chain.borrow().needs_base(Time::now(), interval) {
             // The pause is long, because an attempt may have read the whole store before it failed.
             let base = retry_forever(run.heartbeat_interval, || write_base(run, last)).await;
-            run.chain.send_modify(|it| it.add_base(&run.name, base));
+            run.chain
+                .send_modify(|chain| chain.add_base(&run.name, base));
             last = base.moment;
         }
         sleep(CHECK_INTERVAL).await;
     }
 }
 
+/// Uploads the store's current state. `last` is the moment of this run's previous base.
 async fn write_base(run: &OpenRun<'_>, last: Moment) -> Result<BaseName, ArchiveError> {
-    let (history, began) = (run.history.clone(), Instant::now());
+    let history = run.history.clone();
+    let began = Instant::now();
     let (state, mut moment) = spawn_blocking(move || history.state()).await??;
     let history = run.history.clone();
     let size = BaseSize {
@@ -55,18 +58,23 @@ async fn write_base(run: &OpenRun<'_>, last: Moment) -> Result<BaseName, Archive
         // This base replaces a damaged one, so it must sort after that.
         moment.time_ms = moment.time_ms.max(last.time_ms + 1);
     }
+
     let name = run.name.base(moment);
     let sealer = run.bucket.sealer(&name);
-    let mut upload = run.patient_bucket.begin_upload(name).await?;
-    let ((parts, mut queue), (done, outcome)) = (mpsc::channel(1), oneshot::channel());
+    let mut upload = run.retrying_bucket.begin_upload(name).await?;
+    let (parts, mut queue) = mpsc::channel(1);
+    let (done, outcome) = oneshot::channel();
     workers::spawn("stele-base", move || {
         done.send(encode(&state, sealer, &parts))
     })?;
-    let (mut bytes, mut free_at_first) = (0, None);
+
+    let mut bytes = 0;
+    let mut initial_free_bytes = None;
     while let Some(part) = queue.recv().await {
         // The state that is being read keeps deleted data on disk, and a slow bucket prolongs that.
         let free_bytes = run.history.free_bytes()?;
-        if free_bytes < *free_at_first.get_or_insert(free_bytes) / 2 {
+        let min_free_bytes = *initial_free_bytes.get_or_insert(free_bytes) / 2;
+        if free_bytes < min_free_bytes {
             let reason = "gave up a base, because the free disk space has halved meanwhile";
             return Err(std::io::Error::other(reason).into());
         }
@@ -74,9 +82,12 @@ async fn write_base(run: &OpenRun<'_>, last: Moment) -> Result<BaseName, Archive
         upload.put(part).await?;
     }
     outcome.await.map_err(std::io::Error::other)??;
-    // Otherwise the next leader could continue from an entry before the base, and miss it.
+
+    // The base must not appear before the segments up to its index. Otherwise the next leader could
+    // continue from an earlier entry, and miss the base.
     run.until_uploaded(moment.index).await;
     upload.finish().await?;
+
     *run.base_size.lock() = Some(size);
     metrics::STELE_ARCHIVE_WRITTEN_BYTES_TOTAL.inc_by(bytes);
     info!(revision = moment.revision, bytes, took = ?began.elapsed(), "wrote a base to the archive");
@@ -90,14 +101,17 @@ fn encode(
     mut sealer: Sealer,
     parts: &mpsc::Sender<Vec<u8>>,
 ) -> Result<(), SaveError> {
-    let (mut part_bytes, mut working_since) = (0, Instant::now());
-    let go_on = || {
-        if working_since.elapsed() >= WORK {
-            thread::sleep(WORK / 2);
+    let mut working_since = Instant::now();
+    let should_continue = || {
+        if working_since.elapsed() >= WORK_SLICE {
+            thread::sleep(WORK_SLICE / 2);
             working_since = Instant::now();
         }
         !parts.is_closed()
     };
+
+    // The first piece tells the snapshot's size, which determines the size of the parts.
+    let mut part_bytes = 0;
     let send = |piece: Piece| {
         if part_bytes == 0 {
             part_bytes = (piece.remaining_bytes / MAX_PARTS).max(MIN_PART_BYTES) as usize;
@@ -107,11 +121,11 @@ fn encode(
             return true;
         }
         let rest = sealer.output.split_off(part_bytes);
-        parts
-            .blocking_send(std::mem::replace(&mut sealer.output, rest))
-            .is_ok()
+        let part = std::mem::replace(&mut sealer.output, rest);
+        parts.blocking_send(part).is_ok()
     };
-    snapshot::stream(state, go_on, send)?;
+
+    snapshot::stream(state, should_continue, send)?;
     for part in sealer.finish().chunks(part_bytes) {
         parts
             .blocking_send(part.to_vec())

@@ -1,4 +1,5 @@
-//! The leader writes its age to the bucket, and the other members read it there.
+//! The leader writes the archive's age to the bucket, in the `heartbeat` object of its run, and the
+//! other members read it there. These heartbeats have nothing to do with raft's.
 //!
 //! So each member proves its own credentials and key long before it needs them, and notices a
 //! leader that does not archive.
@@ -31,9 +32,8 @@ pub(super) async fn keep_writing(run: &OpenRun<'_>, age: impl Fn() -> Duration) 
             retention: run.retention(),
             base: *run.base_size.lock(),
         };
-        run.bucket
-            .put(&name, run.bucket.encode(&name, &heartbeat))
-            .await
+        let stored = run.bucket.encode(&name, &heartbeat);
+        run.bucket.put(&name, stored).await
     };
     loop {
         retry_forever(run.heartbeat_interval / 4, attempt).await;
@@ -41,7 +41,10 @@ pub(super) async fn keep_writing(run: &OpenRun<'_>, age: impl Fn() -> Duration) 
     }
 }
 
-/// A heartbeat counts only if it was not there at the last look, so no clocks are compared.
+/// Updates a follower's `age` from the leader's heartbeats.
+///
+/// A heartbeat counts only if it has changed since the previous poll. It is then taken to be recent,
+/// without comparing the clocks of two members.
 pub(super) async fn keep_reading<F>(
     bucket: &Bucket,
     own_runs: impl Fn() -> F,
@@ -52,24 +55,30 @@ where
     F: Future<Output = Result<Vec<RunName>, ArchiveError>>,
 {
     let attempt = || async {
-        let mut found: Vec<WriterHeartbeat> = Vec::new();
+        let mut heartbeats: Vec<WriterHeartbeat> = Vec::new();
         for run in own_runs().await?.iter().rev().take(WATCHED_RUNS) {
-            found.extend(
-                unless_bad_object(bucket.get::<WriterHeartbeat>(&run.heartbeat()).await)?.ok(),
-            );
+            let read = bucket.get::<WriterHeartbeat>(&run.heartbeat()).await;
+            if let Ok(heartbeat) = unless_bad_object(read)? {
+                heartbeats.push(heartbeat);
+            }
         }
-        Ok(found)
+        Ok(heartbeats)
     };
+
     let mut seen = retry_forever(interval, attempt).await;
     loop {
         sleep(interval).await;
-        let found = retry_forever(interval, attempt).await;
-        if let Some(new) = found.iter().find(|it| !seen.contains(it)) {
-            age.lock()
-                .note_heartbeat(Duration::from_millis(new.age_ms), Instant::now());
+        let heartbeats = retry_forever(interval, attempt).await;
+        if let Some(new) = heartbeats
+            .iter()
+            .find(|heartbeat| !seen.contains(heartbeat))
+        {
+            let reported = Duration::from_millis(new.age_ms);
+            age.lock().record_heartbeat(reported, Instant::now());
         }
-        if !found.is_empty() {
-            seen = found;
+        // After an empty poll, an old heartbeat that reappears must not count as new.
+        if !heartbeats.is_empty() {
+            seen = heartbeats;
         }
     }
 }

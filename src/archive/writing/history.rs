@@ -24,7 +24,7 @@ use crate::state::storage::free_bytes;
 /// The raft log keeps this much for the archive. That is 45 s of a cluster of 5,000 nodes.
 const MAX_KEPT_BYTES: u64 = 512 << 20;
 
-/// It keeps at most this part of the free space, so that the archive never fills a disk.
+/// The log keeps at most this fraction of the free space, so that the archive never fills a disk.
 const FREE_BYTES_PER_KEPT_BYTE: u64 = 8;
 
 /// The moments of 14 hours, in 3.2 MB. Older entries get the time of the oldest moment.
@@ -36,7 +36,7 @@ const MAX_LOG_WAIT: Duration = Duration::from_millis(400);
 /// A proposal is looked for among this many entries. Only elections add other entries.
 const MAX_EMPTY_ENTRIES: u64 = 1000;
 
-/// How many segments the raft log in `dir` keeps after the store no longer needs them.
+/// How many of its files the raft log in `dir` keeps after the store no longer needs them.
 pub(crate) fn kept_log_segments(dir: &Path) -> usize {
     // A directory that cannot be measured does not exist yet, or is measured at the next tick.
     let kept_bytes = free_bytes(dir).unwrap_or(u64::MAX) / FREE_BYTES_PER_KEPT_BYTE;
@@ -47,10 +47,23 @@ pub(crate) struct LocalHistory {
     log: Arc<Wal>,
     wal_dir: PathBuf,
     store: Store,
-    /// Sorted by index. Beside each is the latest time that the clock reached before the next one.
-    moments: Mutex<VecDeque<(Moment, Time)>>,
+    /// The moments are sorted by index.
+    moments: Mutex<VecDeque<RecordedMoment>>,
     /// The last observation. The log has its entry, or has trimmed it.
     pub(super) observed: watch::Sender<Moment>,
+}
+
+struct RecordedMoment {
+    moment: Moment,
+    /// The latest time that the clock reached before the next moment.
+    latest_time: Time,
+}
+
+/// A view of the store, with its last applied entry and its moment.
+struct CapturedState {
+    state: Changes,
+    applied: LogId,
+    moment: Moment,
 }
 
 impl LocalHistory {
@@ -66,15 +79,20 @@ impl LocalHistory {
 
     /// The store's state now.
     pub(super) fn state(&self) -> Result<(Changes, Moment), ArchiveError> {
-        let (changes, _, moment) = self.note()?;
-        Ok((changes, moment))
+        let captured = self.capture()?;
+        Ok((captured.state, captured.moment))
     }
 
-    /// Notes the present moment. Returns false if the log does not have the last applied entry yet.
+    /// Records the current moment. Returns false if the log does not have the last applied entry yet.
     pub(super) fn observe(&self) -> Result<bool, ArchiveError> {
         self.log.keep_segments(kept_log_segments(&self.wal_dir));
-        let (state, applied, moment) = self.note()?;
+        let CapturedState {
+            state,
+            applied,
+            moment,
+        } = self.capture()?;
         drop(state);
+
         // A member can apply an entry that other members have made durable. Its own log may still
         // have another entry at that index.
         let began = Instant::now();
@@ -84,16 +102,18 @@ impl LocalHistory {
             }
             thread::sleep(MAX_LOG_WAIT / 100);
         }
+
         self.observed.send_modify(|observed| {
-            *observed = max_by_key(*observed, moment, |it| it.index);
+            *observed = max_by_key(*observed, moment, |moment| moment.index);
         });
         Ok(true)
     }
 
-    /// Returns the state now, its last entry and its moment. A clock that has gone back does not make
-    /// a known state look older than it is.
-    fn note(&self) -> Result<(Changes, LogId, Moment), ArchiveError> {
-        let (mut moments, oldest) = (self.moments.lock(), self.log.base_id().index);
+    /// Takes a view of the store, and records its moment. A clock that has gone back does not make a
+    /// known state look older than it is.
+    fn capture(&self) -> Result<CapturedState, ArchiveError> {
+        let mut moments = self.moments.lock();
+        let oldest = self.log.base_id().index;
         let state = self.store.changes()?;
         let applied = applied_in(state.snapshot())?;
         let mut moment = Moment {
@@ -101,29 +121,38 @@ impl LocalHistory {
             revision: state.revision(),
             time_ms: Time::now().0,
         };
+
         while moments.len() >= MAX_MOMENTS
-            || moments.front().is_some_and(|(it, _)| it.index < oldest)
+            || moments
+                .front()
+                .is_some_and(|recorded| recorded.moment.index < oldest)
         {
             moments.pop_front();
         }
         match moments.back_mut() {
-            Some((last, latest)) if last.index >= moment.index => {
-                *latest = moment.time().max(*latest);
-                moment.time_ms = moment.time_ms.max(last.time_ms);
+            Some(last) if last.moment.index >= moment.index => {
+                last.latest_time = moment.time().max(last.latest_time);
+                moment.time_ms = moment.time_ms.max(last.moment.time_ms);
             }
-            _ => moments.push_back((moment, moment.time())),
+            _ => moments.push_back(RecordedMoment {
+                moment,
+                latest_time: moment.time(),
+            }),
         }
-        Ok((state, applied, moment))
+        Ok(CapturedState {
+            state,
+            applied,
+            moment,
+        })
     }
 
     /// Whether the clock went back between two neighbouring moments. The first may be another member's.
     pub(super) fn step_between(&self, from: Moment, to: Moment) -> Option<ClockStep> {
         let moments = self.moments.lock();
-        let earlier = moments.range(..moments.partition_point(|(it, _)| it.index < to.index));
-        let time_ms = earlier
-            .last()
-            .map_or(0, |(_, latest)| latest.0)
-            .max(from.time_ms);
+        let end = moments.partition_point(|recorded| recorded.moment.index < to.index);
+        let previous = moments.range(..end).last();
+        let latest_ms = previous.map_or(0, |recorded| recorded.latest_time.0);
+        let time_ms = latest_ms.max(from.time_ms);
         ClockStep::between(Moment { time_ms, ..from }, to.time())
     }
 
@@ -161,10 +190,11 @@ impl LocalHistory {
 
     pub(super) fn moments(&self, first: u64, last: u64) -> Vec<Moment> {
         let moments = self.moments.lock();
-        let later = moments.range(moments.partition_point(|(it, _)| it.index < first)..);
-        later
-            .map(|(it, _)| *it)
-            .take_while(|it| it.index <= last)
+        let start = moments.partition_point(|recorded| recorded.moment.index < first);
+        moments
+            .range(start..)
+            .map(|recorded| recorded.moment)
+            .take_while(|moment| moment.index <= last)
             .collect()
     }
 
@@ -234,7 +264,8 @@ mod tests {
                 ..Entry::default()
             });
         let wal_dir = dir.path().join("wal");
-        let (settings, entries) = (WalSettings::on_disk(&wal_dir), Vec::from_iter(entries));
+        let settings = WalSettings::on_disk(&wal_dir);
+        let entries: Vec<_> = entries.collect();
         let owner = Metadata {
             member_id: 1,
             cluster_id: 7,

@@ -1,17 +1,20 @@
 //! A running member's side of the archive.
 //!
-//! Every member notes twice a second what it has applied, and keeps more of its raft log
+//! Every member records twice a second what it has applied, and keeps more of its raft log
 //! (`history`). A leader finds the run that it can continue (`resume`), and begins its own. It then
 //! uploads `segments` and `bases`, and deletes old objects (`expiry`, `retention`).
 //!
+//! Every member reports the archive's `age`: how far the archive lags behind.
+//!
 //! ```text
-//!  segments, bases ── add to ──┐             leader          followers
-//!                            chain ── reach ── age ── heartbeats ── age
-//!  checks ─────── remove from ─┘
+//!  segments, bases ── add objects ──> chain <── remove lost objects ── checks
+//!                                       │ the last restorable entry
+//!                                       v
+//!                               the leader's age ── heartbeats ──> a follower's age
 //! ```
 //!
-//! The tasks here only read the log and the store. If the bucket is slow or away, they fall behind,
-//! and the entries wait in the raft log. A failed request is repeated for as long as the member leads.
+//! The tasks here only read the log and the store. If the bucket is slow or unreachable, they fall
+//! behind, and the entries wait in the raft log. A failed request is retried while the member leads.
 
 mod age;
 mod bases;
@@ -59,11 +62,12 @@ pub(super) use {
     resume::last_segment,
 };
 
-/// A follower's evidence can be two heartbeats old, so it shows an age below this as 0.
+/// A follower reports an age up to this as 0. Even with a healthy archive, its evidence can be two
+/// heartbeat intervals old.
 const FOLLOWER_PRECISION: Duration = MAX_HEARTBEAT_INTERVAL.saturating_mul(3);
 
-/// A base begins again if one of its parts fails for this long.
-const BASE_PATIENCE: Duration = Duration::from_secs(120);
+/// How long `OpenRun::retrying_bucket` retries one request. After that, a base starts over.
+const REQUEST_RETRY_LIMIT: Duration = Duration::from_secs(120);
 
 /// The time between two segments. With the upload's time, this is what a disaster loses.
 const TICK: Duration = Duration::from_millis(500);
@@ -74,17 +78,17 @@ const LEADER_POLL: Duration = Duration::from_millis(100);
 /// A member that stops waits this long for its last segment.
 const FINISH_LIMIT: Duration = Duration::from_secs(3);
 
-/// The writer rests this long after a panic.
+/// The writer waits this long after a panic.
 const RESTART_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) struct ArchiveSettings {
     pub(crate) bucket: Bucket,
     pub(crate) retention: Duration,
     pub(crate) cluster_id: u64,
-    /// From the options. Each run adds the URLs of the published members.
+    /// The cluster's identity according to the options. Each run adds the members' peer URLs.
     pub(crate) owner: ArchiveOwner,
     pub(crate) published: Arc<Published>,
-    /// `--stele-archive-restore`.
+    /// Whether `--stele-archive-restore` is set.
     pub(crate) restores_at_start: bool,
     /// The directories of the store and of the raft log.
     pub(crate) member_dirs: [PathBuf; 2],
@@ -97,11 +101,20 @@ pub(crate) struct Archiver {
     settings: ArchiveSettings,
     consensus: Consensus,
     history: Arc<LocalHistory>,
+    /// The chain is empty unless this member writes a run.
     chain: watch::Sender<RestoreChain>,
     age: Mutex<ArchiveAge>,
+    /// The age as the metric and the console show it.
     shown_age: watch::Sender<Duration>,
     /// Cancelled if the member begins to stop while it leads.
     stopping: CancellationToken,
+}
+
+struct ListedRuns {
+    /// The runs with this cluster's id, oldest first.
+    own: Vec<RunName>,
+    /// The newest run of any cluster.
+    newest: Option<RunName>,
 }
 
 impl Archiver {
@@ -129,18 +142,8 @@ impl Archiver {
     /// Runs until it is dropped. A panic in the archive does not stop the member.
     pub(crate) async fn run(self: Arc<Self>) {
         metrics::STELE_ARCHIVE_ENABLED.set(1);
-        let lead = async {
-            loop {
-                let (mut task, archiver) = (JoinSet::new(), self.clone());
-                task.spawn(async move { archiver.lead().await });
-                if let Some(Err(error)) = task.join_next().await {
-                    error!(%error, "the archive's writer panicked, and will start again");
-                }
-                sleep(RESTART_PAUSE).await;
-            }
-        };
-        let observe = self.stopping.run_until_cancelled(self.observe());
-        tokio::join!(observe, self.show_age(), lead);
+        let observing = self.stopping.run_until_cancelled(self.keep_observing());
+        tokio::join!(observing, self.keep_publishing_age(), self.supervise());
     }
 
     /// From now on, a leader keeps its run after it has handed over, because all members may be
@@ -151,107 +154,138 @@ impl Archiver {
         }
     }
 
-    /// If this member writes the archive, waits briefly until it has all applied entries.
+    /// If this member writes the archive, waits briefly until the archive has all applied entries.
     pub(crate) async fn finish(&self) {
         if !self.stopping.is_cancelled() && self.consensus.caught_up_leader_term().is_none() {
             return;
         }
-        let (applied, mut chain) = (
-            self.consensus.status().applied_index,
-            self.chain.subscribe(),
-        );
+
+        let applied = self.consensus.status().applied_index;
+        let mut chain = self.chain.subscribe();
         let finished = async {
             while self.history.observed.borrow().index < applied {
-                self.tick().await;
+                self.observe().await;
                 sleep(LEADER_POLL / 10).await;
             }
-            chain.wait_for(|it| it.reach() >= applied).await.is_ok()
+            let restorable = chain.wait_for(|chain| chain.restorable_index() >= applied);
+            restorable.await.is_ok()
         };
         if timeout(FINISH_LIMIT, finished).await != Ok(true) {
             warn!("stopping before the archive is complete; the next leader will continue it");
         }
     }
 
-    async fn observe(&self) {
+    /// Runs [`Archiver::lead_or_follow`] in a task of its own, and restarts it after a panic.
+    async fn supervise(self: &Arc<Self>) {
+        loop {
+            // Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
+            let mut task = JoinSet::new();
+            let archiver = self.clone();
+            task.spawn(async move { archiver.lead_or_follow().await });
+            if let Some(Err(error)) = task.join_next().await {
+                error!(%error, "the archive's writer panicked, and will start again");
+            }
+            sleep(RESTART_PAUSE).await;
+        }
+    }
+
+    /// Records the applied index at each tick. On the leader, a new index triggers the next segment.
+    async fn keep_observing(&self) {
         let mut ticks = interval(time_between_segments());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            // This gives the age the very time of each segment's end.
-            self.age();
-            self.tick().await;
+            // The next segment ends at this observation. A sample just before it makes the age exact.
+            self.update_age();
+            self.observe().await;
         }
     }
 
-    /// Waits for no disk and no bucket, so the metric cannot freeze.
-    async fn show_age(&self) {
+    /// Publishes the age at each tick. It waits for no disk and no bucket, so the metric cannot freeze.
+    async fn keep_publishing_age(&self) {
         loop {
-            let age = self.age();
-            let is_known = self.consensus.status().is_leader || age > FOLLOWER_PRECISION;
-            let age = if is_known { age } else { Duration::ZERO };
-            self.shown_age.send_replace(age);
-            metrics::STELE_ARCHIVE_AGE_SECONDS.set(age.as_millis() as f64 / 1000.0);
+            let age = self.update_age();
+            let is_significant = self.consensus.status().is_leader || age > FOLLOWER_PRECISION;
+            let shown = if is_significant { age } else { Duration::ZERO };
+            self.shown_age.send_replace(shown);
+            metrics::STELE_ARCHIVE_AGE_SECONDS.set(shown.as_millis() as f64 / 1000.0);
             sleep(TICK).await;
         }
     }
 
-    fn age(&self) -> Duration {
-        let (mut age, chain, now) = (self.age.lock(), self.chain.borrow(), Instant::now());
-        age.note_applied(self.consensus.status().applied_index, now);
+    /// Samples the applied index, adds the chain's evidence, and returns the resulting age.
+    fn update_age(&self) -> Duration {
+        let mut age = self.age.lock();
+        let chain = self.chain.borrow();
+        let now = Instant::now();
+        age.record_applied(self.consensus.status().applied_index, now);
+
+        // Only a leader has a checked chain. A follower gets its evidence in `heartbeats::keep_reading`.
         if let Some(checked_at) = chain.checked_at {
-            let trusted_for =
-                heartbeat_interval(self.settings.retention) * (checks::HEARTBEATS_PER_CHECK + 1);
-            age.note_reach(chain.reach(), checked_at + trusted_for);
+            // A check is trusted until the next one is due, plus one interval for that one to finish.
+            let interval = heartbeat_interval(self.settings.retention);
+            let trusted_until = checked_at + interval * (checks::HEARTBEATS_PER_CHECK + 1);
+            age.record_restorable(chain.restorable_index(), trusted_until);
         }
         age.at(now)
     }
 
-    async fn tick(&self) {
+    async fn observe(&self) {
         if let Err(error) = self.read(LocalHistory::observe).await {
             warn!(%error, "cannot read the applied index for the archive");
         }
     }
 
-    async fn lead(&self) -> Infallible {
-        let (bucket, leading) = (&self.settings.bucket, || {
-            self.consensus.caught_up_leader_term()
-        });
+    /// Writes the archive while this member leads, and reads the leader's heartbeats otherwise.
+    async fn lead_or_follow(&self) -> Infallible {
+        let bucket = &self.settings.bucket;
         match self.runs().await {
             Ok(_) => info!(url = bucket.url(), "the archive is reachable"),
             Err(error) => {
                 error!(%error, "the archive is not usable, so there is no continuous backup");
             }
         }
-        let own_runs = || async { Ok(self.runs().await?.0) };
+
+        let own_runs = || async { Ok(self.runs().await?.own) };
         let interval = heartbeat_interval(self.settings.retention);
         loop {
-            let term = leading().or(self.stopping.is_cancelled().then_some(0));
-            let changed = async {
-                while match self.stopping.is_cancelled() {
-                    true => term.is_some(),
-                    false => leading() == term,
-                } {
-                    sleep(LEADER_POLL).await;
-                }
-            };
+            let term = self.consensus.caught_up_leader_term();
+            let is_writer = self.stopping.is_cancelled() || term.is_some();
             let work = async {
-                match term {
-                    Some(_) => self.write_runs().await,
-                    None => heartbeats::keep_reading(bucket, own_runs, interval, &self.age).await,
+                if is_writer {
+                    self.write_runs().await
+                } else {
+                    heartbeats::keep_reading(bucket, own_runs, interval, &self.age).await
                 }
             };
             tokio::select! {
-                () = changed => {}
+                () = self.until_role_changes(term, is_writer) => {}
                 never = work => match never {},
             }
         }
     }
 
-    /// The runs of this cluster's id, and the newest of all runs. Fails if this member must not write.
-    async fn runs(&self) -> Result<(Vec<RunName>, Option<RunName>), ArchiveError> {
+    /// Waits until the term that this member leads is no longer `term`. A leader that is stopping
+    /// remains the writer, as [`Archiver::begin_stop`] explains.
+    async fn until_role_changes(&self, term: Option<u64>, is_writer: bool) {
+        loop {
+            let has_changed = if self.stopping.is_cancelled() {
+                !is_writer
+            } else {
+                self.consensus.caught_up_leader_term() != term
+            };
+            if has_changed {
+                return;
+            }
+            sleep(LEADER_POLL).await;
+        }
+    }
+
+    /// Lists the runs. Fails if this member must not write to the bucket.
+    async fn runs(&self) -> Result<ListedRuns, ArchiveError> {
         let bucket = &self.settings.bucket;
         if self.settings.restores_at_start {
-            // A founder would take a directory underneath a missing volume for the archive.
+            // A restore would mistake a directory underneath a missing volume for the archive.
             bucket.check_present().await?;
         }
         bucket.prepare(&self.settings.member_dirs).await?;
@@ -259,7 +293,7 @@ impl Archiver {
         let newest = runs.last().cloned();
         runs.retain(|run| run.cluster_id == self.settings.cluster_id);
         resume::check_key(bucket, &runs).await?;
-        Ok((runs, newest))
+        Ok(ListedRuns { own: runs, newest })
     }
 
     /// Writes the runs of one leadership. A gap or a lost folder begins another run.
@@ -273,7 +307,9 @@ impl Archiver {
                 () = self.write_run(&run, start) => {}
                 never = expiry::keep_expiring(&run) => match never {},
             }
-            if let last @ 1.. = self.chain.borrow().uploaded {
+
+            let last = self.chain.borrow().uploaded;
+            if last > 0 {
                 let run = run.name.text.clone();
                 written = Some(ParentRun { run, last });
             }
@@ -282,90 +318,115 @@ impl Archiver {
         }
     }
 
+    /// Decides where a new run begins. `written` is the end of this leadership's previous run.
     async fn open_run(
         &self,
         written: Option<&ParentRun>,
     ) -> Result<(OpenRun<'_>, SegmentStart), ArchiveError> {
-        let (bucket, wanted) = (&self.settings.bucket, self.settings.retention);
-        let (runs, newest) = self.runs().await?;
+        let bucket = &self.settings.bucket;
+        let ListedRuns { own, newest } = self.runs().await?;
+        // `resume::find` needs an observation from this term. Each attempt waits for the raft log.
         while !self.read(LocalHistory::observe).await? {}
-        let resumed = resume::find(bucket, &runs, &self.history).await?;
-        let (parent, first, before) = match &resumed {
-            Some(it) => (Some(&it.parent), it.anchor, it.last_moment),
-            None => {
-                let written = written.filter(|it| runs.iter().any(|run| run.text == it.run));
-                (written, self.read(LocalHistory::newest_anchor).await?, None)
-            }
+
+        let resumed = resume::find(bucket, &own, &self.history).await?;
+        let parent = match &resumed {
+            Some(resumed) => Some(&resumed.parent),
+            None => written.filter(|written| own.iter().any(|run| run.text == written.run)),
         };
+        let start = match &resumed {
+            Some(resumed) => SegmentStart {
+                first: resumed.anchor,
+                before: resumed.last_moment,
+            },
+            None => SegmentStart {
+                first: self.read(LocalHistory::newest_anchor).await?,
+                before: None,
+            },
+        };
+
         let mut open = OpenRun {
             bucket,
-            patient_bucket: bucket.patient(BASE_PATIENCE)?,
+            retrying_bucket: bucket.patient(REQUEST_RETRY_LIMIT)?,
             history: &self.history,
             chain: &self.chain,
             name: Arc::new(RunName::after(newest.as_ref(), self.settings.cluster_id)),
-            start: RunStart {
-                parent: parent.cloned(),
-                first,
-                rules: self.rules().await?,
-                replaced: Vec::new(),
-                owner: Some(self.owner()),
-                retention: Some(
-                    resume::retention_of(bucket, parent)
-                        .await?
-                        .handed_on(wanted),
-                ),
-            },
+            start: self.run_start(parent, start.first).await?,
             began: Instant::now(),
-            heartbeat_interval: heartbeat_interval(wanted),
+            heartbeat_interval: heartbeat_interval(self.settings.retention),
             base_size: Mutex::default(),
         };
         open.start.replaced = succession::replaced_by(&open, newest.as_ref()).await?;
-        let (run, now) = (open.name.text.as_str(), *self.history.observed.borrow());
-        match parent {
-            Some(parent) if resumed.is_some() => {
+        self.log_new_run(&open, resumed.is_some(), newest.as_ref());
+        Ok((open, start))
+    }
+
+    /// Builds a run's `start` object, except for the list of replaced runs.
+    async fn run_start(
+        &self,
+        parent: Option<&ParentRun>,
+        first: u64,
+    ) -> Result<RunStart, ArchiveError> {
+        let rules = self.rules().await?;
+        let owner = self.owner();
+        let inherited = resume::retention_of(&self.settings.bucket, parent).await?;
+        Ok(RunStart {
+            parent: parent.cloned(),
+            first,
+            rules,
+            replaced: Vec::new(),
+            owner: Some(owner),
+            retention: Some(inherited.handed_on(self.settings.retention)),
+        })
+    }
+
+    fn log_new_run(&self, open: &OpenRun<'_>, is_resumed: bool, newest: Option<&RunName>) {
+        let run = open.name.text.as_str();
+        let observed = *self.history.observed.borrow();
+        match &open.start.parent {
+            Some(parent) if is_resumed => {
                 info!(run, after = parent.run, "continuing the archive");
             }
             Some(parent) => warn!(
                 run,
                 "last-archived-index" = parent.last,
-                "next-index" = first,
+                "next-index" = open.start.first,
                 "the archive has a gap, because the raft log no longer has the entries that were \
                  not archived; it continues with a new base"
             ),
-            None if newest.is_some() && !now.is_of_restored_cluster() => warn!(
+            None if newest.is_some() && !observed.is_of_restored_cluster() => warn!(
                 run,
-                revision = now.revision,
+                revision = observed.revision,
                 "starting a new line in the archive, beside a history that this cluster does not \
                  continue; if the cluster has lost its data, stop it, and see `stele archive list` \
                  and --stele-archive-restore"
             ),
             None => info!(run, "starting a new line in the archive, with a base"),
         }
-        Ok((open, SegmentStart { first, before }))
     }
 
-    /// Returns if the raft log no longer has the run's next entry, or if the run's folder is gone.
+    /// Writes one run, until the raft log no longer has its next entry or its folder is gone.
     async fn write_run(&self, run: &OpenRun<'_>, start: SegmentStart) {
         retry_forever(TICK, || run.put_start()).await;
         let inherited = checks::inherit(run).await;
         let objects = inherited.objects();
         self.chain.send_replace(inherited);
+
         let member_dirs = &self.settings.member_dirs;
-        let upkeep = async {
-            let beating = heartbeats::keep_writing(run, || self.age());
-            tokio::join!(
-                beating,
+        let auto_restores = self.settings.restores_at_start;
+        let maintenance = async {
+            let (never, _, ()) = tokio::join!(
+                heartbeats::keep_writing(run, || self.update_age()),
                 bases::keep_writing(run),
                 checks::read_back(run, objects)
-            )
-            .0
+            );
+            never
         };
         tokio::select! {
             () = segments::keep_uploading(run, start) => {}
             () = checks::keep_checking(run) => {}
-            never = succession::check_auto_restore(run), if self.settings.restores_at_start => match never {},
-            never = room::keep_checking(run, member_dirs), if self.settings.restores_at_start => match never {},
-            never = upkeep => match never {},
+            never = succession::check_auto_restore(run), if auto_restores => match never {},
+            never = room::keep_checking(run, member_dirs), if auto_restores => match never {},
+            never = maintenance => match never {},
         }
     }
 
@@ -386,6 +447,7 @@ impl Archiver {
         })
     }
 
+    /// Calls `read` on a thread that may wait for the disk.
     async fn read<T: Send + 'static>(
         &self,
         read: fn(&LocalHistory) -> Result<T, ArchiveError>,

@@ -1,4 +1,4 @@
-//! What the tasks of the current run share.
+//! The state that the tasks of the current run share.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,19 +13,20 @@ use crate::archive::{ArchiveError, Bucket};
 
 pub(super) struct OpenRun<'a> {
     pub(super) bucket: &'a Bucket,
-    /// For bases and for expiry.
-    pub(super) patient_bucket: Bucket,
+    /// The same bucket, but it retries each request for longer. Long jobs use it, such as a base.
+    pub(super) retrying_bucket: Bucket,
     pub(super) history: &'a Arc<LocalHistory>,
     pub(super) chain: &'a watch::Sender<RestoreChain>,
     pub(super) name: Arc<RunName>,
     pub(super) start: RunStart,
     pub(super) began: Instant,
     pub(super) heartbeat_interval: Duration,
-    /// Of the newest base that this run has written.
+    /// The store's size at the newest base that this run has written.
     pub(super) base_size: Mutex<Option<BaseSize>>,
 }
 
 impl OpenRun<'_> {
+    /// The retention that is in force now.
     pub(super) fn retention(&self) -> KeptTime {
         let first = self.start.retention.expect("this release records it");
         first.after(self.began.elapsed())
@@ -33,23 +34,25 @@ impl OpenRun<'_> {
 
     pub(super) async fn put_start(&self) -> Result<(), ArchiveError> {
         let name = self.name.start();
-        self.bucket
-            .put(&name, self.bucket.encode(&name, &self.start))
-            .await
+        let stored = self.bucket.encode(&name, &self.start);
+        self.bucket.put(&name, stored).await
     }
 
+    /// Waits until this run has uploaded the entries up to `index`.
     pub(super) async fn until_uploaded(&self, index: u64) {
-        drop(
-            self.chain
-                .subscribe()
-                .wait_for(|it| it.uploaded >= index)
-                .await,
-        );
+        self.until_chain(|chain| chain.uploaded >= index).await;
+    }
+
+    /// Waits until the chain meets the condition.
+    pub(super) async fn until_chain(&self, condition: impl FnMut(&RestoreChain) -> bool) {
+        let mut chain = self.chain.subscribe();
+        // The wait cannot fail, because `self` borrows the sender.
+        drop(chain.wait_for(condition).await);
     }
 }
 
 impl Drop for OpenRun<'_> {
-    /// Nothing checks the chain any more, so it is no evidence.
+    /// Clears the chain. Nothing checks it any more, so it must no longer lower the age.
     fn drop(&mut self) {
         self.chain.send_replace(RestoreChain::default());
     }

@@ -30,6 +30,7 @@ const MAX_GROUPS: usize = 16;
 /// segments belongs to another history, and its listing ends early.
 const MAX_LATE_SEGMENTS: usize = 4;
 
+/// The point at which a new run continues an earlier one.
 pub(super) struct Resumed {
     pub(super) parent: ParentRun,
     /// The parent's last proposal, with which the new run begins.
@@ -42,7 +43,7 @@ pub(super) struct Resumed {
 pub(super) async fn check_key(bucket: &Bucket, runs: &[RunName]) -> Result<(), ArchiveError> {
     let mut outcome = Ok(());
     for run in runs.iter().rev().take(RUNS_PER_GROUP) {
-        // One object that does not open may just be damaged.
+        // One object that cannot be decoded may just be damaged.
         for name in [run.start(), run.heartbeat()] {
             let Ok(stored) = unless_bad_object(bucket.get_stored(&name).await)? else {
                 continue;
@@ -50,12 +51,12 @@ pub(super) async fn check_key(bucket: &Bucket, runs: &[RunName]) -> Result<(), A
             if bucket.decode::<()>(&name, &stored).is_ok() {
                 return Ok(());
             } else if is_sealed(&stored) && !bucket.has_key() {
-                let way_out =
+                let advice =
                     "set --stele-archive-key-file, or use another prefix for a plain archive";
-                return Err(bucket.bad(&name, format!("is encrypted; {way_out}")));
+                return Err(bucket.bad(&name, format!("is encrypted; {advice}")));
             } else if is_sealed(&stored) && outcome.is_ok() {
-                let way_out = "give all members the same --stele-archive-key-file, or give a new key a new prefix";
-                outcome = Err(bucket.bad(&name, format!("has another key; {way_out}")));
+                let advice = "give all members the same --stele-archive-key-file, or give a new key a new prefix";
+                outcome = Err(bucket.bad(&name, format!("has another key; {advice}")));
             }
         }
     }
@@ -67,20 +68,22 @@ pub(super) async fn retention_of(
     bucket: &Bucket,
     parent: Option<&ParentRun>,
 ) -> Result<KeptTime, ArchiveError> {
-    let Some(run) = parent.and_then(|it| RunName::parse(&it.run)) else {
+    let Some(run) = parent.and_then(|parent| RunName::parse(&parent.run)) else {
         return Ok(KeptTime::default());
     };
-    if let Ok(heartbeat) = unless_bad_object(bucket.get::<WriterHeartbeat>(&run.heartbeat()).await)?
-    {
+    let read = bucket.get::<WriterHeartbeat>(&run.heartbeat()).await;
+    if let Ok(heartbeat) = unless_bad_object(read)? {
         return Ok(heartbeat.retention);
     }
     let start = unless_bad_object(bucket.get::<RunStart>(&run.start()).await)?;
     Ok(start
         .ok()
-        .and_then(|it| it.retention)
+        .and_then(|start| start.retention)
         .unwrap_or(KeptTime::UNKNOWN))
 }
 
+/// Finds a recent run that matches the local log, and prefers the one that ends last.
+///
 /// `runs` are those of this cluster's id. The history must have observed an entry of this
 /// leader's term.
 pub(super) async fn find(
@@ -88,15 +91,21 @@ pub(super) async fn find(
     runs: &[RunName],
     history: &Arc<LocalHistory>,
 ) -> Result<Option<Resumed>, ArchiveError> {
-    let log = (history.oldest_index(), history.observed.borrow().index);
+    let oldest = history.oldest_index();
+    let applied = history.observed.borrow().index;
     for group in runs.rchunks(RUNS_PER_GROUP).take(MAX_GROUPS) {
-        let tails = try_join_all(group.iter().map(|run| last_segment(bucket, run, log))).await?;
-        let mut tails = Vec::from_iter(tails.into_iter().flatten());
+        let listings = group
+            .iter()
+            .map(|run| last_segment(bucket, run, (oldest, applied)));
+        let tails = try_join_all(listings).await?;
+        let mut tails: Vec<_> = tails.into_iter().flatten().collect();
         tails.sort_by_key(|(run, tail)| Reverse((tail.end.index, *run)));
+
         for (run, tail) in tails {
             match unless_bad_object(bucket.get(&run.segment(&tail)).await)? {
                 Ok(segment) => {
-                    let (history, run) = (history.clone(), run.text.clone());
+                    let history = history.clone();
+                    let run = run.text.clone();
                     let compare = move || compare(&history, run, &segment);
                     if let Some(resumed) = spawn_blocking(compare).await?? {
                         return Ok(Some(resumed));
@@ -115,7 +124,8 @@ pub(in crate::archive) async fn last_segment<'a>(
     run: &'a RunName,
     (oldest, applied): (u64, u64),
 ) -> Result<Option<(&'a RunName, SegmentName)>, ArchiveError> {
-    let (mut last, mut late) = (None::<SegmentName>, 0);
+    let mut last: Option<SegmentName> = None;
+    let mut late = 0;
     let mut segments = bucket.list_segments(run, oldest);
     while let Some(segment) = segments.try_next().await? {
         if segment.end.index > applied {
@@ -123,13 +133,15 @@ pub(in crate::archive) async fn last_segment<'a>(
             if late > MAX_LATE_SEGMENTS {
                 return Ok(None);
             }
-        } else if last.is_none_or(|it| it.end.index < segment.end.index) {
+        } else if last.is_none_or(|last| last.end.index < segment.end.index) {
             last = Some(segment);
         }
     }
     Ok(last.map(|last| (run, last)))
 }
 
+/// Returns where to continue `run`, if the local log has the segment's last proposal and all of the
+/// segment's later entries.
 pub(super) fn compare(
     history: &LocalHistory,
     run: String,
@@ -140,10 +152,8 @@ pub(super) fn compare(
     };
     let mut last = anchor;
     for (index, entry) in segment.indexed().filter(|(index, _)| *index >= anchor) {
-        if history
-            .entries(index, index, 0)?
-            .is_none_or(|own| own[0] != *entry)
-        {
+        let own = history.entries(index, index, 0)?;
+        if own.is_none_or(|own| own[0] != *entry) {
             return Ok(None);
         }
         last = index;

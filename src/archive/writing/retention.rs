@@ -9,7 +9,7 @@ use crate::archive::format::KeptTime;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Each heartbeat is a paid request, and a founder waits for three of them.
+/// Each heartbeat is a paid request, and a restore at startup waits for three of them.
 pub(super) const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 impl KeptTime {
@@ -34,6 +34,7 @@ impl KeptTime {
         }
     }
 
+    /// The retention after the same leader has led for `elapsed` more.
     pub(super) fn after(mut self, elapsed: Duration) -> KeptTime {
         self.waited_ms = self.waited_ms.saturating_add(elapsed.as_millis() as u64);
         if self.time_to_change().is_none() {
@@ -42,16 +43,17 @@ impl KeptTime {
         self
     }
 
-    /// `None` unless a shorter retention is waiting.
+    /// The time until a shorter retention takes effect. `None` if none is pending.
     pub(super) fn time_to_change(self) -> Option<Duration> {
-        let left = self
-            .upkeep_interval()
-            .checked_sub(Duration::from_millis(self.waited_ms));
-        left.filter(|_| self.wanted_ms < self.kept_ms)
+        if self.wanted_ms >= self.kept_ms {
+            return None;
+        }
+        let waited = Duration::from_millis(self.waited_ms);
+        self.maintenance_interval().checked_sub(waited)
     }
 
     /// The time between two bases, and between two expiries. Both come at least twice in the retention.
-    pub(super) fn upkeep_interval(self) -> Duration {
+    pub(super) fn maintenance_interval(self) -> Duration {
         DAY.min(Duration::from_millis(self.kept_ms / 2))
     }
 }
@@ -67,7 +69,8 @@ mod tests {
 
     #[test]
     fn a_shorter_retention_needs_a_day_of_leaders_that_want_it() {
-        let (mut kept, hour) = (KeptTime::UNKNOWN, DAY / 24);
+        let mut kept = KeptTime::UNKNOWN;
+        let hour = DAY / 24;
         for (wanted_days, hours, kept_days) in [
             (30, 25, 30),
             (3, 23, 30),

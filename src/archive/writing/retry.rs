@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use crate::archive::ArchiveError;
 use crate::metrics;
 
-/// A failure that goes on is logged once in this time.
+/// A persistent failure is logged once in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Repeats `attempt` after each `pause` until it succeeds.
@@ -16,7 +16,8 @@ pub(super) async fn retry_forever<T, F>(pause: Duration, mut attempt: impl FnMut
 where
     F: Future<Output = Result<T, ArchiveError>>,
 {
-    let (mut warned_at, mut failing) = (None::<Instant>, None);
+    let mut warned_at: Option<Instant> = None;
+    let mut failing = None;
     loop {
         let error = match attempt().await {
             Ok(value) => {
@@ -27,8 +28,9 @@ where
             }
             Err(error) => error,
         };
+
         metrics::STELE_ARCHIVE_FAILURES_TOTAL.inc();
-        failing.get_or_insert_with(FailingTask::count);
+        failing.get_or_insert_with(FailingTask::register);
         if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
             warned_at = Some(Instant::now());
             warn!(%error, "failed to write the archive, will retry");
@@ -41,7 +43,7 @@ where
 struct FailingTask;
 
 impl FailingTask {
-    fn count() -> FailingTask {
+    fn register() -> FailingTask {
         metrics::STELE_ARCHIVE_FAILING_TASKS.inc();
         FailingTask
     }

@@ -1,8 +1,8 @@
-//! Checks that a restore at the start would fit this member's disk, if the disk were empty.
+//! Checks that a restore at startup would fit this member's disk, if the disk were empty.
 //!
 //! The peak comes while the base is loaded: the disk then holds the base's compressed copy and the
-//! new store. Afterwards the store grows only as the running member's did. The leader stands in for
-//! the founder, whose disk it cannot see.
+//! new store. Afterwards the store grows only as the running member's did. The leader checks its own
+//! disk, because it cannot see that of the member that would restore.
 
 use std::convert::Infallible;
 use std::io;
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::chain::ChainBase;
 use super::open_run::OpenRun;
 use super::retry::retry_forever;
 use crate::archive::ArchiveError;
@@ -20,33 +21,46 @@ use crate::archive::error::unless_bad_object;
 use crate::archive::format::{BaseName, RunName, WriterHeartbeat};
 use crate::state::storage::{free_bytes, used_bytes};
 
+/// A base, and the size of the store that it loads into.
+#[derive(Clone, Copy)]
+struct MeasuredBase {
+    base: BaseName,
+    loaded_bytes: u64,
+}
+
 /// Counts as a failing task while the newest base would not fit.
 pub(super) async fn keep_checking(run: &OpenRun<'_>, member_dirs: &[PathBuf; 2]) -> Infallible {
-    // The base, and its loaded size. A later deletion does not shrink it.
-    let measured = Mutex::new(None);
+    // Each base is measured once, because a later deletion shrinks the store but not the base.
+    let measured: Mutex<Option<MeasuredBase>> = Mutex::new(None);
     let attempt = || async {
-        let Some((writer, base)) = run.chain.borrow().base.clone() else {
+        let Some(ChainBase {
+            run: writer,
+            name: base,
+        }) = run.chain.borrow().base.clone()
+        else {
             return Ok(());
         };
         let known = *measured.lock();
         let loaded_bytes = match known {
-            Some((earlier, bytes)) if earlier == base => bytes,
+            Some(known) if known.base == base => known.loaded_bytes,
             _ => loaded_bytes(run, &writer, base).await?,
         };
-        *measured.lock() = Some((base, loaded_bytes));
+        *measured.lock() = Some(MeasuredBase { base, loaded_bytes });
+
         let member_dirs = member_dirs.clone();
-        let room_bytes = spawn_blocking(move || room_bytes(&member_dirs)).await??;
+        let available_bytes = spawn_blocking(move || available_bytes(&member_dirs)).await??;
         let needed_bytes = needed_bytes(base.bytes, loaded_bytes);
-        if needed_bytes <= room_bytes {
+        if needed_bytes <= available_bytes {
             return Ok(());
         }
         Err(ArchiveError::Target(format!(
             "--stele-archive-restore would not work: it needs about {} MiB, but the disk has {} MiB \
              for this member; enlarge the disks",
             needed_bytes >> 20,
-            room_bytes >> 20
+            available_bytes >> 20
         )))
     };
+
     // Each attempt lists the member's files.
     let pause = run.heartbeat_interval * 3;
     loop {
@@ -84,7 +98,7 @@ fn needed_bytes(base_bytes: u64, store_bytes: u64) -> u64 {
 }
 
 /// The free space of the store's disk without this member's files.
-fn room_bytes([store_dir, wal_dir]: &[PathBuf; 2]) -> io::Result<u64> {
+fn available_bytes([store_dir, wal_dir]: &[PathBuf; 2]) -> io::Result<u64> {
     let mut own_bytes = used_bytes(store_dir)?;
     if wal_dir.metadata()?.dev() == store_dir.metadata()?.dev() {
         own_bytes += used_bytes(wal_dir)?;

@@ -44,7 +44,7 @@ pub(super) struct SegmentStart {
     pub(super) before: Option<Moment>,
 }
 
-/// Returns if the log no longer has the next entry.
+/// Uploads segments until the raft log no longer has the next entry.
 pub(super) async fn keep_uploading(run: &OpenRun<'_>, start: SegmentStart) {
     let (replaced, queue) = mpsc::channel(MAX_WAITING_GROUPS);
     tokio::select! {
@@ -59,19 +59,22 @@ async fn upload(
     replaced: &mpsc::Sender<Vec<SegmentName>>,
 ) {
     let mut observations = run.history.observed.subscribe();
-    let (mut group_start, mut group, mut last_merged) =
-        (next, Vec::<SegmentName>::new(), Vec::new());
+    // The segments that the next merged segment will repeat, and where they begin.
+    let mut group: Vec<SegmentName> = Vec::new();
+    let mut group_start = next;
+    // The segments that the last merged segment has repeated. They are not deleted yet.
+    let mut last_merged = Vec::new();
     loop {
-        let observed = observations
-            .wait_for(|it| it.index >= next.first)
-            .await
-            .map(|it| it.index);
-        let last = observed.expect("the history has the sender");
+        let observed = observations.wait_for(|moment| moment.index >= next.first);
+        let last = observed.await.expect("the history has the sender").index;
+
         let ends_group = group.len() + 1 >= SEGMENTS_PER_GROUP;
+        let group_bytes: u64 = group.iter().map(|segment| segment.bytes).sum();
         let mut segment = None;
-        if ends_group && group.iter().map(|it| it.bytes).sum::<u64>() < MAX_SEGMENT_BYTES {
+        if ends_group && group_bytes < MAX_SEGMENT_BYTES {
             let merged = retry_forever(RETRY_PAUSE, || encode(run, group_start, last)).await;
-            segment = merged.filter(|it| it.name.end.index >= next.first);
+            // The size limit may have ended it before the first new entry.
+            segment = merged.filter(|merged| merged.name.end.index >= next.first);
         }
         let is_merged = segment.is_some();
         if !is_merged {
@@ -80,41 +83,56 @@ async fn upload(
         let Some(segment) = segment else {
             return;
         };
+
+        debug_assert!(segment.name.first <= next.first, "a run has no gaps");
         put(run, &segment, next).await;
         next = SegmentStart {
             first: segment.name.end.index + 1,
             before: segment.last_moment,
         };
-        // A group outlives the next one. If this leader was just deposed, its successor continues
-        // from the middle of the group, and never uses the merged segment.
-        if is_merged
-            && replaced
-                .try_send(mem::replace(&mut last_merged, group.clone()))
-                .is_err()
-        {
-            debug!("leaving merged segments to the archive's expiry");
+
+        if is_merged {
+            debug_assert!(
+                segment.name.first <= group_start.first
+                    && group.iter().all(|old| old.end.index < next.first),
+                "a merged segment covers its group"
+            );
+            // A group is deleted only after the next merge. If this leader was just deposed, its
+            // successor continues from the middle of the group, and never uses the merged segment.
+            let deletable = mem::replace(&mut last_merged, group.clone());
+            if replaced.try_send(deletable).is_err() {
+                debug!("leaving merged segments to the archive's expiry");
+            }
         }
         group.push(segment.name);
         if ends_group {
-            (group_start, group) = (next, Vec::new());
+            group_start = next;
+            group = Vec::new();
         }
     }
 }
 
+/// Uploads the segment and its new clock steps, and adds it to the chain.
+///
 /// The part of the segment before `new` is in the archive already.
 async fn put(run: &OpenRun<'_>, segment: &Encoded, new: SegmentStart) {
-    let known = new.before.map_or(0, |it| it.index);
-    for step in &segment.steps[segment.steps.partition_point(|it| it.from.index < known)..] {
-        let (object, from, to) = (run.name.step(step), step.from, step.to);
-        warn!(%from, %to, "the clock went back, so restore the times between by their revisions");
+    let archived_index = new.before.map_or(0, |moment| moment.index);
+    let first_new = segment
+        .steps
+        .partition_point(|step| step.from.index < archived_index);
+    for step in &segment.steps[first_new..] {
+        let object = run.name.step(step);
+        warn!(from = %step.from, to = %step.to, "the clock went back, so restore the times between by their revisions");
         retry_forever(RETRY_PAUSE, || run.bucket.put(&object, Bytes::new())).await;
     }
+
     // A retry sends the same object, in case the first attempt has arrived after all.
     let object = run.name.segment(&segment.name);
     retry_forever(RETRY_PAUSE, || {
         run.bucket.put(&object, segment.stored.clone())
     })
     .await;
+
     metrics::STELE_ARCHIVE_WRITTEN_BYTES_TOTAL.inc_by(segment.name.bytes);
     run.chain.send_modify(|chain| {
         chain.add_segment(&run.name, segment.name);
@@ -128,30 +146,35 @@ async fn keep_deleting(
 ) -> Infallible {
     loop {
         let group = queue.recv().await.expect("the uploader has the sender");
-        let names = Vec::from_iter(group.iter().map(|it| run.name.segment(it)));
+        let names: Vec<_> = group.iter().map(|name| run.name.segment(name)).collect();
         retry_forever(run.heartbeat_interval, || run.bucket.delete(names.clone())).await;
     }
 }
 
+/// Encodes the entries up to `last`, or as many as fit. `None` if the log has trimmed the first one.
 async fn encode(
     run: &OpenRun<'_>,
     SegmentStart { first, before }: SegmentStart,
     last: u64,
 ) -> Result<Option<Encoded>, ArchiveError> {
-    let (bucket, history, run) = (run.bucket.clone(), run.history.clone(), run.name.clone());
+    let bucket = run.bucket.clone();
+    let history = run.history.clone();
+    let run = run.name.clone();
     let encode = move || {
         let found = history.anchored_entries(first, last, MAX_SEGMENT_BYTES)?;
         let Some((first, entries)) = found else {
             return Ok(None);
         };
         let last = first + entries.len() as u64 - 1;
-        let unknown = first.max(before.map_or(0, |before| before.index + 1));
-        let moments = Vec::from_iter(before.into_iter().chain(history.moments(unknown, last)));
-        let steps = Vec::from_iter(
-            moments
-                .windows(2)
-                .filter_map(|it| history.step_between(it[0], it[1])),
-        );
+
+        let first_new = first.max(before.map_or(0, |before| before.index + 1));
+        let new_moments = history.moments(first_new, last);
+        let moments: Vec<_> = before.into_iter().chain(new_moments).collect();
+        let steps = moments
+            .windows(2)
+            .filter_map(|pair| history.step_between(pair[0], pair[1]))
+            .collect();
+
         let last_moment = moments.last().copied();
         let end = Moment {
             index: last,

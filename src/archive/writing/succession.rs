@@ -1,8 +1,8 @@
 //! Records which line a run replaces, so that a restore needs no clock to find the newest state.
 //!
-//! **A run replaces the newest one if its cluster was just forced. Otherwise it needs at least that
-//! one's revision, and must be restored or have merely lost the link.** So an empty cluster and an old
-//! copy of a member replace nothing.
+//! **A run replaces the newest one after `--force-new-cluster`. Otherwise it needs at least that run's
+//! revision, and its cluster must be restored, or be the same cluster after a gap.** So an empty cluster
+//! and an old copy of a member replace nothing.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const MAX_REPLACED: usize = 100;
 /// An attempt lists the whole archive.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
-/// `newest` is the newest run of any cluster.
+/// Lists the runs that `run` and its ancestors replace. `newest` is the newest run of any cluster.
 pub(super) async fn replaced_by(
     run: &OpenRun<'_>,
     newest: Option<&RunName>,
@@ -37,22 +37,21 @@ pub(super) async fn replaced_by(
         .start
         .parent
         .as_ref()
-        .and_then(|it| RunName::parse(&it.run));
-    let RunStart {
-        mut replaced,
-        rules,
-        ..
-    } = match &parent {
+        .and_then(|parent| RunName::parse(&parent.run));
+    let parent_start = match &parent {
         Some(parent) => start_of(run.bucket, parent).await?,
         None => RunStart::default(),
     };
+    let mut replaced = parent_start.replaced;
     let Some(other) = newest else {
         return Ok(replaced);
     };
-    let start = start_of(run.bucket, other).await?;
+    let other_start = start_of(run.bucket, other).await?;
+    let continues_other = parent.as_ref() == Some(other);
+
     // A cluster that continues its own run may have changed its token.
-    if parent.as_ref() != Some(other)
-        && let Some(earlier) = &start.owner
+    if !continues_other
+        && let Some(earlier) = &other_start.owner
         && let Some(own) = &run.start.owner
         && let Some(difference) = earlier.difference(own)
     {
@@ -63,53 +62,57 @@ pub(super) async fn replaced_by(
              cluster replaces it, give each its own --stele-archive, and prune this cluster's line"
         );
     }
-    let (now, is_own) = (
-        *run.history.observed.borrow(),
-        other.cluster_id == run.name.cluster_id,
-    );
-    let is_restored = parent.is_none() && now.is_of_restored_cluster();
-    // A forced survivor may continue the run from its middle.
-    let is_forced =
-        is_own && run.start.rules.forced_term > start.rules.forced_term.max(rules.forced_term);
-    let is_successor = parent.as_ref() != Some(other)
+
+    let observed = *run.history.observed.borrow();
+    let is_own = other.cluster_id == run.name.cluster_id;
+    let is_restored = parent.is_none() && observed.is_of_restored_cluster();
+    // This counts even if `other` is the parent: a forced member may continue it from its middle.
+    let archived_forced_term = other_start
+        .rules
+        .forced_term
+        .max(parent_start.rules.forced_term);
+    let is_forced = is_own && run.start.rules.forced_term > archived_forced_term;
+    let is_successor = !continues_other
         && (is_restored || (is_own && may_be_past(run, other).await?))
-        && last_revision(run.bucket, other).await? <= now.revision;
+        && last_revision(run.bucket, other).await? <= observed.revision;
     if is_forced || is_successor {
         let heartbeat = run.bucket.get::<WriterHeartbeat>(&other.heartbeat()).await;
-        replaced.retain(|it| !start.replaced.contains(it));
-        replaced.extend(start.replaced);
+        replaced.retain(|known| !other_start.replaced.contains(known));
+        replaced.extend(other_start.replaced);
         replaced.push(ReplacedRun {
             run: other.text.clone(),
-            heartbeat_ms: unless_bad_object(heartbeat)?.map_or(0, |it| it.time_ms),
+            heartbeat_ms: unless_bad_object(heartbeat)?.map_or(0, |heartbeat| heartbeat.time_ms),
         });
     }
-    Ok(replaced.split_off(replaced.len().saturating_sub(MAX_REPLACED)))
+
+    let excess = replaced.len().saturating_sub(MAX_REPLACED);
+    Ok(replaced.split_off(excess))
 }
 
+/// Reads a run's `start`. A missing or damaged one counts as empty.
 async fn start_of(bucket: &Bucket, run: &RunName) -> Result<RunStart, ArchiveError> {
     Ok(unless_bad_object(bucket.get(&run.start()).await)?.unwrap_or_default())
 }
 
-/// A run without objects has the revision of the one that it continues or replaces.
+/// Returns the run's last revision. A run without objects has that of the run that it continues or
+/// replaces. An unknown revision is `i64::MAX`, so that no cluster counts as being past it.
 async fn last_revision(bucket: &Bucket, run: &RunName) -> Result<i64, ArchiveError> {
     let mut name = Some(run.clone());
     for _ in 0..MAX_REPLACED {
-        let Some(run) = read_runs(bucket, Vec::from_iter(name)).await?.pop() else {
+        let names = name.into_iter().collect();
+        let Some(run) = read_runs(bucket, names).await?.pop() else {
             return Ok(0);
         };
-        let ends = [
-            run.segments.last().map(|it| it.end),
-            run.bases.last().map(|it| it.moment),
-        ];
-        if let Some(revision) = ends.iter().flatten().map(|it| it.revision).max() {
+        let of_segments = run.segments.last().map(|segment| segment.end.revision);
+        let of_bases = run.bases.last().map(|base| base.moment.revision);
+        if let Some(revision) = of_segments.max(of_bases) {
             return Ok(revision);
         }
+
         let Ok(start) = &run.start else { break };
-        let earlier = run
-            .parent()
-            .map(|it| &it.run)
-            .or(start.replaced.last().map(|it| &it.run));
-        name = earlier.and_then(|it| RunName::parse(it));
+        let parent = run.parent().map(|parent| &parent.run);
+        let replaced = start.replaced.last().map(|replaced| &replaced.run);
+        name = parent.or(replaced).and_then(|text| RunName::parse(text));
     }
     Ok(i64::MAX)
 }
@@ -123,35 +126,30 @@ async fn may_be_past(run: &OpenRun<'_>, other: &RunName) -> Result<bool, Archive
     while let Some(segment) = segments.try_next().await? {
         if segment.end.index > applied {
             return Ok(false);
-        } else if last.is_none_or(|it| it.end.index < segment.end.index) {
+        } else if last.is_none_or(|last| last.end.index < segment.end.index) {
             last = Some(segment);
         }
     }
-    let Some(last) = last.filter(|it| it.end.index >= oldest) else {
+    let Some(last) = last.filter(|last| last.end.index >= oldest) else {
         return Ok(true);
     };
-    let read = unless_bad_object(
-        run.bucket
-            .get::<ArchiveSegment>(&other.segment(&last))
-            .await,
-    )?;
-    let Some(segment) = read.ok().filter(|it| it.anchor().is_some()) else {
+
+    let object = other.segment(&last);
+    let read = unless_bad_object(run.bucket.get::<ArchiveSegment>(&object).await)?;
+    let Some(segment) = read.ok().filter(|segment| segment.anchor().is_some()) else {
         return Ok(true);
     };
-    let (history, other) = (run.history.clone(), other.text.clone());
-    Ok(spawn_blocking(move || compare(&history, other, &segment))
-        .await??
-        .is_some())
+    let history = run.history.clone();
+    let other = other.text.clone();
+    let resumed = spawn_blocking(move || compare(&history, other, &segment)).await??;
+    Ok(resumed.is_some())
 }
 
-/// Counts as a failing task while an empty founder would not choose this run's line.
+/// Counts as a failing task while `--stele-archive-restore` would not choose this run's line.
 pub(super) async fn check_auto_restore(run: &OpenRun<'_>) -> Infallible {
-    drop(
-        run.chain
-            .subscribe()
-            .wait_for(|it| it.base.is_some() && it.uploaded > 0)
-            .await,
-    );
+    run.until_chain(|chain| chain.base.is_some() && chain.uploaded > 0)
+        .await;
+
     let attempt = || async {
         let mut lines = Catalog::read(run.bucket).await?.lines;
         let problem = match line_to_come_back_from(&mut lines) {
@@ -169,6 +167,6 @@ pub(super) async fn check_auto_restore(run: &OpenRun<'_>) -> Infallible {
     sleep(run.heartbeat_interval * 3).await;
     loop {
         retry_forever(RETRY_PAUSE, attempt).await;
-        sleep(run.retention().upkeep_interval()).await;
+        sleep(run.retention().maintenance_interval()).await;
     }
 }
