@@ -1,4 +1,4 @@
-//! The place of an archive: a directory, or a prefix in S3, Google Cloud Storage or Azure.
+//! The location of an archive: a directory, or a prefix in S3, Google Cloud Storage or Azure.
 //!
 //! Objects are encrypted and decrypted here. A failed request is repeated only briefly, unless the
 //! bucket is [patient](Bucket::patient).
@@ -19,14 +19,14 @@ use prost::Message;
 use super::ArchiveError;
 use super::directory::ArchiveDirectory;
 use super::format::{ArchiveKey, Opener, RunName, Sealer, SegmentName, pack, unpack};
-use super::store_url::connect;
+use super::store_url::{ConnectedStore, connect};
 
 /// A base is downloaded in ranges of this size, so that no request runs into its timeout.
 const RANGE_BYTES: u64 = 6 << 20;
 
 type Listing<'a, T> = BoxStream<'a, Result<T, ArchiveError>>;
 
-/// Cheap to clone.
+/// A handle to an archive's objects. It is cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Bucket {
     url: Arc<str>,
@@ -47,7 +47,7 @@ impl Bucket {
         } else {
             format!("{url:?}")
         };
-        let (store, directory) = connect(url, None).map_err(|error| {
+        let ConnectedStore { store, directory } = connect(url, None).map_err(|error| {
             ArchiveError::Settings(format!(
                 "{shown} is no usable archive: {}",
                 text_of(&*error)
@@ -65,14 +65,14 @@ impl Bucket {
         &self.url
     }
 
-    /// The same place, for work that is too long to begin again. A request that times out, or that
-    /// the server cannot serve now, is repeated until `limit`.
+    /// Returns a handle with long retries, for work that is expensive to restart. A request that times
+    /// out, or that the server cannot serve now, is retried for up to `limit`.
     pub(super) fn patient(&self, limit: Duration) -> Result<Bucket, ArchiveError> {
         let mut bucket = self.clone();
         if self.directory.is_none() {
-            let connected = connect(&self.url, Some(limit));
-            (bucket.store, _) =
-                connected.map_err(|error| ArchiveError::Settings(text_of(&*error)))?;
+            let connected = connect(&self.url, Some(limit))
+                .map_err(|error| ArchiveError::Settings(text_of(&*error)))?;
+            bucket.store = connected.store;
         }
         Ok(bucket)
     }
@@ -81,76 +81,87 @@ impl Bucket {
         self.key.is_some()
     }
 
-    /// Call this before the first write.
+    /// Creates the archive's directory, if it uses one. Call this before the first write.
     pub(super) async fn prepare(&self, member_dirs: &[PathBuf]) -> Result<(), ArchiveError> {
         let member_dirs = member_dirs.to_vec();
-        self.in_directory("use", "", move |it, _| it.prepare(&member_dirs))
+        self.in_directory("use", "", move |dir, _| dir.prepare(&member_dirs))
             .await
     }
 
-    /// A listing takes a missing directory for an empty one.
+    /// Fails if the archive's directory is missing. A listing would report it as empty.
     pub(super) async fn check_present(&self) -> Result<(), ArchiveError> {
-        self.in_directory("read", "", |it, _| it.check_present())
+        self.in_directory("read", "", |dir, _| dir.check_present())
             .await
     }
 
-    /// Does nothing in an object store. `work` gets `name`.
+    /// Calls `work` with the archive's directory and `name`, on a thread that may block. For an object
+    /// store, returns the default value instead.
     async fn in_directory<T: Default + Send + 'static>(
         &self,
         verb: &'static str,
         name: &str,
         work: impl FnOnce(&ArchiveDirectory, &str) -> io::Result<T> + Send + 'static,
     ) -> Result<T, ArchiveError> {
-        let (Some(directory), object) = (self.directory.clone(), name.to_owned()) else {
+        let Some(directory) = self.directory.clone() else {
             return Ok(T::default());
         };
+        let object = name.to_owned();
         let outcome = tokio::task::spawn_blocking(move || work(&directory, &object)).await?;
-        outcome.map_err(|error| self.refused(verb, name, error.to_string()))
+        outcome.map_err(|error| self.request_error(verb, name, error.to_string()))
     }
 
-    /// The runs, oldest first. Other folders are ignored.
+    /// The runs, oldest first. Other prefixes are ignored.
     pub(super) async fn runs(&self) -> Result<Vec<RunName>, ArchiveError> {
         let listed = self.store.list_with_delimiter(None).await;
-        let folders = listed.map_err(self.failed("list", ""))?.common_prefixes;
-        let mut runs = Vec::from_iter(folders.iter().filter_map(|it| RunName::parse(it.as_ref())));
+        let prefixes = listed.map_err(self.failed("list", ""))?.common_prefixes;
+        let mut runs: Vec<_> = prefixes
+            .iter()
+            .filter_map(|prefix| RunName::parse(prefix.as_ref()))
+            .collect();
         runs.sort();
         Ok(runs)
     }
 
-    /// The objects below `folder` that sort after `offset`, in any order. Their times are from the
+    /// The objects below `prefix` that sort after `offset`, in any order. Their times are from the
     /// bucket's clock.
-    pub(super) fn list(&self, folder: String, offset: Option<&str>) -> Listing<'_, ObjectMeta> {
-        let path = folder.as_str().into();
+    pub(super) fn list(&self, prefix: String, offset: Option<&str>) -> Listing<'_, ObjectMeta> {
+        let path = prefix.as_str().into();
         let objects = match offset {
             Some(offset) => self.store.list_with_offset(Some(&path), &offset.into()),
             None => self.store.list(Some(&path)),
         };
-        let failed = move |error| self.failed("list", &folder)(error);
+        let failed = move |error| self.failed("list", &prefix)(error);
         objects.map_err(failed).boxed()
     }
 
     /// The run's segments that end at entry `index` or later, in any order.
     pub(super) fn list_segments(&self, run: &RunName, index: u64) -> Listing<'_, SegmentName> {
         self.list(run.log(), Some(&run.segments_from(index)))
-            .try_filter_map(|it| future::ok(SegmentName::parse(it.location.as_ref(), it.size)))
+            .try_filter_map(|object| {
+                future::ok(SegmentName::parse(object.location.as_ref(), object.size))
+            })
             .boxed()
     }
 
-    /// The size of each object that exists. The names must be sorted, and in one folder.
+    /// The size of each object that exists. The names must be sorted, and differ only after the
+    /// last slash.
     pub(super) async fn sizes(&self, names: Vec<String>) -> Result<Vec<Option<u64>>, ArchiveError> {
         let Some(first) = names.first().cloned() else {
             return Ok(Vec::new());
         };
-        let (folder, _) = first.rsplit_once('/').unwrap_or_default();
+        let (prefix, _) = first.rsplit_once('/').unwrap_or_default();
         // The listing of a directory cannot begin in the middle.
         if self.directory.is_some() {
-            let sizes = move |it: &ArchiveDirectory, _: &str| {
-                names.iter().map(|name| it.size_of(name)).collect()
+            let sizes = move |dir: &ArchiveDirectory, _: &str| {
+                names.iter().map(|name| dir.size_of(name)).collect()
             };
-            return self.in_directory("list", folder, sizes).await;
+            return self.in_directory("list", prefix, sizes).await;
         }
-        let listing = self.list(folder.to_owned(), Some(&first[..first.len() - 1]));
-        let sizes = listing.map_ok(|it| (String::from(it.location), it.size));
+
+        // A listing excludes its offset, so the offset must sort just before the first name.
+        let offset = &first[..first.len() - 1];
+        let listing = self.list(prefix.to_owned(), Some(offset));
+        let sizes = listing.map_ok(|object| (String::from(object.location), object.size));
         let listed: HashMap<String, u64> = sizes.try_collect().await?;
         Ok(names.iter().map(|name| listed.get(name).copied()).collect())
     }
@@ -211,7 +222,7 @@ impl Bucket {
         stored.await.map_err(self.failed("read", name))
     }
 
-    /// Writes the content of an object of `size` bytes to `file`. `report` gets the part done.
+    /// Writes the content of an object of `size` bytes to `file`. `report` gets the fraction done.
     pub(super) async fn download(
         &self,
         name: &str,
@@ -220,20 +231,23 @@ impl Bucket {
         mut report: impl FnMut(f64),
     ) -> Result<(), ArchiveError> {
         let bad = |problem| self.bad(name, problem);
-        let range = async |start: u64| match start < size {
-            true => {
-                let (path, end) = (name.into(), size.min(start + RANGE_BYTES));
-                let bytes = self.store.get_range(&path, start..end).await;
-                bytes.map_err(self.failed("read", name))
+        let read_range = async |start: u64| {
+            if start >= size {
+                return Ok(Bytes::new());
             }
-            false => Ok(Bytes::new()),
+            let end = size.min(start + RANGE_BYTES);
+            let bytes = self.store.get_range(&name.into(), start..end).await;
+            bytes.map_err(self.failed("read", name))
         };
-        let first = range(0).await?;
+
+        let first = read_range(0).await?;
         let (mut opener, rest) = Opener::new(self.key.as_deref(), name, &first).map_err(bad)?;
         file.write_all(&opener.push(rest).map_err(bad)?)?;
         for start in (RANGE_BYTES..size).step_by(RANGE_BYTES as usize) {
             report(start as f64 / size as f64);
-            file.write_all(&opener.push(&range(start).await?).map_err(bad)?)?;
+            let stored = read_range(start).await?;
+            let content = opener.push(&stored).map_err(bad)?;
+            file.write_all(&content)?;
         }
         Ok(file.write_all(&opener.finish().map_err(bad)?)?)
     }
@@ -257,6 +271,8 @@ impl Bucket {
             .await
     }
 
+    /// Makes the error for an object that is missing or unusable. `problem` completes a sentence that
+    /// begins with the object's name.
     pub(super) fn bad(&self, name: &str, problem: impl ToString) -> ArchiveError {
         ArchiveError::Object {
             object: format!("{}/{name}", self.url),
@@ -264,7 +280,7 @@ impl Bucket {
         }
     }
 
-    fn refused(&self, verb: &'static str, name: &str, reason: String) -> ArchiveError {
+    fn request_error(&self, verb: &'static str, name: &str, reason: String) -> ArchiveError {
         let object = format!("{}/{name}", self.url);
         ArchiveError::Request {
             verb,
@@ -306,9 +322,9 @@ impl Bucket {
             } else if verb == "read" && matches!(error, object_store::Error::NotFound { .. }) {
                 return self.bad(name, "is missing");
             } else {
-                return self.refused(verb, name, text);
+                return self.request_error(verb, name, text);
             };
-            self.refused(verb, name, format!("{advice} ({text})"))
+            self.request_error(verb, name, format!("{advice} ({text})"))
         }
     }
 }
@@ -339,8 +355,8 @@ impl Upload<'_> {
 
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
-        if let (Some(mut parts), Ok(runtime)) =
-            (self.parts.take(), tokio::runtime::Handle::try_current())
+        if let Some(mut parts) = self.parts.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn(async move {
                 if let Err(error) = parts.abort().await {
@@ -354,8 +370,11 @@ impl Drop for Upload<'_> {
 /// An error with its root cause, on one line. A server's response may have control characters.
 fn text_of(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
-    let (mut text, cause) = (error.to_string(), causes.last().map(ToString::to_string));
-    if let Some(cause) = cause.filter(|cause| !text.contains(cause)) {
+    let root_cause = causes.last().map(ToString::to_string);
+    let mut text = error.to_string();
+    if let Some(cause) = root_cause
+        && !text.contains(&cause)
+    {
         text = format!("{text}: {cause}");
     }
     text.replace(char::is_control, " ")

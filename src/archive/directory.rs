@@ -13,10 +13,10 @@ use crate::state::storage::data_dir::sync_dir;
 use crate::state::storage::{free_bytes, may_share_space};
 
 /// On the member's disk, the archive leaves this much free, or half of a smaller disk.
-const LEFT_BYTES: u64 = 4 << 30;
+const MIN_FREE_BYTES: u64 = 4 << 30;
 
-/// It also leaves this many inodes, or half of them.
-const LEFT_INODES: u64 = 50_000;
+/// On the member's disk, the archive leaves this many inodes free, or half of them.
+const MIN_FREE_INODES: u64 = 50_000;
 
 pub(super) struct ArchiveDirectory {
     pub(super) path: PathBuf,
@@ -57,7 +57,10 @@ impl ArchiveDirectory {
     }
 
     pub(super) fn check_present(&self) -> io::Result<()> {
-        let was_mounted = self.volume.get().is_some_and(|it| it.is_mount_point);
+        let was_mounted = self
+            .volume
+            .get()
+            .is_some_and(|volume| volume.is_mount_point);
         let problem = if !self.path.try_exists()? {
             "the directory is missing; mount its volume, or create it"
         } else if was_mounted && !self.is_mount_point()? {
@@ -68,11 +71,13 @@ impl ArchiveDirectory {
         Err(io::Error::other(problem))
     }
 
+    /// Checks that `object` may be written now.
+    ///
     /// Only a run's `start` may create its folder. The library would create all missing parents,
-    /// and so write to the disk underneath a volume that is away.
+    /// and so write to the disk underneath a volume that is not mounted.
     pub(super) fn admit(&self, object: &str) -> io::Result<()> {
         self.check_present()?;
-        self.check_room()?;
+        self.check_free_space()?;
         match object.split_once('/') {
             Some((run, "start")) => {
                 create_private(&self.path.join(run))?;
@@ -86,22 +91,21 @@ impl ArchiveDirectory {
     }
 
     fn shares_space_with_member(&self) -> bool {
-        let mut dirs = self
-            .volume
-            .get()
-            .into_iter()
-            .flat_map(|volume| &volume.member_dirs);
+        let Some(volume) = self.volume.get() else {
+            return false;
+        };
+        let mut dirs = volume.member_dirs.iter();
         // The member itself reports a folder that cannot be measured.
         dirs.any(|dir| may_share_space(dir, &self.path).unwrap_or(false))
     }
 
-    fn check_room(&self) -> io::Result<()> {
+    fn check_free_space(&self) -> io::Result<()> {
         if !self.shares_space_with_member() {
             return Ok(());
         }
         let disk = rustix::fs::statvfs(&self.path)?;
-        let bytes = LEFT_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 2);
-        let inodes = LEFT_INODES.min(disk.f_files / 2);
+        let bytes = MIN_FREE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 2);
+        let inodes = MIN_FREE_INODES.min(disk.f_files / 2);
         if free_bytes(&self.path)? >= bytes && disk.f_favail >= inodes {
             return Ok(());
         }
@@ -112,12 +116,12 @@ impl ArchiveDirectory {
         )))
     }
 
-    /// `None` if the object is missing.
+    /// Returns `None` if the object is missing.
     pub(super) fn size_of(&self, object: &str) -> io::Result<Option<u64>> {
         unless_missing(fs::metadata(self.path.join(object)).map(|file| file.len()))
     }
 
-    /// Also removes unfinished uploads, which no listing shows.
+    /// Removes the run's directory, including unfinished uploads, which no listing shows.
     pub(super) fn remove_run(&self, run: &str) -> io::Result<()> {
         unless_missing(fs::remove_dir_all(self.path.join(run))).map(drop)
     }

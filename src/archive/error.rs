@@ -44,7 +44,7 @@ pub(crate) enum ArchiveError {
 }
 
 impl ArchiveError {
-    /// Adds a way out to an error about a bad object.
+    /// Appends advice to an error about a bad object. Other errors are returned unchanged.
     pub(super) fn advising(mut self, advice: &str) -> ArchiveError {
         if let ArchiveError::Object { problem, .. } = &mut self {
             *problem += &format!("; {advice}");

@@ -15,7 +15,7 @@ pub(crate) struct RunRemoval<'a> {
 }
 
 impl RunRemoval<'_> {
-    /// With these entries, the run's folder goes too.
+    /// Removing this range deletes the whole run, including its `start` and its heartbeat.
     pub(super) const ALL: Range<u64> = 0..u64::MAX;
 
     pub(crate) fn folder(&self) -> &str {
@@ -26,43 +26,46 @@ impl RunRemoval<'_> {
         self.run
             .bases
             .iter()
-            .filter(|it| self.entries.contains(&it.moment.index))
+            .filter(|base| self.entries.contains(&base.moment.index))
     }
 
     fn segments(&self) -> impl Iterator<Item = &SegmentName> {
         self.run
             .segments
             .iter()
-            .filter(|it| self.entries.contains(&it.end.index))
+            .filter(|segment| self.entries.contains(&segment.end.index))
     }
 
     /// The numbers of bases and of segments, and their total size.
     pub(crate) fn size(&self) -> (usize, usize, u64) {
-        let bytes = self
-            .bases()
-            .map(|it| it.bytes)
-            .chain(self.segments().map(|it| it.bytes));
-        (self.bases().count(), self.segments().count(), bytes.sum())
+        let base_bytes: u64 = self.bases().map(|base| base.bytes).sum();
+        let segment_bytes: u64 = self.segments().map(|segment| segment.bytes).sum();
+        let bytes = base_bytes + segment_bytes;
+        (self.bases().count(), self.segments().count(), bytes)
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.entries != RunRemoval::ALL && self.size() == (0, 0, 0)
     }
 
-    /// The bases go first, so that an interruption leaves no hole behind one.
+    /// Deletes the objects. Bases are deleted first, so that an interruption leaves no base whose
+    /// segments are missing.
     pub(super) async fn carry_out(&self, bucket: &Bucket) -> Result<(), ArchiveError> {
         let name = &self.run.name;
-        let bases = self.bases().map(|it| name.base(it.moment)).collect();
+        let bases = self.bases().map(|base| name.base(base.moment)).collect();
         bucket.delete(bases).await?;
-        let segments = Vec::from_iter(self.segments());
+
+        let segments: Vec<_> = self.segments().collect();
         for group in segments.chunks(OBJECTS_PER_REQUEST) {
-            let names = group.iter().map(|it| name.segment(it)).collect();
+            let names = group.iter().map(|segment| name.segment(segment)).collect();
             bucket.delete(names).await?;
         }
+
         let mut steps = self.run.steps.clone();
-        steps.retain(|it| self.entries.contains(&it.from.index));
-        let steps = steps.iter().map(|it| name.step(it)).collect();
+        steps.retain(|step| self.entries.contains(&step.from.index));
+        let steps = steps.iter().map(|step| name.step(step)).collect();
         bucket.delete(steps).await?;
+
         if self.entries == RunRemoval::ALL {
             bucket.delete_run(name).await?;
         }

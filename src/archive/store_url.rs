@@ -19,43 +19,52 @@ use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
 const URL_FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or \
     file:///DIRECTORY; another S3 server goes into AWS_ENDPOINT_URL";
 
-/// The store, and its directory if it is one.
-type Connection = (Arc<dyn ObjectStore>, Option<PathBuf>);
+pub(super) struct ConnectedStore {
+    pub(super) store: Arc<dyn ObjectStore>,
+    /// The store's path, if it is a local directory.
+    pub(super) directory: Option<PathBuf>,
+}
 
-/// The store repeats a request that fails or times out for as long as `patience`, or else three times.
-pub(super) fn connect(url: &str, patience: Option<Duration>) -> Result<Connection, Box<dyn Error>> {
+/// Makes the store for `url`. It retries a failed request for up to `retry_timeout`, or three times
+/// if that is `None`.
+pub(super) fn connect(
+    url: &str,
+    retry_timeout: Option<Duration>,
+) -> Result<ConnectedStore, Box<dyn Error>> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let retry = RetryConfig {
-        max_retries: patience.map_or(3, |_| u32::MAX as usize),
-        retry_timeout: patience.unwrap_or(Duration::from_secs(10)),
+        max_retries: retry_timeout.map_or(3, |_| u32::MAX as usize),
+        retry_timeout: retry_timeout.unwrap_or(Duration::from_secs(10)),
         backoff: BackoffConfig {
             max_backoff: Duration::from_secs(3),
             ..BackoffConfig::default()
         },
     };
-    let is_name = is_name(name) && !rest.contains('?');
+
+    let is_bucket = is_name(name) && !rest.contains('?');
     let store: Box<dyn ObjectStore> = match &*scheme.to_ascii_lowercase() {
         "" if name == "~" => return Err("the shell has not expanded the ~; use $HOME".into()),
         "" if !url.is_empty() && !name.ends_with(':') => return directory(rest),
         "file" if rest.starts_with('/') => return directory(rest),
-        "s3" if is_name => Box::new(s3(name, retry)?),
-        "gs" if is_name => {
+        "s3" if is_bucket => Box::new(s3(name, retry)?),
+        "gs" if is_bucket => {
             let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
             Box::new(builder.with_retry(retry).build()?)
         }
-        "az" if is_name => Box::new(azure(name, retry)?),
+        "az" if is_bucket => Box::new(azure(name, retry)?),
         _ => return Err(URL_FORMS.into()),
     };
-    Ok((
-        Arc::new(PrefixStore::new(store, ObjectPath::parse(prefix)?)),
-        None,
-    ))
+    let store = PrefixStore::new(store, ObjectPath::parse(prefix)?);
+    Ok(ConnectedStore {
+        store: Arc::new(store),
+        directory: None,
+    })
 }
 
 /// Whether this can be the name of a bucket or a region.
 fn is_name(text: &str) -> bool {
-    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     !text.is_empty() && text.chars().all(is_allowed)
 }
 
@@ -76,16 +85,13 @@ fn s3(bucket: &str, retry: RetryConfig) -> Result<AmazonS3, Box<dyn Error>> {
     }
     let endpoint = builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint);
     let endpoint = endpoint.or_else(|| builder.get_config_value(&AmazonS3ConfigKey::Endpoint));
-    let is_plain = endpoint.is_some_and(|it| it.starts_with("http://"));
+    let is_http = endpoint.is_some_and(|url| url.starts_with("http://"));
     let key = builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId);
     // Without a key, the credentials may still come over TLS.
-    if is_plain && key.is_some() {
+    if is_http && key.is_some() {
         builder = builder.with_config(AmazonS3ConfigKey::Client(WITHOUT_ROOTS), "true");
     }
-    Ok(builder
-        .with_allow_http(is_plain)
-        .with_retry(retry)
-        .build()?)
+    Ok(builder.with_allow_http(is_http).with_retry(retry).build()?)
 }
 
 fn azure(container: &str, retry: RetryConfig) -> Result<MicrosoftAzure, Box<dyn Error>> {
@@ -109,7 +115,7 @@ fn azure(container: &str, retry: RetryConfig) -> Result<MicrosoftAzure, Box<dyn 
         .iter()
         .any(|key| builder.get_config_value(key).is_some());
     let endpoint = builder.get_config_value(&AzureConfigKey::Endpoint);
-    if endpoint.is_some_and(|it| it.starts_with("http://")) {
+    if endpoint.is_some_and(|url| url.starts_with("http://")) {
         builder = builder.with_allow_http(true);
         builder = builder.with_config(AzureConfigKey::Client(WITHOUT_ROOTS), has_key.to_string());
     }
@@ -154,10 +160,14 @@ impl VariableRule {
             return Ok(value);
         }
         let (cloud, name) = key.split_once('_').unwrap_or_default();
-        let (cloud, name, rule) = (cloud.to_uppercase(), name.replace('_', " "), self.text);
-        let shown = match self.is_secret || value.contains(['@', '?']) {
-            true => String::new(),
-            false => format!(", but is {value:?}"),
+        let cloud = cloud.to_uppercase();
+        let name = name.replace('_', " ");
+        let rule = self.text;
+        let may_have_secret = self.is_secret || value.contains(['@', '?']);
+        let shown = if may_have_secret {
+            String::new()
+        } else {
+            format!(", but is {value:?}")
         };
         Err(format!(
             "the {name} in the {cloud}_ variables must be {rule}{shown}"
@@ -170,12 +180,15 @@ fn is_url(endpoint: &str) -> bool {
     uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
 }
 
-fn directory(path: &str) -> Result<Connection, Box<dyn Error>> {
+fn directory(path: &str) -> Result<ConnectedStore, Box<dyn Error>> {
     // Only a path that exists can have its `..` and its links resolved.
     let path = std::fs::canonicalize(path).or_else(|_| resolved(Path::new(path)))?;
     let files = LocalFileSystem::new().with_fsync(true);
     let store = PrefixStore::new(files, ObjectPath::from_absolute_path(&path)?);
-    Ok((Arc::new(store), Some(path)))
+    Ok(ConnectedStore {
+        store: Arc::new(store),
+        directory: Some(path),
+    })
 }
 
 /// An absolute form of a path that does not exist yet.

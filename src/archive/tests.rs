@@ -33,7 +33,7 @@ fn moment(index: u64) -> Moment {
 }
 
 fn run_name(letter: char) -> RunName {
-    let random = String::from_iter([letter; 16]);
+    let random = letter.to_string().repeat(16);
     RunName::parse(&format!("20261228T000000Z-{:016x}-{random}", 7)).unwrap()
 }
 
@@ -73,9 +73,10 @@ impl Sample {
         ends: &[u64],
         bases: &[u64],
     ) {
-        let (name, bucket) = (run_name(letter), &self.bucket);
-        let parent = parent.map(|it| ParentRun {
-            run: run_name(it).text,
+        let name = run_name(letter);
+        let bucket = &self.bucket;
+        let parent = parent.map(|letter| ParentRun {
+            run: run_name(letter).text,
             last: ends[0],
         });
         let start = RunStart {
@@ -88,8 +89,11 @@ impl Sample {
             .await
             .unwrap();
         for pair in ends.windows(2) {
-            let (first, end) = (pair[0] + 1, moment(pair[1]));
-            let entries = Vec::from_iter((first..=end.index).map(|index| put(history, index)));
+            let first = pair[0] + 1;
+            let end = moment(pair[1]);
+            let entries = (first..=end.index)
+                .map(|index| put(history, index))
+                .collect();
             let object = name.segment(&SegmentName {
                 first,
                 end,
@@ -115,10 +119,11 @@ impl Sample {
 
     /// Each line's name, and the revisions that it restores.
     async fn lines(&self) -> Vec<String> {
-        let stretch = |it: Stretch| format!(" {}-{}", it.from.revision, it.to.revision);
+        let stretch =
+            |stretch: Stretch| format!(" {}-{}", stretch.from.revision, stretch.to.revision);
         let describe = |line: &Line| {
-            line.name()[..1].to_owned()
-                + &String::from_iter(line.stretches().into_iter().map(stretch))
+            let stretches: String = line.stretches().into_iter().map(stretch).collect();
+            format!("{}{stretches}", &line.name()[..1])
         };
         read_lines(&self.bucket)
             .await
@@ -233,7 +238,7 @@ async fn a_wrong_clock_expires_at_most_the_oldest_day() {
         let lines = read_lines(&sample.bucket).await.unwrap();
         let oldest = oldest_retained(&lines[0], week, Time(today * DAY_MS));
         assert_eq!(
-            oldest.map(|it| it.time_ms / DAY_MS),
+            oldest.map(|base| base.time_ms / DAY_MS),
             oldest_day,
             "{days:?} {today}"
         );
@@ -298,7 +303,7 @@ fn a_login_of_either_format_is_withheld() {
         assert!(
             !prost::Message::encode_to_vec(&archived)
                 .windows(6)
-                .any(|it| it == b"hidden")
+                .any(|window| window == b"hidden")
         );
     }
     assert!(put(1, 1).at(1).is_some());
@@ -306,7 +311,8 @@ fn a_login_of_either_format_is_withheld() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_that_differs_stops() {
-    let (sample, dir) = (Sample::new(), tempfile::tempdir().unwrap());
+    let sample = Sample::new();
+    let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(&dir.path().join("state"), &Settings::default()).unwrap();
     let identity = Identity {
         cluster_id: 7,
@@ -322,14 +328,16 @@ async fn a_replay_that_differs_stops() {
         true
     };
     snapshot::stream(&store.changes().unwrap(), || true, collect).unwrap();
-    let (bucket, name) = (&sample.bucket, run_name('a'));
+    let bucket = &sample.bucket;
+    let name = run_name('a');
     sample.run('a', None, 1, &[0, 1, 5], &[]).await;
     bucket
         .put(&name.base(moment(1)), base.clone().into())
         .await
         .unwrap();
     let restored = async |target| {
-        let (lines, file) = (read_lines(bucket).await?, tempfile::tempfile()?);
+        let lines = read_lines(bucket).await?;
+        let file = tempfile::tempfile()?;
         restore(bucket, &lines[0], target, &file, dir.path(), &mut |_, _| {}).await
     };
     assert_eq!(restored(Target::Newest).await.unwrap(), moment(5));
@@ -345,10 +353,8 @@ async fn a_replay_that_differs_stops() {
         })
     };
     bucket.delete(vec![name_of(5)]).await.unwrap();
-    let (listed, file) = (
-        read_lines(bucket).await.unwrap(),
-        tempfile::tempfile().unwrap(),
-    );
+    let listed = read_lines(bucket).await.unwrap();
+    let file = tempfile::tempfile().unwrap();
     sample.run('a', None, 1, &[0, 1, 5], &[]).await;
     bucket.delete(vec![name_of(3)]).await.unwrap();
     let outcome = restore(
@@ -372,7 +378,7 @@ async fn a_replay_that_differs_stops() {
         end,
         bytes: 0,
     });
-    let entries = Vec::from_iter((6..=8).map(|index| put(1, index)));
+    let entries = (6..=8).map(|index| put(1, index)).collect();
     let segment = ArchiveSegment {
         first: 6,
         entries,
@@ -396,8 +402,10 @@ async fn a_replay_that_differs_stops() {
 
 #[tokio::test]
 async fn a_lost_folder_is_named() {
-    let (sample, dir) = (Sample::new(), tempfile::tempdir().unwrap());
-    let (bucket, name) = (&sample.bucket, run_name('b'));
+    let sample = Sample::new();
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = &sample.bucket;
+    let name = run_name('b');
     sample.run('b', Some('a'), 1, &[19, 30], &[]).await;
     let parent = ParentRun {
         run: run_name('a').text,
@@ -421,7 +429,8 @@ async fn a_lost_folder_is_named() {
 
 #[tokio::test]
 async fn a_new_leader_ignores_the_late_segments_of_the_last_one() {
-    let (sample, name) = (Sample::new(), run_name('a'));
+    let sample = Sample::new();
+    let name = run_name('a');
     sample
         .run('a', None, 1, &[0, 10, 20, 30, 40, 50, 60], &[])
         .await;

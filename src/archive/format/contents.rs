@@ -47,7 +47,8 @@ pub(in crate::archive) struct RunStart {
 pub(in crate::archive) struct ReplacedRun {
     #[prost(string, tag = "1")]
     pub(in crate::archive) run: String,
-    /// 0 without a heartbeat. If the run has another one now, it had not ended.
+    /// The time of the run's heartbeat, or 0 without one. If the run has a different heartbeat now,
+    /// it had not ended.
     #[prost(int64, tag = "2")]
     pub(in crate::archive) heartbeat_ms: i64,
 }
@@ -68,7 +69,7 @@ pub(in crate::archive) struct WriterHeartbeat {
     pub(in crate::archive) last: u64,
     #[prost(message, required, tag = "5")]
     pub(in crate::archive) retention: KeptTime,
-    /// Of the run's own newest base. `None` in earlier releases.
+    /// The size for the run's own newest base. `None` in earlier releases.
     #[prost(message, optional, tag = "6")]
     pub(in crate::archive) base: Option<BaseSize>,
 }
@@ -180,27 +181,34 @@ pub(in crate::archive) struct ArchivedEntry {
 impl ArchivedEntry {
     pub(in crate::archive) fn of(entry: Entry) -> ArchivedEntry {
         let is_withheld = is_login(&entry);
+        let data = if is_withheld {
+            Bytes::copy_from_slice(&Sha256::digest(&entry.data))
+        } else {
+            entry.data
+        };
         ArchivedEntry {
             term: entry.term,
             is_member_change: entry.entry_type != EntryType::EntryNormal,
             context: entry.context,
-            data: match is_withheld {
-                true => Bytes::copy_from_slice(&Sha256::digest(&entry.data)),
-                false => entry.data,
-            },
+            data,
             is_withheld,
         }
     }
 
-    /// `None` if the entry is withheld.
+    /// Rebuilds the raft entry with this index. Returns `None` if the entry is withheld.
     pub(in crate::archive) fn at(&self, index: u64) -> Option<Entry> {
-        (!self.is_withheld).then(|| Entry {
+        if self.is_withheld {
+            return None;
+        }
+        let entry_type = if self.is_member_change {
+            EntryType::EntryConfChange
+        } else {
+            EntryType::EntryNormal
+        };
+        Some(Entry {
             index,
             term: self.term,
-            entry_type: match self.is_member_change {
-                true => EntryType::EntryConfChange,
-                false => EntryType::EntryNormal,
-            },
+            entry_type,
             context: self.context.clone(),
             data: self.data.clone(),
             ..Entry::default()
@@ -231,10 +239,10 @@ pub(in crate::archive) fn unpack<M: Message + Default>(
         return Err("is damaged: its checksum is wrong".to_owned());
     };
     let Some(block) = bytes.strip_prefix(MAGIC) else {
-        return Err(match bytes.starts_with(ANY_FORMAT) {
-            true => "has a newer format; use a newer release of stele".to_owned(),
-            false => "is not part of an archive".to_owned(),
-        });
+        if bytes.starts_with(ANY_FORMAT) {
+            return Err("has a newer format; use a newer release of stele".to_owned());
+        }
+        return Err("is not part of an archive".to_owned());
     };
     let message = lz4_flex::decompress_size_prepended(block);
     let message = message.map_err(|error| format!("is damaged: {error}"))?;

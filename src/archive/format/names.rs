@@ -73,7 +73,8 @@ pub(crate) struct ClockStep {
 }
 
 impl ClockStep {
-    /// Less is no step, because two members note the same entry at slightly different times.
+    /// A smaller difference is ignored, because two members record the same entry at slightly
+    /// different times.
     pub(in crate::archive) const MIN_MS: i64 = 1000;
 
     pub(in crate::archive) fn between(from: Moment, to: Time) -> Option<ClockStep> {
@@ -99,21 +100,26 @@ impl RunName {
     pub(in crate::archive) fn after(newest: Option<&RunName>, cluster_id: u64) -> RunName {
         let now = Utc::now().naive_utc();
         let last =
-            newest.and_then(|it| NaiveDateTime::parse_from_str(it.time(), RUN_TIME_FORMAT).ok());
+            newest.and_then(|run| NaiveDateTime::parse_from_str(run.time(), RUN_TIME_FORMAT).ok());
         let time = last.map_or(now, |last| now.max(last + TimeDelta::seconds(1)));
-        let (time, random) = (time.format(RUN_TIME_FORMAT), rand::random::<u64>());
+        let time = time.format(RUN_TIME_FORMAT);
+        let random = rand::random::<u64>();
         let text = format!("{time}-{cluster_id:016x}-{random:016x}");
         RunName { text, cluster_id }
     }
 
     pub(in crate::archive) fn parse(text: &str) -> Option<RunName> {
-        let [time, cluster_id, random] = Vec::from_iter(text.split('-'))[..] else {
+        let parts: Vec<&str> = text.split('-').collect();
+        let [time, cluster_id, random] = parts[..] else {
             return None;
         };
         let is_word =
-            |part: &str| part.len() == 16 && part.chars().all(|it| it.is_ascii_alphanumeric());
+            |part: &str| part.len() == 16 && part.chars().all(|c| c.is_ascii_alphanumeric());
         let cluster_id = u64::from_str_radix(cluster_id, 16).ok()?;
-        (is_word(time) && is_word(random)).then(|| RunName {
+        if !is_word(time) || !is_word(random) {
+            return None;
+        }
+        Some(RunName {
             text: text.to_owned(),
             cluster_id,
         })
@@ -133,7 +139,11 @@ impl RunName {
     }
 
     pub(in crate::archive) fn step(&self, ClockStep { from, to }: &ClockStep) -> String {
-        let (index, revision, time_ms) = (from.index, from.revision, from.time_ms);
+        let Moment {
+            index,
+            revision,
+            time_ms,
+        } = from;
         format!(
             "{}/steps/{index:020}-{revision}-{time_ms}-{}",
             self.text, to.0
@@ -149,12 +159,16 @@ impl RunName {
     }
 
     pub(in crate::archive) fn base(&self, base: Moment) -> String {
-        let (index, revision, time_ms) = (base.index, base.revision, base.time_ms);
+        let Moment {
+            index,
+            revision,
+            time_ms,
+        } = base;
         format!("{}/bases/{index:020}-{revision}-{time_ms}", self.text)
     }
 
     pub(in crate::archive) fn segment(&self, segment: &SegmentName) -> String {
-        let (first, end) = (segment.first, segment.end);
+        let SegmentName { first, end, .. } = segment;
         let prefix = self.segments_from(end.index);
         format!("{prefix}-{first}-{}-{}", end.revision, end.time_ms)
     }
@@ -199,18 +213,16 @@ impl SegmentName {
         let end = moment(last, revision, time_ms)?;
         let first = u64::try_from(first)
             .ok()
-            .filter(|it| (1..=end.index).contains(it))?;
+            .filter(|first| (1..=end.index).contains(first))?;
         Some(SegmentName { first, end, bytes })
     }
 }
 
-fn numbers<const N: usize>(object: &str, folder: &str) -> Option<[i64; N]> {
-    let numbers = object
-        .split_once(folder)?
-        .1
-        .split('-')
-        .map(|it| it.parse().ok());
-    numbers.collect::<Option<Vec<i64>>>()?.try_into().ok()
+/// Parses the `N` numbers, separated by dashes, that follow `infix` in an object's name.
+fn numbers<const N: usize>(object: &str, infix: &str) -> Option<[i64; N]> {
+    let (_, suffix) = object.split_once(infix)?;
+    let numbers: Option<Vec<i64>> = suffix.split('-').map(|part| part.parse().ok()).collect();
+    numbers?.try_into().ok()
 }
 
 fn moment(index: i64, revision: i64, time_ms: i64) -> Option<Moment> {

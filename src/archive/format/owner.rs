@@ -1,8 +1,8 @@
-//! Which cluster writes a run, in terms that an empty member knows too.
+//! Identifies the cluster that writes a run, by options that a member without data has too.
 //!
-//! The cluster id cannot tell, because it is lost with the data. **A cluster is known by its
+//! The cluster id is of no use, because it is lost with the data. **A cluster is known by its
 //! `--initial-cluster-token`, and with a default token also by one of its peer URLs.** So a cluster
-//! with its own token can come back at new addresses. This guards against mistakes, not attacks.
+//! with its own token can be restored at new addresses. This guards against mistakes, not attacks.
 
 use prost::Message;
 use sha2::{Digest as _, Sha256};

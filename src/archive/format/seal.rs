@@ -52,10 +52,8 @@ struct Cipher {
 
 impl Cipher {
     fn new(key: &ArchiveKey, salt: &[u8], name: &str) -> Cipher {
-        let (secret, info) = (
-            Salt::new(HKDF_SHA256, salt).extract(&key.0),
-            [name.as_bytes()],
-        );
+        let secret = Salt::new(HKDF_SHA256, salt).extract(&key.0);
+        let info = [name.as_bytes()];
         let key = secret.expand(&info, &AES_256_GCM);
         Cipher {
             key: LessSafeKey::new(UnboundKey::from(key.expect("HKDF can make 32 bytes"))),
@@ -100,6 +98,8 @@ impl Sealer {
     }
 
     pub(in crate::archive) fn finish(mut self) -> Vec<u8> {
+        // `push` seals every full chunk. An object that ended with one could not be decrypted.
+        assert!(self.chunk.len() < CHUNK_BYTES, "the last chunk is short");
         self.seal_chunk();
         self.output
     }
@@ -129,8 +129,10 @@ impl Opener {
         name: &str,
         first: &'a [u8],
     ) -> Result<(Opener, &'a [u8]), String> {
-        let sealed = first.strip_prefix(MAGIC);
-        let (cipher, rest) = match (key, sealed.and_then(|it| it.split_at_checked(SALT_BYTES))) {
+        let salt_and_chunks = first
+            .strip_prefix(MAGIC)
+            .and_then(|sealed| sealed.split_at_checked(SALT_BYTES));
+        let (cipher, rest) = match (key, salt_and_chunks) {
             (None, None) => (None, first),
             (Some(key), Some((salt, rest))) => (Some(Cipher::new(key, salt, name)), rest),
             (None, Some(_)) => return Err("is encrypted; pass its key with --key-file".into()),
@@ -200,9 +202,11 @@ mod tests {
 
     #[test]
     fn only_the_whole_object_opens_with_its_key_and_name() {
-        let (right, wrong) = (key(&[0xff; 32]).unwrap(), key(&[0xfe; 32]).unwrap());
+        let right = key(&[0xff; 32]).unwrap();
+        let wrong = key(&[0xfe; 32]).unwrap();
         for length in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, 2 * CHUNK_BYTES + 1] {
-            let (content, mut sealer) = (vec![7; length], Sealer::new(Some(&right), "a"));
+            let content = vec![7; length];
+            let mut sealer = Sealer::new(Some(&right), "a");
             content.chunks(300_000).for_each(|piece| sealer.push(piece));
             let mut stored = sealer.finish();
             assert!(opened(&right, "a", &stored) == Some(content), "{length}");

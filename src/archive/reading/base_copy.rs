@@ -1,7 +1,7 @@
 //! The local copy of a base, from which a replay loads its store.
 //!
 //! A base is not compressed, and a store is. So the base of a store within its quota can be larger
-//! than the member's whole disk. On a tight disk, the copy is therefore kept in LZ4 blocks. The
+//! than the member's whole disk. If space is short, the copy is therefore kept in LZ4 blocks. The
 //! snapshot's own checksum covers what is read back.
 
 use std::fs::File;
@@ -12,12 +12,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::formats::bolt::ReadAt;
 
-/// As in the store's history. Larger blocks would compress better, but slow down random reads.
+/// The store's history uses the same size. Larger blocks would compress better, but slow down
+/// random reads.
 const BLOCK_BYTES: usize = 32 << 10;
 
 #[derive(Debug)]
 pub(super) struct BaseCopy {
-    /// It has no name, so dropping it frees the space.
+    /// The file has no name, so dropping it frees the space.
     file: File,
     is_compressed: bool,
     /// The file offset of each block, and of the end. This takes 256 kB for each GiB.
@@ -84,10 +85,10 @@ impl Write for BaseCopy {
 
 impl ReadAt for BaseCopy {
     fn byte_size(&self) -> io::Result<u64> {
-        match self.is_compressed {
-            true => Ok((self.whole_blocks() * BLOCK_BYTES + self.tail.len()) as u64),
-            false => self.file.byte_size(),
+        if !self.is_compressed {
+            return self.file.byte_size();
         }
+        Ok((self.whole_blocks() * BLOCK_BYTES + self.tail.len()) as u64)
     }
 
     fn fill(&self, mut bytes: &mut [u8], offset: u64) -> io::Result<()> {
@@ -108,10 +109,10 @@ impl ReadAt for BaseCopy {
 }
 
 pub(super) fn check_not_cancelled(cancelled: &CancellationToken) -> io::Result<()> {
-    match cancelled.is_cancelled() {
-        true => Err(io::Error::other("the restore was cancelled")),
-        false => Ok(()),
+    if cancelled.is_cancelled() {
+        return Err(io::Error::other("the restore was cancelled"));
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -122,7 +123,7 @@ mod tests {
     fn a_copy_returns_every_range_until_it_is_cancelled() {
         let dir = tempfile::tempdir().unwrap();
         for len in [2 * BLOCK_BYTES, 2 * BLOCK_BYTES + 32] {
-            let content = Vec::from_iter((0..len).map(|position| (position % 251) as u8));
+            let content: Vec<u8> = (0..len).map(|position| (position % 251) as u8).collect();
             let cancelled = CancellationToken::new();
             let mut copy = BaseCopy::create(dir.path(), true, cancelled.clone()).unwrap();
             for piece in content.chunks(5000) {

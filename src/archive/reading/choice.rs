@@ -4,11 +4,9 @@
 //! since.** So does a restored cluster's line that began after the other's end, and the later part of
 //! a line that a lost `start` has split.
 
-use super::lines::Line;
+use super::lines::{Line, Stretch};
 use super::plan::Target;
 use crate::archive::ArchiveError;
-
-const SEVERAL_LINES: &str = "several lines fit; choose one with --line";
 
 /// A line that is younger than this and has no base has probably never had one.
 const FIRST_BASE_MS: u64 = 10 * 60 * 1000;
@@ -16,7 +14,7 @@ const FIRST_BASE_MS: u64 = 10 * 60 * 1000;
 impl Line {
     /// Whether the line began after `other` had ended, by the clocks and by the order of the runs.
     fn follows(&self, other: &Line) -> bool {
-        self.parts[0].0.name.time() >= other.newest_run().name.time()
+        self.oldest_run().name.time() >= other.newest_run().name.time()
             && self.shared_with(other).is_none()
             && self.span().from.time() >= other.complete_at()
     }
@@ -26,25 +24,36 @@ impl Line {
             .runs()
             .max_by_key(|run| &run.name)
             .expect("a line has a run");
-        let starts = self.parts.iter().flat_map(|(run, _)| &run.start);
-        let record = starts
-            .flat_map(|it| &it.replaced)
-            .find(|it| it.run == last.name.text);
-        let (first, from) = (&self.parts[0].0, self.span().from);
-        let is_rest = first.start.is_err()
+        let record = self
+            .parts
+            .iter()
+            .flat_map(|(run, _)| &run.start)
+            .flat_map(|start| &start.replaced)
+            .find(|replaced| replaced.run == last.name.text);
+        if let Some(record) = record
+            && let Some(heartbeat) = last.heartbeat
+        {
+            return record.heartbeat_ms == heartbeat.time_ms;
+        }
+
+        // A lost `start` splits a line in two, and the later part replaces the earlier one.
+        let first = self.oldest_run();
+        let from = self.span().from;
+        let is_later_part = first.start.is_err()
             && self.cluster_id() == other.cluster_id()
             && first.name > last.name
             && from.index >= last.last_index();
+        if is_later_part {
+            return true;
+        }
+
         let is_restored =
             from.is_of_restored_cluster() && from.revision >= other.span().to.revision;
-        match (record, last.heartbeat) {
-            (Some(record), Some(heartbeat)) => record.heartbeat_ms == heartbeat.time_ms,
-            _ => is_rest || ((record.is_some() || is_restored) && self.follows(other)),
-        }
+        (record.is_some() || is_restored) && self.follows(other)
     }
 
     pub(crate) fn replaced_by<'a>(&'a self, lines: &'a [Line]) -> Option<&'a Line> {
-        self.others(lines).find(|it| it.replaces(self))
+        self.others(lines).find(|other| other.replaces(self))
     }
 }
 
@@ -52,10 +61,10 @@ impl Target {
     /// A line fits the times after its end too, until its cluster has begun another.
     fn may_be_in(self, line: &Line, lines: &[Line]) -> bool {
         let span = line.span();
-        let has_taken_over = |it: &Line| {
-            let is_next = it.cluster_id() == line.cluster_id() && it.follows(line);
+        let has_taken_over = |other: &Line| {
+            let is_next = other.cluster_id() == line.cluster_id() && other.follows(line);
             let is_after = matches!(self, Target::Time(time) if time > line.complete_at());
-            (is_next || (is_after && it.replaces(line))) && !self.is_before(it.span().from)
+            (is_next || (is_after && other.replaces(line))) && !self.is_before(other.span().from)
         };
         let is_beyond = match self {
             Target::Newest => line.replaced_by(lines).is_some(),
@@ -68,12 +77,39 @@ impl Target {
     /// Whether the time is after the end of `line`, and before another line of its cluster begins.
     /// The cluster may have taken writes then that no line has.
     fn is_between(self, line: &Line, lines: &[Line]) -> bool {
-        let is_later = |it: &Line| {
-            (it.cluster_id() == line.cluster_id() || it.replaces(line))
-                && self.is_before(it.span().from)
+        let is_later = |other: &Line| {
+            (other.cluster_id() == line.cluster_id() || other.replaces(line))
+                && self.is_before(other.span().from)
         };
         let is_covered = matches!(self, Target::Time(time) if time <= line.complete_at());
         !is_covered && !self.is_reached_at(line.span().to) && lines.iter().any(is_later)
+    }
+}
+
+/// Why no line was chosen.
+enum ChoiceError<'a> {
+    UnknownName(String),
+    NoneFits,
+    BetweenLines,
+    SeveralFit(Vec<&'a Line>),
+}
+
+impl ChoiceError<'_> {
+    /// Makes an error that lists the lines from which the user can choose.
+    fn explain(self, lines: &[Line]) -> ArchiveError {
+        match self {
+            ChoiceError::UnknownName(name) => {
+                error_listing(&format!("the archive has no line {name:?}"), lines)
+            }
+            ChoiceError::NoneFits => error_listing("no line of the archive has that moment", lines),
+            ChoiceError::BetweenLines => error_listing(
+                "that time is between two lines; --line restores the end of the earlier one",
+                lines,
+            ),
+            ChoiceError::SeveralFit(fitting) => {
+                error_listing("several lines fit; choose one with --line", fitting)
+            }
+        }
     }
 }
 
@@ -83,61 +119,78 @@ pub(crate) fn choose<'a>(
     name: Option<&str>,
     target: Target,
 ) -> Result<&'a Line, ArchiveError> {
-    let those = |fits: &dyn Fn(&Line) -> bool| Vec::from_iter(lines.iter().filter(|it| fits(it)));
-    let mut fitting = match name {
-        Some(name) => those(&|line| line.name() == name),
-        None => those(&|line| lines.len() == 1 || target.may_be_in(line, lines)),
+    let chosen = match name {
+        Some(name) => choose_by_name(lines, name),
+        None => choose_by_target(lines, target),
     };
-    // A line is named after its newest run, so a change of leader gives it another name.
-    if let (Some(name), []) = (name, &fitting[..]) {
-        fitting = those(&|line| line.runs().any(|run| run.name.short() == name));
-    }
-    let question = match (&fitting[..], name) {
-        ([line], None) if target.is_between(line, lines) => {
-            "that time is between two lines; --line restores the end of the earlier one".to_owned()
-        }
-        ([line], _) => return Ok(line),
-        ([], Some(name)) => format!("the archive has no line {name:?}"),
-        ([], None) => "no line of the archive has that moment".to_owned(),
-        _ => SEVERAL_LINES.to_owned(),
-    };
-    let shown = match fitting.len() {
-        0 | 1 => Vec::from_iter(lines),
-        _ => fitting,
-    };
-    let describe = |line: &Line| {
-        let (name, id, span) = (line.name(), line.cluster_id(), line.span());
-        let problem = line
-            .problem()
-            .map_or(String::new(), |text| format!("; {text}"));
-        format!(
-            "\n  {name}: cluster {id:x}, from {} to {}{problem}",
-            span.from, span.to
-        )
-    };
-    let list = String::from_iter(shown.into_iter().map(describe));
-    Err(ArchiveError::Target(format!("{question}:{list}")))
+    chosen.map_err(|error| error.explain(lines))
 }
 
-/// The line that a founder restores. It passes over a cluster that was lost before its first base.
+fn choose_by_name<'a>(lines: &'a [Line], name: &str) -> Result<&'a Line, ChoiceError<'a>> {
+    let mut fitting: Vec<_> = lines.iter().filter(|line| line.name() == name).collect();
+    // A line is named after its newest run, so a change of leader gives it another name.
+    if fitting.is_empty() {
+        let had_name = |line: &&Line| line.runs().any(|run| run.name.short() == name);
+        fitting = lines.iter().filter(had_name).collect();
+    }
+    match fitting[..] {
+        [] => Err(ChoiceError::UnknownName(name.to_owned())),
+        [line] => Ok(line),
+        _ => Err(ChoiceError::SeveralFit(fitting)),
+    }
+}
+
+fn choose_by_target(lines: &[Line], target: Target) -> Result<&Line, ChoiceError<'_>> {
+    let fits = |line: &&Line| lines.len() == 1 || target.may_be_in(line, lines);
+    let fitting: Vec<_> = lines.iter().filter(fits).collect();
+    match fitting[..] {
+        [] => Err(ChoiceError::NoneFits),
+        [line] if target.is_between(line, lines) => Err(ChoiceError::BetweenLines),
+        [line] => Ok(line),
+        _ => Err(ChoiceError::SeveralFit(fitting)),
+    }
+}
+
+/// An error that gives `reason`, and then describes each of `lines`.
+fn error_listing<'a>(reason: &str, lines: impl IntoIterator<Item = &'a Line>) -> ArchiveError {
+    let mut message = format!("{reason}:");
+    for line in lines {
+        let name = line.name();
+        let id = line.cluster_id();
+        let Stretch { from, to } = line.span();
+        message += &format!("\n  {name}: cluster {id:x}, from {from} to {to}");
+        if let Some(problem) = line.problem() {
+            message += &format!("; {problem}");
+        }
+    }
+    ArchiveError::Target(message)
+}
+
+/// The line to restore automatically at startup. The line of a restored cluster that was lost before
+/// its first base is skipped, and removed from `lines`.
 pub(in crate::archive) fn line_to_come_back_from(
     lines: &mut Vec<Line>,
 ) -> Result<&Line, ArchiveError> {
     let is_unfinished = |line: &Line| {
-        let (span, start) = (line.span(), &line.parts[0].0.start);
+        let span = line.span();
+        let start = &line.oldest_run().start;
         line.bases().next().is_none()
             && start
                 .as_ref()
-                .is_ok_and(|it| it.parent.is_none() && !it.replaced.is_empty())
+                .is_ok_and(|start| start.parent.is_none() && !start.replaced.is_empty())
             && span.from.is_of_restored_cluster()
             && span.from.time_ms.abs_diff(line.complete_at().0) < FIRST_BASE_MS
     };
     if !lines.iter().all(is_unfinished) {
         lines.retain(|line| !is_unfinished(line));
     }
-    choose(lines, None, Target::Newest).map_err(|error| {
-        let advice =
-            "several lines fit; remove all but one with `stele archive prune URL --line NAME`";
-        ArchiveError::Target(error.to_string().replace(SEVERAL_LINES, advice))
+
+    choose_by_target(lines, Target::Newest).map_err(|error| match error {
+        // The server has no --line flag.
+        ChoiceError::SeveralFit(fitting) => error_listing(
+            "several lines fit; remove all but one with `stele archive prune URL --line NAME`",
+            fitting,
+        ),
+        error => error.explain(lines),
     })
 }

@@ -1,4 +1,4 @@
-//! Work on a line whose writer must be gone: founding a cluster from it, and deleting it.
+//! Work on a line whose writer must be gone: creating a cluster from it, and deleting it.
 //!
 //! **A line has ended if it stays the same for three heartbeats.** That compares no clocks. A writer
 //! that runs, but cannot reach the bucket, looks the same.
@@ -14,6 +14,7 @@ use super::choice::line_to_come_back_from;
 use super::lines::{Catalog, Line, line_of};
 use super::plan::Target;
 use super::restore::replay_to;
+use super::runs::Run;
 use super::seen::SeenRevisions;
 use super::verify::check_whole;
 use crate::archive::removal::RunRemoval;
@@ -22,9 +23,9 @@ use crate::formats::snapshot::{Founding, Restored};
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::members::Identity;
 
-/// The watch outlasts an election, even if heartbeats are frequent.
-const MIN_WATCH: Duration = Duration::from_secs(5);
-const MAX_WATCH: Duration = Duration::from_secs(30);
+/// A line must stay unchanged for longer than an election takes, even if heartbeats are frequent.
+const MIN_QUIET_PERIOD: Duration = Duration::from_secs(5);
+const MAX_QUIET_PERIOD: Duration = Duration::from_secs(30);
 
 /// The empty member that restores an archive.
 pub(crate) struct Founder {
@@ -94,16 +95,19 @@ impl EndedLine {
         else {
             return Ok(None);
         };
-        let signs = SignsOfLife::of(&lines);
+
+        let activity = WriterActivity::of(&lines);
         let highest = SeenRevisions::highest_of(&lines);
         let own_line = founder.own_line(&lines);
         let line = line_to_come_back_from(&mut lines)?;
         founder.check_owns(line, own_line.as_deref())?;
+
         info!(line = line.name(), end = %line.span().to, "checking that the archive's writer is gone");
-        let check_quiet = async || signs.check_same(&Catalog::read(bucket).await?.lines);
-        sleep(watch_time(line)).await;
+        let check_quiet = async || activity.check_unchanged(&Catalog::read(bucket).await?.lines);
+        sleep(quiet_period(line)).await;
         check_quiet().await?;
         check_whole(bucket, line)?;
+
         info!(line = line.name(), "restoring the archive");
         let cancelled = founder.cancelled;
         let (replay, state) = replay_to(
@@ -119,6 +123,7 @@ impl EndedLine {
             revision: state.revision(),
             ..replay.checked
         };
+
         let seen = SeenRevisions::now(highest.max(state.revision()), line);
         let founding = Founding {
             identity: founder.identity,
@@ -128,6 +133,8 @@ impl EndedLine {
         drop(state);
         let (state_dir, restored) = replay.into_member_store(&founding)?;
         assert!(restored.revision > seen.possible);
+
+        // The writer may have resumed during the replay.
         check_quiet().await?;
         Ok(Some(EndedLine {
             name: line.name().to_owned(),
@@ -138,94 +145,121 @@ impl EndedLine {
     }
 }
 
-/// All that a writer changes: each run with its last entry, and the time at which the bucket got its
-/// heartbeat. A listing shows that without the key, and for an object in cold storage too.
-struct SignsOfLife(Vec<(String, u64, Option<i64>)>);
+/// The properties of a run that change while it has a writer. A listing shows them without the
+/// encryption key, and also for objects in cold storage.
+#[derive(PartialEq)]
+struct RunActivity {
+    name: String,
+    last_index: u64,
+    heartbeat_modified_ms: Option<i64>,
+}
 
-impl SignsOfLife {
-    fn of<'a>(lines: impl IntoIterator<Item = &'a Line>) -> SignsOfLife {
-        let runs = lines
-            .into_iter()
-            .flat_map(|line| line.repeats.iter().chain([line.newest_run()]));
-        SignsOfLife(
-            runs.map(|run| (run.name.text.clone(), run.last_index(), run.heartbeat_stamp))
-                .collect(),
-        )
-    }
-
-    fn check_same<'a>(
-        &self,
-        lines: impl IntoIterator<Item = &'a Line>,
-    ) -> Result<(), ArchiveError> {
-        let has_changed = |line: &&Line| {
-            !SignsOfLife::of([*line])
-                .0
-                .iter()
-                .all(|it| self.0.contains(it))
-        };
-        lines.into_iter().find(has_changed).map_or(Ok(()), |line| {
-            let (name, id) = (line.name(), line.cluster_id());
-            Err(ArchiveError::Target(format!(
-                "cluster {id:x} is still writing line {name}"
-            )))
-        })
+impl RunActivity {
+    fn of(run: &Run) -> RunActivity {
+        RunActivity {
+            name: run.name.text.clone(),
+            last_index: run.last_index(),
+            heartbeat_modified_ms: run.heartbeat_modified_ms,
+        }
     }
 }
 
-/// Watches the lines of this cluster id. Returns early at a sign of life.
+/// The runs that may still have a writer, as one listing showed them.
+struct WriterActivity {
+    runs: Vec<RunActivity>,
+}
+
+impl WriterActivity {
+    fn of<'a>(lines: impl IntoIterator<Item = &'a Line>) -> WriterActivity {
+        let runs = lines
+            .into_iter()
+            .flat_map(|line| line.repeats.iter().chain([line.newest_run()]))
+            .map(|run| RunActivity::of(run))
+            .collect();
+        WriterActivity { runs }
+    }
+
+    /// Fails if one of `lines`, which are from a later listing, has been written since.
+    fn check_unchanged<'a>(
+        &self,
+        lines: impl IntoIterator<Item = &'a Line>,
+    ) -> Result<(), ArchiveError> {
+        for line in lines {
+            let later = WriterActivity::of([line]);
+            if later.runs.iter().any(|run| !self.runs.contains(run)) {
+                return Err(ArchiveError::Target(format!(
+                    "cluster {:x} is still writing line {}",
+                    line.cluster_id(),
+                    line.name()
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a line of this cluster id changes within its quiet period. Returns at the first change.
 pub(crate) async fn has_writer(catalog: &Catalog, cluster_id: u64) -> Result<bool, ArchiveError> {
-    /// Each one lists the whole archive.
+    /// Each check lists the whole archive.
     const CHECKS: u32 = 5;
     let is_own = |line: &&Line| line.cluster_id() == cluster_id;
-    let Some(time) = catalog.lines.iter().filter(is_own).map(watch_time).max() else {
+    let own_lines = catalog.lines.iter().filter(is_own);
+    let Some(period) = own_lines.map(quiet_period).max() else {
         return Ok(false);
     };
-    let signs = SignsOfLife::of(&catalog.lines);
+    let activity = WriterActivity::of(&catalog.lines);
     for _ in 0..CHECKS {
-        sleep(time / CHECKS).await;
+        sleep(period / CHECKS).await;
         let later = Catalog::read(&catalog.bucket).await?.lines;
-        if signs.check_same(later.iter().filter(is_own)).is_err() {
+        if activity
+            .check_unchanged(later.iter().filter(is_own))
+            .is_err()
+        {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-fn watch_time(line: &Line) -> Duration {
-    let time = line
-        .heartbeat()
-        .map(|it| Duration::from_millis(it.interval_ms) * 3);
-    time.map_or(MAX_WATCH, |it| it.clamp(MIN_WATCH, MAX_WATCH))
+/// How long a line must stay unchanged before its writer counts as gone.
+fn quiet_period(line: &Line) -> Duration {
+    let Some(heartbeat) = line.heartbeat() else {
+        return MAX_QUIET_PERIOD;
+    };
+    let interval = Duration::from_millis(heartbeat.interval_ms);
+    (interval * 3).clamp(MIN_QUIET_PERIOD, MAX_QUIET_PERIOD)
 }
 
-/// What must go for the archive to be without `line`. The other lines keep all that they use.
+/// Plans the deletion of `line`. The other lines keep all objects that they use.
 pub(crate) fn without<'a>(
     lines: &[Line],
     line: &'a Line,
 ) -> Result<Vec<RunRemoval<'a>>, ArchiveError> {
-    let others = || line.others(lines).flat_map(|it| &it.parts);
+    let others = || line.others(lines).flat_map(|other| &other.parts);
     for (run, _) in others() {
         if let Err(problem) = &run.start
             && run.name.cluster_id == line.cluster_id()
-            && run.name > line.parts[0].0.name
+            && run.name > line.oldest_run().name
         {
             let doubt = "a later run may depend on this line";
             return Err(ArchiveError::Target(format!("{doubt}, but {problem}")));
         }
     }
-    // The newest run goes first, so that an interruption leaves a shorter line.
+
+    // The newest run is deleted first, so that an interruption leaves a shorter line.
+    let newest_first = line.parts.iter().rev().map(|(run, _)| run);
     let mut removals = Vec::new();
-    for run in line
-        .repeats
-        .iter()
-        .chain(line.parts.iter().rev().map(|(run, _)| run))
-    {
-        let used = others().filter(|(other, _)| other.name == run.name);
-        let first = used.map(|(_, last)| last.saturating_add(1)).max();
-        let entries = first.unwrap_or(0)..u64::MAX;
+    for run in line.repeats.iter().chain(newest_first) {
+        let shared = || others().filter(|(other, _)| other.name == run.name);
+        let first_unused = shared().map(|(_, last)| last.saturating_add(1)).max();
+        let entries = first_unused.unwrap_or(0)..u64::MAX;
+        debug_assert!(
+            shared().all(|(_, last)| !entries.contains(last)),
+            "pruning must keep the entries that another line uses"
+        );
         removals.push(RunRemoval { run, entries });
     }
-    removals.retain(|it| !it.is_empty());
+    removals.retain(|removal| !removal.is_empty());
     Ok(removals)
 }
 
@@ -235,9 +269,11 @@ pub(crate) async fn prune(
     line: &Line,
     removals: &[RunRemoval<'_>],
 ) -> Result<(), ArchiveError> {
-    sleep(watch_time(line)).await;
+    sleep(quiet_period(line)).await;
     let later = Catalog::read(bucket).await?.lines;
-    SignsOfLife::of([line]).check_same(line_of(&later, &line.newest_run().name.text))?;
+    let same_line = line_of(&later, &line.newest_run().name.text);
+    WriterActivity::of([line]).check_unchanged(same_line)?;
+
     for removal in removals {
         removal.carry_out(bucket).await?;
     }

@@ -1,6 +1,6 @@
 //! Chains runs into lines. A line is one history.
 //!
-//! Each run with its ancestors is a candidate. A candidate is no line of its own if a longer line
+//! Each run with its ancestors is a candidate. A candidate is not a separate line if a longer line
 //! has its last proposal. That is how a deposed leader's late segments differ from a real fork,
 //! such as a cluster that was started from a copy of the data directory.
 
@@ -17,10 +17,12 @@ use crate::archive::format::{
 use crate::archive::{ArchiveError, Bucket};
 
 /// After the first listing has worked, a reader repeats a failing request for this long.
-const PATIENCE: Duration = Duration::from_secs(10 * 60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
+/// Two first bases within this time may be from successive leaders of one cluster.
 const TWIN_BASES_MS: u64 = 60_000;
 
+/// A chain of runs that continue each other. It has at least one run.
 #[derive(Debug)]
 pub(crate) struct Line {
     /// Each run, oldest first, with its last entry that belongs to this line.
@@ -44,14 +46,20 @@ impl Line {
         };
         let chain = std::iter::successors(Some((run.clone(), u64::MAX)), parent_of);
         // The limit ends a cycle, which only a forged archive has.
-        let mut parts = Vec::from_iter(chain.take(runs.len()));
+        let mut parts: Vec<_> = chain.take(runs.len()).collect();
         parts.reverse();
         let repeats = Vec::new();
         Line { parts, repeats }
     }
 
+    pub(super) fn oldest_run(&self) -> &Arc<Run> {
+        let (run, _) = self.parts.first().expect("a line has a run");
+        run
+    }
+
     pub(in crate::archive) fn newest_run(&self) -> &Arc<Run> {
-        &self.parts.last().expect("a line has a run").0
+        let (run, _) = self.parts.last().expect("a line has a run");
+        run
     }
 
     /// The short name of the newest run.
@@ -75,20 +83,30 @@ impl Line {
 
     pub(in crate::archive) fn bases(&self) -> impl DoubleEndedIterator<Item = (&Run, &BaseName)> {
         self.parts.iter().flat_map(|(run, last)| {
-            let count = run.bases.partition_point(|it| it.moment.index <= *last);
+            let count = run.bases.partition_point(|base| base.moment.index <= *last);
             run.bases[..count].iter().map(move |base| (&**run, base))
         })
     }
 
-    /// In the order of their last entries, without those that a later one of their run repeats. A
-    /// run's first segment overlaps its parent's last.
+    /// The moment of the line's oldest base.
+    pub(super) fn first_base(&self) -> Option<Moment> {
+        self.bases().next().map(|(_, base)| base.moment)
+    }
+
+    /// The segments in the order of their last entries, except those that were merged into a later
+    /// one. A run's first segment overlaps its parent's last.
     pub(in crate::archive) fn segments(
         &self,
     ) -> impl DoubleEndedIterator<Item = (&Run, &SegmentName)> {
         self.parts.iter().flat_map(|(run, last)| {
             let mut needed: Vec<(&Run, &SegmentName)> = Vec::new();
-            for segment in run.segments.iter().take_while(|it| it.end.index <= *last) {
-                while needed.pop_if(|(_, it)| it.first >= segment.first).is_some() {}
+            for segment in &run.segments {
+                if segment.end.index > *last {
+                    break;
+                }
+                let is_repeated =
+                    |(_, earlier): &mut (_, &SegmentName)| earlier.first >= segment.first;
+                while needed.pop_if(is_repeated).is_some() {}
                 needed.push((run, segment));
             }
             needed
@@ -97,11 +115,15 @@ impl Line {
 
     /// The heartbeat of the last writer, unless that is of release 0.1.0.
     pub(in crate::archive) fn heartbeat(&self) -> Option<WriterHeartbeat> {
-        let is_old = |run: &Run| run.start.as_ref().is_ok_and(|it| it.retention.is_none());
-        let telling = self
+        let predates_heartbeats = |run: &Run| {
+            run.start
+                .as_ref()
+                .is_ok_and(|start| start.retention.is_none())
+        };
+        let writers = self
             .runs()
-            .filter(|run| run.heartbeat.is_some() || is_old(run));
-        telling.max_by_key(|run| &run.name)?.heartbeat
+            .filter(|run| run.heartbeat.is_some() || predates_heartbeats(run));
+        writers.max_by_key(|run| &run.name)?.heartbeat
     }
 
     /// The cluster of the last writer whose start can be read, if its release records that.
@@ -113,47 +135,55 @@ impl Line {
 
     /// The last time at which the line is known to have had all of its cluster's writes.
     pub(crate) fn complete_at(&self) -> Time {
-        let (end, heartbeat) = (self.span().to, self.heartbeat());
-        let told = heartbeat.filter(|it| it.last >= end.index);
-        told.map_or(end.time(), |it| {
-            Time(it.time_ms.saturating_sub_unsigned(it.age_ms))
-        })
+        let end = self.span().to;
+        match self.heartbeat() {
+            Some(heartbeat) if heartbeat.last >= end.index => {
+                Time(heartbeat.time_ms.saturating_sub_unsigned(heartbeat.age_ms))
+            }
+            _ => end.time(),
+        }
     }
 
-    /// Where the clock went back, in order. Release 0.1.0 has not recorded that, but the names of its
-    /// segments show most of it.
+    /// The points at which the clock went back, in order.
     pub(crate) fn clock_steps(&self) -> Vec<ClockStep> {
         let mut steps: Vec<ClockStep> = Vec::new();
         for (run, last) in &self.parts {
-            steps.extend(run.steps.iter().filter(|it| it.from.index < *last));
+            steps.extend(run.steps.iter().filter(|step| step.from.index < *last));
         }
+
+        // Release 0.1.0 did not record steps, but the names of its segments show most of them.
         let ends = || {
             self.segments()
-                .map(|(_, it)| it.end)
-                .filter(|it| it.time_ms > 0)
+                .map(|(_, segment)| segment.end)
+                .filter(|end| end.time_ms > 0)
         };
         for (from, to) in ends().zip(ends().skip(1)) {
-            let is_recorded = |it: &ClockStep| (from.index..to.index).contains(&it.from.index);
-            let step =
-                ClockStep::between(from, to.time()).filter(|_| !steps.iter().any(is_recorded));
-            steps.extend(step);
+            let is_recorded = |step: &ClockStep| (from.index..to.index).contains(&step.from.index);
+            if let Some(step) = ClockStep::between(from, to.time())
+                && !steps.iter().any(is_recorded)
+            {
+                steps.push(step);
+            }
         }
-        let first = self.bases().next().map_or(0, |(_, it)| it.moment.index);
-        steps.retain(|it| it.from.index >= first);
-        steps.sort_by_key(|it| it.from.index);
+
+        let first = self.first_base().map_or(0, |base| base.index);
+        steps.retain(|step| step.from.index >= first);
+        steps.sort_by_key(|step| step.from.index);
         steps
     }
 
     /// The first and the last moment of which the line has an object, restorable or not.
     pub(crate) fn span(&self) -> Stretch {
-        let (mut bases, mut segments) = (self.bases(), self.segments());
-        let bases = [bases.next(), bases.next_back()].into_iter().flatten();
-        let segments = [segments.next(), segments.next_back()]
-            .into_iter()
-            .flatten();
-        let ends = segments
-            .map(|(_, it)| it.end)
-            .chain(bases.map(|(_, it)| it.moment));
+        let mut bases = self.bases().map(|(_, base)| base.moment);
+        let mut segments = self.segments().map(|(_, segment)| segment.end);
+        let candidates = [
+            segments.next(),
+            segments.next_back(),
+            bases.next(),
+            bases.next_back(),
+        ];
+        let ends = candidates.into_iter().flatten();
+
         let order = |moment: &Moment| (moment.index, moment.time_ms);
         Stretch {
             from: ends.clone().min_by_key(order).unwrap_or_default(),
@@ -161,17 +191,19 @@ impl Line {
         }
     }
 
+    /// The ranges of moments that can be restored, oldest first.
     pub(crate) fn stretches(&self) -> Vec<Stretch> {
         let mut stretches: Vec<Stretch> = Vec::new();
         let mut segments = self.segments().map(|(_, segment)| segment).peekable();
         for (_, base) in self.bases() {
             let from = base.moment;
+            // A base within the previous stretch extends it. Any other base begins a new one.
             let earlier = stretches.pop_if(|stretch| from.index <= stretch.to.index);
             let mut stretch = earlier.unwrap_or(Stretch { from, to: from });
             if from.index == stretch.to.index {
                 stretch.to.time_ms = stretch.to.time_ms.max(from.time_ms);
             }
-            while let Some(segment) = segments.next_if(|it| it.first <= stretch.to.index + 1) {
+            while let Some(segment) = segments.next_if(|next| next.first <= stretch.to.index + 1) {
                 if segment.end.index > stretch.to.index {
                     let revision = stretch.to.revision.max(segment.end.revision);
                     stretch.to = Moment {
@@ -209,18 +241,19 @@ impl Line {
     /// The last moment that both lines have, if one has forked from the other.
     pub(crate) fn shared_with(&self, other: &Line) -> Option<Moment> {
         let pairs = self.parts.iter().zip(&other.parts);
-        let shared = pairs.take_while(|(own, other)| Arc::ptr_eq(&own.0, &other.0));
+        let shared = pairs.take_while(|((own, _), (other, _))| Arc::ptr_eq(own, other));
         let ((run, own_last), (_, other_last)) = shared.last()?;
         let mut ends = run.segments.iter().map(|segment| segment.end);
         ends.rfind(|end| end.index <= *own_last.min(other_last))
     }
 
     /// The number of runs that the line shares with a fork, if expiry has removed what followed them.
-    fn outgrown_runs(&self, lines: &[Line]) -> Option<usize> {
+    fn detached_runs(&self, lines: &[Line]) -> Option<usize> {
         let is_shared = |run: &Run| self.others(lines).any(|line| line.has(&run.name.text));
         let count = self.parts.iter().position(|(run, _)| !is_shared(run))?;
-        let run = &self.parts[count].0;
-        let (segment, base) = (run.segments.first()?, run.bases.first()?);
+        let (run, _) = &self.parts[count];
+        let segment = run.segments.first()?;
+        let base = run.bases.first()?;
         let has_expired = segment.first > run.start.as_ref().ok()?.first
             && segment.end.index >= base.moment.index;
         has_expired.then_some(count)
@@ -235,35 +268,52 @@ impl Line {
             return Ok(true);
         }
         let Some(tail) = run.segments.last() else {
-            return Ok(run.bases.is_empty() && run.parent().is_some_and(|it| self.has(&it.run)));
+            return Ok(
+                run.bases.is_empty() && run.parent().is_some_and(|parent| self.has(&parent.run))
+            );
         };
-        let first_base = |line: &Line| line.bases().next().map_or(u64::MAX, |it| it.1.moment.index);
-        // A line with an earlier base stays apart, unless two leaders have each written the first one.
-        let base_time = |line: &Line| Some(line.bases().next()?.1.moment.time_ms);
-        let is_twin = base_time(self)
-            .zip(base_time(other))
-            .is_some_and(|(a, b)| a.abs_diff(b) < TWIN_BASES_MS);
-        if self.cluster_id() != other.cluster_id()
-            || (first_base(other) < first_base(self) && !is_twin)
-        {
+        if self.cluster_id() != other.cluster_id() || other.has_earlier_base_than(self) {
             return Ok(false);
         }
-        let compare = async {
-            let tail = get_segment(bucket, &run.name, tail).await?;
-            let Some(index) = tail.anchor() else {
-                return Ok(false);
-            };
-            let mut segments = self.segments();
-            match segments.find(|(_, it)| (it.first..=it.end.index).contains(&index)) {
-                Some((run, name)) => {
-                    let own = get_segment(bucket, &run.name, name).await?;
-                    Ok(own.entry(index) == tail.entry(index))
-                }
-                None => Ok(false),
-            }
+
+        // A line that cannot be compared stays separate. Its replay will name the bad object.
+        let compared = self.has_last_proposal_of(bucket, run, tail).await;
+        Ok(unless_bad_object(compared)?.unwrap_or(false))
+    }
+
+    /// Whether this line can restore an older state than `other`. It does not count if two
+    /// successive leaders have each written the cluster's first base.
+    fn has_earlier_base_than(&self, other: &Line) -> bool {
+        let Some(own_base) = self.first_base() else {
+            return false;
         };
-        // A line that cannot be compared stays apart. Its replay will name the bad object.
-        Ok(unless_bad_object(compare.await)?.unwrap_or(false))
+        let Some(other_base) = other.first_base() else {
+            return true;
+        };
+        let is_twin = own_base.time_ms.abs_diff(other_base.time_ms) < TWIN_BASES_MS;
+        own_base.index < other_base.index && !is_twin
+    }
+
+    /// Whether this line has the last proposal of the segment `tail`, at the same index.
+    async fn has_last_proposal_of(
+        &self,
+        bucket: &Bucket,
+        run: &Run,
+        tail: &SegmentName,
+    ) -> Result<bool, ArchiveError> {
+        let tail = get_segment(bucket, &run.name, tail).await?;
+        let Some(index) = tail.anchor() else {
+            return Ok(false);
+        };
+
+        let covering = self
+            .segments()
+            .find(|(_, segment)| (segment.first..=segment.end.index).contains(&index));
+        let Some((own_run, own_name)) = covering else {
+            return Ok(false);
+        };
+        let own = get_segment(bucket, &own_run.name, own_name).await?;
+        Ok(own.entry(index) == tail.entry(index))
     }
 }
 
@@ -273,7 +323,7 @@ pub(in crate::archive) fn line_of<'a>(lines: &'a [Line], run: &str) -> Option<&'
     ending.or_else(|| lines.iter().find(|line| line.has(run)))
 }
 
-/// An archive's lines, oldest first, and a patient bucket to read them from.
+/// An archive's lines, oldest first, and its bucket, which retries failed requests.
 pub(crate) struct Catalog {
     pub(crate) bucket: Bucket,
     pub(crate) lines: Vec<Line>,
@@ -286,28 +336,37 @@ impl Catalog {
         Catalog::read_any(bucket).await?.ok_or_else(missing)
     }
 
-    /// `None` if nothing has ever been archived.
+    /// Returns `None` if nothing has ever been archived.
     pub(super) async fn read_any(bucket: &Bucket) -> Result<Option<Catalog>, ArchiveError> {
-        let (names, bucket) = (bucket.runs().await?, bucket.patient(PATIENCE)?);
+        let names = bucket.runs().await?;
+        let bucket = bucket.patient(RETRY_TIMEOUT)?;
         let runs = read_runs(&bucket, names).await?;
         let lines = lines_of(&bucket, &runs).await?;
-        match lines.last().map(Line::problem) {
-            None => Ok(None),
-            Some(Some(problem)) if runs.iter().all(|run| run.start.is_err()) => {
-                Err(ArchiveError::Target(problem.to_owned()))
-            }
-            Some(_) => Ok(Some(Catalog { bucket, lines })),
+
+        let Some(newest) = lines.last() else {
+            return Ok(None);
+        };
+        if let Some(problem) = newest.problem()
+            && runs.iter().all(|run| run.start.is_err())
+        {
+            return Err(ArchiveError::Target(problem.to_owned()));
         }
+        Ok(Some(Catalog { bucket, lines }))
     }
 }
 
+/// Groups the runs into lines, oldest first.
 pub(in crate::archive) async fn lines_of(
     bucket: &Bucket,
     runs: &[Arc<Run>],
 ) -> Result<Vec<Line>, ArchiveError> {
-    let by_name = HashMap::from_iter(runs.iter().map(|run| (run.name.text.as_str(), run)));
-    let mut longest_first = Vec::from_iter(runs);
+    let by_name: HashMap<_, _> = runs
+        .iter()
+        .map(|run| (run.name.text.as_str(), run))
+        .collect();
+    let mut longest_first: Vec<_> = runs.iter().collect();
     longest_first.sort_by_key(|run| Reverse((run.last_index(), &run.name)));
+
     let mut lines: Vec<Line> = Vec::new();
     'runs: for run in longest_first {
         let candidate = Line::ending_in(run, &by_name);
@@ -319,14 +378,15 @@ pub(in crate::archive) async fn lines_of(
                 continue 'runs;
             }
         }
-        // A run that has lost all its objects must not look as if it had never been.
-        if run.last_index() > 0 || run.heartbeat.is_some_and(|it| it.last > 0) {
+        // A run that has lost all its objects must not look as if it had never existed.
+        if run.last_index() > 0 || run.heartbeat.is_some_and(|heartbeat| heartbeat.last > 0) {
             lines.push(candidate);
         }
     }
+
     for number in 0..lines.len() {
-        let outgrown = lines[number].outgrown_runs(&lines).unwrap_or(0);
-        lines[number].parts.drain(..outgrown);
+        let detached = lines[number].detached_runs(&lines).unwrap_or(0);
+        lines[number].parts.drain(..detached);
     }
     lines.sort_by_cached_key(|line| (line.span().from.time_ms, line.span().to.time_ms));
     Ok(lines)

@@ -24,26 +24,30 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    /// Turns a time into each place at which the line's clock has passed it.
-    pub(super) fn places_in(self, line: &Line) -> Vec<Target> {
+    /// Returns one target for each time that the line's clock passed this one. There are several if
+    /// the clock went back. A target that is not a time is returned unchanged.
+    pub(super) fn occurrences_in(self, line: &Line) -> Vec<Target> {
         let Target::Time(time) = self else {
             return vec![self];
         };
-        let (mut places, mut after) = (Vec::new(), 0);
-        let mut from = line.bases().next().map_or(time, |(_, it)| it.moment.time());
+
+        let mut occurrences = Vec::new();
+        let mut after = 0;
+        let mut from = line.first_base().map_or(time, |base| base.time());
         for step in line.clock_steps() {
             let last = step.from.index;
             // The clock has run on for a while after its last reading.
             if (from.0..=step.from.time_ms + ClockStep::MIN_MS).contains(&time.0) {
-                places.push(Target::TimeAmong { time, after, last });
+                occurrences.push(Target::TimeAmong { time, after, last });
             }
-            (from, after) = (step.to, last);
+            from = step.to;
+            after = last;
         }
         if from <= time {
             let last = u64::MAX;
-            places.push(Target::TimeAmong { time, after, last });
+            occurrences.push(Target::TimeAmong { time, after, last });
         }
-        places
+        occurrences
     }
 
     pub(super) fn is_before(self, moment: Moment) -> bool {
@@ -71,6 +75,7 @@ impl Target {
     }
 }
 
+/// A base to load, and the segments to replay on it. No entry between them is missing.
 pub(super) struct Plan<'a> {
     pub(super) base: (&'a Run, &'a BaseName),
     pub(super) segments: Vec<(&'a Run, &'a SegmentName)>,
@@ -85,48 +90,60 @@ impl<'a> Plan<'a> {
         // Stop at the first base that is too new, in case a later leader's clock was behind.
         let bases = || {
             line.bases()
-                .take_while(|(_, it)| !target.is_before(it.moment))
+                .take_while(|(_, base)| !target.is_before(base.moment))
         };
-        let from = |base| match Plan::from(bucket, line, base, |end| target.is_reached_at(end)) {
-            (plan, None) => Ok(plan),
-            (_, Some(gap)) => Err(gap),
+        let plan_from = |base| {
+            let (plan, gap) = Plan::from_base(bucket, line, base, |end| target.is_reached_at(end));
+            match gap {
+                None => Ok(plan),
+                Some(gap) => Err(gap),
+            }
         };
+
         // A base that has the wanted revision may also have later changes of users and leases.
         if let Target::Revision(_) = target
             && let Some(base) = bases()
-                .filter(|(_, it)| !target.is_reached_at(it.moment))
+                .filter(|(_, base)| !target.is_reached_at(base.moment))
                 .last()
-            && let Ok(plan) = from(base)
+            && let Ok(plan) = plan_from(base)
             && target.is_reached_at(plan.end())
         {
             return Ok(plan);
         }
+
         let Some(base) = bases().last() else {
-            return Err(match line.bases().next() {
-                Some((_, first)) => ArchiveError::Target(format!(
-                    "the oldest state in the archive is {}",
-                    first.moment
-                )),
-                None => missing_base(bucket, &line.parts[0].0),
+            return Err(match line.first_base() {
+                Some(first) => {
+                    ArchiveError::Target(format!("the oldest state in the archive is {first}"))
+                }
+                None => missing_base(bucket, line.oldest_run()),
             });
         };
-        let plan = from(base)?;
-        let (end, newest) = (plan.end(), line.span().to);
-        match target {
-            _ if target.is_reached_at(end) => Ok(plan),
-            _ if end.index < newest.index => Err(ArchiveError::Target(format!(
-                "the archive has no entries between {end} and {newest}"
-            ))),
-            Target::Revision(_) | Target::Entry(_) => Err(ArchiveError::Target(format!(
-                "the newest state in the archive is {end}"
-            ))),
-            _ => Ok(plan),
+        let plan = plan_from(base)?;
+        let end = plan.end();
+        if target.is_reached_at(end) {
+            return Ok(plan);
         }
+
+        // The plan ends before the target. That is acceptable only at the end of the line, and only
+        // for a target that does not name an exact state.
+        let newest = line.span().to;
+        if end.index < newest.index {
+            return Err(ArchiveError::Target(format!(
+                "the archive has no entries between {end} and {newest}"
+            )));
+        }
+        if matches!(target, Target::Revision(_) | Target::Entry(_)) {
+            return Err(ArchiveError::Target(format!(
+                "the newest state in the archive is {end}"
+            )));
+        }
+        Ok(plan)
     }
 
-    /// Follows the segments after `base`, until `is_enough` or the line ends. If they break off
-    /// earlier, the error says why.
-    pub(super) fn from(
+    /// Follows the segments after `base`, until `is_enough` or the line ends. If a gap comes
+    /// first, returns the plan up to the gap, and an error that explains it.
+    pub(super) fn from_base(
         bucket: &Bucket,
         line: &'a Line,
         base: (&'a Run, &'a BaseName),
@@ -142,8 +159,13 @@ impl<'a> Plan<'a> {
                 return (plan, Some(gap(bucket, line, end, run, segment)));
             } else if segment.end.index > end.index {
                 // The writer does not check a segment that the next run repeats.
-                let is_repeated = |(_, it): &mut (_, &SegmentName)| it.first >= segment.first;
+                let is_repeated =
+                    |(_, earlier): &mut (_, &SegmentName)| earlier.first >= segment.first;
                 while plan.segments.pop_if(is_repeated).is_some() {}
+                debug_assert!(
+                    segment.first <= plan.end().index + 1,
+                    "dropping repeated segments must not leave a gap"
+                );
                 plan.segments.push((run, segment));
             }
         }
@@ -151,9 +173,10 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn end(&self) -> Moment {
+        let (_, base) = self.base;
         self.segments
             .last()
-            .map_or(self.base.1.moment, |(_, it)| it.end)
+            .map_or(base.moment, |(_, segment)| segment.end)
     }
 }
 
@@ -162,8 +185,11 @@ fn missing_base(bucket: &Bucket, run: &Run) -> ArchiveError {
     if let Err(problem) = &run.start {
         return ArchiveError::Target(format!("{problem}, and the line has no later base"));
     }
-    let continues =
-        |parent: &&ParentRun| run.start.as_ref().is_ok_and(|it| it.first <= parent.last);
+    let continues = |parent: &&ParentRun| {
+        run.start
+            .as_ref()
+            .is_ok_and(|start| start.first <= parent.last)
+    };
     match run.parent().filter(continues) {
         Some(parent) => bucket.bad(&parent.run, "is missing, and the line has no later base"),
         None => bucket.bad(
@@ -179,7 +205,8 @@ fn gap(bucket: &Bucket, line: &Line, end: Moment, run: &Run, next: &SegmentName)
     let later = later.map_or(String::new(), |(_, base)| {
         format!(", and again from {}", base.moment)
     });
-    let way_out = format!("a restore is possible up to {end}{later}");
+    let advice = format!("a restore is possible up to {end}{later}");
+
     let is_first = run
         .start
         .as_ref()
@@ -187,10 +214,10 @@ fn gap(bucket: &Bucket, line: &Line, end: Moment, run: &Run, next: &SegmentName)
     let lost = match run.parent().filter(|_| is_first) {
         Some(parent) if parent.last <= end.index => {
             let reason = "the archive has a gap, because the leader could not write to it";
-            return ArchiveError::Target(format!("{reason}; {way_out}"));
+            return ArchiveError::Target(format!("{reason}; {advice}"));
         }
         Some(parent) => format!("{}/log/{:020}", parent.run, parent.last),
         None => run.name.segments_from(next.first - 1),
     };
-    bucket.bad(&format!("{lost}-*"), format!("is missing; {way_out}"))
+    bucket.bad(&format!("{lost}-*"), format!("is missing; {advice}"))
 }

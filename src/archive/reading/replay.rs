@@ -44,10 +44,10 @@ const MAX_STAGED_BYTES: usize = 1 << 20;
 /// The store's folder in the temporary directory.
 const STATE: &str = "state";
 
-/// Receives the current step, and the part of it that is done.
+/// Receives the current step, and the fraction of it that is done.
 pub(super) type Report<'a> = &'a mut dyn FnMut(&str, f64);
 
-/// Where a replay takes its result.
+/// The point at which a replay captures the state that it returns.
 #[derive(Clone, Copy)]
 pub(super) enum Until {
     Index(u64),
@@ -69,7 +69,7 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// The store is made below `scratch`.
+    /// Downloads a base, and loads it into a new store below `scratch`.
     pub(super) async fn load(
         bucket: &Bucket,
         (run, base): (&Run, &BaseName),
@@ -77,11 +77,12 @@ impl Replay {
         cancelled: CancellationToken,
         report: Report<'_>,
     ) -> Result<Replay, ArchiveError> {
-        let (name, dir) = (run.name.base(base.moment), tempfile::tempdir_in(scratch)?);
+        let name = run.name.base(base.moment);
+        let dir = tempfile::tempdir_in(scratch)?;
         let state_dir = dir.path().join(STATE);
-        let is_tight = snapshot::is_short_of_room(base.bytes, dir.path());
-        let mut copy = BaseCopy::create(dir.path(), is_tight, cancelled.clone())?;
-        let downloaded = |part| report("downloading the base", part);
+        let should_compress = snapshot::is_short_of_room(base.bytes, dir.path());
+        let mut copy = BaseCopy::create(dir.path(), should_compress, cancelled.clone())?;
+        let downloaded = |fraction| report("downloading the base", fraction);
         bucket
             .download(&name, base.bytes, &mut copy, downloaded)
             .await?;
@@ -96,8 +97,9 @@ impl Replay {
                 format!("has the wrong name: it ends at entry {index}"),
             ));
         }
+
         let engine = Arc::new(Engine::open(&state_dir, &Settings::default())?);
-        let loaded = |part| report("loading the base", part);
+        let loaded = |fraction| report("loading the base", fraction);
         match snapshot::load(&file, &engine, &state_dir, 0, loaded) {
             Ok(_) => {}
             Err(RestoreError::File(error)) => return Err(damaged(error)),
@@ -120,8 +122,9 @@ impl Replay {
             dir,
         };
         replay
-            .check(base.moment)
+            .check_revision(base.moment)
             .map_err(|problem| bucket.bad(&name, problem))?;
+
         // A load leaves large values in table files. Until the first write, they can move to blob
         // files slice by slice. Later, freeing any of them needs room for a copy of all.
         if snapshot::is_short_of_room(replay.clean_bytes, scratch) {
@@ -139,19 +142,21 @@ impl Replay {
         until: Until,
         report: Report<'_>,
     ) -> Result<Changes, ArchiveError> {
-        let room = Arc::new(Semaphore::new(CONCURRENT_BYTES as usize));
+        let byte_permits = Arc::new(Semaphore::new(CONCURRENT_BYTES as usize));
         let download = |&(run, &name): &(&Run, &SegmentName)| {
-            let (bucket, run, room) = (bucket.clone(), run.name.clone(), room.clone());
+            let bucket = bucket.clone();
+            let run = run.name.clone();
+            let byte_permits = byte_permits.clone();
             tokio::spawn(async move {
-                let _share = room
-                    .acquire_many(name.bytes.min(CONCURRENT_BYTES) as u32)
-                    .await;
+                let bytes = name.bytes.min(CONCURRENT_BYTES) as u32;
+                let _permit = byte_permits.acquire_many(bytes).await;
                 get_segment(&bucket, &run, &name).await
             })
         };
         let mut downloads = stream::iter(segments)
             .map(download)
             .buffered(CONCURRENT_SEGMENTS);
+
         for (done, (run, name)) in segments.iter().enumerate() {
             if self.has_reached(until) {
                 break;
@@ -160,21 +165,23 @@ impl Replay {
             let start = run
                 .start
                 .as_ref()
-                .map_err(|it| ArchiveError::Target(it.clone()))?;
+                .map_err(|problem| ArchiveError::Target(problem.clone()))?;
             let segment = downloads.next().await.expect("each segment has one")?;
             let segment = segment.map_err(|error| {
                 error.advising(&format!("a restore is possible up to {}", self.checked))
             })?;
+
             let bad = |problem| bucket.bad(&run.name.segment(name), problem);
-            if let Some(state) =
-                self.apply_segment(&segment, &start.rules.decoder(), until, &bad)?
-            {
+            let decoder = start.rules.decoder();
+            if let Some(state) = self.apply_segment(&segment, &decoder, until, &bad)? {
                 return Ok(state);
             }
         }
         self.state()
     }
 
+    /// Returns the state at `until`, if the segment reaches it. `bad` makes an error that names the
+    /// segment.
     fn apply_segment(
         &mut self,
         segment: &ArchiveSegment,
@@ -182,11 +189,12 @@ impl Replay {
         until: Until,
         bad: &dyn Fn(String) -> ArchiveError,
     ) -> Result<Option<Changes>, ArchiveError> {
-        let (mut result, applied) = (None, self.machine.last_applied().index);
+        let mut result = None;
+        let applied = self.machine.last_applied().index;
         let mut moments = segment
             .moments
             .iter()
-            .filter(|it| it.index > applied)
+            .filter(|moment| moment.index > applied)
             .peekable();
         for (index, entry) in segment.indexed().filter(|(index, _)| *index > applied) {
             let last = self.machine.last_applied();
@@ -197,11 +205,12 @@ impl Replay {
                 Some(entry) => self.apply_entry(&entry, decoder, bad)?,
                 None => self.machine.skip(index, entry.term),
             }
+
             if result.is_none() && self.has_reached(until) {
                 result = Some(self.state()?);
             }
             if let Some(moment) = moments.next_if(|moment| moment.index == index) {
-                self.check(*moment).map_err(bad)?;
+                self.check_revision(*moment).map_err(bad)?;
             }
             if result.is_some() && (self.checked.index == index || moments.peek().is_none()) {
                 break;
@@ -217,11 +226,11 @@ impl Replay {
         bad: &dyn Fn(String) -> ArchiveError,
     ) -> Result<(), ArchiveError> {
         check_not_cancelled(&self.cancelled)?;
-        let (index, term) = (entry.index, entry.term);
-        let unknown = |error: &dyn std::error::Error| {
+        let Entry { index, term, .. } = *entry;
+        let unreadable = |error: &dyn std::error::Error| {
             bad(format!("has an unreadable entry {index}: {error}"))
         };
-        let Some(command) = decoder.command(entry).map_err(|error| unknown(&error))? else {
+        let Some(command) = decoder.command(entry).map_err(|error| unreadable(&error))? else {
             self.machine.skip(index, term);
             return Ok(());
         };
@@ -232,8 +241,9 @@ impl Replay {
             // The cluster has rejected the same commands.
             Ok(_reply_or_rejection) => {}
             Err(ApplyFault::Storage(error)) => return Err(error.into()),
-            Err(ApplyFault::Unknown(error)) => return Err(unknown(&error)),
+            Err(ApplyFault::Unknown(error)) => return Err(unreadable(&error)),
         }
+
         let is_compaction = matches!(command.body, Some(Body::Compaction(_)));
         if is_compaction || self.machine.staged_bytes() >= MAX_STAGED_BYTES {
             self.machine.commit()?;
@@ -241,13 +251,13 @@ impl Replay {
             while self.machine.can_merge() {
                 self.machine.merge_step()?;
             }
-            self.fit_disk()?;
+            self.reclaim_space()?;
         }
         Ok(())
     }
 
     /// Frees the space of compacted history, as the member did while it applied these entries.
-    fn fit_disk(&mut self) -> io::Result<()> {
+    fn reclaim_space(&mut self) -> io::Result<()> {
         self.engine.fit_merges().map_err(io::Error::other)?;
         let has_garbage = self.store.compacted_revision() > self.clean_revision;
         let grown_bytes = self.engine.total_bytes().saturating_sub(self.clean_bytes);
@@ -284,8 +294,8 @@ impl Replay {
         Ok((self.dir.keep().join(STATE), restored))
     }
 
-    /// The alarm was about the lost members' disks, and only they would have cleared it. A new member
-    /// raises its own if the store is still too large.
+    /// Clears NOSPACE. The alarm was about the lost members' disks, and only they would have cleared
+    /// it. A new member raises its own if the store is still too large.
     fn disarm_nospace(&mut self) -> Result<(), ArchiveError> {
         for alarm in self.machine.published().alarms().iter() {
             let request = AlarmRequest {
@@ -309,7 +319,8 @@ impl Replay {
         Ok(())
     }
 
-    fn check(&mut self, moment: Moment) -> Result<(), String> {
+    /// Fails unless the replay has the revision that the cluster had at `moment`.
+    fn check_revision(&mut self, moment: Moment) -> Result<(), String> {
         let found = self.machine.revision();
         if found != moment.revision {
             return Err(format!(

@@ -47,7 +47,8 @@ pub(crate) async fn restore(
 pub(crate) async fn hash_at(
     bucket: &Bucket,
     line: &Line,
-    (index, revision): (u64, i64),
+    index: u64,
+    revision: i64,
     scratch: &Path,
     report: Report<'_>,
 ) -> Result<Option<(u32, i64)>, ArchiveError> {
@@ -75,39 +76,47 @@ pub(super) async fn replay_to(
     cancelled: CancellationToken,
     report: Report<'_>,
 ) -> Result<(Replay, Changes), ArchiveError> {
-    let target = only_place(bucket, line, target).await?;
+    let target = only_occurrence(bucket, line, target).await?;
     let plan = Plan::new(bucket, line, target)?;
     let until = match target {
         Target::Revision(revision) => Until::Revision(revision),
         Target::Entry(index) => Until::Index(index),
         _ => Until::Index(last_moment(bucket, &plan, target).await?.index),
     };
-    let loaded = Replay::load(bucket, plan.base, scratch, cancelled, report).await;
-    let is_oldest = line.bases().next().map(|it| it.1) == Some(plan.base.1);
-    let mut replay = loaded.map_err(|error| match is_oldest {
-        true => error,
-        false => error.advising("move it away, and the restore uses the base before it"),
-    })?;
+
+    let (_, base) = plan.base;
+    let is_oldest = line.bases().next().is_some_and(|(_, first)| first == base);
+    let mut replay = match Replay::load(bucket, plan.base, scratch, cancelled, report).await {
+        Ok(replay) => replay,
+        Err(error) if is_oldest => return Err(error),
+        Err(error) => {
+            return Err(error.advising("move it away, and the restore uses the base before it"));
+        }
+    };
     let state = replay.apply(bucket, &plan.segments, until, report).await?;
     Ok((replay, state))
 }
 
 /// Fails if the clock has passed the target's time more than once.
-async fn only_place(bucket: &Bucket, line: &Line, target: Target) -> Result<Target, ArchiveError> {
-    let places = target.places_in(line);
-    if places.len() <= 1 {
-        return Ok(places.first().copied().unwrap_or(target));
+async fn only_occurrence(
+    bucket: &Bucket,
+    line: &Line,
+    target: Target,
+) -> Result<Target, ArchiveError> {
+    let occurrences = target.occurrences_in(line);
+    if occurrences.len() <= 1 {
+        return Ok(occurrences.first().copied().unwrap_or(target));
     }
-    let mut question =
+    let mut message =
         "the clock went back, so that time fits several states; choose one with --revision:"
             .to_owned();
-    for place in places {
-        question += &match Plan::new(bucket, line, place) {
-            Ok(plan) => format!("\n  {}", last_moment(bucket, &plan, place).await?),
+    for occurrence in occurrences {
+        message += &match Plan::new(bucket, line, occurrence) {
+            Ok(plan) => format!("\n  {}", last_moment(bucket, &plan, occurrence).await?),
             Err(error) => format!("\n  one that cannot be restored: {error}"),
         };
     }
-    Err(ArchiveError::Target(question))
+    Err(ArchiveError::Target(message))
 }
 
 /// The plan's last moment that is not after the target.
@@ -119,33 +128,35 @@ async fn last_moment(
     let Some((run, name)) = plan
         .segments
         .last()
-        .filter(|(_, it)| target.is_reached_at(it.end))
+        .filter(|(_, segment)| target.is_reached_at(segment.end))
     else {
         return Ok(plan.end());
     };
-    let (base, moments) = (
-        plan.base.1.moment,
-        get_segment(bucket, &run.name, name).await?.moments,
-    );
-    let found = moments
+
+    let (_, base) = plan.base;
+    let moments = get_segment(bucket, &run.name, name).await?.moments;
+    let last = moments
         .into_iter()
-        .rfind(|it| it.index > base.index && !target.is_before(*it));
-    Ok(found.unwrap_or(base))
+        .rfind(|moment| moment.index > base.moment.index && !target.is_before(*moment));
+    Ok(last.unwrap_or(base.moment))
 }
 
 fn save(state: &Changes, file: &File, report: Report<'_>) -> Result<(), ArchiveError> {
-    let (mut output, mut written) = (BufWriter::with_capacity(1 << 20, file), Ok(()));
-    let mut done = 0;
+    let mut output = BufWriter::with_capacity(1 << 20, file);
+    let mut written = Ok(());
+    let mut done_bytes = 0;
     let write = |piece: Piece| {
-        done += piece.bytes.len() as u64;
+        done_bytes += piece.bytes.len() as u64;
         report(
             "writing the file",
-            done as f64 / (done + piece.remaining_bytes) as f64,
+            done_bytes as f64 / (done_bytes + piece.remaining_bytes) as f64,
         );
         written = output.write_all(&piece.bytes);
         written.is_ok()
     };
     let streamed = snapshot::stream(state, || true, write);
+
+    // A failed write aborts the stream, so its error is the cause.
     written?;
     streamed?;
     output.flush()?;

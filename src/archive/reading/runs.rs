@@ -14,8 +14,9 @@ use crate::archive::{ArchiveError, Bucket};
 
 const CONCURRENT_RUNS: usize = 8;
 
+/// A failed listing is retried until one of these two limits is reached.
 const LISTING_ATTEMPTS: u32 = 10;
-const LISTING_TIME: Duration = Duration::from_secs(10 * 60);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// One leadership's objects. A week of heavy writes is 1.2 million segments, or 50 MB here.
 #[derive(Debug)]
@@ -25,7 +26,8 @@ pub(in crate::archive) struct Run {
     pub(in crate::archive) start: Result<RunStart, String>,
     /// Read before the listing, so it names no segment that the listing cannot have.
     pub(in crate::archive) heartbeat: Option<WriterHeartbeat>,
-    pub(super) heartbeat_stamp: Option<i64>,
+    /// When the heartbeat was last written, by the bucket's clock.
+    pub(super) heartbeat_modified_ms: Option<i64>,
     pub(in crate::archive) steps: Vec<ClockStep>,
     /// Sorted by index.
     pub(in crate::archive) bases: Vec<BaseName>,
@@ -55,21 +57,30 @@ impl Run {
     async fn list(&mut self, bucket: &Bucket, last: u64) -> Result<(), ArchiveError> {
         let mut objects = bucket.list(self.name.text.clone(), None);
         while let Some(listed) = objects.try_next().await? {
-            let (object, bytes) = (String::from(listed.location), listed.size);
+            let object = String::from(listed.location);
             if object.ends_with("/heartbeat") {
-                self.heartbeat_stamp = Some(listed.last_modified.timestamp_millis());
+                self.heartbeat_modified_ms = Some(listed.last_modified.timestamp_millis());
             }
-            let step = ClockStep::parse(&object).filter(|it| !self.steps.contains(it));
-            self.steps.extend(step);
-            self.bases.extend(BaseName::parse(&object, bytes));
-            let segment = SegmentName::parse(&object, bytes);
-            self.segments
-                .extend(segment.filter(|it| it.end.index <= last));
+            if let Some(step) = ClockStep::parse(&object)
+                && !self.steps.contains(&step)
+            {
+                self.steps.push(step);
+            }
+            if let Some(base) = BaseName::parse(&object, listed.size) {
+                self.bases.push(base);
+            }
+            if let Some(segment) = SegmentName::parse(&object, listed.size)
+                && segment.end.index <= last
+            {
+                self.segments.push(segment);
+            }
         }
+
         self.bases
-            .sort_unstable_by_key(|it| (it.moment.index, it.moment.time_ms));
+            .sort_unstable_by_key(|base| (base.moment.index, base.moment.time_ms));
         self.bases.dedup();
-        self.segments.sort_unstable_by_key(|it| it.end.index);
+        self.segments
+            .sort_unstable_by_key(|segment| segment.end.index);
         self.segments.dedup();
         self.segments.shrink_to_fit();
         Ok(())
@@ -80,7 +91,7 @@ impl Run {
 pub(crate) fn is_archive(path: &Path) -> bool {
     let mut entries = path.read_dir().into_iter().flatten().flatten();
     (path.to_string_lossy().contains("://") && !path.exists())
-        || entries.any(|it| RunName::parse(&it.file_name().to_string_lossy()).is_some())
+        || entries.any(|entry| RunName::parse(&entry.file_name().to_string_lossy()).is_some())
 }
 
 /// Reads a listed segment. If the writer has merged it since, takes its part of the merged one.
@@ -93,15 +104,15 @@ pub(super) async fn get_segment(
         Err(error @ ArchiveError::Object { .. }) => error,
         outcome => return outcome,
     };
+
     let last = name.end.index;
     let mut later = bucket.list_segments(run, last + 1);
     while let Some(segment) = later.try_next().await? {
         if segment.first <= name.first && segment.end.index > last {
             let mut merged: ArchiveSegment = bucket.get(&run.segment(&segment)).await?;
-            merged
-                .entries
-                .truncate((last + 1).saturating_sub(merged.first) as usize);
-            merged.moments.retain(|it| it.index <= last);
+            let entry_count = (last + 1).saturating_sub(merged.first);
+            merged.entries.truncate(entry_count as usize);
+            merged.moments.retain(|moment| moment.index <= last);
             return Ok(merged);
         }
     }
@@ -121,20 +132,22 @@ async fn read_run(bucket: &Bucket, name: RunName) -> Result<Arc<Run>, ArchiveErr
         start: unless_bad_object(bucket.get(&name.start()).await)?,
         heartbeat: unless_bad_object(bucket.get(&name.heartbeat()).await)?.ok(),
         name,
-        heartbeat_stamp: None,
+        heartbeat_modified_ms: None,
         steps: Vec::new(),
         bases: Vec::new(),
         segments: Vec::new(),
     };
+
     // The library does not repeat a listing whose response is cut off.
     let began = Instant::now();
     for attempt in 1.. {
         match run.list(bucket, u64::MAX).await {
             Ok(()) => break,
-            Err(_) if attempt < LISTING_ATTEMPTS && began.elapsed() < LISTING_TIME => {}
+            Err(_) if attempt < LISTING_ATTEMPTS && began.elapsed() < LISTING_TIMEOUT => {}
             Err(error) => return Err(error),
         }
     }
+
     // The listing of a directory can miss a file that is being added, and show the next one.
     if run.has_hole() {
         run.list(bucket, run.last_index()).await?;

@@ -13,16 +13,18 @@ fn forks<'a>(lines: &'a [Line], line: &'a Line) -> impl Iterator<Item = (&'a str
 
 /// The stretches that cannot be restored. The last may reach to the line's end.
 fn gaps(line: &Line, stretches: &[Stretch]) -> Vec<Stretch> {
-    let ends = stretches
-        .iter()
-        .skip(1)
-        .map(|it| it.from)
-        .chain([line.span().to]);
-    let gaps = stretches
-        .iter()
-        .zip(ends)
-        .map(|(it, to)| Stretch { from: it.to, to });
-    gaps.filter(|gap| gap.from.index < gap.to.index).collect()
+    let line_end = line.span().to;
+    let mut gaps = Vec::new();
+    for (position, stretch) in stretches.iter().enumerate() {
+        let from = stretch.to;
+        let to = stretches
+            .get(position + 1)
+            .map_or(line_end, |next| next.from);
+        if from.index < to.index {
+            gaps.push(Stretch { from, to });
+        }
+    }
+    gaps
 }
 
 pub(super) fn size((bases, segments, bytes): (usize, usize, u64)) -> String {
@@ -33,7 +35,9 @@ pub(super) fn size((bases, segments, bytes): (usize, usize, u64)) -> String {
 pub(super) fn text(lines: &[Line]) -> String {
     let mut text = String::new();
     for line in lines {
-        let (name, id, size) = (line.name(), line.cluster_id(), size(line.size()));
+        let name = line.name();
+        let id = line.cluster_id();
+        let size = size(line.size());
         text += &format!("line {name} of cluster {id:x}: {size}\n");
         let stretches = line.stretches();
         let mut gaps = gaps(line, &stretches).into_iter();
@@ -62,37 +66,50 @@ pub(super) fn text(lines: &[Line]) -> String {
     text
 }
 
-/// One object for each line.
+/// Returns one JSON object for each line of the archive, each followed by a newline.
 pub(super) fn json(lines: &[Line]) -> String {
-    let of_stretches = |stretches: &[Stretch]| {
-        let of_one = |it: &Stretch| json!({"from": of_moment(it.from), "to": of_moment(it.to)});
-        Vec::from_iter(stretches.iter().map(of_one))
-    };
-    let of_line = |line: &Line| {
-        let ((bases, segments, bytes), stretches) = (line.size(), line.stretches());
-        let forks =
-            forks(lines, line).map(|(line, at)| json!({"line": line, "after": of_moment(at)}));
-        let of_step =
-            |it: &ClockStep| json!({"after": of_moment(it.from), "to": it.to.to_string()});
-        let object = json!({
-            "line": line.name(),
-            "cluster_id": format!("{:x}", line.cluster_id()),
-            "bases": bases,
-            "segments": segments,
-            "bytes": bytes,
-            "restores": of_stretches(&stretches),
-            "gaps": of_stretches(&gaps(line, &stretches)),
-            "forks": Vec::from_iter(forks),
-            "problem": line.problem(),
-            "clock_steps": Vec::from_iter(line.clock_steps().iter().map(of_step)),
-            "complete_at": line.complete_at().to_string(),
-            "replaced_by": line.replaced_by(lines).map(Line::name),
-        });
-        format!("{object}\n")
-    };
-    lines.iter().map(of_line).collect()
+    let mut text = String::new();
+    for line in lines {
+        text += &format!("{}\n", line_json(lines, line));
+    }
+    text
 }
 
-pub(super) fn of_moment(moment: Moment) -> Value {
+fn line_json(lines: &[Line], line: &Line) -> Value {
+    let (bases, segments, bytes) = line.size();
+    let stretches = line.stretches();
+    let forks: Vec<Value> = forks(lines, line)
+        .map(|(other, moment)| json!({"line": other, "after": moment_json(moment)}))
+        .collect();
+    let clock_steps: Vec<Value> = line
+        .clock_steps()
+        .iter()
+        .map(|step| json!({"after": moment_json(step.from), "to": step.to.to_string()}))
+        .collect();
+
+    json!({
+        "line": line.name(),
+        "cluster_id": format!("{:x}", line.cluster_id()),
+        "bases": bases,
+        "segments": segments,
+        "bytes": bytes,
+        "restores": stretches_json(&stretches),
+        "gaps": stretches_json(&gaps(line, &stretches)),
+        "forks": forks,
+        "problem": line.problem(),
+        "clock_steps": clock_steps,
+        "complete_at": line.complete_at().to_string(),
+        "replaced_by": line.replaced_by(lines).map(Line::name),
+    })
+}
+
+fn stretches_json(stretches: &[Stretch]) -> Vec<Value> {
+    stretches
+        .iter()
+        .map(|stretch| json!({"from": moment_json(stretch.from), "to": moment_json(stretch.to)}))
+        .collect()
+}
+
+pub(super) fn moment_json(moment: Moment) -> Value {
     json!({"revision": moment.revision, "time": moment.time().to_string()})
 }

@@ -1,4 +1,4 @@
-//! What the archive's commands share: its place, their thread, and their temporary directory.
+//! What the archive's commands share: its URL and key, their thread, and their temporary directory.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -46,7 +46,8 @@ impl ArchiveKeyOption {
             .archive_key_file
             .as_ref()
             .filter(|path| !path.is_empty());
-        Ok(Catalog::read(&Bucket::open(url, key_file.map(Path::new))?).await?)
+        let bucket = Bucket::open(url, key_file.map(Path::new))?;
+        Ok(Catalog::read(&bucket).await?)
     }
 }
 
@@ -67,7 +68,7 @@ pub(in crate::cli) fn on_replay_thread(
 /// Shows a replay's steps in a progress bar, until it is dropped.
 pub(super) fn progress() -> impl FnMut(&str, f64) {
     let mut bar = ProgressBar::new();
-    move |step, part| bar.show(part, || format!("{step:<20}"))
+    move |step, fraction| bar.show(fraction, || format!("{step:<20}"))
 }
 
 /// A temporary directory that is removed after Ctrl-C too, because it may be very large.
@@ -75,7 +76,8 @@ pub(super) fn scratch_in(dir: &Path) -> Result<TempDir, Failure> {
     let unwritable = |error| Failure::new(EXIT_ERROR, format!("cannot write to {dir:?}: {error}"));
     let scratch = TempDir::with_prefix_in(SCRATCH_PREFIX, dir).map_err(unwritable)?;
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
-        let (mut signals, path) = (signal(kind)?, scratch.path().to_owned());
+        let mut signals = signal(kind)?;
+        let path = scratch.path().to_owned();
         tokio::spawn(async move {
             if signals.recv().await.is_some() {
                 if path.exists()

@@ -32,7 +32,10 @@ impl ArchivePrune {
             );
             return Err(Failure::new(EXIT_ERROR, text));
         }
-        let (removals, name, span) = (archive::without(&lines, line)?, line.name(), line.span());
+
+        let removals = archive::without(&lines, line)?;
+        let name = line.name();
+        let span = line.span();
         let mut text = format!(
             "line {name} goes from {} to {}. Only it uses:\n",
             span.from, span.to
@@ -46,6 +49,7 @@ impl ArchivePrune {
         if !self.yes {
             return Ok(text + "nothing was deleted; pass --yes for that\n");
         }
+
         print(&(text + "checking for up to 30 s that its writer is gone\n"));
         archive::prune(&bucket, line, &removals).await?;
         Ok(format!("deleted line {name}\n"))

@@ -40,10 +40,11 @@ pub(in crate::cli) struct ArchiveMoment {
 }
 
 fn parse_time(text: &str) -> Result<Time, String> {
-    match time::parse_time(text, Local::now())? {
-        time if time.0 > Time::now().0 + CLOCK_SKEW_MS => Err(format!("{time} is in the future")),
-        time => Ok(time),
+    let time = time::parse_time(text, Local::now())?;
+    if time.0 > Time::now().0 + CLOCK_SKEW_MS {
+        return Err(format!("{time} is in the future"));
     }
+    Ok(time)
 }
 
 impl ArchiveMoment {
@@ -52,10 +53,10 @@ impl ArchiveMoment {
     }
 
     fn target(&self) -> Target {
-        let revision = self.revision.map(Target::Revision);
-        revision
-            .or(self.time.map(Target::Time))
-            .unwrap_or(Target::Newest)
+        if let Some(revision) = self.revision {
+            return Target::Revision(revision);
+        }
+        self.time.map_or(Target::Newest, Target::Time)
     }
 
     pub(in crate::cli) fn line<'a>(&self, lines: &'a [Line]) -> Result<&'a Line, Failure> {
@@ -81,6 +82,8 @@ impl ArchiveMoment {
             &mut progress(),
         )
         .await?;
+
+        // A restore that ends with the line may lack writes that the user expects.
         if self.revision.is_none() && moment.index >= line.span().to.index {
             let end = line.complete_at();
             if let Err(error) = archive::check_whole(bucket, line) {
@@ -106,14 +109,19 @@ impl ArchiveRestore {
             let text = format!("{path:?} is not the name of a file; give one such as out.db");
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         }
+
         let absolute = std::path::absolute(path)?;
         let dir = absolute.parent().unwrap_or(&absolute);
         let catalog = self.place.read().await?;
         let (_scratch, file, moment) = self.moment.restore(&catalog, dir).await?;
-        let saved = file.persist(path).map_err(|error| error.error);
-        let saved = saved.and_then(|_| File::open(dir)?.sync_all());
-        saved
-            .map_err(|error| Failure::new(EXIT_ERROR, format!("cannot write {path:?}: {error}")))?;
+        let unwritable =
+            |error| Failure::new(EXIT_ERROR, format!("cannot write {path:?}: {error}"));
+        file.persist(path)
+            .map_err(|failed| unwritable(failed.error))?;
+        File::open(dir)
+            .and_then(|dir| dir.sync_all())
+            .map_err(unwritable)?;
+
         // The file keeps its revision and history, because it also serves to look at the past.
         let highest = SeenRevisions::highest_of(&catalog.lines);
         let seen = SeenRevisions::now(highest, self.moment.line(&catalog.lines)?);
@@ -125,9 +133,10 @@ impl ArchiveRestore {
                 seen.advised_bump(moment.revision)
             );
         }
-        Ok(match is_json {
-            true => format!("{}\n", list::of_moment(moment)),
-            false => format!("restored {moment} to {}\n", path.display()),
-        })
+
+        if is_json {
+            return Ok(format!("{}\n", list::moment_json(moment)));
+        }
+        Ok(format!("restored {moment} to {}\n", path.display()))
     }
 }

@@ -18,6 +18,8 @@ pub(super) fn parse_time<Zone: TimeZone>(text: &str, now: DateTime<Zone>) -> Res
         let time = ago.and_then(|ago| now.checked_sub_signed(TimeDelta::from_std(ago).ok()?));
         return Ok(Time(time.ok_or(FORMS)?.timestamp_millis()));
     }
+
+    // Normalize the spellings of UTC, of the decimal point and of the separator after the date.
     let text = lower
         .replace("+0000 utc", "z")
         .replace(" utc", "z")
@@ -28,7 +30,8 @@ pub(super) fn parse_time<Zone: TimeZone>(text: &str, now: DateTime<Zone>) -> Res
         if let Ok(time) = DateTime::parse_from_str(&text, &format!("%Y-%m-%d {clock} %#z")) {
             return Ok(Time(time.timestamp_millis()));
         }
-        let today = NaiveTime::parse_from_str(&text, clock).map(|it| now.date_naive().and_time(it));
+        let today =
+            NaiveTime::parse_from_str(&text, clock).map(|time| now.date_naive().and_time(time));
         let dated = || NaiveDateTime::parse_from_str(&text, &format!("%Y-%m-%d {clock}"));
         if let Ok(local) = today.or_else(|_| dated()) {
             let time = now.timezone().from_local_datetime(&local).single();

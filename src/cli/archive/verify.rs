@@ -16,7 +16,7 @@ use crate::cli::print;
 const ARRIVAL_LIMIT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
-#[command(mut_arg("endpoints", |it| it.default_value(None).env(None).help(
+#[command(mut_arg("endpoints", |arg| arg.default_value(None).env(None).help(
     "Also restore the newest write of the cluster at these client URLs, and compare the hashes"
 )))]
 pub(in crate::cli) struct ArchiveVerify {
@@ -43,39 +43,38 @@ pub(in crate::cli) struct ArchiveVerify {
 
 impl ArchiveVerify {
     pub(super) async fn run(self) -> Result<String, Failure> {
-        let (now, Catalog { bucket, lines }) = (Time::now(), self.place.read().await?);
-        let named = self
-            .line
-            .as_deref()
-            .map(|name| archive::choose(&lines, Some(name), Target::Newest));
-        let chosen = named
-            .transpose()?
-            .map_or_else(|| current(&lines), |line| vec![line]);
-        let scratch = scratch_in(&self.temp_dir.clone().unwrap_or_else(std::env::temp_dir))?;
+        let now = Time::now();
+        let Catalog { bucket, lines } = self.place.read().await?;
+        let chosen = match &self.line {
+            Some(name) => vec![archive::choose(&lines, Some(name), Target::Newest)?],
+            None => current(&lines),
+        };
+        let temp_dir = self.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
+        let scratch = scratch_in(&temp_dir)?;
+
         let mut failures = Vec::new();
         for line in chosen {
             let mut steps = String::new();
-            let mut tell = |step| steps += &format!("  {step}\n");
+            let mut log_step = |step| steps += &format!("  {step}\n");
             let errors = self
-                .check(&bucket, line, now, scratch.path(), &mut tell)
+                .check(&bucket, line, now, scratch.path(), &mut log_step)
                 .await;
             print(&format!("line {}:\n{steps}", line.name()));
-            failures.extend(
-                errors
-                    .iter()
-                    .map(|error| format!("line {}: {error}", line.name())),
-            );
+            for error in errors {
+                failures.push(format!("line {}: {error}", line.name()));
+            }
         }
         if !self.client.endpoints.is_empty() {
             match self.read_back(scratch.path()).await {
-                Ok(told) => _ = print(&told),
+                Ok(summary) => _ = print(&summary),
                 Err(failure) => failures.push(failure.text),
             }
         }
-        match failures.is_empty() {
-            true => Ok("the archive is sound\n".to_owned()),
-            false => Err(Failure::new(EXIT_ERROR, failures.join("\n"))),
+
+        if !failures.is_empty() {
+            return Err(Failure::new(EXIT_ERROR, failures.join("\n")));
         }
+        Ok("the archive is sound\n".to_owned())
     }
 
     async fn check(
@@ -84,16 +83,17 @@ impl ArchiveVerify {
         line: &Line,
         now: Time,
         scratch: &Path,
-        tell: &mut dyn FnMut(String),
+        log_step: &mut dyn FnMut(String),
     ) -> Vec<ArchiveError> {
         let bases = if self.all { usize::MAX } else { 2 };
-        let replayed = archive::verify(bucket, line, bases, scratch, &mut progress(), tell).await;
+        let replayed =
+            archive::verify(bucket, line, bases, scratch, &mut progress(), log_step).await;
         let max_age = if self.ended {
             Duration::MAX
         } else {
             self.max_age
         };
-        let written = archive::check_writer(line, now, max_age).map(tell);
+        let written = archive::check_writer(line, now, max_age).map(log_step);
         [replayed, written]
             .into_iter()
             .filter_map(Result::err)
@@ -108,33 +108,30 @@ impl ArchiveVerify {
             revision,
             hash,
         } = self.client.newest_write().await?;
-        let (began, mut compared) = (Instant::now(), Vec::new());
+
+        let began = Instant::now();
+        let mut compared = Vec::new();
         let mut reason =
             format!("it has not arrived within {ARRIVAL_LIMIT:?}; see the leader's log");
         loop {
-            let is_late = began.elapsed() > ARRIVAL_LIMIT;
+            let has_timed_out = began.elapsed() > ARRIVAL_LIMIT;
             let Catalog { bucket, lines } = self.place.read().await?;
             // Earlier clusters can have had the same id.
-            for line in lines
-                .iter()
-                .rev()
-                .filter(|it| it.cluster_id() == cluster_id)
-            {
+            let own_lines = lines.iter().filter(|line| line.cluster_id() == cluster_id);
+            for line in own_lines.rev() {
                 let name = line.name().to_owned();
-                if line.stretches().last().is_none_or(|it| it.to.index < index)
-                    || compared.contains(&name)
-                {
+                let has_arrived = line
+                    .stretches()
+                    .last()
+                    .is_some_and(|stretch| stretch.to.index >= index);
+                if !has_arrived || compared.contains(&name) {
                     continue;
                 }
-                reason = match archive::hash_at(
-                    &bucket,
-                    line,
-                    (index, revision),
-                    scratch,
-                    &mut progress(),
-                )
-                .await
-                {
+
+                let restored =
+                    archive::hash_at(&bucket, line, index, revision, scratch, &mut progress())
+                        .await;
+                reason = match restored {
                     Ok(found) if found == Some(hash) => {
                         let write = format!("the cluster's newest write, revision {revision}");
                         return Ok(format!(
@@ -147,7 +144,7 @@ impl ArchiveVerify {
                 };
                 compared.push(name);
             }
-            if is_late {
+            if has_timed_out {
                 let text = format!(
                     "cannot read back revision {revision} of cluster {cluster_id:x}: {reason}"
                 );
