@@ -28,9 +28,9 @@ use crate::state::machine::release::{Compatibility, LOWEST_SAFE, Release};
 use crate::state::mvcc::{ReadError, Store};
 use crate::state::storage::StorageError;
 
-/// How long each question may delay the start. A running peer answers within milliseconds, and has
+/// How long each request may delay the start. A running peer answers within milliseconds, and has
 /// had the time of the conversion to compute its hash.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why this member may not enter the cluster.
 #[derive(Debug, PartialEq, Eq, Error)]
@@ -96,7 +96,8 @@ impl Admission {
     ) -> (Vec<PeerReport>, Vec<String>) {
         let ask_one = async |url: String| -> Result<PeerReport, String> {
             PeerInquiry::look_up(&url).await?;
-            let (members, release) = (self.inquiry.members(&url), self.inquiry.release(&url));
+            let members = self.inquiry.members(&url);
+            let release = self.inquiry.release(&url);
             let answer = timeout(limit, async { tokio::try_join!(members, release) }).await;
             let ((cluster_id, members), release) =
                 answer.map_err(|_| format!("{url} does not answer"))??;
@@ -107,7 +108,9 @@ impl Admission {
                 members,
             })
         };
-        let (mut reports, mut failures) = (Vec::new(), Vec::new());
+
+        let mut reports = Vec::new();
+        let mut failures = Vec::new();
         for answer in join_all(urls.into_iter().map(ask_one)).await {
             match answer {
                 Ok(report) => reports.push(report),
@@ -123,7 +126,7 @@ impl Admission {
         cluster_id: u64,
         urls: impl IntoIterator<Item = String>,
     ) -> Vec<PeerReport> {
-        let (mut peers, mut failures) = self.ask(urls, ANSWER_LIMIT).await;
+        let (mut peers, mut failures) = self.ask(urls, REPLY_TIMEOUT).await;
         let foreign = peers.extract_if(.., |peer| peer.cluster_id != cluster_id);
         failures.extend(foreign.map(|peer| format!("{} is in another cluster", peer.url)));
         for reason in failures {
@@ -172,35 +175,42 @@ impl Admission {
         members: &[Member],
     ) -> Result<Vec<String>, StartError> {
         let urls_in = |members: &[Member]| -> BTreeSet<String> {
-            let others = members.iter().filter(|each| each.id != own.member_id);
-            others.flat_map(|each| each.peer_ur_ls.clone()).collect()
+            let others = members.iter().filter(|member| member.id != own.member_id);
+            others
+                .flat_map(|member| member.peer_ur_ls.clone())
+                .collect()
         };
         let known = urls_in(members);
         let mut peers = self.ask_cluster(own.cluster_id, known.clone()).await;
         // Members may have joined since etcd stopped here.
-        let listed = BTreeSet::from_iter(peers.iter().flat_map(|peer| urls_in(&peer.members)));
+        let listed: BTreeSet<_> = peers
+            .iter()
+            .flat_map(|peer| urls_in(&peer.members))
+            .collect();
         peers.extend(self.ask_cluster(own.cluster_id, &listed - &known).await);
 
         if self.is_removed(own, &peers).await {
             return Err(ImportError::Removed(own.member_id).into());
         }
         self.check_releases(&peers)?;
+
         let voters = peers.iter().filter_map(|peer| {
             let mut members = peer.members.iter();
-            let itself = members.find(|each| each.peer_ur_ls.contains(&peer.url))?;
+            let itself = members.find(|member| member.peer_ur_ls.contains(&peer.url))?;
             (!itself.is_learner).then(|| (itself.id, peer.url.clone()))
         });
-        Ok(BTreeMap::from_iter(voters).into_values().collect())
+        let url_by_id: BTreeMap<_, _> = voters.collect();
+        Ok(url_by_id.into_values().collect())
     }
 
     /// Whether no peer lists this member, and one knows of its removal. A peer that lags may just
     /// not have heard of this member yet.
     async fn is_removed(&self, own: Identity, peers: &[PeerReport]) -> bool {
         let mut listed = peers.iter().flat_map(|peer| &peer.members);
-        if listed.any(|each| each.id == own.member_id) {
+        if listed.any(|member| member.id == own.member_id) {
             return false;
         }
-        let ask = |peer| timeout(ANSWER_LIMIT, self.inquiry.has_removed(peer, own));
+        let ask = |peer| timeout(REPLY_TIMEOUT, self.inquiry.has_removed(peer, own));
         let answers = join_all(peers.iter().map(|peer| peer.url.as_str()).map(ask)).await;
         let is_removed = answers.contains(&Ok(Ok(true)));
         if !is_removed && !peers.is_empty() {
@@ -288,8 +298,10 @@ impl PeerHashes {
     /// out a member that agrees with the others.
     pub(super) async fn compare(mut self, own: u32) -> Result<(), AdmissionError> {
         const SKIPPED: &str = "the keys were not compared with a peer's keys";
-        let (revision, deadline) = (self.revisions.0, Instant::now() + ANSWER_LIMIT);
-        let (mut is_confirmed, mut differing) = (false, Vec::new());
+        let (revision, _) = self.revisions;
+        let deadline = Instant::now() + REPLY_TIMEOUT;
+        let mut is_confirmed = false;
+        let mut differing = Vec::new();
         while let Ok(Some(asked)) = timeout_at(deadline, self.asking.join_next()).await {
             match asked {
                 Ok((_, Ok(hash))) if hash == own => is_confirmed = true,
@@ -301,6 +313,7 @@ impl PeerHashes {
         if !self.asking.is_empty() {
             info!(reason = "its hash has not arrived in time", "{SKIPPED}");
         }
+
         if is_confirmed {
             info!(revision, "the imported keys are the same as a peer's");
             for (url, _) in differing {
@@ -311,13 +324,14 @@ impl PeerHashes {
             }
             return Ok(());
         }
-        differing.pop().map_or(Ok(()), |(url, theirs)| {
-            Err(AdmissionError::OtherHash {
+        match differing.pop() {
+            Some((url, theirs)) => Err(AdmissionError::OtherHash {
                 url,
                 revision,
                 own,
                 theirs,
-            })
-        })
+            }),
+            None => Ok(()),
+        }
     }
 }

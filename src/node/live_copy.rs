@@ -136,7 +136,8 @@ impl Holder {
         // Room for an event with the longest file name.
         let mut buffer = [MaybeUninit::uninit(); 512];
         let mut reader = inotify::Reader::new(self.events.get_ref(), &mut buffer);
-        let (state_dir, now) = (self.engine.files_dir(), Instant::now());
+        let state_dir = self.engine.files_dir();
+        let now = Instant::now();
         loop {
             let event = match reader.next() {
                 Err(rustix::io::Errno::AGAIN) => return Ok(()),
@@ -181,13 +182,18 @@ impl Holder {
     fn check(&mut self) -> io::Result<()> {
         let is_due = |(_, closed_at): &mut (PathBuf, Instant)| closed_at.elapsed() > DELETION_TIME;
         for (file, closed_at) in self.closed.extract_if(.., is_due) {
-            self.read_at = self.read_at.max(file.exists().then_some(closed_at));
+            // The server would have deleted the file by now, so another program has closed it.
+            if file.exists() {
+                self.read_at = self.read_at.max(Some(closed_at));
+            }
         }
+
         let store_bytes = self.engine.total_bytes();
         let length = RETRY_TIME + Duration::from_secs(store_bytes / SLOW_COPY_BYTES_PER_SECOND);
         for sign in [&mut self.listed_at, &mut self.read_at] {
             sign.take_if(|seen_at| seen_at.elapsed() > length);
         }
+
         let files_dir = self.engine.files_dir();
         let free_bytes = free_bytes(&self.wal_dir)?.min(free_bytes(&files_dir)?);
         // A copy must never make the disk count as full.
@@ -214,6 +220,7 @@ impl Holder {
                 }
             }
         }
+
         if self.read_at.is_none() {
             self.holds.clear();
         } else if self.holds.is_empty() {
@@ -268,7 +275,7 @@ mod tests {
 
         let files = fs::read_dir(engine.files_dir()).unwrap();
         let mut files = files.map(|entry| entry.unwrap().path());
-        let table = files.find(|file| file.extension().is_some_and(|it| it == "sst"));
+        let table = files.find(|file| file.extension().is_some_and(|extension| extension == "sst"));
         for file in [table.unwrap(), data_dir.marker_files()[0].clone()] {
             fs::write(wal_dir.join("segment"), []).unwrap();
             fs::read(file).unwrap();

@@ -146,7 +146,7 @@ pub struct Node {
     outgoing: OutgoingSnapshots,
     published: Arc<Published>,
     store: Store,
-    /// See [`repair::running::Fetched`].
+    /// Gets a value when a peer's store has been fetched, and the node should restart on it.
     fetched: value::Receiver<Option<Hold>>,
     hub: Arc<Hub>,
     has_eager_progress: bool,
@@ -193,13 +193,15 @@ impl Node {
         })
     }
 
-    /// Cancels `waiting` when the start begins to depend on other members.
+    /// Like [`Node::open`], but `mode` says whether the node may repair itself by a restart.
+    /// Cancelling `waiting` tells the caller that the start now depends on peers or on the archive.
     pub(crate) async fn open_for(
         config: Config,
         mode: StartMode,
         waiting: CancellationToken,
     ) -> Result<Node, NotStarted> {
-        repair::records::show_counters();
+        repair::records::register_counters();
+
         // Detect bad certificates, bad keys and busy ports before any data is converted. Lock the
         // directory before binding, because Unix sockets may be in it.
         let data_dir = lock_directory(&config).await?;
@@ -210,26 +212,34 @@ impl Node {
             drop(bind(&config, &config.listen.peer)?);
         }
         let client_addrs = ports.client_addrs();
-        let (mut listeners, mut peer_listeners) = (Listeners::default(), Listeners::default());
+
+        // Serve metrics and health checks first, because opening the data can take long.
+        let mut listeners = Listeners::default();
+        let mut peer_listeners = Listeners::default();
         let mut probes = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
         probes.waiting = waiting.clone();
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
+        // Open the data. This may first repair it, or create or join a cluster.
         let opened = opening::open(&config, data_dir, &mode, &waiting).await?;
+
         // Bind the peer port only after `opening::open`, in which the members of a new cluster
         // query each other. If our port were bound but not served yet, their queries would hang
         // instead of failing.
         let drive_runtime = DriveRuntime::new().map_err(StartError::Threads)?;
         let peer_runtime = drive_runtime.handle().clone();
         let peer_ports = {
-            let _there = peer_runtime.enter();
+            let _runtime_context = peer_runtime.enter();
             bind(&config, &config.listen.peer)?
         };
+
+        // Start raft.
         let member = RunningMember::start(&config, opened, drive_runtime).await?;
         let data = member.data(&config);
         probes.report_damage(Box::new(move || data.damage()));
         probes.serve(Arc::new(member.probe()));
 
+        // Build the services, and serve the peers.
         let long_reads =
             SideRuntime::for_long_reads(config.memory.total_bytes).map_err(StartError::Threads)?;
         let handles = member.handles(
@@ -239,12 +249,14 @@ impl Node {
             listeners.shutdown.clone(),
         );
         let archiving = Archiving::start(&config, bucket, &member).map_err(StartError::Threads)?;
-        let archive_age = archiving.as_ref().map(|it| it.archiver.shown_age());
-        let (memory_bytes, faults) = (config.memory.total_bytes, settings::faults(&config));
+        let archive_age = archiving
+            .as_ref()
+            .map(|archiving| archiving.archiver.shown_age());
+        let faults = settings::faults(&config);
         let has_eager_progress = config.private().has_eager_progress;
         let (grpc, peer_service) = rpc::build_services(
             handles,
-            memory_bytes,
+            config.memory.total_bytes,
             faults,
             archive_age,
             has_eager_progress,
@@ -254,10 +266,14 @@ impl Node {
             .routes(peer_service.clone(), member.incoming.clone());
         let for_peers = PortServices::new(
             routes.into_axum_router(),
-            web::peer_router(probes.clone(), member.answerer(&config).before(for_etcd)),
+            web::peer_router(
+                probes.clone(),
+                member.responder(&config).into_service(for_etcd),
+            ),
         );
         peer_listeners.serve_peers(peer_ports, for_peers, &config, &peer_runtime);
 
+        // Start the background tasks.
         let unfit = CancellationToken::new();
         let (ready, is_ready) = value::channel(false);
         let (on_fetched, fetched) = value::channel(None);
@@ -270,6 +286,8 @@ impl Node {
             &is_ready,
             on_fetched,
         );
+
+        // A task serves the clients once the member has published itself and, with `auto`, votes.
         let clients = Clients {
             check_first: config
                 .cluster
@@ -282,12 +300,23 @@ impl Node {
             client_http: ports.client_http,
             shutdown: listeners.shutdown.clone(),
         };
-        let (consensus, published) = (member.consensus.clone(), member.published.clone());
         let member_id = member.identity.member_id;
-        let (peers, store) = (member.peers.clone(), member.store.clone());
-        let settling = auto::settling::settle(config.clone(), member.data(&config), peers, store);
-        let serving = clients.serve(config, consensus, published, member_id, settling, ready);
+        let settling = auto::settling::settle(
+            config.clone(),
+            member.data(&config),
+            member.peers.clone(),
+            member.store.clone(),
+        );
+        let serving = clients.serve(
+            config,
+            member.consensus.clone(),
+            member.published.clone(),
+            member_id,
+            settling,
+            ready,
+        );
         listeners.serving.spawn(serving);
+
         Ok(Node {
             member_id,
             consensus: member.consensus,
@@ -380,18 +409,22 @@ impl Node {
         } else {
             hub.close();
         }
+
         // Drain client requests before closing the peer connections, which the requests need.
         listeners.drain().await;
         chores.stop().await;
         if let Some(archiving) = archiving {
             archiving.stop().await;
         }
+
         // End snapshot transfers, because they keep the store open.
         outgoing.close();
         peers.close();
         peer_listeners.shutdown.cancel();
         peer_listeners.drain().await;
-        drop((long_reads, store));
+
+        drop(long_reads);
+        drop(store);
         let closing = move || {
             threads.stop();
             // Stopping the threads has flushed the state, so the engine can close.
@@ -400,7 +433,8 @@ impl Node {
         if let Err(error) = tokio::task::spawn_blocking(closing).await {
             error!(%error, "the raft log and the store did not close cleanly");
         }
-        drop((fetched, data_dir));
+        drop(fetched);
+        drop(data_dir);
     }
 
     /// Transfers leadership, so that the peers need not wait for an election timeout. The new

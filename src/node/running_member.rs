@@ -15,7 +15,7 @@ use super::auto::admitting::Admitter;
 use super::opening::loading::Opened;
 use super::probe::Probe;
 use super::repair::MemberData;
-use super::repair::answering::Answerer;
+use super::repair::answering::PeerResponder;
 use super::{StartError, settings};
 use crate::api::rpc;
 use crate::cluster::chores::check_hash;
@@ -91,10 +91,13 @@ impl RunningMember {
         let (inbox, events) = consensus::inbox();
         let opening = tokio::task::spawn_blocking({
             let settings = settings::transfer(&data_dir, identity);
-            let (engine, store, inbox) = (engine.clone(), store.clone(), inbox.clone());
+            let engine = engine.clone();
+            let store = store.clone();
+            let inbox = inbox.clone();
             move || transfer::open(settings, engine, store, inbox, Handle::current())
         });
         let (outgoing, incoming) = opening.await?.map_err(StartError::Transfer)?;
+
         let transport = PeerTransport::new(
             settings::transport(config, identity),
             inbox,
@@ -106,6 +109,7 @@ impl RunningMember {
             peers.keep_out_old_etcd(published.clone());
         }
         outgoing.connect(peers.clone());
+
         let links = Links {
             transport: Box::new(transport),
             source: Box::new(outgoing.clone()),
@@ -122,6 +126,7 @@ impl RunningMember {
             links,
             Box::new(move |effects| listeners.notify(effects)),
         )?;
+
         let limit = StoreLimit::new(
             config.quota_bytes,
             identity.member_id,
@@ -201,8 +206,8 @@ impl RunningMember {
         }
     }
 
-    pub(super) fn answerer(&self, config: &Config) -> Answerer {
-        Answerer {
+    pub(super) fn responder(&self, config: &Config) -> PeerResponder {
+        PeerResponder {
             member: self.data(config),
             outgoing: self.outgoing.clone(),
             peers: self.peers.clone(),

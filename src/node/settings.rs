@@ -156,7 +156,8 @@ pub(super) fn faults(config: &Config) -> Option<(rpc::FaultSettings, rpc::faults
 
 /// The files whose expiry would break connections. Nobody verifies those of `--auto-tls`.
 pub(super) fn certificate_files(config: &Config) -> Vec<CertificateFile> {
-    let (client, peer) = (config.tls.as_ref(), config.peer_tls.listen.as_ref());
+    let client = config.tls.as_ref();
+    let peer = config.peer_tls.listen.as_ref();
     let [own, peer_own] = [client, peer].map(|tls| Some(&tls?.cert_file));
     let [ca, peer_ca] = [client, peer].map(|tls| Some(&tls?.client_auth.as_ref()?.ca_file));
     let dial = config.peer_tls.dial.as_ref();
@@ -172,7 +173,11 @@ pub(super) fn certificate_files(config: &Config) -> Vec<CertificateFile> {
         ("peer-trusted-ca-file", peer_ca),
     ];
     let self_made = [&config.self_made.client, &config.self_made.peer];
-    let self_made = Vec::from_iter(self_made.into_iter().flatten().map(SelfMade::cert_file));
+    let self_made: Vec<_> = self_made
+        .into_iter()
+        .flatten()
+        .map(SelfMade::cert_file)
+        .collect();
     let watched = files.into_iter().filter_map(|(option, path)| {
         let path = path.filter(|path| !self_made.contains(path))?;
         Some(CertificateFile::new(option, path.clone()))

@@ -15,7 +15,7 @@ const USUAL_PRIORITY: &str = "cannot lower the thread priority of long range req
 pub(super) struct SideRuntime(Option<Runtime>);
 
 impl SideRuntime {
-    /// For questions to the peers before consensus starts.
+    /// For requests to the peers before consensus starts.
     pub(super) fn for_peers() -> io::Result<SideRuntime> {
         SideRuntime::of_one_thread("stele-peers")
     }

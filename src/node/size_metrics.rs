@@ -32,10 +32,14 @@ pub(super) fn refresh(store: &Store) {
         });
         replace(gauges, &values.collect());
     };
-    show(&metrics::STELE_QUOTA_USED_KEYS, |_, it| Some(it.keys));
-    show(&metrics::STELE_QUOTA_USED_BYTES, |_, it| Some(it.bytes));
-    show(&metrics::STELE_QUOTA_MAX_KEYS, |it, _| limit(it.max_keys));
-    show(&metrics::STELE_QUOTA_MAX_BYTES, |it, _| limit(it.max_bytes));
+    show(&metrics::STELE_QUOTA_USED_KEYS, |_, used| Some(used.keys));
+    show(&metrics::STELE_QUOTA_USED_BYTES, |_, used| Some(used.bytes));
+    show(&metrics::STELE_QUOTA_MAX_KEYS, |quota, _| {
+        limit(quota.max_keys)
+    });
+    show(&metrics::STELE_QUOTA_MAX_BYTES, |quota, _| {
+        limit(quota.max_bytes)
+    });
     show_write_rates(store);
 }
 

@@ -82,7 +82,8 @@ async fn a_node_makes_its_own_certificates_once() {
         let node = Node::start(config(dir.path(), args)).await.unwrap();
         let url = format!("https://{}", node.client_addrs()[0]);
         let trust = Trust::Authorities(data_dir.join("fixtures/client/cert.pem"));
-        let (dialer, url) = (dialer(ClientTls::new(None, trust)), url.parse().unwrap());
+        let dialer = dialer(ClientTls::new(None, trust));
+        let url = url.parse().unwrap();
         let dialed = dialer.dial::<String>(&url, HeaderMap::new()).await;
         assert!(dialed.is_ok(), "{:?}", dialed.err());
         node.stop().await;
@@ -171,7 +172,8 @@ fn member_urls(count: usize) -> Vec<String> {
 /// The command line for one member of a cluster. `number` is the member's index in `urls`.
 fn member_line(dir: &Path, urls: &[String], number: usize) -> String {
     let members = (0..).zip(urls).map(|(each, url)| format!("m{each}={url}"));
-    let (members, url) = (Vec::from_iter(members).join(","), &urls[number]);
+    let members = members.collect::<Vec<_>>().join(",");
+    let url = &urls[number];
     let args = format!(
         "--name=m{number} --listen-peer-urls={url} --initial-advertise-peer-urls={url} \
          --initial-cluster={members}"

@@ -1,8 +1,8 @@
-//! What a damaged or empty member asks its peers.
+//! The requests that a damaged or empty member sends to its peers, and their replies.
 //!
-//! Such a member may run no raft and have no id, so the questions need no handshake. Each is one
+//! Such a member may run no raft and have no id, so the requests need no handshake. Each is one
 //! POST of JSON to the peer port, which passes every proxy. Like all of that port, it is guarded
-//! only by peer TLS.
+//! only by peer TLS. Members of earlier releases read the same JSON, so its names must not change.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -29,20 +29,26 @@ const MAX_JSON_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum PeerRequest {
-    /// The answer is a [`PeerState`].
-    Standing,
-    /// The answer is the peer's state; see `transfer::lending`.
-    State { cluster_id: u64, member_id: u64 },
-    /// The state has arrived damaged, so the peer should verify its files.
-    Verify,
-    /// The answer is the new list of [`MemberInfo`]s.
-    Join(Applicant),
+    /// Asks for the peer's [`PeerState`].
+    #[serde(rename = "Standing")]
+    GetState,
+    /// Asks for a copy of the peer's store; see `transfer::lending`. The ids are the sender's.
+    #[serde(rename = "State")]
+    FetchStore { cluster_id: u64, member_id: u64 },
+    /// Asks the peer to verify its files, because its store has arrived damaged.
+    #[serde(rename = "Verify")]
+    VerifyStore,
+    /// Asks the peer to add the sender as a learner. The reply is the new list of [`MemberInfo`]s.
+    Join(JoinRequest),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Applicant {
+pub(crate) struct JoinRequest {
     pub(crate) cluster_id: u64,
-    pub(crate) seat: MemberInfo,
+    /// The sender, with the new id that it has chosen.
+    #[serde(rename = "seat")]
+    pub(crate) member: MemberInfo,
+    /// The sender's `--initial-cluster-token`.
     pub(crate) token: String,
     pub(crate) data_format: u32,
 }
@@ -68,12 +74,12 @@ impl From<&Member> for MemberInfo {
 }
 
 impl From<MemberInfo> for Member {
-    fn from(seat: MemberInfo) -> Member {
+    fn from(member: MemberInfo) -> Member {
         Member {
-            id: seat.id,
-            name: seat.name,
-            peer_ur_ls: seat.urls,
-            is_learner: seat.is_learner,
+            id: member.id,
+            name: member.name,
+            peer_ur_ls: member.urls,
+            is_learner: member.is_learner,
             ..Member::default()
         }
     }
@@ -88,16 +94,16 @@ impl MemberInfo {
 /// What a server says about itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum PeerState {
-    /// It has no data. `plan` is a digest of its token and its list of members.
+    /// It has no data. The digest covers its token and its list of members.
     Empty {
-        plan: u32,
+        #[serde(rename = "plan")]
+        config_digest: u32,
     },
     /// It has data, but cannot use it.
     Lost,
     /// It has asked a cluster to add it under this id.
-    Joining {
-        id: u64,
-    },
+    Joining { id: u64 },
+    /// It is a running member.
     Member(MemberReport),
 }
 
@@ -105,14 +111,14 @@ pub(crate) enum PeerState {
 pub(crate) struct MemberReport {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// 0 unless the member is in touch with a leader.
+    /// The leader's id, or 0 if the member has no contact with a leader.
     pub(crate) leader: u64,
     #[serde(rename = "seats")]
     pub(crate) members: Vec<MemberInfo>,
     pub(crate) is_damaged: bool,
     pub(crate) applied_index: u64,
     pub(crate) state_bytes: u64,
-    /// `None` from an earlier release.
+    /// Earlier releases do not send this field.
     pub(crate) space: Option<SpaceReport>,
 }
 
@@ -125,7 +131,7 @@ pub(crate) struct SpaceReport {
     pub(crate) connected: Vec<u64>,
 }
 
-/// The URL at which a server has answered and its answer, or why it has not.
+/// The URL at which a server has replied, and its state. The error says why there is no reply.
 pub(crate) type PeerReply = Result<(String, PeerState), String>;
 
 impl PeerInquiry {
@@ -134,16 +140,15 @@ impl PeerInquiry {
         join_all(servers.iter().map(|urls| self.peer_state(urls))).await
     }
 
+    /// Asks one server at all its URLs at once, and returns the first successful reply.
     pub(crate) async fn peer_state(&self, urls: &[String]) -> PeerReply {
         if urls.is_empty() {
             return Err("a member has no peer URL".to_owned());
         }
         let asking = urls.iter().map(|url| {
             Box::pin(async move {
-                Ok((
-                    url.clone(),
-                    self.ask_json(url, &PeerRequest::Standing).await?,
-                ))
+                let state = self.ask_json(url, &PeerRequest::GetState).await?;
+                Ok((url.clone(), state))
             })
         });
         select_ok(asking).await.map(|(first, _)| first)
@@ -152,56 +157,51 @@ impl PeerInquiry {
     pub(crate) async fn ask_json<T: DeserializeOwned>(
         &self,
         url: &str,
-        question: &PeerRequest,
+        request: &PeerRequest,
     ) -> Result<T, String> {
-        let answer = read_json(self.ask(url, question).await?).await;
-        answer.map_err(|problem| format!("{url}: {problem}"))
+        let body = self.ask(url, request).await?;
+        let reply = read_json(body).await;
+        reply.map_err(|problem| format!("{url}: {problem}"))
     }
 
-    pub(super) async fn ask(
-        &self,
-        url: &str,
-        question: &PeerRequest,
-    ) -> Result<BodyReader, String> {
-        let limit = Duration::from_secs(match question {
-            PeerRequest::Standing | PeerRequest::Verify => 3,
+    pub(super) async fn ask(&self, url: &str, request: &PeerRequest) -> Result<BodyReader, String> {
+        let limit = Duration::from_secs(match request {
+            PeerRequest::GetState | PeerRequest::VerifyStore => 3,
             // The peer waits for a read barrier and two commits.
             PeerRequest::Join(_) => 30,
-            // On a volume without hard links, the peer copies its state first.
-            PeerRequest::State { .. } => 300,
+            // On a volume without hard links, the peer copies its store first.
+            PeerRequest::FetchStore { .. } => 300,
         });
         PeerInquiry::look_up(url).await?;
-        let answer = timeout(limit, self.post(url, PATH, to_json(question).into_bytes())).await;
-        answer.unwrap_or_else(|_| Err(format!("{url} does not answer")))
+
+        let body = to_json(request).into_bytes();
+        let reply = timeout(limit, self.post(url, PATH, body)).await;
+        reply.unwrap_or_else(|_| Err(format!("{url} does not answer")))
     }
 }
 
-/// The body of an answer, or the reason for a refusal.
-pub(crate) type PeerAnswer = Result<Body, String>;
+/// The body of a reply, or the reason for a refusal.
+pub(crate) type BodyOrRefusal = Result<Body, String>;
 
-/// Answers questions with `answer`, and passes other requests to `others`.
+/// Answers each [`PeerRequest`] with `answer`, and passes other HTTP requests to `others`.
 pub(crate) fn service<Answering>(
     answer: impl Fn(PeerRequest) -> Answering + Clone + Send + Sync + 'static,
     others: GrpcChannel,
 ) -> GrpcChannel
 where
-    Answering: Future<Output = PeerAnswer> + Send,
+    Answering: Future<Output = BodyOrRefusal> + Send,
 {
     GrpcChannel::new(tower::service_fn(move |request: Request<Body>| {
-        let (answer, others) = (answer.clone(), others.clone());
+        let answer = answer.clone();
+        let others = others.clone();
         async move {
-            // A web page cannot send this content type to another origin.
-            let is_question = request.uri().path() == PATH
-                && request.method() == Method::POST
-                && request
-                    .headers()
-                    .get(CONTENT_TYPE)
-                    .is_some_and(|it| it == "application/json");
-            if !is_question {
+            if !is_peer_request(&request) {
                 return others.oneshot(request).await;
             }
-            let answered = match read_json(BodyReader::new(request.into_body())).await {
-                Ok(question) => answer(question).await,
+
+            let body = BodyReader::new(request.into_body());
+            let answered = match read_json(body).await {
+                Ok(request) => answer(request).await,
                 Err(problem) => Err(problem),
             };
             Ok::<_, Infallible>(answered.map_or_else(refusal, Response::new))
@@ -209,16 +209,23 @@ where
     }))
 }
 
-/// The peer port of a server that is no member. It tells only its `peer_state`. If a member calls,
-/// `on_caller` gets that member's URLs.
+fn is_peer_request(request: &Request<Body>) -> bool {
+    // A web page cannot send this content type to another origin.
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let is_json = content_type.is_some_and(|value| value == "application/json");
+    request.uri().path() == PATH && request.method() == Method::POST && is_json
+}
+
+/// Serves the peer port of a server that is not a member yet. It reports `peer_state`, and refuses
+/// all other requests. If a member connects, `on_caller` gets that member's URLs.
 pub(crate) fn waiting_service(
     peer_state: watch::Receiver<Option<PeerState>>,
     on_caller: impl Fn(Vec<String>) + Clone + Send + Sync + 'static,
 ) -> GrpcChannel {
     const NO_MEMBER: &str = "this server is not a member yet";
-    let answer = move |question| {
-        ready(match question {
-            PeerRequest::Standing => match &*peer_state.borrow() {
+    let answer = move |request| {
+        ready(match request {
+            PeerRequest::GetState => match &*peer_state.borrow() {
                 Some(peer_state) => Ok(json(peer_state)),
                 None => Err("this server is starting, and its volume may be late".to_owned()),
             },
@@ -245,11 +252,114 @@ fn refusal(reason: String) -> Response<Body> {
 }
 
 fn to_json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("questions and answers are plain data")
+    serde_json::to_string(value).expect("requests and replies are plain data")
 }
 
 async fn read_json<T: DeserializeOwned>(body: BodyReader) -> Result<T, String> {
     let bytes = body.until_end(MAX_JSON_BYTES).await;
     let bytes = bytes.map_err(|status| status.message().to_owned())?;
     serde_json::from_slice(&bytes).map_err(|error| format!("invalid JSON: {error}"))
+}
+
+/// The JSON in these tests is what earlier releases send and expect.
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[track_caller]
+    fn assert_json<T: Serialize + DeserializeOwned + Debug>(message: &T, expected: Value) {
+        assert_eq!(serde_json::to_value(message).unwrap(), expected);
+        let decoded: T = serde_json::from_value(expected).unwrap();
+        assert_eq!(format!("{decoded:?}"), format!("{message:?}"));
+    }
+
+    fn member() -> MemberInfo {
+        MemberInfo {
+            id: 2,
+            name: "m2".to_owned(),
+            urls: vec!["http://m2:2380".to_owned()],
+            is_learner: true,
+        }
+    }
+
+    fn member_json() -> Value {
+        json!({"id": 2, "name": "m2", "urls": ["http://m2:2380"], "is_learner": true})
+    }
+
+    #[test]
+    fn requests_keep_their_json() {
+        assert_eq!(PATH, "/stele/questions");
+        assert_json(&PeerRequest::GetState, json!("Standing"));
+        assert_json(&PeerRequest::VerifyStore, json!("Verify"));
+
+        let fetch = PeerRequest::FetchStore {
+            cluster_id: 1,
+            member_id: 2,
+        };
+        assert_json(&fetch, json!({"State": {"cluster_id": 1, "member_id": 2}}));
+
+        let join = JoinRequest {
+            cluster_id: 1,
+            member: member(),
+            token: "t".to_owned(),
+            data_format: 3,
+        };
+        let fields =
+            json!({"cluster_id": 1, "seat": member_json(), "token": "t", "data_format": 3});
+        assert_json(&PeerRequest::Join(join), json!({"Join": fields}));
+    }
+
+    #[test]
+    fn replies_keep_their_json() {
+        let empty = PeerState::Empty { config_digest: 7 };
+        assert_json(&empty, json!({"Empty": {"plan": 7}}));
+        assert_json(&PeerState::Lost, json!("Lost"));
+        assert_json(&PeerState::Joining { id: 2 }, json!({"Joining": {"id": 2}}));
+
+        // These are the replies to `Join` and `VerifyStore`.
+        assert_json(&vec![member()], json!([member_json()]));
+        assert_json(&(), Value::Null);
+    }
+
+    #[test]
+    fn a_member_report_has_only_gained_an_optional_field() {
+        let mut report = MemberReport {
+            cluster_id: 1,
+            member_id: 2,
+            leader: 3,
+            members: vec![member()],
+            is_damaged: true,
+            applied_index: 4,
+            state_bytes: 5,
+            space: None,
+        };
+        let mut expected = json!({"Member": {
+            "cluster_id": 1,
+            "member_id": 2,
+            "leader": 3,
+            "seats": [member_json()],
+            "is_damaged": true,
+            "applied_index": 4,
+            "state_bytes": 5,
+        }});
+        let decoded: PeerState = serde_json::from_value(expected.clone()).unwrap();
+        assert_eq!(
+            to_json(&decoded),
+            to_json(&PeerState::Member(report.clone()))
+        );
+
+        // Earlier releases ignore fields that they do not know.
+        report.space = Some(SpaceReport {
+            is_full: true,
+            deletion_room_bytes: 6,
+            connected: vec![3],
+        });
+        expected["Member"]["space"] =
+            json!({"is_full": true, "deletion_room_bytes": 6, "connected": [3]});
+        assert_json(&PeerState::Member(report), expected);
+    }
 }

@@ -1,10 +1,10 @@
-//! `--initial-cluster-state auto`: a member without usable data founds or joins a cluster by itself.
+//! `--initial-cluster-state auto`: a member without usable data creates or joins a cluster by itself.
 //!
-//! Two rules keep this safe: such a member never gets an old id, and silence never permits founding.
-//! Only the member with the lowest URL founds, and it founds a cluster of one. So founding needs no
-//! agreement, and the other members join like any replacement.
+//! Two rules keep this safe: such a member never gets an old id, and no cluster is created while a
+//! peer is unreachable. Only the member with the lowest URL, the *founder*, creates a cluster, and it
+//! is the only member at first. So this needs no agreement, and the others join like any replacement.
 //!
-//! `opening` decides when to found or join. This file gets the new ids, `admitting` is the cluster's
+//! `opening` decides when to create or join. This file gets the new ids, `admitting` is the cluster's
 //! side of a join, and `settling` makes the new member a voter.
 
 pub(super) mod admitting;
@@ -18,7 +18,7 @@ use super::discovery::first_start;
 use super::opening::creation::NewMember;
 use crate::cluster::peers::PeerInquiry;
 use crate::cluster::peers::requests::{
-    Applicant, MemberInfo, MemberReport, PeerRequest, PeerState,
+    JoinRequest, MemberInfo, MemberReport, PeerRequest, PeerState,
 };
 use crate::config::{Config, FirstStart};
 use crate::state::machine::members::{Identity, Start};
@@ -48,11 +48,11 @@ pub(super) async fn join(
 ) -> Result<NewMember, Vec<String>> {
     let mut refusals = Vec::new();
     for (url, report) in serving {
-        let applicant = applicant(config, own, report);
-        let id = applicant.seat.id;
+        let request = join_request(config, own, report);
+        let id = request.member.id;
         reply.send_replace(Some(PeerState::Joining { id }));
         match inquiry
-            .ask_json::<Vec<MemberInfo>>(url, &PeerRequest::Join(applicant))
+            .ask_json::<Vec<MemberInfo>>(url, &PeerRequest::Join(request))
             .await
         {
             Ok(members) => {
@@ -73,7 +73,7 @@ pub(super) async fn join(
     Err(refusals)
 }
 
-fn applicant(config: &Config, own: &MemberInfo, cluster: &MemberReport) -> Applicant {
+fn join_request(config: &Config, own: &MemberInfo, cluster: &MemberReport) -> JoinRequest {
     let mut own = with_voter_id(own);
     let former = cluster
         .members
@@ -83,9 +83,9 @@ fn applicant(config: &Config, own: &MemberInfo, cluster: &MemberReport) -> Appli
         // A wrong checksum keeps an operator's learner from promoting itself.
         own.id ^= 1;
     }
-    Applicant {
+    JoinRequest {
         cluster_id: cluster.cluster_id,
-        seat: own,
+        member: own,
         token: config.initial.cluster_token.clone(),
         data_format: FORMAT_VERSION,
     }
@@ -105,6 +105,6 @@ pub(super) async fn listed(config: &Config) -> Result<(MemberInfo, Vec<MemberInf
     };
     let members = listed.members.iter().map(MemberInfo::from);
     let (mut own, others): (Vec<_>, _) =
-        members.partition(|seat| seat.id == listed.identity.member_id);
+        members.partition(|member| member.id == listed.identity.member_id);
     Ok((own.remove(0), others))
 }

@@ -12,12 +12,12 @@ use tracing::{info, warn};
 use super::listed;
 use crate::cluster::peers::Peers;
 use crate::config::Config;
-use crate::node::repair::{MemberData, ROUND, Reminder};
+use crate::node::repair::{MemberData, POLL_INTERVAL, WaitLogThrottle};
 use crate::state::machine::members::FIRST_ENTRY;
 use crate::state::mvcc::Store;
 
 /// Longer than the leader's own timeout with default options.
-const PROMOTION_LIMIT: Duration = Duration::from_secs(10);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A new id for a member that is meant to vote.
 pub(super) fn voter_id() -> u64 {
@@ -32,6 +32,7 @@ fn with_checksum(upper: u32) -> u64 {
     u64::from(upper) << 32 | u64::from(crc32c::crc32c(&upper.to_be_bytes()))
 }
 
+/// Waits until this member votes and, in a new cluster, until a majority has joined.
 /// Run this once the member has caught up. It does nothing for a member that `auto` has not made.
 pub(in crate::node) async fn settle(
     config: Config,
@@ -39,52 +40,69 @@ pub(in crate::node) async fn settle(
     peers: Peers,
     store: Store,
 ) {
-    let (id, mut reminder) = (member.identity.member_id, Reminder::default());
+    let id = member.identity.member_id;
+    let mut log_throttle = WaitLogThrottle::default();
     if !config.private().is_auto || !is_voter_id(id) {
         return;
     }
+    become_voter(&member, &peers, &mut log_throttle).await;
+    wait_for_initial_majority(&config, &member, &store, &mut log_throttle).await;
+}
+
+/// Asks the leader to promote this member until it is a voter.
+async fn become_voter(member: &MemberData, peers: &Peers, log_throttle: &mut WaitLogThrottle) {
+    let id = member.identity.member_id;
     while member.consensus.status().is_learner {
         let promoting = peers.member_promote(member.consensus.status().leader, id, None);
-        let reason = match timeout(PROMOTION_LIMIT, promoting).await {
+        let reason = match timeout(PROMOTION_TIMEOUT, promoting).await {
             Ok(Ok(_)) => None,
             Ok(Err(status)) => Some(status.message().to_owned()),
             Err(_) => Some("the leader does not answer".to_owned()),
         };
-        if let Some(reason) = reason.filter(|reason| reminder.is_due(reason)) {
+        if let Some(reason) = reason
+            && log_throttle.is_due(&reason)
+        {
             warn!(reason, "waiting to become a voter");
         }
-        sleep(ROUND).await;
+        sleep(POLL_INTERVAL).await;
     }
-    // A cluster that is being founded must not acknowledge writes that only one disk has. One that
-    // was written to, or that an operator has shrunk, waits for nobody.
+}
+
+/// Waits until a majority of `--initial-cluster` votes, because a new cluster must not acknowledge
+/// writes that only one disk has. A cluster that was written to, or that an operator has shrunk,
+/// does not wait.
+async fn wait_for_initial_majority(
+    config: &Config,
+    member: &MemberData,
+    store: &Store,
+    log_throttle: &mut WaitLogThrottle,
+) {
     let is_first_term = || member.consensus.status().term <= FIRST_ENTRY.term + 1;
     let is_restored =
         config.private().restores_archive && store.revision() == store.compacted_revision();
     let is_new = || {
-        (is_restored || store.revision() <= 1)
-            && (is_first_term() || member.published.removed().is_empty())
+        let is_unwritten = is_restored || store.revision() <= 1;
+        is_unwritten && (is_first_term() || member.published.removed().is_empty())
     };
     if !is_new() || config.cluster.is_forced_new {
         return;
     }
-    let majority = match listed(&config).await {
+
+    let majority = match listed(config).await {
         Ok((_, others)) => others.len().div_ceil(2) + 1,
         Err(error) => return warn!(%error, "not waiting for the other initial members"),
     };
-    while is_new()
-        && member
-            .members()
-            .iter()
-            .filter(|seat| !seat.is_learner)
-            .count()
-            < majority
-    {
-        if reminder.is_due("") {
+    let voter_count = || {
+        let members = member.members();
+        members.iter().filter(|listed| !listed.is_learner).count()
+    };
+    while is_new() && voter_count() < majority {
+        if log_throttle.is_due("") {
             info!(
                 majority,
                 "waiting until a majority of --initial-cluster has joined"
             );
         }
-        sleep(ROUND).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -13,7 +13,7 @@ use tracing::warn;
 use crate::cluster::peers::Peers;
 use crate::cluster::peers::requests::{MemberInfo, PeerState, SpaceReport};
 use crate::cluster::space::StoreLimit;
-use crate::node::repair::{MemberData, ROUND};
+use crate::node::repair::{MemberData, POLL_INTERVAL};
 
 /// Clients use up the reserve meanwhile, so a slow peer must not delay the alarm for long.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -25,8 +25,9 @@ const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
 const CLEAR_DELAY: Duration = Duration::from_secs(2);
 
 struct MajoritySpace {
-    /// `None` if that depends on a voter that this member cannot ask.
+    /// Whether a majority has disk space. It is `None` if that depends on an unreachable voter.
     has_room: Option<bool>,
+    /// The most that a deletion may write without stopping a majority.
     deletion_room_bytes: u64,
 }
 
@@ -64,6 +65,7 @@ pub(super) async fn run(member: MemberData, peers: Peers, limit: Arc<StoreLimit>
             let status = member.consensus.status();
             let space = evaluate(&own, &voters);
             limit.set_majority_room(space.deletion_room_bytes);
+
             if space.has_room != Some(true) {
                 room_since = Instant::now();
             }
@@ -89,7 +91,7 @@ pub(super) async fn run(member: MemberData, peers: Peers, limit: Arc<StoreLimit>
                 warn!(%error, "cannot transfer the leadership away from this full member");
                 hand_over_at = Instant::now() + HANDOVER_PAUSE;
             }
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::discovery::initial_cluster;
-use super::repair::running::{Fetched, Repairer};
+use super::repair::running::{FetchedSender, Repairer};
 use super::repair::{containing, late_volume, records, scrub};
 use super::running_member::RunningMember;
 use super::{divergence, live_copy, settings};
@@ -40,10 +40,11 @@ impl Chores {
         peer_service: Arc<LocalPeerCalls>,
         unfit: CancellationToken,
         is_ready: &value::Receiver<bool>,
-        fetched: Option<Fetched>,
+        fetched: Option<FetchedSender>,
     ) -> Chores {
         let mut running = JoinSet::new();
         let consensus = || member.consensus.clone();
+
         // A lease's time must not run while its holder cannot renew it.
         let expiring = expire_leases::run(consensus(), member.lessor.clone());
         running.spawn(once_ready(is_ready.clone(), expiring));
@@ -51,6 +52,7 @@ impl Chores {
             let recording = checkpoint_leases::run(consensus(), member.lessor.clone());
             running.spawn(once_ready(is_ready.clone(), recording));
         }
+
         running.spawn(auto_compact::run(
             consensus(),
             member.store.clone(),
@@ -59,7 +61,9 @@ impl Chores {
         if let Some(interval) = config.cluster.corruption_check_interval {
             running.spawn(check_hash::run(consensus(), member.subject(), interval));
         }
-        let (peers, published) = (member.peers.clone(), member.published.clone());
+
+        let peers = member.peers.clone();
+        let published = member.published.clone();
         running.spawn(cluster_version::run(consensus(), peers, published));
         let checking = initial_cluster::watch(
             config.clone(),
@@ -67,6 +71,7 @@ impl Chores {
             member.published.clone(),
         );
         running.spawn(once_ready(is_ready.clone(), checking));
+
         let file = member.data_dir.diverged_file();
         running.spawn(divergence::watch(
             consensus(),
@@ -74,6 +79,7 @@ impl Chores {
             file,
             unfit,
         ));
+
         if config.cluster.promotes_learners {
             let promote = move |id| {
                 let peer_service = peer_service.clone();
@@ -82,47 +88,12 @@ impl Chores {
             let published = member.published.clone();
             running.spawn(promote_learners::run(consensus(), published, promote));
         }
-        let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
-        let disks = Disks {
-            snap_dir: member.data_dir.snap_dir(),
-            wal_dir: wal_dir.clone(),
-            reserve: config.disk_reserve,
-        };
-        let limit = member.limit.clone();
-        let log_reserve = member.data_dir.reserves().separate_log.clone();
-        running.spawn(
-            SpaceKeeper::of(limit.clone(), disks, log_reserve, config.compact_when_full).run(),
-        );
-        running.spawn(full_disks::run(
-            member.data(config),
-            member.peers.clone(),
-            limit,
-        ));
-        running.spawn(collect_garbage(member.store.clone()));
-        running.spawn(live_copy::watch(
-            &member.data_dir,
-            wal_dir,
-            member.engine.clone(),
-        ));
+
+        spawn_disk_chores(&mut running, config, member);
         for file in settings::certificate_files(config) {
             running.spawn(file.watch_expiry());
         }
-        let (data, scrub_period) = (member.data(config), config.private().scrub_period);
-        if !scrub_period.is_zero() {
-            running.spawn(scrub::run(data.clone(), scrub_period));
-        }
-        running.spawn(records::record_peers(data.clone()));
-        running.spawn(containing::run(data.clone()));
-        let volume_mounted = CancellationToken::new();
-        let restart = fetched.as_ref().map(|_| volume_mounted.clone());
-        let location = member.location.clone();
-        running.spawn(late_volume::watch(
-            config.clone(),
-            data.clone(),
-            location,
-            restart,
-        ));
-        running.spawn(Repairer::new(config, &member.data_dir, data, fetched).run());
+        let volume_mounted = spawn_repair_chores(&mut running, config, member, fetched);
         Chores {
             volume_mounted,
             ..Chores::supervise(running)
@@ -130,8 +101,10 @@ impl Chores {
     }
 
     pub(super) fn supervise(mut running: JoinSet<()>) -> Chores {
-        let (stopping, broken) = (CancellationToken::new(), CancellationToken::new());
-        let (stopped, report) = (stopping.clone(), broken.clone());
+        let stopping = CancellationToken::new();
+        let broken = CancellationToken::new();
+        let stopped = stopping.clone();
+        let report = broken.clone();
         let supervisor = tokio::spawn(async move {
             while let Some(Some(ended)) = stopped.run_until_cancelled(running.join_next()).await {
                 // A normal return is not a failure: it means that the chore had nothing to do.
@@ -157,6 +130,60 @@ impl Chores {
             error!(%error, "the background tasks did not stop cleanly");
         }
     }
+}
+
+/// Starts the chores that watch the disk space, and that free or keep files.
+fn spawn_disk_chores(running: &mut JoinSet<()>, config: &Config, member: &RunningMember) {
+    let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
+    let disks = Disks {
+        snap_dir: member.data_dir.snap_dir(),
+        wal_dir: wal_dir.clone(),
+        reserve: config.disk_reserve,
+    };
+    let limit = member.limit.clone();
+    let log_reserve = member.data_dir.reserves().separate_log.clone();
+    running
+        .spawn(SpaceKeeper::of(limit.clone(), disks, log_reserve, config.compact_when_full).run());
+    running.spawn(full_disks::run(
+        member.data(config),
+        member.peers.clone(),
+        limit,
+    ));
+
+    running.spawn(collect_garbage(member.store.clone()));
+    running.spawn(live_copy::watch(
+        &member.data_dir,
+        wal_dir,
+        member.engine.clone(),
+    ));
+}
+
+/// Starts the chores that find and repair damage. Returns [`Chores::volume_mounted`].
+fn spawn_repair_chores(
+    running: &mut JoinSet<()>,
+    config: &Config,
+    member: &RunningMember,
+    fetched: Option<FetchedSender>,
+) -> CancellationToken {
+    let data = member.data(config);
+    let scrub_period = config.private().scrub_period;
+    if !scrub_period.is_zero() {
+        running.spawn(scrub::run(data.clone(), scrub_period));
+    }
+    running.spawn(records::record_peers(data.clone()));
+    running.spawn(containing::run(data.clone()));
+
+    let volume_mounted = CancellationToken::new();
+    let restart = fetched.as_ref().map(|_| volume_mounted.clone());
+    let location = member.location.clone();
+    running.spawn(late_volume::watch(
+        config.clone(),
+        data.clone(),
+        location,
+        restart,
+    ));
+    running.spawn(Repairer::new(config, &member.data_dir, data, fetched).run());
+    volume_mounted
 }
 
 /// Runs `chore` when clients are served. It never runs if the member stops before that.

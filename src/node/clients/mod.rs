@@ -34,12 +34,14 @@ pub(super) struct Clients {
     pub(super) tokens: Arc<Tokens>,
     pub(super) client: Vec<Listener>,
     pub(super) client_http: Vec<Listener>,
-    /// The services for the `client` listeners and for the `client_http` listeners.
-    pub(super) services: (
-        PortServices<rpc::GrpcServices>,
-        Option<PortServices<net::Router>>,
-    ),
+    pub(super) services: ClientPortServices,
     pub(super) shutdown: CancellationToken,
+}
+
+pub(super) struct ClientPortServices {
+    client: PortServices<rpc::GrpcServices>,
+    /// This is `None` if plain HTTP shares the ports of gRPC.
+    client_http: Option<PortServices<net::Router>>,
 }
 
 /// Builds the services of the client ports. gRPC and plain HTTP share a port or have one each.
@@ -48,10 +50,7 @@ pub(super) fn services(
     grpc: rpc::GrpcServices,
     probes: web::RouteState,
     shares_port: bool,
-) -> (
-    PortServices<rpc::GrpcServices>,
-    Option<PortServices<net::Router>>,
-) {
+) -> ClientPortServices {
     let access = Arc::new(config.access.clone());
     let channel = GrpcChannel::new(grpc.clone());
     let gateway = Gateway::new(channel.clone(), config.max_request_bytes)
@@ -62,14 +61,15 @@ pub(super) fn services(
     });
     let gateway = config.has_gateway.then_some(gateway);
     let routes = web::router(probes, access.clone(), gateway, console);
+
     let server = config.private().http2_server;
     let separate =
         (!shares_port).then(|| PortServices::from_router(routes.clone()).served_by(server));
     let routes = shares_port.then_some(routes);
-    (
-        PortServices::with_grpc_web(grpc, channel, access, routes).served_by(server),
-        separate,
-    )
+    ClientPortServices {
+        client: PortServices::with_grpc_web(grpc, channel, access, routes).served_by(server),
+        client_http: separate,
+    }
 }
 
 impl GrpcServer for rpc::GrpcServices {
@@ -104,6 +104,7 @@ impl Clients {
         if self.shutdown.run_until_cancelled(preparing).await != Some(true) {
             return;
         }
+
         let serving = self.client.iter().flat_map(Listener::urls);
         let serving: Vec<&str> = serving.map(Url::as_str).collect();
         info!(urls = serving.join(","), "ready to serve client requests");
@@ -115,8 +116,14 @@ impl Clients {
         );
         self.tokens.forget_replayed();
         ready.send_replace(true);
-        let (services, http_services) = self.services;
-        let (tls, connections, shutdown) = (config.tls, config.connections, self.shutdown);
+
+        let ClientPortServices {
+            client: services,
+            client_http: http_services,
+        } = self.services;
+        let tls = config.tls;
+        let connections = config.connections;
+        let shutdown = self.shutdown;
         let clients = listener::serve(
             self.client,
             services,

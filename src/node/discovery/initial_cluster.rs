@@ -50,11 +50,13 @@ pub(in crate::node) async fn watch(config: Config, own_id: u64, published: Arc<P
             changed_at = Instant::now();
             due = SETTLE_TIME;
         }
+
         let stable_for = changed_at.elapsed();
         if stable_for < due {
             continue;
         }
         due = stable_for + ABSENCE_TIME;
+
         let mut peers = members.to_vec();
         peers.retain(|member| member.id != own_id);
         let config = config.clone();
@@ -70,16 +72,17 @@ pub(in crate::node) async fn watch(config: Config, own_id: u64, published: Arc<P
     }
 }
 
-/// `peers` are the other members. May block on DNS.
+/// Returns how the options differ from the cluster, whose other members are `peers`. May block on DNS.
 fn problem(config: &Config, peers: &[Member], stable_for: Duration) -> Option<String> {
     let is_voting = |peer: &&Member| !peer.is_learner && !peer.name.is_empty();
-    let voters = Vec::from_iter(peers.iter().filter(is_voting));
+    let voters: Vec<_> = peers.iter().filter(is_voting).collect();
     if config.initial.joins_existing || !(config.private().is_auto || voters.is_empty()) {
         return Some("--initial-cluster-state must be auto".to_owned());
     }
     if config.initial.discovery.is_some() {
         return None;
     }
+
     let mut listed = match config.initial.members(&config.name) {
         Ok(listed) => listed,
         Err(error) => return Some(error.to_string()),
@@ -94,6 +97,7 @@ fn problem(config: &Config, peers: &[Member], stable_for: Duration) -> Option<St
     if let Err(error) = config.initial.start(&config.name) {
         return Some(error.to_string());
     }
+
     for voter in voters {
         if !listed.values().any(|urls| is_at(voter, urls)) {
             let urls = voter.peer_ur_ls.join(",");

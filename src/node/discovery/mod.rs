@@ -34,7 +34,8 @@ pub enum DiscoveryError {
 
 /// The members that the options list, or that discovery finds.
 pub(super) async fn first_start(config: &Config) -> Result<FirstStart, StartError> {
-    let (mut initial, name) = (config.initial.clone(), config.name.clone());
+    let mut initial = config.initial.clone();
+    let name = config.name.clone();
     if let Some(members) = discover(config).await? {
         initial.set_discovered(members);
     }

@@ -63,33 +63,35 @@ async fn register_and_wait(
     service: &ServiceDiscovery,
     config: &Config,
 ) -> Result<String, ServiceError> {
-    let folder = format!("/_etcd/registry/{}", service.token);
+    let prefix = format!("/_etcd/registry/{}", service.token);
     let id = config.initial.member_id(&service.token);
-    let own_key = format!("{folder}/members/{id:x}");
+    let own_key = format!("{prefix}/members/{id:x}");
     let urls = config.initial.peer_urls.iter();
-    let own_value = Vec::from_iter(urls.map(|url| format!("{}={url}", config.name))).join(",");
+    let own_entries: Vec<_> = urls.map(|url| format!("{}={url}", config.name)).collect();
+    let own_value = own_entries.join(",");
+
     let mut keys = Keys::connect(service).await?;
     loop {
-        let size = keys.range(format!("{folder}/_config/size"), false).await?;
+        let size = keys.range(format!("{prefix}/_config/size"), false).await?;
         let size = &size.first().ok_or(ServiceError::NoSize)?.value;
         let Ok(size @ 1..) = String::from_utf8_lossy(size).parse::<usize>() else {
             return Err(ServiceError::BadSize);
         };
-        let mut founders = keys.range(format!("{folder}/members"), true).await?;
+        let mut members = keys.range(format!("{prefix}/members"), true).await?;
         // If more members have registered than the cluster size allows, keep the earliest ones.
-        founders.sort_by_key(|founder| founder.create_revision);
-        founders.truncate(size);
-        let is_registered = founders.iter().any(|founder| founder.key == own_key);
-        match (is_registered, founders.len() == size) {
+        members.sort_by_key(|member| member.create_revision);
+        members.truncate(size);
+        let is_registered = members.iter().any(|member| member.key == own_key);
+        match (is_registered, members.len() == size) {
             (false, true) => return Err(ServiceError::Full),
             (false, false) => keys.put(own_key.clone(), own_value.clone()).await?,
             (true, false) => {
-                info!(size, found = founders.len(), "waiting for other members");
+                info!(size, found = members.len(), "waiting for other members");
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             (true, true) => {
-                let values = founders.iter().map(|kv| String::from_utf8_lossy(&kv.value));
-                return Ok(Vec::from_iter(values).join(","));
+                let values = members.iter().map(|kv| String::from_utf8_lossy(&kv.value));
+                return Ok(values.collect::<Vec<_>>().join(","));
             }
         }
     }
@@ -157,12 +159,13 @@ impl Keys {
         request
     }
 
-    /// Reads one key or, with `is_folder`, all keys under it.
-    async fn range(&mut self, key: String, is_folder: bool) -> Result<Vec<KeyValue>, ServiceError> {
-        let (key, range_end) = match is_folder {
+    /// Reads one key or, with `is_prefix`, all keys under it.
+    async fn range(&mut self, key: String, is_prefix: bool) -> Result<Vec<KeyValue>, ServiceError> {
+        let (key, range_end) = if is_prefix {
             // `0` is the character after `/`.
-            true => (format!("{key}/"), format!("{key}0")),
-            false => (key, String::new()),
+            (format!("{key}/"), format!("{key}0"))
+        } else {
+            (key, String::new())
         };
         let request = self.request(RangeRequest {
             key: key.into(),

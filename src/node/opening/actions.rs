@@ -21,7 +21,7 @@ use crate::state::machine::members::Start;
 use crate::state::storage::data_dir::pinned;
 use crate::state::storage::remove_dir;
 
-/// `None` asks for another pass.
+/// The open data, or `None` if another pass is needed.
 type PassResult = Result<Option<Opened>, NotStarted>;
 
 impl Startup {
@@ -34,7 +34,7 @@ impl Startup {
                 MemberFiles::Sound(opened) => Ok(Some(opened)),
                 _ => unreachable!("only sound data is started"),
             },
-            Decision::Bootstrap | Decision::Found => self.first_start(decision, pass).await,
+            Decision::Bootstrap | Decision::CreateCluster => self.first_start(decision, pass).await,
             Decision::Join => self.join(pass).await,
             Decision::FetchStore => self.fetch_store(pass).await,
             Decision::Exit => Err(self.refusal(&pass)),
@@ -42,11 +42,21 @@ impl Startup {
         }
     }
 
+    /// Creates the member in an empty directory. A restore from the archive takes two passes: the
+    /// first builds the store, and the second installs it.
     async fn first_start(&mut self, decision: Decision, pass: Pass) -> PassResult {
         assert_eq!(pass.finding.disk, DiskState::Empty);
+        if decision == Decision::CreateCluster {
+            assert_eq!(
+                pass.evidence,
+                Evidence::Lasting,
+                "a late volume may still have a cluster's data"
+            );
+        }
+
         let member = match self.planned.clone() {
             Some(member) => member,
-            None if decision == Decision::Found => auto::founder(&self.contact().own),
+            None if decision == Decision::CreateCluster => auto::founder(&self.contact().own),
             None => bootstrap::plan(&self.config).await?,
         };
         self.planned = Some(member.clone());
@@ -61,12 +71,13 @@ impl Startup {
         let Some(destination) = self.destination(pass.inspection).await? else {
             return Ok(None);
         };
-        if decision == Decision::Found {
+        if decision == Decision::CreateCluster {
             info!("founding a cluster, because all listed members are empty");
         }
         self.create(destination, member, restored).await
     }
 
+    /// Tries to restore the archive, and leaves the result in `from_archive` for the next pass.
     async fn restore(&mut self, member: &NewMember, inspection: Inspection) -> PassResult {
         self.waiting.cancel();
         let mut dir = self.config.data_dir.clone();
@@ -80,21 +91,24 @@ impl Startup {
         {
             return Ok(None);
         }
+
         let restoring = restoring::attempt(&self.config, &dir, member.identity, &member.members);
-        self.from_archive =
-            match late_volume::unless_replaced(&inspection.location, restoring).await {
-                Some(Ok(Some(store))) => Some(FromArchive::Store(store)),
-                Some(Ok(None)) => Some(FromArchive::Empty),
-                Some(Err(NotRestored)) | None => None,
-            };
+        let outcome = late_volume::unless_replaced(&inspection.location, restoring).await;
+        self.from_archive = match outcome {
+            Some(Ok(Some(store))) => Some(FromArchive::Store(store)),
+            Some(Ok(None)) => Some(FromArchive::Empty),
+            Some(Err(NotRestored)) | None => None,
+        };
         Ok(None)
     }
 
+    /// Asks the cluster to add this member under a new id, and then creates its data.
     async fn join(&mut self, pass: Pass) -> PassResult {
         assert!(pass.evidence >= Evidence::Twice, "a join cannot be undone");
         let Some(destination) = self.destination(pass.inspection).await? else {
             return Ok(None);
         };
+
         let is_replacement = pass.finding.cluster != ClusterState::ListsNeither;
         self.has_asked_to_replace = is_replacement;
         let contact = self.contact();
@@ -109,7 +123,7 @@ impl Startup {
             Ok(member) => {
                 if is_replacement && pass.finding.disk == DiskState::Empty {
                     warn!("replaced this member, whose directory was empty");
-                    records::measure(Repaired::Member);
+                    records::increment_counter(Repaired::Member);
                 }
                 // Old data stays in place until now, because it may have been the last copy.
                 self.create(destination, member, None).await
@@ -122,7 +136,12 @@ impl Startup {
         }
     }
 
+    /// Tries to fetch a peer's store, which the next pass installs.
     async fn fetch_store(&mut self, pass: Pass) -> PassResult {
+        assert!(
+            pass.evidence >= Evidence::Twice,
+            "one failed read must not replace a store"
+        );
         let MemberFiles::Unusable(data) = &pass.inspection.files else {
             unreachable!("only a bad store is replaced");
         };
@@ -131,6 +150,7 @@ impl Startup {
             .expect("no peer can help a member without an id");
         let peers = self.contact().peers();
         remove_dir(&data.dir.incoming_dir()).map_err(StartError::Transfer)?;
+
         let fetcher = Fetcher::new(&self.config, &data.dir, identity);
         let retries = &mut self.fetch_retries;
         match fetcher.find_source(&peers, retries).await {

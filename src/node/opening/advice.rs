@@ -1,7 +1,7 @@
 //! What a member tells the operator if it does not start.
 //!
 //! Advice that accepts a loss is given only for corrupt data, and only by a member that exits. In
-//! all other cases, a later look may find the data sound.
+//! all other cases, a later read may find the data sound.
 
 use super::decision::{ClusterState, DiskState, FaultKind, PassFinding};
 use super::loading::refused;
@@ -43,7 +43,7 @@ pub(super) fn refusal(
 const WITHOUT_QUORUM: &str = "if no quorum is left, start the member with the newest data with \
      --force-new-cluster, which accepts the loss";
 
-/// `reasons` are those that the peers' replies give.
+/// Explains why the member waits: its own reason, and then the `reasons` from the peers' replies.
 pub(super) fn reasons_to_wait(finding: PassFinding, reasons: &[String]) -> String {
     let own = match (finding.disk, finding.cluster) {
         (DiskState::Empty, _) => "the data directory is empty, and its volume may be late",

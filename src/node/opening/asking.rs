@@ -1,4 +1,4 @@
-//! The second half of a pass: asks the peers. With `auto`, it also answers their questions.
+//! The second half of a pass: asks the peers. With `auto`, it also answers their requests.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use crate::node::discovery::first_start;
 use crate::node::listeners::{Listeners, bind};
 use crate::node::{StartError, auto, settings};
 
-/// It outlasts the passes, because the peers would take a closed port for a stopped member.
+/// A starting member's requests to its peers, and its own peer port. The port stays open between
+/// passes, because the peers would take a closed port for a stopped member.
 pub(super) struct PeerContact {
     /// This member, as the options describe it. Its id is not used.
     pub(super) own: MemberInfo,
@@ -35,10 +36,14 @@ pub(super) struct PeerContact {
 impl PeerContact {
     pub(super) async fn open(config: &Config) -> Result<PeerContact, StartError> {
         let mut list_error = None;
-        let (own, peers) = listed(config).await.unwrap_or_else(|error| {
-            list_error = Some(error);
-            (advertised(config), Vec::new())
-        });
+        let (own, peers) = match listed(config).await {
+            Ok(listed) => listed,
+            Err(error) => {
+                list_error = Some(error);
+                (advertised(config), Vec::new())
+            }
+        };
+
         let survey = PeerSurvey::new(own.urls.clone(), peers, &config.initial.cluster_token);
         let mut contact = PeerContact {
             own,
@@ -80,6 +85,7 @@ impl PeerContact {
             .send_replace(self.survey.lock().own_reply(history));
     }
 
+    /// Asks the peers on behalf of a member that has no data.
     pub(super) async fn ask_as_empty(&mut self) -> Result<ClusterView, StartError> {
         if let Some(error) = self.list_error.take() {
             return Err(error);
@@ -88,7 +94,8 @@ impl PeerContact {
         Ok(self.survey.lock().evaluate(None, &replies))
     }
 
-    pub(super) async fn ask_about(&self, config: &Config, data: &UnusableData) -> ClusterView {
+    /// Asks the peers on behalf of a member with unusable data, unless no repair is possible.
+    pub(super) async fn ask_as_damaged(&self, config: &Config, data: &UnusableData) -> ClusterView {
         let cannot_help = |reasons| ClusterView::without_leader(ClusterState::CannotHelp, reasons);
         let has_peers = match (&data.peers, &self.list_error) {
             _ if config.cluster.is_forced_new => false,

@@ -16,12 +16,12 @@ use crate::state::machine::members::{Identity, Start};
 
 /// How long to wait for the other initial members to answer. A running member answers at once. But
 /// a proxy in front of a member that has not started may accept the connection and never respond.
-const FOUNDERS_LIMIT: Duration = Duration::from_secs(1);
+const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn plan(config: &Config) -> Result<NewMember, StartError> {
     match first_start(config).await? {
         FirstStart::New(new) => {
-            check_founders(config, &new).await?;
+            check_initial_members(config, &new).await?;
             if config.private().restores_archive && new.members.len() > 1 {
                 return Err(ConfigError::Invalid(SEVERAL_FOUNDERS.into()).into());
             }
@@ -42,12 +42,14 @@ pub(super) async fn plan(config: &Config) -> Result<NewMember, StartError> {
     }
 }
 
-/// Asks the other founders that are reachable for their releases, and whether this member has
+/// Asks the other reachable initial members for their releases, and whether this member has
 /// started before.
-async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartError> {
+async fn check_initial_members(config: &Config, new: &Bootstrap) -> Result<(), StartError> {
     let admission = Admission::new(config);
-    // A founder that does not answer now tells raft later; see `replica::log_loss`.
-    let (mut peers, _) = admission.ask(new.other_urls(), FOUNDERS_LIMIT).await;
+    // A member that does not answer now tells raft later; see `replica::log_loss`.
+    let (mut peers, _) = admission
+        .ask(new.other_urls(), INITIAL_MEMBERS_TIMEOUT)
+        .await;
     let own = new.identity.cluster_id;
     // Another cluster runs at the peers' URLs. This is not an error, because the operator may be
     // replacing it one member at a time.
@@ -65,6 +67,7 @@ async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartErr
     Ok(admission.check_releases(&peers)?)
 }
 
+/// Asks the cluster for its member list, and finds the id that `member add` gave this member.
 async fn join(config: &Config, joining: Joining) -> Result<(Identity, Vec<Member>), StartError> {
     let urls = joining.other_urls();
     let tls = config.peer_tls.dial.as_ref();

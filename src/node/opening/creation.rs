@@ -28,11 +28,11 @@ pub(in crate::node) struct NewMember {
 /// Open folders in which a member can be created. A later mount does not affect them.
 pub(super) struct Destination {
     dir: Arc<DataDir>,
-    found: DiskState,
+    disk_state: DiskState,
 }
 
 impl Destination {
-    /// `None` if the inspection is out of date.
+    /// Opens the inspected directory. Returns `None` if it was replaced or has got data since.
     pub(super) fn open(
         config: &Config,
         mode: &StartMode,
@@ -42,7 +42,7 @@ impl Destination {
         if location.replaced_path().is_some() {
             return Ok(None);
         }
-        let found = files.state();
+        let disk_state = files.state();
         let dir = match files {
             MemberFiles::Sound(_) => unreachable!("sound data is never replaced"),
             MemberFiles::Untouched(dir) if dir.has_other_content()? => return Ok(None),
@@ -52,13 +52,16 @@ impl Destination {
             MemberFiles::Empty(dir) => dir,
             MemberFiles::Unusable(data) => data.dir,
         };
-        let has_new_data = found == DiskState::Empty && !loading::is_empty(config, &dir);
+
+        let has_new_data = disk_state == DiskState::Empty && !loading::is_empty(config, &dir);
         if has_new_data || location.replaced_path().is_some() {
             return Ok(None);
         }
-        Ok(Some(Destination { dir, found }))
+        Ok(Some(Destination { dir, disk_state }))
     }
 
+    /// Moves any old data aside, and creates the store and the log.
+    ///
     /// After a crash in here, the next start finds the new member, or a part of the old data. The
     /// cluster then lists its URL under another id, so it joins again.
     pub(super) fn create(
@@ -67,15 +70,20 @@ impl Destination {
         member: &NewMember,
         restored: Option<RestoredStore>,
     ) -> Result<Opened, StartError> {
+        debug_assert!(
+            restored.is_none() || member.start == Start::NewCluster,
+            "only a new cluster starts from the archive"
+        );
         let dir = self.dir;
-        if self.found != DiskState::Empty {
+        if self.disk_state != DiskState::Empty {
             assert_eq!(
                 member.start,
                 Start::Joining,
-                "a member with data founds a cluster"
+                "a member with data must not create a cluster"
             );
-            set_aside(config, &dir, self.found)?;
+            set_aside(config, &dir, self.disk_state)?;
         }
+
         let engine = match restored {
             Some(store) => install(config, &dir, store)?,
             None => bootstrap(config, &dir, member)?,
@@ -84,17 +92,17 @@ impl Destination {
     }
 }
 
-fn set_aside(config: &Config, dir: &DataDir, found: DiskState) -> Result<(), OpenError> {
+fn set_aside(config: &Config, dir: &DataDir, disk_state: DiskState) -> Result<(), OpenError> {
     dir.set_all_aside(&dir.wal_dir(config.wal_dir.as_deref()))?;
     let markers = dir.markers();
     markers.remove(MarkerFile::Origin)?;
     markers.remove(MarkerFile::Forgot)?;
-    match found {
+    match disk_state {
         // This completes an earlier replacement, so it does not count towards the limit.
         DiskState::Removed => warn!(
             "moved the files of this member's former id to set-aside*; delete them once it serves"
         ),
-        _ => records::count(&markers, Repaired::Member),
+        _ => records::record_repair(&markers, Repaired::Member),
     }
     Ok(())
 }
@@ -111,10 +119,10 @@ fn install(config: &Config, dir: &DataDir, store: RestoredStore) -> Result<Engin
 
 fn bootstrap(config: &Config, dir: &DataDir, member: &NewMember) -> Result<Engine, OpenError> {
     let engine = loading::open_engine(config, dir)?;
-    if let Some(found) = Identity::load(&engine)? {
+    if let Some(existing) = Identity::load(&engine)? {
         let problem = format!(
             "the store of member {:x} has appeared during the start; start again",
-            found.member_id
+            existing.member_id
         );
         return Err(refused(dir.path(), problem));
     }

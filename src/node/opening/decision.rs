@@ -15,9 +15,11 @@ pub(super) struct PassFinding {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum DiskState {
+    /// The store and the log are open and usable.
     Sound,
+    /// The directory has no data. It is new or wiped, or its volume is not mounted yet.
     Empty,
-    /// A peer's store can replace this one.
+    /// The store is unusable, and a peer's store can replace it.
     BadStore(FaultKind),
     /// The member may have lost a vote or an acknowledged entry, so it must not use its id again.
     BadLog(FaultKind),
@@ -45,12 +47,14 @@ pub(super) enum ClusterState {
     ListsUrl,
     /// The cluster has a leader, and lists neither.
     ListsNeither,
+    /// The peers were not asked, or their replies prove none of the other states.
     Unknown,
 }
 
 /// How certain a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Evidence {
+    /// Only this pass has made the finding.
     Once,
     /// The previous pass has made the same finding.
     Twice,
@@ -60,21 +64,24 @@ pub(super) enum Evidence {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decision {
+    /// Run on the existing data.
     Start,
     /// Create the member as etcd does, with the id that the options or `member add` give.
     Bootstrap,
     /// Create a cluster of one, with new ids.
-    Found,
+    CreateCluster,
     /// Join under a new id, and move any data aside. The cluster removes the member with this URL.
     Join,
+    /// Copy a peer's store. The member keeps its id and its log.
     FetchStore,
     Exit,
     Wait,
 }
 
+/// Each finding has one decision, and the evidence that it needs. With less, the member waits.
 pub(super) fn decide(finding: PassFinding, evidence: Evidence) -> Decision {
     use ClusterState::{AllEmpty, CannotHelp, ListsId, ListsNeither, ListsUrl};
-    use Decision::{Bootstrap, Exit, FetchStore, Found, Join, Start, Wait};
+    use Decision::{Bootstrap, CreateCluster, Exit, FetchStore, Join, Start, Wait};
     use DiskState::{BadLog, BadStore, Empty, Removed, Sound};
     use Evidence::{Lasting, Once, Twice};
 
@@ -83,7 +90,7 @@ pub(super) fn decide(finding: PassFinding, evidence: Evidence) -> Decision {
         (Sound, _) => (Start, Once),
 
         (Empty, _) if !is_auto => (Bootstrap, Once),
-        (Empty, AllEmpty) => (Found, Lasting),
+        (Empty, AllEmpty) => (CreateCluster, Lasting),
         (Empty, ListsNeither) => (Join, Twice),
         (Empty, ListsUrl) => (Join, Lasting),
 
@@ -112,10 +119,12 @@ impl FaultKind {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct PassHistory {
     last: Option<PassFinding>,
+    /// The rest of the grace period, which restarts whenever the disk's state changes.
     grace_left: Duration,
 }
 
 impl PassHistory {
+    /// Records a pass's finding, and returns how certain it is.
     /// `elapsed` is the time since the previous pass read the disk.
     pub(super) fn add(
         &mut self,

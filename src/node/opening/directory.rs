@@ -42,23 +42,27 @@ pub(super) fn open(
 /// Imports etcd's data, unless the peers show that this member must not take its place.
 fn import_etcd(config: &Config, dir: &mut LockedDir) -> Result<(), StartError> {
     let settings = settings::import(config);
-    let own_urls = || Vec::from_iter(config.initial.peer_urls.iter().map(ToString::to_string));
+    let peer_urls = &config.initial.peer_urls;
+    let own_urls = || peer_urls.iter().map(ToString::to_string).collect();
     let import = Import::begin(dir, &settings, config.cluster.is_forced_new.then(own_urls))?;
     // With `--force-new-cluster` the member leaves its peers.
     let Some(own) = import.identity().filter(|_| !config.cluster.is_forced_new) else {
         import.convert()?;
         return Ok(import.commit()?);
     };
+
     // The main runtime may shut down while this thread works, so use another one.
     let runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
-    let (runtime, admission) = (runtime.handle(), Admission::new(config));
+    let runtime = runtime.handle();
+    let admission = Admission::new(config);
     let voters = runtime.block_on(admission.check_cluster(own, import.members()))?;
+
     // The peers compute their hashes during the conversion.
     let hashes = import
         .revisions()
         .filter(|_| !voters.is_empty())
         .map(|revisions| {
-            let _there = runtime.enter();
+            let _runtime_context = runtime.enter();
             admission.ask_hashes(voters, revisions)
         });
     if let (Some(engine), Some(hashes)) = (import.convert()?, hashes) {

@@ -18,7 +18,7 @@ pub(super) struct Inspection {
     pub(super) files: MemberFiles,
 }
 
-/// Each case holds the directory's lock.
+/// The content of a data directory. Each variant holds the directory's lock.
 pub(super) enum MemberFiles {
     Sound(Opened),
     /// Nothing was created, so etcd can still use the directory if the peers refuse this member.
@@ -49,8 +49,10 @@ impl MemberFiles {
     }
 }
 
+/// Finds out what the directory contains, and opens the data if it is sound.
+///
 /// # Errors
-/// If the directory is not writable, or has a problem that no peer can solve.
+/// Fails if the directory is not writable, or has a problem that no peer can solve.
 pub(super) fn inspect(
     config: &Config,
     mode: &StartMode,
@@ -102,35 +104,47 @@ fn read(config: &Config, mode: &StartMode, dir: Arc<DataDir>) -> Result<MemberFi
         Err(unusable) => return Err(unusable.into_error()),
     };
 
+    Ok(MemberFiles::Unusable(describe_unusable(
+        config, dir, state, problem,
+    )))
+}
+
+/// Collects what a repair needs from the marker files and the log, without using the store.
+fn describe_unusable(
+    config: &Config,
+    dir: Arc<DataDir>,
+    state: DiskState,
+    problem: String,
+) -> UnusableData {
     let known = KnownPeers::read(&dir.markers());
-    let owner = owner_of_log(config, &dir);
+    let log_owner = owner_of_log(config, &dir);
     let recorded = known.as_ref().map(KnownPeers::identity);
     let identity = match state {
         // A fetched store must fit the log.
-        DiskState::BadStore(_) => owner,
+        DiskState::BadStore(_) => log_owner,
         // The store and the log have different ids, so neither id is usable. No member has id 0.
-        DiskState::Removed if owner != recorded => owner.map(|owner| Identity {
+        DiskState::Removed if log_owner != recorded => log_owner.map(|log_owner| Identity {
             member_id: 0,
-            ..owner
+            ..log_owner
         }),
-        _ => recorded.or(owner),
+        _ => recorded.or(log_owner),
     };
     let limit = records::check_limit(&dir.markers(), config.private().max_repairs);
-    Ok(MemberFiles::Unusable(UnusableData {
+    UnusableData {
         dir,
         state,
         problem,
         identity,
         peers: known.map(|known| known.peers.into_iter().map(|peer| peer.urls).collect()),
         repair_limit: limit.err().filter(|_| state != DiskState::Removed),
-    }))
+    }
 }
 
-/// `None` if there is no readable log.
+/// Returns the ids in the raft log's metadata, or `None` if there is no readable log.
 fn owner_of_log(config: &Config, dir: &DataDir) -> Option<Identity> {
-    let owner = wal::metadata(&dir.wal_dir(config.wal_dir.as_deref())).ok()??;
+    let log_owner = wal::metadata(&dir.wal_dir(config.wal_dir.as_deref())).ok()??;
     Some(Identity {
-        cluster_id: owner.cluster_id,
-        member_id: owner.member_id,
+        cluster_id: log_owner.cluster_id,
+        member_id: log_owner.member_id,
     })
 }

@@ -37,7 +37,7 @@ pub(in crate::node) struct Opened {
 pub(super) enum Unusable {
     /// No member has ever run here.
     Empty,
-    /// A peer's state would do in its place.
+    /// The store is unusable, and a peer's store can replace it.
     Store(FaultKind, StartError),
     /// The member may have forgotten a vote or an entry that it has acknowledged.
     Log(FaultKind, StartError),
@@ -81,7 +81,7 @@ pub(super) fn open_engine(config: &Config, dir: &DataDir) -> Result<Engine, Open
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let _room = reserve.claim(START_BYTES);
+        let _reservation = reserve.claim(START_BYTES);
         match Engine::open_with_reserve(&dir.state_dir(), &settings, reserve.clone()) {
             Err(error) if check_lack_of_space(&error) && attempts < MAX_ATTEMPTS => {}
             opened => return opened,
@@ -106,24 +106,27 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
 
     let raft = settings::consensus(config, &dir, identity);
     let markers = dir.markers();
-    // A list of one is out of date if the log has added a member since the last flush.
+    // The store's voters are out of date if the log has added a member since the last flush.
     let is_alone = machine.conf().voters == [identity.member_id]
         && KnownPeers::read(&markers)
             .is_none_or(|known| known.peers.iter().all(|peer| peer.is_learner));
-    let losses = Losses::of(markers.is_original() && !raft.is_forced_new, is_alone);
-    let kept = config
+    let is_original = markers.is_original() && !raft.is_forced_new;
+    let losses = Losses::of(is_original, is_alone);
+    let kept_segments = config
         .archive
         .as_ref()
         .map_or(0, |_| kept_log_segments(&raft.raft_dir));
     let wal = raft.wal().with_reserve(dir.reserves().log());
-    let log = consensus::open_log_checked(&raft, &wal, &machine, &engine, kept, losses)?;
+    let log = consensus::open_log_checked(&raft, &wal, &machine, &engine, kept_segments, losses)?;
+
     markers.remove(MarkerFile::Forgot)?;
-    let noted = match config.unsafe_no_fsync {
+    let recorded = if config.unsafe_no_fsync {
         // After a power loss, such a log is like a copy.
-        true => markers.write(MarkerFile::Origin, "not synced"),
-        false => markers.set_original(),
+        markers.write(MarkerFile::Origin, "not synced")
+    } else {
+        markers.set_original()
     };
-    if let Err(error) = noted {
+    if let Err(error) = recorded {
         warn!(%error, "cannot write member/snap/origin; the next start may overlook a truncated raft log");
     }
     Ok(Opened {
@@ -136,6 +139,8 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
     })
 }
 
+/// Checks that the log and the store exist and belong together, before they are opened for writing.
+/// Also installs a store that was fetched from a peer.
 fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Result<(), Unusable> {
     let markers = dir.markers();
     if markers.exists(MarkerFile::Forgot)? && !config.cluster.is_forced_new {
@@ -152,17 +157,19 @@ fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Resu
         // The log of a running member must not make this one fetch a store under its id.
         wal::WalReader::open(&wal_dir)?;
     }
+
     let has_run = markers.exists(MarkerFile::Origin)?;
     match owner {
         None if has_run => return Err(WalError::NoLog(wal_dir).into()),
         None if !dir.has_store()? => return Err(Unusable::Empty),
+        // There is nothing to examine yet, as after an interrupted first start.
         None if !dir.has_tables()? => return Ok(()),
         Some(owner) if !owner.is_stele => return Err(WalError::WrittenByEtcd(wal_dir).into()),
         _ => {}
     }
 
     if dir.take_repaired()? {
-        records::count(&markers, Repaired::Store);
+        records::record_repair(&markers, Repaired::Store);
         // The new store was verified when it arrived.
         read_error = None;
     }
@@ -176,6 +183,7 @@ fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Resu
     examine_store(config, dir, owner, read_error)
 }
 
+/// Checks that the store is readable, has the id of the log, and leaves no gap before the log.
 /// `owner` is the member that the log names, if there is a log.
 fn examine_store(
     config: &Config,
@@ -193,6 +201,7 @@ fn examine_store(
             Ok(is_in_log && Identity::load(earlier)?.is_some())
         })?;
     }
+
     let state = Engine::open_read_only(&path, &Settings::default())?;
     if let Some(error) = read_error {
         state.verify_unchanging_after(error)?;
@@ -200,6 +209,7 @@ fn examine_store(
     let Some((owner, first)) = owner.zip(first) else {
         return Ok(());
     };
+
     // A shortened manifest can bring back the id of the peer that has sent the state.
     let known = KnownPeers::read(&dir.markers());
     let is_own_log = known
@@ -207,6 +217,7 @@ fn examine_store(
         .is_some_and(|known| known.member_id == owner.member_id);
     let applied = mvcc::applied_in(&state)?.index;
     let member_id = Identity::load(&state)?.map(|identity| identity.member_id);
+
     let has_never_run =
         applied == FIRST_ENTRY.index && !dir.markers().exists(MarkerFile::Origin)?;
     if has_never_run
@@ -219,6 +230,7 @@ fn examine_store(
         );
         return Err(Unusable::Other(refused(dir.path(), problem).into()));
     }
+
     let problem = match member_id {
         Some(id) if id == owner.member_id && first <= applied => return Ok(()),
         Some(id) if id == owner.member_id => format!(
@@ -243,9 +255,10 @@ fn foreign_log(owner: Metadata, member_id: u64, known: Option<KnownPeers>) -> Un
         known.cluster_id == owner.cluster_id
             && known.peers.iter().all(|peer| peer.id != owner.member_id)
     });
-    match is_former_member {
-        true => Unusable::FormerLog(error.into()),
-        false => Unusable::Other(error.into()),
+    if is_former_member {
+        Unusable::FormerLog(error.into())
+    } else {
+        Unusable::Other(error.into())
     }
 }
 
@@ -270,9 +283,10 @@ pub(super) fn refused(path: &Path, problem: String) -> OpenError {
 
 impl From<StorageError> for Unusable {
     fn from(error: StorageError) -> Unusable {
-        match shows_damage(&error) {
-            true => Unusable::Store(fault_kind(&error), error.into()),
-            false => Unusable::Other(error.into()),
+        if shows_damage(&error) {
+            Unusable::Store(fault_kind(&error), error.into())
+        } else {
+            Unusable::Other(error.into())
         }
     }
 }
@@ -291,17 +305,25 @@ impl From<OpenError> for Unusable {
 
 impl From<WalError> for Unusable {
     fn from(error: WalError) -> Unusable {
-        let kind = match &error {
-            // A newer state does not need the log's beginning.
-            WalError::MissingSegment(_) | WalError::MissingEntry { .. } => Unusable::Store,
-            _ if error.is_damage() => Unusable::Log,
-            _ => return Unusable::Other(ConsensusStartError::Log(error).into()),
-        };
         let fault = match &error {
             WalError::NoLog(_) => FaultKind::Unreadable,
             _ => fault_kind(&error),
         };
-        kind(fault, ConsensusStartError::Log(error).into())
+        let has_gap = matches!(
+            error,
+            WalError::MissingSegment(_) | WalError::MissingEntry { .. }
+        );
+        let is_damage = error.is_damage();
+
+        let error = ConsensusStartError::Log(error).into();
+        if has_gap {
+            // A peer's newer store does not need the log's beginning.
+            Unusable::Store(fault, error)
+        } else if is_damage {
+            Unusable::Log(fault, error)
+        } else {
+            Unusable::Other(error)
+        }
     }
 }
 
@@ -321,8 +343,9 @@ fn shows_damage(error: &StorageError) -> bool {
 }
 
 fn fault_kind(error: &impl ToString) -> FaultKind {
-    match is_io_error(&error.to_string()) {
-        true => FaultKind::Unreadable,
-        false => FaultKind::Corrupt,
+    if is_io_error(&error.to_string()) {
+        FaultKind::Unreadable
+    } else {
+        FaultKind::Corrupt
     }
 }

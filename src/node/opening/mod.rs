@@ -1,8 +1,12 @@
-//! A member's start: it opens its data, has it repaired, or founds or joins a cluster.
+//! A member's start: it opens its data, has it repaired, or creates or joins a cluster.
 //!
-//! A *pass* locks the directory, proves that it can write, reads it, and asks the peers. Then it
-//! acts, or drops everything and begins again. It does something irreversible only on a finding that
-//! two passes have made, and as its last step. It moves files aside and never deletes them.
+//! The start is a loop of *passes*. A pass locks the directory, reads it, checks that it is writable,
+//! and asks the peers if the decision depends on them. Then it acts. If that yields no open data,
+//! the pass releases the directory, and the next one begins. Sound data needs only one pass.
+//!
+//! A volume may be mounted late, and an I/O error may be transient. So a pass changes the cluster or
+//! moves data only if the previous pass had the same finding, and only as its last step. It moves
+//! files aside and never deletes them.
 //!
 //! | step | files |
 //! |---|---|
@@ -33,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::repair::fetching::FetchRetries;
-use super::repair::{ROUND, Reminder, grace_period, late_volume};
+use super::repair::{POLL_INTERVAL, WaitLogThrottle, grace_period, late_volume};
 use super::{StartError, StartMode};
 use crate::api::rpc::SERVER_VERSION;
 use crate::config::Config;
@@ -53,7 +57,7 @@ const LONG_PAUSE: Duration = Duration::from_secs(3);
 /// Why a start has ended without a node.
 pub(crate) enum NotStarted {
     Failed(StartError),
-    /// Never occurs with [`StartMode::Embedded`].
+    /// The cluster has removed this member. This never occurs with [`StartMode::Embedded`].
     Removed,
 }
 
@@ -63,7 +67,7 @@ impl<E: Into<StartError>> From<E> for NotStarted {
     }
 }
 
-/// All that outlasts a pass.
+/// The state that is kept from one pass to the next.
 struct Startup {
     config: Arc<Config>,
     mode: StartMode,
@@ -71,17 +75,25 @@ struct Startup {
     waiting: CancellationToken,
     history: PassHistory,
     /// Where and when the previous pass has read the disk.
-    last_read: Option<(DirLocation, Instant)>,
+    last_read: Option<LastDiskRead>,
+    /// The first pass that asks the peers opens this.
     contact: Option<PeerContact>,
-    /// Determined only once, because a discovery service must not register the member twice.
+    /// The new member's ids. They are determined only once, because a discovery service must not
+    /// register the member twice.
     planned: Option<NewMember>,
     /// What the previous pass has got from the archive.
     from_archive: Option<FromArchive>,
-    /// A request to join removes the old id first, and may fail after that.
+    /// Whether this member has asked to replace its old id. The cluster removes that id first, and
+    /// may then fail to add the new one. The next attempt still counts as a replacement.
     has_asked_to_replace: bool,
     fetch_retries: FetchRetries,
-    damage_log: Reminder,
-    wait_log: Reminder,
+    damage_log: WaitLogThrottle,
+    wait_log: WaitLogThrottle,
+}
+
+struct LastDiskRead {
+    location: DirLocation,
+    began: Instant,
 }
 
 enum FromArchive {
@@ -92,7 +104,7 @@ enum FromArchive {
 /// What one pass has seen.
 struct Pass {
     inspection: Inspection,
-    /// Before the next pass, if this one achieves nothing.
+    /// How long to wait before the next pass, if this one achieves nothing.
     pause: Duration,
     view: ClusterView,
     finding: PassFinding,
@@ -100,7 +112,7 @@ struct Pass {
     from_archive: Option<FromArchive>,
 }
 
-/// The first pass uses `dir`. Each later one locks the directory again.
+/// Runs passes until the data is open. The first uses `dir`, and each later one takes the lock again.
 pub(super) async fn open(
     config: &Config,
     dir: LockedDir,
@@ -118,8 +130,8 @@ pub(super) async fn open(
         from_archive: None,
         has_asked_to_replace: false,
         fetch_retries: FetchRetries::default(),
-        damage_log: Reminder::default(),
-        wait_log: Reminder::default(),
+        damage_log: WaitLogThrottle::default(),
+        wait_log: WaitLogThrottle::default(),
     };
     let opened = startup.run(dir).await;
     if let Some(contact) = startup.contact {
@@ -142,7 +154,7 @@ pub(super) async fn open(
 impl Startup {
     async fn run(&mut self, mut dir: LockedDir) -> Result<Opened, NotStarted> {
         loop {
-            let pass = self.look(dir).await?;
+            let pass = self.observe(dir).await?;
             let decision = decide(pass.finding, pass.evidence);
             if let Some(opened) = self.act(decision, pass).await? {
                 return Ok(opened);
@@ -151,11 +163,14 @@ impl Startup {
         }
     }
 
-    async fn look(&mut self, dir: LockedDir) -> Result<Pass, StartError> {
+    /// Reads the disk, asks the peers, and compares the finding with those of the earlier passes.
+    async fn observe(&mut self, dir: LockedDir) -> Result<Pass, StartError> {
         // Reading a volume that has just appeared takes time. The peers must not hear "empty" meanwhile.
         if let Some(contact) = &self.contact
-            && let Some((location, _)) = &self.last_read
-            && late_volume::replaced_path(location).await.is_some()
+            && let Some(last_read) = &self.last_read
+            && late_volume::replaced_path(&last_read.location)
+                .await
+                .is_some()
         {
             contact.reply.send_replace(None);
         }
@@ -164,17 +179,7 @@ impl Startup {
         let inspection = self
             .blocking(|config, mode| inspect(config, mode, dir))
             .await?;
-        let mut elapsed = Duration::ZERO;
-        if let Some((location, read_at)) =
-            self.last_read.replace((inspection.location.clone(), began))
-        {
-            elapsed = began - read_at;
-            if location.differs_from(&inspection.location) {
-                info!("the data directory has changed, as it does when a volume is mounted");
-                self.history = PassHistory::default();
-                self.from_archive = None;
-            }
-        }
+        let elapsed = self.record_disk_read(&inspection.location, began);
 
         let view = self.ask_peers(&inspection.files).await?;
         let finding = PassFinding {
@@ -191,8 +196,9 @@ impl Startup {
         if let Some(contact) = &self.contact {
             contact.update_reply(&self.history);
         }
+
         let pause = match self.history.lasting_disk() {
-            None | Some(DiskState::Empty) => ROUND,
+            None | Some(DiskState::Empty) => POLL_INTERVAL,
             Some(_) => LONG_PAUSE,
         };
         Ok(Pass {
@@ -205,7 +211,25 @@ impl Startup {
         })
     }
 
-    /// Asks nobody if the decision does not depend on the peers.
+    /// Returns the time since the previous read. Discards the results of the earlier passes if they
+    /// have read another directory.
+    fn record_disk_read(&mut self, location: &DirLocation, began: Instant) -> Duration {
+        let read = LastDiskRead {
+            location: location.clone(),
+            began,
+        };
+        let Some(previous) = self.last_read.replace(read) else {
+            return Duration::ZERO;
+        };
+        if previous.location.differs_from(location) {
+            info!("the data directory has changed, as it does when a volume is mounted");
+            self.history = PassHistory::default();
+            self.from_archive = None;
+        }
+        began - previous.began
+    }
+
+    /// Asks the peers for the cluster's state, unless the decision does not depend on it.
     async fn ask_peers(&mut self, files: &MemberFiles) -> Result<ClusterView, StartError> {
         let not_asked = ClusterView::without_leader(ClusterState::Unknown, Vec::new());
         let data = match files {
@@ -214,13 +238,14 @@ impl Startup {
             _ if self.config.private().is_auto => None,
             _ => return Ok(not_asked),
         };
+
         self.waiting.cancel();
         let contact = match &mut self.contact {
             Some(contact) => contact,
             absent => absent.insert(PeerContact::open(&self.config).await?),
         };
         match data {
-            Some(data) => Ok(contact.ask_about(&self.config, data).await),
+            Some(data) => Ok(contact.ask_as_damaged(&self.config, data).await),
             None => contact.ask_as_empty().await,
         }
     }

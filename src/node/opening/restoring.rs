@@ -56,30 +56,31 @@ fn scratch_in(data_dir: &Path) -> PathBuf {
 }
 
 fn remove(dir: &Path) -> io::Result<()> {
-    match dir.try_exists()? {
-        true => fs::remove_dir_all(dir),
-        false => Ok(()),
+    if dir.try_exists()? {
+        fs::remove_dir_all(dir)
+    } else {
+        Ok(())
     }
 }
 
 /// The founder must try again. The reason is logged, and a pause has passed.
 pub(in crate::node) struct NotRestored;
 
-/// `None` without the option, or if the archive is empty. Writes only below `data_dir`, and never to
-/// the archive. Dropping the future ends the work.
+/// Builds a store from the archive. Returns `None` without the option, or if the archive is empty.
+/// Writes only below `data_dir`, and never to the archive. Dropping the future ends the work.
 pub(in crate::node) async fn attempt(
     config: &Config,
     data_dir: &Path,
     identity: Identity,
     members: &[Member],
 ) -> Result<Option<RestoredStore>, NotRestored> {
-    let Some(archive) = config
-        .archive
-        .clone()
-        .filter(|_| config.private().restores_archive)
-    else {
+    if !config.private().restores_archive {
+        return Ok(None);
+    }
+    let Some(archive) = config.archive.clone() else {
         return Ok(None);
     };
+
     let founder = Founder {
         identity,
         members: members.to_vec(),
@@ -88,8 +89,9 @@ pub(in crate::node) async fn attempt(
         cancelled: CancellationToken::new(),
     };
     let _cancel_on_drop = founder.cancelled.clone().drop_guard();
+
     let began = Instant::now();
-    let reason = match on_own_thread(archive, scratch_in(data_dir), founder).await {
+    let reason = match build_on_own_thread(archive, scratch_in(data_dir), founder).await {
         Ok(store) => return Ok(store),
         Err(error) => error.to_string(),
     };
@@ -102,11 +104,16 @@ pub(in crate::node) async fn attempt(
     Err(NotRestored)
 }
 
-type Built = Result<Option<RestoredStore>, Box<dyn Error + Send + Sync>>;
+type BuildResult = Result<Option<RestoredStore>, Box<dyn Error + Send + Sync>>;
 
 /// A replay blocks, and needs a large stack.
-async fn on_own_thread(archive: ArchiveOptions, scratch: PathBuf, founder: Founder) -> Built {
-    let (runtime, (mut done, outcome)) = (SideRuntime::for_archive()?, oneshot::channel());
+async fn build_on_own_thread(
+    archive: ArchiveOptions,
+    scratch: PathBuf,
+    founder: Founder,
+) -> BuildResult {
+    let runtime = SideRuntime::for_archive()?;
+    let (mut done, outcome) = oneshot::channel();
     let work = move || {
         runtime.handle().block_on(async {
             tokio::select! {
@@ -115,6 +122,7 @@ async fn on_own_thread(archive: ArchiveOptions, scratch: PathBuf, founder: Found
             }
         });
     };
+
     let thread = thread::Builder::new().name("stele-restore".into());
     let thread = thread.stack_size(ENTRY_STACK_BYTES).spawn(work)?;
     // The process must not exit while the thread uses RocksDB. The runtime waits for this task.
@@ -122,7 +130,7 @@ async fn on_own_thread(archive: ArchiveOptions, scratch: PathBuf, founder: Found
     outcome.await?
 }
 
-async fn build(archive: &ArchiveOptions, scratch: &Path, founder: Founder) -> Built {
+async fn build(archive: &ArchiveOptions, scratch: &Path, founder: Founder) -> BuildResult {
     let bucket = Bucket::open(&archive.url, archive.key_file.as_deref())?;
     remove(scratch)?;
     create_dir_durably(scratch)?;

@@ -15,11 +15,13 @@ pub(super) struct PeerSurvey {
     own_urls: Vec<String>,
     /// The URLs of the listed members, and of all others that this member has heard of.
     peers: Vec<Vec<String>>,
-    /// Of the token and the listed URLs. Members found a cluster only if they agree on these.
+    /// A digest of the token and the listed URLs. A cluster is created only if all members agree on it.
     digest: u32,
+    /// The lowest listed URLs. Only their member may create the cluster.
     founder_urls: Vec<String>,
 }
 
+/// The state of the cluster, according to the peers' replies in one pass.
 pub(super) struct ClusterView {
     pub(super) state: ClusterState,
     /// The URL and the report of each member that has a leader. The leader is the first.
@@ -69,12 +71,15 @@ impl PeerSurvey {
     /// What this member tells its peers. It makes no claim while its volume may only be late.
     pub(super) fn own_reply(&self, history: &PassHistory) -> Option<PeerState> {
         match history.lasting_disk()? {
-            DiskState::Empty => Some(PeerState::Empty { plan: self.digest }),
+            DiskState::Empty => Some(PeerState::Empty {
+                config_digest: self.digest,
+            }),
             _ => Some(PeerState::Lost),
         }
     }
 
-    /// `own` has the ids that are in this member's directory. Adds the peers that the replies name.
+    /// Derives the cluster's state from `replies`, which are in the order of [`Self::peers`], and
+    /// adds the peers that they name. `own` has the ids that are in this member's directory.
     pub(super) fn evaluate(&mut self, own: Option<Identity>, replies: &[PeerReply]) -> ClusterView {
         let mut cluster_ids: BTreeSet<_> = own.iter().map(|own| own.cluster_id).collect();
         let mut serving = Vec::new();
@@ -128,6 +133,7 @@ impl PeerSurvey {
             .iter()
             .filter_map(|reply| self.objection(reply))
             .collect();
+        // These peers were added after the requests had been sent.
         for urls in &self.peers[replies.len()..] {
             reasons.push(format!("{} was not asked yet", urls.join(",")));
         }
@@ -135,24 +141,25 @@ impl PeerSurvey {
             let founder = self.founder_urls.join(",");
             reasons.push(format!("waiting for {founder} to create the cluster"));
         }
-        let state = match reasons.is_empty() {
-            true => ClusterState::AllEmpty,
-            false => ClusterState::Unknown,
+        let state = if reasons.is_empty() {
+            ClusterState::AllEmpty
+        } else {
+            ClusterState::Unknown
         };
         ClusterView::without_leader(state, reasons)
     }
 
-    /// Why this reply rules out a new cluster. Silence always does.
+    /// Why this reply rules out a new cluster. A missing reply always does.
     fn objection(&self, reply: &PeerReply) -> Option<String> {
         let (url, reply) = match reply {
             Ok(reply) => reply,
-            Err(silence) => return Some(silence.clone()),
+            Err(error) => return Some(error.clone()),
         };
         let is_awaited = |member: &MemberInfo| {
             member.shares_url(&self.own_urls) && member.name.is_empty() && !member.is_learner
         };
         let objection = match reply {
-            PeerState::Empty { plan } if *plan == self.digest => return None,
+            PeerState::Empty { config_digest } if *config_digest == self.digest => return None,
             PeerState::Empty { .. } => "has another --initial-cluster or --initial-cluster-token",
             PeerState::Joining { .. } => "is joining a cluster",
             PeerState::Lost => "has data that it cannot use",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::MemberData;
 use crate::cluster::peers::Peers;
 use crate::cluster::peers::requests::{
-    self, MemberReport, PeerAnswer, PeerRequest, PeerState, SpaceReport, json,
+    self, BodyOrRefusal, MemberReport, PeerRequest, PeerState, SpaceReport, json,
 };
 use crate::cluster::peers::transfer::OutgoingSnapshots;
 use crate::cluster::space::StoreLimit;
@@ -14,7 +14,7 @@ use crate::node::auto::admitting::Admitter;
 use crate::node::chores::full_disks;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
 
-pub(in crate::node) struct Answerer {
+pub(in crate::node) struct PeerResponder {
     pub(in crate::node) member: MemberData,
     pub(in crate::node) outgoing: OutgoingSnapshots,
     pub(in crate::node) admitter: Admitter,
@@ -22,49 +22,36 @@ pub(in crate::node) struct Answerer {
     pub(in crate::node) limit: Arc<StoreLimit>,
 }
 
-impl Answerer {
-    /// Serves the requests, and passes other requests to `others`.
-    pub(in crate::node) fn before(self, others: GrpcChannel) -> GrpcChannel {
-        let answerer = Arc::new(self);
-        requests::service(move |question| answerer.clone().answer(question), others)
+impl PeerResponder {
+    /// Serves each [`PeerRequest`], and passes other HTTP requests to `others`.
+    pub(in crate::node) fn into_service(self, others: GrpcChannel) -> GrpcChannel {
+        let responder = Arc::new(self);
+        requests::service(move |request| responder.clone().answer(request), others)
     }
 
-    async fn answer(self: Arc<Self>, question: PeerRequest) -> PeerAnswer {
+    async fn answer(self: Arc<Self>, request: PeerRequest) -> BodyOrRefusal {
         let member = &self.member;
-        match question {
-            PeerRequest::Standing => {
+        match request {
+            PeerRequest::GetState => {
                 let space = full_disks::own_report(member, &self.peers, &self.limit);
                 let report = member.blocking(|member| report(member, space)).await;
                 Ok(json(&PeerState::Member(report)))
             }
-            PeerRequest::State {
+            PeerRequest::FetchStore {
                 cluster_id,
                 member_id,
-            } => {
-                let is_peer = member.peers().iter().any(|seat| seat.id == member_id);
-                if cluster_id != member.identity.cluster_id || !is_peer {
-                    return Err(format!("member {member_id:x} is not a peer of this member"));
-                }
-                if is_unsound(member) {
-                    return Err("this member is damaged too".to_owned());
-                }
-                if !member.blocking(|it| it.engine.has_room_to_flush()).await {
-                    return Err("the disk of this member is full".to_owned());
-                }
-                self.outgoing.lend(member_id).await
-            }
-            PeerRequest::Verify => {
+            } => self.send_store(cluster_id, member_id).await,
+            PeerRequest::VerifyStore => {
                 member.engine.suspect();
                 Ok(json(&()))
             }
-            PeerRequest::Join(_) if is_corrupt(member, member.consensus.status().leader) => {
+            PeerRequest::Join(_) if has_corrupt_alarm(member, member.consensus.status().leader) => {
                 Err("the leader has a CORRUPT alarm; run `etcdctl move-leader`".to_owned())
             }
-            PeerRequest::Join(applicant) => {
-                // If the applicant disconnects, its removal must still be followed by its addition.
-                let answerer = self.clone();
-                let admit =
-                    async move { answerer.admitter.admit(&answerer.member, applicant).await };
+            PeerRequest::Join(join) => {
+                // If the sender disconnects, its removal must still be followed by its addition.
+                let responder = self.clone();
+                let admit = async move { responder.admitter.admit(&responder.member, join).await };
                 tokio::spawn(admit)
                     .await
                     .map_err(|error| error.to_string())??;
@@ -72,14 +59,33 @@ impl Answerer {
             }
         }
     }
+
+    /// Sends a copy of the store to the member with these ids, if it is a peer and the store is sound.
+    async fn send_store(&self, cluster_id: u64, member_id: u64) -> BodyOrRefusal {
+        let member = &self.member;
+        let is_peer = member.peers().iter().any(|peer| peer.id == member_id);
+        if cluster_id != member.identity.cluster_id || !is_peer {
+            return Err(format!("member {member_id:x} is not a peer of this member"));
+        }
+        if is_unsound(member) {
+            return Err("this member is damaged too".to_owned());
+        }
+        let has_room = member
+            .blocking(|member| member.engine.has_room_to_flush())
+            .await;
+        if !has_room {
+            return Err("the disk of this member is full".to_owned());
+        }
+        self.outgoing.lend(member_id).await
+    }
 }
 
 /// A store whose keys differ from the majority's has valid checksums, but must not spread either.
 fn is_unsound(member: &MemberData) -> bool {
-    member.engine.damage().is_some() || is_corrupt(member, member.identity.member_id)
+    member.engine.damage().is_some() || has_corrupt_alarm(member, member.identity.member_id)
 }
 
-fn is_corrupt(member: &MemberData, member_id: u64) -> bool {
+fn has_corrupt_alarm(member: &MemberData, member_id: u64) -> bool {
     let alarm = AlarmType::Corrupt.into();
     member
         .published

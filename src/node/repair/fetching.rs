@@ -11,7 +11,7 @@ use bytesize::ByteSize;
 use rand::seq::IndexedRandom as _;
 use tracing::{info, warn};
 
-use super::{Reminder, blocking};
+use super::{WaitLogThrottle, blocking};
 use crate::cluster::peers::PeerInquiry;
 use crate::cluster::peers::requests::{PeerReply, PeerState};
 use crate::cluster::peers::transfer::lending;
@@ -33,12 +33,12 @@ const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// Paces the attempts and the log lines of a [`Fetcher`].
 #[derive(Default)]
 pub(in crate::node) struct FetchRetries {
-    reminder: Reminder,
+    log_throttle: WaitLogThrottle,
     backoff: Duration,
     tried_at: Option<Instant>,
 }
 
-/// A peer whose store would do. The newest store is the greatest.
+/// A peer whose store can replace this one. Sources are ordered by their applied index.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::node) struct StoreSource {
     applied_index: u64,
@@ -84,22 +84,24 @@ impl Fetcher {
         {
             return None;
         }
+
         let mut sources = Vec::new();
         let mut reasons = Vec::new();
         for reply in self.inquiry.peer_states(peers).await {
             let fetcher = self.clone();
-            match blocking(move || fetcher.judge(reply)).await {
+            match blocking(move || fetcher.check_source(reply)).await {
                 Ok(source) => sources.push(source),
                 Err(reason) => reasons.push(reason),
             }
         }
         let reasons = reasons.join("; ");
-        if sources.is_empty() && retries.reminder.is_due(&reasons) {
+        if sources.is_empty() && retries.log_throttle.is_due(&reasons) {
             warn!(
                 reasons,
                 "waiting for a sound store from a peer; see docs/operate/repair.md"
             );
         }
+
         // The newest store fits best, but its member must not be the only one that is ever tried.
         let source = match retries.tried_at {
             None => sources.iter().max(),
@@ -128,20 +130,21 @@ impl Fetcher {
     }
 
     async fn transfer(&self, source: &StoreSource) -> Result<(), String> {
-        let _room = self.reserve(&source.url, source.bytes)?;
+        let _reservation = self.reserve(&source.url, source.bytes)?;
         let parent = self.incoming_dir.clone();
         let dir = lending::fetch(&self.inquiry, &source.url, self.identity, parent).await?;
         let fetcher = self.clone();
         blocking(move || {
-            let kept = fetcher.keep(&dir.path);
+            let staged = fetcher.stage_for_next_start(&dir.path);
             drop(dir);
-            kept.map_err(|error| error.to_string())
+            staged.map_err(|error| error.to_string())
         })
         .await
     }
 
-    fn judge(&self, heard: PeerReply) -> Result<StoreSource, String> {
-        let (url, peer_state) = heard?;
+    /// Returns the peer as a source, or the reason why its store cannot be used.
+    fn check_source(&self, reply: PeerReply) -> Result<StoreSource, String> {
+        let (url, peer_state) = reply?;
         let PeerState::Member(report) = peer_state else {
             return Err(format!("{url} has no usable data"));
         };
@@ -149,28 +152,33 @@ impl Fetcher {
             cluster_id,
             member_id,
         } = self.identity;
-        let first = wal::first_index(&self.wal_dir).map_err(|error| error.to_string())?;
-        let problem = if report.cluster_id != cluster_id {
-            format!("belongs to another cluster, {:x}", report.cluster_id)
-        } else if !report.members.iter().any(|seat| seat.id == member_id) {
-            format!(
-                "does not list member {member_id:x}; if it was removed, empty any --wal-dir too"
-            )
-        } else if report.is_damaged {
-            "is damaged too".to_owned()
-        } else if report.applied_index < first.unwrap_or(0).max(1) {
-            "is behind this member's raft log".to_owned()
-        } else {
-            let (applied_index, bytes) = (report.applied_index, report.state_bytes);
-            // A disk without room is a reason to wait, not a failed transfer.
-            drop(self.reserve(&url, bytes)?);
-            return Ok(StoreSource {
-                applied_index,
-                url,
-                bytes,
-            });
-        };
-        Err(format!("{url} {problem}"))
+        let first_index = wal::first_index(&self.wal_dir).map_err(|error| error.to_string())?;
+
+        if report.cluster_id != cluster_id {
+            return Err(format!(
+                "{url} belongs to another cluster, {:x}",
+                report.cluster_id
+            ));
+        }
+        if !report.members.iter().any(|member| member.id == member_id) {
+            return Err(format!(
+                "{url} does not list member {member_id:x}; if it was removed, empty any --wal-dir too"
+            ));
+        }
+        if report.is_damaged {
+            return Err(format!("{url} is damaged too"));
+        }
+        if report.applied_index < first_index.unwrap_or(0).max(1) {
+            return Err(format!("{url} is behind this member's raft log"));
+        }
+
+        // A disk without room is a reason to wait, not a failed transfer.
+        drop(self.reserve(&url, report.state_bytes)?);
+        Ok(StoreSource {
+            applied_index: report.applied_index,
+            url,
+            bytes: report.state_bytes,
+        })
     }
 
     fn reserve(&self, url: &str, bytes: u64) -> Result<DiskReservation, String> {
@@ -185,9 +193,11 @@ impl Fetcher {
         })
     }
 
-    fn keep(&self, dir: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    /// Gives the fetched store in `dir` this member's id, and moves it to where a start looks for it.
+    fn stage_for_next_start(&self, dir: &Path) -> Result<(), Box<dyn std::error::Error>> {
         let applied = adopt(&Engine::open(dir, &self.storage)?, self.identity)?;
-        if Some(applied.index) < wal::first_index(&self.wal_dir)? {
+        let first_index = wal::first_index(&self.wal_dir)?;
+        if first_index.is_some_and(|first_index| applied.index < first_index) {
             return Err("the store is behind this member's raft log".into());
         }
         Ok(rename_durably(dir, &self.repaired_dir)?)

@@ -2,7 +2,7 @@
 //!
 //! The member keeps using its open folders, so it never touches the volume. It must not simply go
 //! back to the volume's data either: its peers rely on what it has acknowledged since. But a
-//! cluster that was founded only because all volumes were late gives way to the real one.
+//! cluster that was created only because all volumes were late gives way to the real one.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -38,23 +38,24 @@ pub(in crate::node) async fn watch(
     location: DirLocation,
     restart: Option<CancellationToken>,
 ) {
-    let founds_by_itself = config.private().is_auto || config.private().restores_archive;
-    let restart = restart.filter(|_| founds_by_itself);
+    let may_create_cluster = config.private().is_auto || config.private().restores_archive;
+    let restart = restart.filter(|_| may_create_cluster);
     loop {
         metrics::STELE_DATA_DIR_REPLACED.set(0);
         let path = until_replaced(&location).await;
         metrics::STELE_DATA_DIR_REPLACED.set(1);
-        let found = MarkerFiles::in_data_dir(&config.data_dir);
-        let owner = blocking(move || KnownPeers::read(&found)).await;
+        let on_volume = MarkerFiles::in_data_dir(&config.data_dir);
+        let owner = blocking(move || KnownPeers::read(&on_volume)).await;
         error!(
             path = %path.display(),
             advice = advice(&config, member.identity, owner),
             "the data directory was replaced, as by a late mount; this member still writes to the \
              former one, which its next start will not see"
         );
+
         while replaced_path(&location).await.is_some() {
             if let Some(restart) = &restart
-                && hides_real_cluster(&config, &member, &location).await
+                && volume_has_earlier_cluster(&config, &member, &location).await
             {
                 warn!(
                     "the volume has the data of an earlier cluster, so this member returns to it; \
@@ -70,25 +71,30 @@ pub(in crate::node) async fn watch(
 /// `owner` is the member whose data the path leads to now.
 fn advice(config: &Config, own: Identity, owner: Option<KnownPeers>) -> &'static str {
     let is_same_cluster = owner.is_some_and(|owner| owner.cluster_id == own.cluster_id);
-    match config.private().is_auto && is_same_cluster {
-        true => "restart such members soon, one at a time (docs/operate/repair.md)",
-        false => "read \"A late volume\" in docs/operate/repair.md before you restart any member",
+    if config.private().is_auto && is_same_cluster {
+        "restart such members soon, one at a time (docs/operate/repair.md)"
+    } else {
+        "read \"A late volume\" in docs/operate/repair.md before you restart any member"
     }
 }
 
 /// Whether the volume has the data of an earlier cluster. Without `auto`, two clusters can have the
 /// same ids. Their logs must never meet, so only a sole member may switch between them.
-async fn hides_real_cluster(config: &Config, member: &MemberData, location: &DirLocation) -> bool {
-    let found = MarkerFiles::in_data_dir(&config.data_dir);
+async fn volume_has_earlier_cluster(
+    config: &Config,
+    member: &MemberData,
+    location: &DirLocation,
+) -> bool {
+    let on_volume = MarkerFiles::in_data_dir(&config.data_dir);
     let location = location.clone();
     let check = move |member: &MemberData| {
         // A copy or a restore may still be incomplete.
-        let is_earlier = found.is_original() && found.is_older_than(&member.markers);
+        let is_earlier = on_volume.is_original() && on_volume.is_older_than(&member.markers);
         // An unmount reveals only leftovers.
         if !is_earlier || !location.is_wholly_replaced() || member.markers.is_detached() {
             return false;
         }
-        KnownPeers::read(&found).is_some_and(|known| {
+        KnownPeers::read(&on_volume).is_some_and(|known| {
             known.cluster_id != member.identity.cluster_id || member.peers().is_empty()
         })
     };

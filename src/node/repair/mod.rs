@@ -1,7 +1,8 @@
 //! Finds damage, keeps it on this member, and repairs it.
 //!
 //! A store holds only committed entries, so any peer's store can take its place. That needs neither
-//! raft nor a leader. The log holds this member's promises, which no peer can give back.
+//! raft nor a leader. The log holds this member's votes and acknowledged entries, which no peer
+//! can give back.
 //!
 //! | damaged | while the member runs | at a start |
 //! |---|---|---|
@@ -43,7 +44,7 @@ use crate::state::storage::Engine;
 use crate::state::storage::data_dir::MarkerFiles;
 
 /// How often a member looks for a change. Asking the peers this often costs them little.
-pub(super) const ROUND: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) const REPLACE_BY_HAND: &str =
     "remove this member and add it again with empty directories";
@@ -54,7 +55,8 @@ pub(super) const CHECK_DISK: &str = "check the disk and that all volumes are mou
 /// How long a late volume or an I/O error has to last before a member acts on it. By default that
 /// is 10 s, so a wiped member is still back within half a minute.
 pub(super) fn grace_period(config: &Config) -> Duration {
-    /// A founder must also hear from members that its list lacks. They dial it twice a second.
+    /// Members that the list lacks must have time to connect before a cluster is created. They
+    /// dial twice a second.
     const MIN: Duration = Duration::from_secs(2);
     MIN.max(10 * config.election_timeout)
 }
@@ -94,7 +96,7 @@ impl MemberData {
 
     pub(super) fn peers(&self) -> Vec<MemberInfo> {
         let mut members = self.members();
-        members.retain(|seat| seat.id != self.identity.member_id);
+        members.retain(|member| member.id != self.identity.member_id);
         members
     }
 
@@ -109,10 +111,8 @@ impl MemberData {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work)
-        .await
-        .map_err(tokio::task::JoinError::try_into_panic)
-    {
+    let outcome = tokio::task::spawn_blocking(work).await;
+    match outcome.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down, and will drop the caller.
@@ -122,16 +122,24 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 /// Limits the log lines of a member that waits.
 #[derive(Default)]
-pub(super) struct Reminder(Option<(String, Instant)>);
+pub(super) struct WaitLogThrottle {
+    last_reason: String,
+    logged_at: Option<Instant>,
+}
 
-impl Reminder {
-    /// True for a new reason after a second, and for the same reason after half a minute.
+impl WaitLogThrottle {
+    /// Whether the caller should log `reason` now. A new reason is due a second after the last
+    /// line, and the same reason after half a minute.
     pub(super) fn is_due(&mut self, reason: &str) -> bool {
-        let is_due = self.0.as_ref().is_none_or(|(last, at)| {
-            at.elapsed() >= Duration::from_secs(if last == reason { 30 } else { 1 })
-        });
+        let interval = if self.last_reason == reason {
+            Duration::from_secs(30)
+        } else {
+            Duration::from_secs(1)
+        };
+        let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= interval);
         if is_due {
-            self.0 = Some((reason.to_owned(), Instant::now()));
+            reason.clone_into(&mut self.last_reason);
+            self.logged_at = Some(Instant::now());
         }
         is_due
     }

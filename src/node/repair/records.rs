@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::{MemberData, ROUND, Reminder};
+use super::{MemberData, POLL_INTERVAL, WaitLogThrottle};
 use crate::cluster::peers::requests::MemberInfo;
 use crate::metrics;
 use crate::state::machine::members::Identity;
@@ -37,8 +37,10 @@ impl KnownPeers {
 
 /// Keeps [`KnownPeers`] up to date.
 pub(in crate::node) async fn record_peers(member: MemberData) {
-    let mut recorded = member.blocking(|it| KnownPeers::read(&it.markers)).await;
-    let mut reminder = Reminder::default();
+    let mut recorded = member
+        .blocking(|member| KnownPeers::read(&member.markers))
+        .await;
+    let mut log_throttle = WaitLogThrottle::default();
     loop {
         let known = KnownPeers {
             cluster_id: member.identity.cluster_id,
@@ -48,17 +50,17 @@ pub(in crate::node) async fn record_peers(member: MemberData) {
         if recorded.as_ref() != Some(&known) {
             let text = serde_json::to_string(&known).expect("members are plain data");
             match member
-                .blocking(move |it| it.markers.write(MarkerFile::Peers, &text))
+                .blocking(move |member| member.markers.write(MarkerFile::Peers, &text))
                 .await
             {
                 Ok(()) => recorded = Some(known),
-                Err(error) if reminder.is_due("") => {
+                Err(error) if log_throttle.is_due("") => {
                     warn!(%error, "cannot write member/snap/peers");
                 }
                 Err(_) => {}
             }
         }
-        tokio::time::sleep(ROUND).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -69,44 +71,53 @@ pub(in crate::node) enum Repaired {
     Member,
 }
 
-/// The labels of the metric and the log lines, in the order of [`Repaired`].
-const KINDS: [(&str, &str); 3] = [
-    (
-        "store",
-        "repaired the store; the old one stays in member/snap/set-aside* until you delete it",
-    ),
-    ("log", "repaired the raft log"),
-    (
-        "member",
-        "replaced this member; its old files stay in the folders set-aside* until you delete them",
-    ),
-];
+impl Repaired {
+    fn metric_label(self) -> &'static str {
+        match self {
+            Repaired::Store => "store",
+            Repaired::Log => "log",
+            Repaired::Member => "member",
+        }
+    }
 
-/// Makes the counters visible, so that monitoring sees their first increase.
-pub(in crate::node) fn show_counters() {
-    for (kind, _) in KINDS {
-        metrics::STELE_REPAIRS_TOTAL.with_label_values(&[kind]);
+    fn log_message(self) -> &'static str {
+        match self {
+            Repaired::Store => {
+                "repaired the store; the old one stays in member/snap/set-aside* until you delete it"
+            }
+            Repaired::Log => "repaired the raft log",
+            Repaired::Member => {
+                "replaced this member; its old files stay in the folders set-aside* until you delete them"
+            }
+        }
     }
 }
 
-pub(in crate::node) fn measure(repaired: Repaired) {
-    let (kind, _) = KINDS[repaired as usize];
+/// Makes the counters visible, so that monitoring sees their first increase.
+pub(in crate::node) fn register_counters() {
+    for repaired in [Repaired::Store, Repaired::Log, Repaired::Member] {
+        metrics::STELE_REPAIRS_TOTAL.with_label_values(&[repaired.metric_label()]);
+    }
+}
+
+pub(in crate::node) fn increment_counter(repaired: Repaired) {
     metrics::STELE_REPAIRS_TOTAL
-        .with_label_values(&[kind])
+        .with_label_values(&[repaired.metric_label()])
         .inc();
 }
 
-/// Logs and counts a repair.
-pub(in crate::node) fn count(markers: &MarkerFiles, repaired: Repaired) {
-    let (_, text) = KINDS[repaired as usize];
-    let mut times = recent(markers);
+/// Logs a repair, and counts it in the metric and towards `--stele-max-repairs`.
+pub(in crate::node) fn record_repair(markers: &MarkerFiles, repaired: Repaired) {
+    let text = repaired.log_message();
+    let mut times = recent_repair_times(markers);
     times.push(unix_time().as_secs());
     warn!(
         repairs_in_24_hours = times.len(),
         "{text}; check this member's disk"
     );
-    measure(repaired);
-    let times = Vec::from_iter(times.iter().map(u64::to_string));
+    increment_counter(repaired);
+
+    let times: Vec<_> = times.iter().map(u64::to_string).collect();
     if let Err(error) = markers.write(MarkerFile::Repairs, &times.join(" ")) {
         warn!(%error, "cannot record the repair, so it does not count towards --stele-max-repairs");
     }
@@ -114,20 +125,20 @@ pub(in crate::node) fn count(markers: &MarkerFiles, repaired: Repaired) {
 
 /// Fails if the member has used up its repairs.
 pub(in crate::node) fn check_limit(markers: &MarkerFiles, max_repairs: u64) -> Result<(), String> {
-    match recent(markers).len() as u64 {
-        count if count < max_repairs => Ok(()),
-        count => Err(format!(
-            "--stele-max-repairs is {max_repairs}, and this member has had {count} in 24 hours; \
-             replace its disk, or raise the option"
-        )),
+    let count = recent_repair_times(markers).len() as u64;
+    if count < max_repairs {
+        return Ok(());
     }
+    Err(format!(
+        "--stele-max-repairs is {max_repairs}, and this member has had {count} in 24 hours; \
+         replace its disk, or raise the option"
+    ))
 }
 
-fn recent(markers: &MarkerFiles) -> Vec<u64> {
-    let (text, now) = (
-        markers.read(MarkerFile::Repairs).unwrap_or_default(),
-        unix_time().as_secs(),
-    );
+/// Returns the Unix times, in seconds, of the repairs in the last 24 hours.
+fn recent_repair_times(markers: &MarkerFiles) -> Vec<u64> {
+    let text = markers.read(MarkerFile::Repairs).unwrap_or_default();
+    let now = unix_time().as_secs();
     let times = text.split(' ').filter_map(|time| time.parse().ok());
     times
         .filter(|time| now.abs_diff(*time) < DAY_SECONDS)

@@ -10,10 +10,10 @@ use crate::state::storage::is_io_error;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StartMode {
-    /// Inside another program. The node reports a damaged store, but does not replace it.
+    /// The node runs inside another program. It reports a damaged store, but does not replace it.
     Embedded,
-    /// As the only node of its process, which can therefore keep its folders open for good
-    /// ([`crate::state::storage::data_dir::pinned`]), and restart it.
+    /// The node is the only one in its process. So the process can restart it, and can keep its
+    /// folders open until it exits ([`crate::state::storage::data_dir::pinned`]).
     Process,
     /// Like `Process`, after this error has stopped the previous node. The whole store is verified.
     AfterFailedRead(String),
@@ -52,32 +52,37 @@ impl Node {
         }
 
         // A log that is never synced is expected to lose its end.
-        let proof = self
+        let log_loss = self
             .consensus
             .proof_of_loss(self.store.revision() > 1)
             .filter(|_| is_auto || !config.unsafe_no_fsync);
-        if let Some(proof) = &proof
-            && let Err(error) = self.data_dir.markers().write(MarkerFile::Forgot, proof)
+        if let Some(log_loss) = &log_loss
+            && let Err(error) = self.data_dir.markers().write(MarkerFile::Forgot, log_loss)
         {
             error!(%error, "cannot record that the raft log has lost writes; do not start this member again");
             return None;
         }
+
         // Another program has taken the free space during a flush. The next one gets the ballast.
         let can_flush_again =
             self.engine.has_failed_for_space() && self.engine.reserve().ballast_bytes() > 0;
         if !self.data_dir.is_in_place() {
-            None
-        } else if can_flush_again {
-            Some(StartMode::Process)
-        } else if self.published.members().len() < 2 {
-            None
-        } else if proof.is_some() || self.fetched.borrow().is_some() {
-            Some(StartMode::Process)
-        } else {
-            self.engine
-                .last_read_error()
-                .map(StartMode::AfterFailedRead)
+            return None;
         }
+        if can_flush_again {
+            return Some(StartMode::Process);
+        }
+
+        // All other restarts are repairs, which need a peer.
+        if self.published.members().len() < 2 {
+            return None;
+        }
+        if log_loss.is_some() || self.fetched.borrow().is_some() {
+            return Some(StartMode::Process);
+        }
+        self.engine
+            .last_read_error()
+            .map(StartMode::AfterFailedRead)
     }
 
     /// The advice for a damaged member without peers.
@@ -86,9 +91,10 @@ impl Node {
             return None;
         }
         let finding = self.engine.last_read_error()?;
-        let advice = match is_io_error(&finding) {
-            true => CHECK_DISK.to_owned(),
-            false => salvage_advice(self.data_dir.path()),
+        let advice = if is_io_error(&finding) {
+            CHECK_DISK.to_owned()
+        } else {
+            salvage_advice(self.data_dir.path())
         };
         Some(format!("{finding}; {advice}"))
     }

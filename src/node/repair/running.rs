@@ -1,6 +1,6 @@
 //! Repairs the store or the log of a member that keeps running meanwhile.
 //!
-//! An error may pass, so the member keeps verifying its files. It repairs them only if a
+//! An error may be transient, so the member keeps verifying its files. It repairs them only if a
 //! verification has failed too, and after an I/O error only if that lasts for the grace period.
 
 use std::error::Error;
@@ -12,7 +12,7 @@ use tracing::{debug, warn};
 
 use super::fetching::{FetchRetries, Fetcher};
 use super::records::{self, Repaired};
-use super::{CHECK_DISK, MemberData, ROUND, Reminder, grace_period};
+use super::{CHECK_DISK, MemberData, POLL_INTERVAL, WaitLogThrottle, grace_period};
 use crate::config::Config;
 use crate::node::clients::publish;
 use crate::proto::etcdserverpb::Member;
@@ -31,7 +31,15 @@ const NO_PEER: &str = "it has no peer; try `etcdctl snapshot save` while it runs
 
 /// Gets a value when a fetched store is in place, and the node should restart. The value keeps the
 /// log's segments that the store needs.
-pub(in crate::node) type Fetched = watch::Sender<Option<Hold>>;
+pub(in crate::node) type FetchedSender = watch::Sender<Option<Hold>>;
+
+/// What the node does after an attempt to repair it.
+#[derive(PartialEq)]
+enum AfterRepair {
+    KeepRunning,
+    /// A peer's store was fetched, and the next start installs it.
+    Restart,
+}
 
 pub(in crate::node) struct Repairer {
     member: MemberData,
@@ -39,7 +47,7 @@ pub(in crate::node) struct Repairer {
     max_repairs: u64,
     fetcher: Fetcher,
     /// `None` for a node that cannot restart itself.
-    fetched: Option<Fetched>,
+    fetched: Option<FetchedSender>,
     retries: FetchRetries,
     grace_period: Duration,
 }
@@ -49,7 +57,7 @@ impl Repairer {
         config: &Config,
         dir: &DataDir,
         member: MemberData,
-        fetched: Option<Fetched>,
+        fetched: Option<FetchedSender>,
     ) -> Repairer {
         Repairer {
             own: publish::own_member(config, member.identity.member_id),
@@ -64,45 +72,46 @@ impl Repairer {
 
     pub(in crate::node) async fn run(mut self) {
         loop {
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
             if self.member.engine.take_suspicion() {
                 self.verify_store().await;
             }
-            if self.verify_or_repair().await {
+            if self.verify_or_repair().await == AfterRepair::Restart {
                 return;
             }
         }
     }
 
-    /// Returns false once the member is sound, and true if the node is about to restart.
-    async fn verify_or_repair(&mut self) -> bool {
+    /// Returns once the member is sound, or the node is about to restart.
+    async fn verify_or_repair(&mut self) -> AfterRepair {
         let began = Instant::now();
         let mut verify_at = began;
         let mut pause = Duration::ZERO;
-        let mut reminder = Reminder::default();
+        let mut log_throttle = WaitLogThrottle::default();
         while let Some(error) = self.last_error() {
-            let may_pass = is_io_error(&error);
+            let may_be_transient = is_io_error(&error);
             if Instant::now() >= verify_at {
                 self.verify_failed_files().await;
-                pause = match may_pass {
-                    true => MIN_PAUSE,
-                    false => (2 * pause).clamp(MIN_PAUSE, MAX_PAUSE),
+                pause = if may_be_transient {
+                    MIN_PAUSE
+                } else {
+                    (2 * pause).clamp(MIN_PAUSE, MAX_PAUSE)
                 };
                 verify_at = Instant::now() + pause;
                 continue;
             }
-            if !may_pass || began.elapsed() >= self.grace_period {
+            if !may_be_transient || began.elapsed() >= self.grace_period {
                 match self.repair().await.map_err(|error| error.to_string()) {
-                    Ok(true) => return true,
-                    Err(reason) if reminder.is_due(&reason) => {
+                    Ok(AfterRepair::Restart) => return AfterRepair::Restart,
+                    Err(reason) if log_throttle.is_due(&reason) => {
                         warn!(reason, "cannot repair this member");
                     }
-                    Ok(false) | Err(_) => {}
+                    Ok(AfterRepair::KeepRunning) | Err(_) => {}
                 }
             }
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
         }
-        false
+        AfterRepair::KeepRunning
     }
 
     fn last_error(&self) -> Option<String> {
@@ -112,8 +121,8 @@ impl Repairer {
             .or_else(|| self.member.log.damage())
     }
 
-    /// Returns true if the node is about to restart.
-    async fn repair(&mut self) -> Result<bool, Box<dyn Error + Send + Sync>> {
+    /// Makes one attempt to repair the log or the store.
+    async fn repair(&mut self) -> Result<AfterRepair, Box<dyn Error + Send + Sync>> {
         let member = &self.member;
         let peers: Vec<_> = member.peers().into_iter().map(|peer| peer.urls).collect();
         if peers.is_empty()
@@ -126,57 +135,81 @@ impl Repairer {
             };
             return Err(advice.into());
         }
+
         let max_repairs = self.max_repairs;
         member
             .blocking(move |member| records::check_limit(&member.markers, max_repairs))
             .await?;
+
         // The log comes first, because the restart on a new store must read it.
         if member.log.damage().is_some() {
-            return self.renew_log().await.map(|()| false);
+            self.renew_log().await?;
+            return Ok(AfterRepair::KeepRunning);
         }
+        self.fetch_store(&peers).await
+    }
+
+    /// Fetches the store of one of the `peers`, and then asks the node to restart.
+    async fn fetch_store(
+        &mut self,
+        peers: &[Vec<String>],
+    ) -> Result<AfterRepair, Box<dyn Error + Send + Sync>> {
+        let member = &self.member;
         let fetched = self
             .fetched
             .as_ref()
             .ok_or("only the stele binary replaces a store")?;
-        let Some(source) = self.fetcher.find_source(&peers, &mut self.retries).await else {
-            return Ok(false);
+        let Some(source) = self.fetcher.find_source(peers, &mut self.retries).await else {
+            return Ok(AfterRepair::KeepRunning);
         };
+
         // If the storage is shared, the peer may be sound because the outage has just ended.
         self.verify_store().await;
         if member.engine.damage().is_none() {
-            return Ok(false);
+            return Ok(AfterRepair::KeepRunning);
         }
+
+        // The restart replays the log on the fetched store, so the log must stay whole and readable.
         let hold = member.engine.hold(HeldFiles::RaftLog)?;
         member.blocking(|member| member.log.verify()).await?;
-        let is_fetched =
-            member.log.damage().is_none() && self.fetcher.fetch(&source, &mut self.retries).await;
-        if is_fetched {
-            fetched.send_replace(Some(hold));
+        if member.log.damage().is_some() {
+            return Ok(AfterRepair::KeepRunning);
         }
-        Ok(is_fetched)
+
+        let is_fetched = self.fetcher.fetch(&source, &mut self.retries).await;
+        if !is_fetched {
+            return Ok(AfterRepair::KeepRunning);
+        }
+        fetched.send_replace(Some(hold));
+        Ok(AfterRepair::Restart)
     }
 
+    /// Gets rid of the damaged segments of the log.
+    ///
     /// The process still knows its term and vote. So it needs none of the old segments once the
     /// store durably has an entry of a new one.
     async fn renew_log(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
-        /// The trim thread deletes the segments within this time, unless a copy is running.
-        const PURGE_ROUNDS: usize = 120;
+        /// The trim thread deletes the segments within this many polls, unless a copy is running.
+        const MAX_TRIM_POLLS: usize = 120;
         let member = &self.member;
+        // Any new entry will do, and publishing this member again is harmless.
         publish::propose(&member.consensus, &self.own).await?;
         let applied = member.consensus.status().applied_index;
-        if !member
+
+        let has_room = member
             .blocking(|member| member.engine.has_room_to_flush())
-            .await
-        {
+            .await;
+        if !has_room {
             return Err("the disk is full; make room".into());
         }
         member.blocking(|member| member.engine.flush()).await?;
         member.consensus.flushed(applied)?;
-        for _ in 0..PURGE_ROUNDS {
-            sleep(ROUND).await;
+
+        for _ in 0..MAX_TRIM_POLLS {
+            sleep(POLL_INTERVAL).await;
             if member.log.damage().is_none() {
                 member
-                    .blocking(|member| records::count(&member.markers, Repaired::Log))
+                    .blocking(|member| records::record_repair(&member.markers, Repaired::Log))
                     .await;
                 return Ok(());
             }

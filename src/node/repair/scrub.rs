@@ -16,69 +16,74 @@ use crate::state::storage::StorageError;
 use crate::state::storage::data_dir::MarkerFile;
 
 /// The pause between two passes is about this share of the period.
-const BREAK: f64 = 0.05;
+const IDLE_SHARE: f64 = 0.05;
 
 /// Shorter pauses are added up, because each costs a durable write.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
 pub(in crate::node) async fn run(member: MemberData, period: Duration) {
-    let note = member
-        .blocking(|it| it.markers.read(MarkerFile::Scrub))
+    let saved = member
+        .blocking(|member| member.markers.read(MarkerFile::Scrub))
         .await;
-    let mut below = u64::MAX;
-    match note.as_deref().and_then(parse) {
-        Some((number, due)) => {
-            below = number;
+    let mut below_number = u64::MAX;
+    match saved.as_deref().and_then(parse_progress) {
+        Some(progress) => {
+            below_number = progress.below_number;
             // The clock may have gone back, or the period may have been shortened.
-            sleep(due.saturating_sub(unix_time()).min(period)).await;
+            let remaining = progress.resume_at.saturating_sub(unix_time());
+            sleep(remaining.min(period)).await;
         }
         // Members that start together do not read together.
         None => {
-            let share = BREAK * rand::random_range(0.5..1.5);
-            pause(&member, below, period.mul_f64(share)).await;
+            let share = IDLE_SHARE * rand::random_range(0.5..1.5);
+            save_and_pause(&member, below_number, period.mul_f64(share)).await;
         }
     }
+
     loop {
-        let rest = pass(&member, period.mul_f64(1.0 - BREAK), below).await;
-        below = u64::MAX;
-        pause(
-            &member,
-            below,
-            (rest + period.mul_f64(BREAK)).max(MIN_PAUSE),
-        )
-        .await;
+        let rest = pass(&member, period.mul_f64(1.0 - IDLE_SHARE), below_number).await;
+        below_number = u64::MAX;
+        let length = (rest + period.mul_f64(IDLE_SHARE)).max(MIN_PAUSE);
+        save_and_pause(&member, below_number, length).await;
     }
 }
 
-/// Verifies the files whose number is less than `below`. Returns the pause that is still due.
-async fn pass(member: &MemberData, period: Duration, below: u64) -> Duration {
-    let files = unless_failed(member.blocking(|it| it.engine.files()).await);
+/// Verifies the files whose number is less than `below_number`. Returns the pause that is still due.
+async fn pass(member: &MemberData, period: Duration, below_number: u64) -> Duration {
+    let files = log_or_default(member.blocking(|member| member.engine.files()).await);
     let total_bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let mut due = if files.is_empty() {
         period
     } else {
         Duration::ZERO
     };
-    for file in files.into_iter().rev().filter(|file| file.number < below) {
+
+    let newest_first = files.into_iter().rev();
+    for file in newest_first.filter(|file| file.number < below_number) {
         if due >= MIN_PAUSE {
-            pause(member, file.number + 1, std::mem::take(&mut due)).await;
+            save_and_pause(member, file.number + 1, std::mem::take(&mut due)).await;
         }
         due += period.mul_f64(file.bytes as f64 / total_bytes as f64);
         let read = member
-            .blocking(move |it| it.engine.verify_file(&file))
+            .blocking(move |member| member.engine.verify_file(&file))
             .await;
-        metrics::STELE_SCRUB_BYTES_TOTAL.inc_by(unless_failed(read));
+        metrics::STELE_SCRUB_BYTES_TOTAL.inc_by(log_or_default(read));
     }
-    unless_failed(member.blocking(|it| it.engine.verify_old_files()).await);
-    if let Err(error) = member.blocking(|it| it.log.verify()).await {
+
+    let verified = member
+        .blocking(|member| member.engine.verify_old_files())
+        .await;
+    log_or_default(verified);
+    if let Err(error) = member.blocking(|member| member.log.verify()).await {
         warn!(%error, "the scrub cannot read the raft log");
     }
     metrics::STELE_SCRUB_PASSES_TOTAL.inc();
     due
 }
 
-/// Damage has marked the store, and `containing` logs it.
-fn unless_failed<T: Default>(outcome: Result<T, StorageError>) -> T {
+/// Returns the default value after an error. It logs all errors but damage, which the engine has
+/// recorded and `containing` logs.
+fn log_or_default<T: Default>(outcome: Result<T, StorageError>) -> T {
     outcome.unwrap_or_else(|error| {
         if !error.is_damage() {
             warn!(%error, "the scrub cannot read a file of the store");
@@ -87,10 +92,10 @@ fn unless_failed<T: Default>(outcome: Result<T, StorageError>) -> T {
     })
 }
 
-async fn pause(member: &MemberData, below: u64, length: Duration) {
-    let text = format!("{below} {}", (unix_time() + length).as_millis());
+async fn save_and_pause(member: &MemberData, below_number: u64, length: Duration) {
+    let text = format!("{below_number} {}", (unix_time() + length).as_millis());
     if let Err(error) = member
-        .blocking(move |it| it.markers.write(MarkerFile::Scrub, &text))
+        .blocking(move |member| member.markers.write(MarkerFile::Scrub, &text))
         .await
     {
         warn!(%error, "cannot record the progress of the scrub");
@@ -98,10 +103,18 @@ async fn pause(member: &MemberData, below: u64, length: Duration) {
     sleep(length).await;
 }
 
-fn parse(note: &str) -> Option<(u64, Duration)> {
-    let (below, due) = note.split_once(' ')?;
-    Some((
-        below.parse().ok()?,
-        Duration::from_millis(due.parse().ok()?),
-    ))
+/// The content of [`MarkerFile::Scrub`].
+struct SavedProgress {
+    /// The files with a lower number than this are not verified yet.
+    below_number: u64,
+    /// The Unix time at which the pause ends.
+    resume_at: Duration,
+}
+
+fn parse_progress(text: &str) -> Option<SavedProgress> {
+    let (below_number, resume_at) = text.split_once(' ')?;
+    Some(SavedProgress {
+        below_number: below_number.parse().ok()?,
+        resume_at: Duration::from_millis(resume_at.parse().ok()?),
+    })
 }

@@ -32,7 +32,7 @@ use crate::state::storage::data_dir::FORMAT_VERSION;
 /// Enough for a header with a million files.
 const MAX_PART_BYTES: u64 = 32 << 20;
 
-/// Returns the body, and the work that fills it.
+/// Returns the response body, and the future that writes the checkpoint to it.
 pub(super) fn send(
     checkpoint: Arc<StateCheckpoint>,
     engine: Arc<Engine>,
@@ -50,6 +50,7 @@ pub(super) fn send(
         part.encode_raw(&mut bytes);
         Ok::<_, Status>(Frame::data(Bytes::from(bytes)))
     });
+
     let sending = async move {
         tokio::select! {
             biased;
@@ -64,30 +65,23 @@ pub(super) fn send(
     (Body::new(StreamBody::new(frames)), sending)
 }
 
-/// Fetches the state of the peer at `url` into a new folder below `parent`, and verifies it. The
-/// peer learns of any damage.
+/// Fetches the store of the peer at `url` into a new folder below `parent`, and verifies it. If it
+/// has arrived damaged, this asks the peer to verify its own files.
 pub(crate) async fn fetch(
     inquiry: &PeerInquiry,
     url: &str,
     own: Identity,
     parent: PathBuf,
 ) -> Result<ReceivedDir, String> {
-    let Identity {
-        cluster_id,
-        member_id,
-    } = own;
-    let body = inquiry
-        .ask(
-            url,
-            &PeerRequest::State {
-                cluster_id,
-                member_id,
-            },
-        )
-        .await?;
+    let request = PeerRequest::FetchStore {
+        cluster_id: own.cluster_id,
+        member_id: own.member_id,
+    };
+    let body = inquiry.ask(url, &request).await?;
+
     let received = receive(body, parent).await;
     if matches!(received, Err(ReceiveError::Unsound(_)))
-        && let Err(error) = inquiry.ask(url, &PeerRequest::Verify).await
+        && let Err(error) = inquiry.ask(url, &PeerRequest::VerifyStore).await
     {
         tracing::warn!(
             error,
@@ -98,15 +92,16 @@ pub(crate) async fn fetch(
 }
 
 async fn receive(mut body: BodyReader, parent: PathBuf) -> Result<ReceivedDir, ReceiveError> {
-    let Some(Part::Header(header)) = next(&mut body).await? else {
+    let Some(Part::Header(header)) = next_part(&mut body).await? else {
         return Err(ReceiveError::Header(
             "the state does not begin with a header",
         ));
     };
     check_files(&header)?;
+
     let mut state = blocking(move || Ok(PartialSnapshot::begin(&parent, header.files)?)).await?;
     while !state.is_complete() {
-        let Some(Part::Chunk(chunk)) = next(&mut body).await? else {
+        let Some(Part::Chunk(chunk)) = next_part(&mut body).await? else {
             return Err(ReceiveError::Short);
         };
         state = blocking(move || state.store(&chunk).map(|()| state)).await?;
@@ -114,16 +109,18 @@ async fn receive(mut body: BodyReader, parent: PathBuf) -> Result<ReceivedDir, R
     blocking(move || state.finish()).await
 }
 
-async fn next(body: &mut BodyReader) -> Result<Option<Part>, ReceiveError> {
+async fn next_part(body: &mut BodyReader) -> Result<Option<Part>, ReceiveError> {
     let invalid = ReceiveError::Header("the state has an invalid part");
-    let len @ ..=MAX_PART_BYTES = body.number().await.map_err(ReceiveError::Call)? else {
+    let len = body.number().await.map_err(ReceiveError::Call)?;
+    if len > MAX_PART_BYTES {
         return Err(invalid);
-    };
+    }
+
     let bytes = body
         .exactly(len as usize)
         .await
         .map_err(ReceiveError::Call)?;
     SnapshotPart::decode(bytes)
-        .map(|it| it.part)
+        .map(|message| message.part)
         .or(Err(invalid))
 }

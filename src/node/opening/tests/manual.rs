@@ -37,7 +37,7 @@ const EVIDENCE: [(&str, Evidence); 3] = [
 const DECISIONS: [(&str, Decision); 7] = [
     ("starts", Decision::Start),
     ("bootstraps as etcd does", Decision::Bootstrap),
-    ("founds a cluster", Decision::Found),
+    ("founds a cluster", Decision::CreateCluster),
     ("joins under a new id", Decision::Join),
     ("fetches a peer's store", Decision::FetchStore),
     ("exits", Decision::Exit),
@@ -64,9 +64,10 @@ fn the_manual_has_every_decision() {
         let row = rows.iter().find(fits).expect("the last row fits all");
         used.insert(row);
         for (_, evidence) in EVIDENCE {
-            let expected = match evidence >= values(row[3], &EVIDENCE)[0] {
-                true => values(row[4], &DECISIONS)[0],
-                false => Decision::Wait,
+            let expected = if evidence >= values(row[3], &EVIDENCE)[0] {
+                values(row[4], &DECISIONS)[0]
+            } else {
+                Decision::Wait
             };
             assert_eq!(
                 decide(finding, evidence),

@@ -27,7 +27,7 @@ fn survey(member: usize, token: &str) -> PeerSurvey {
 }
 
 fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerState {
-    let seat = |&member: &usize| MemberInfo {
+    let member_info = |&member: &usize| MemberInfo {
         id: member_id(member),
         name: member.to_string(),
         urls: urls(member),
@@ -37,7 +37,7 @@ fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerState {
         cluster_id,
         member_id: 1,
         leader: has_leader.into(),
-        members: listed.iter().map(seat).collect(),
+        members: listed.iter().map(member_info).collect(),
         is_damaged: false,
         applied_index: 9,
         state_bytes: 0,

@@ -35,7 +35,11 @@ fn no_order_of_faults_makes_a_second_cluster() {
 fn the_search_finds_planted_faults() {
     for planted in [Planted::SilenceIsEmpty, Planted::EmptyAtOnce] {
         let (violation, _) = Search::new(Some(planted)).run().unwrap_err();
-        assert_eq!(violation, Violation::FoundedBesideData, "{planted:?}");
+        assert_eq!(
+            violation,
+            Violation::CreatedClusterBesideData,
+            "{planted:?}"
+        );
     }
     let (violation, _) = Search::new(Some(Planted::NoGrace)).run().unwrap_err();
     assert_eq!(violation, Violation::ReplacedTooEarly);
@@ -52,7 +56,7 @@ enum Planted {
 
 #[derive(Debug, PartialEq)]
 enum Violation {
-    FoundedBesideData,
+    CreatedClusterBesideData,
     ReplacedTooEarly,
     GaveUp,
     /// All volumes are mounted and a majority has its data, but not all members come to run.
@@ -95,9 +99,10 @@ enum Reply {
 
 impl Host {
     fn directory(&mut self) -> &mut Data {
-        match self.is_late {
-            true => &mut self.mount_point,
-            false => &mut self.volume,
+        if self.is_late {
+            &mut self.mount_point
+        } else {
+            &mut self.volume
         }
     }
 
@@ -196,9 +201,10 @@ impl Search {
         for member in (0..3).cycle().take(30) {
             world = self.pass(world, member, GRACE, [true; 2])?.unwrap_or(world);
         }
-        match world.0.iter().all(|host| host.is_running) {
-            true => Ok(()),
-            false => Err(Violation::NoProgress),
+        if world.0.iter().all(|host| host.is_running) {
+            Ok(())
+        } else {
+            Err(Violation::NoProgress)
         }
     }
 
@@ -214,9 +220,12 @@ impl Search {
             return Ok(None);
         }
         let data = *world.0[member].directory();
-        let replies = [0, 1].map(|peer| match answers[peer] {
-            true => self.reply(&world, (member + 1 + peer) % 3),
-            false => Reply::Silence,
+        let replies = [0, 1].map(|peer| {
+            if answers[peer] {
+                self.reply(&world, (member + 1 + peer) % 3)
+            } else {
+                Reply::Silence
+            }
         });
         let finding = PassFinding {
             disk: match data {
@@ -296,7 +305,7 @@ fn act(mut world: World, member: usize, decision: Decision) -> Result<Option<Wor
     match decision {
         Decision::Wait => return Ok(Some(world)),
         Decision::Start => {}
-        Decision::Found => {
+        Decision::CreateCluster => {
             let with_data: Vec<_> = world
                 .0
                 .iter()
@@ -306,7 +315,7 @@ fn act(mut world: World, member: usize, decision: Decision) -> Result<Option<Wor
                 .iter()
                 .any(|host| !host.is_overdue || host.mount_point != Data::None)
             {
-                return Err(Violation::FoundedBesideData);
+                return Err(Violation::CreatedClusterBesideData);
             }
             if !with_data.is_empty() {
                 return Ok(None);

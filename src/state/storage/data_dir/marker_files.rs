@@ -1,6 +1,7 @@
 //! Small files in which a member remembers things that must outlast its store and its log.
 //!
-//! A note is its text, and a last line with the text's CRC-32C. A damaged note counts as missing.
+//! A marker file contains its text, and a last line with the text's CRC-32C. Reading a damaged
+//! file gives the same result as reading a missing one.
 
 use std::fs;
 use std::io;
@@ -22,7 +23,7 @@ pub(crate) enum MarkerFile {
     Peers,
     /// The times of the last repairs.
     Repairs,
-    /// How far the scrub is.
+    /// The scrub's position, and the time at which it continues.
     Scrub,
 }
 
@@ -44,14 +45,14 @@ impl DataDir {
 }
 
 impl MarkerFiles {
-    /// The marker files that this path leads to, in a directory that need not be open.
+    /// Returns the marker files of the data directory at `path`, which need not be open.
     pub(crate) fn in_data_dir(path: &Path) -> MarkerFiles {
         MarkerFiles {
             dir: path.join(MEMBER).join(SNAP),
         }
     }
 
-    /// Whether the path that the kernel reports for this open folder leads nowhere, as after an unmount.
+    /// Whether this open folder can no longer be reached by a path, as after an unmount.
     pub(crate) fn is_detached(&self) -> bool {
         self.dir.canonicalize().is_err()
     }
@@ -63,36 +64,38 @@ impl MarkerFiles {
         matches!((first_run(self), first_run(other)), (Ok(own), Ok(other)) if own < other)
     }
 
-    pub(crate) fn exists(&self, note: MarkerFile) -> Result<bool, OpenError> {
-        exists(&self.path(note))
+    pub(crate) fn exists(&self, marker: MarkerFile) -> Result<bool, OpenError> {
+        exists(&self.path(marker))
     }
 
-    pub(crate) fn path(&self, note: MarkerFile) -> PathBuf {
-        self.dir.join(NOTES[note as usize])
+    pub(crate) fn path(&self, marker: MarkerFile) -> PathBuf {
+        self.dir.join(NOTES[marker as usize])
     }
 
-    pub(crate) fn read(&self, note: MarkerFile) -> Option<String> {
+    /// Returns the file's text, or `None` if the file is missing, unreadable or damaged.
+    pub(crate) fn read(&self, marker: MarkerFile) -> Option<String> {
         // An I/O error shows damage only if it repeats.
-        let read = || fs::read_to_string(self.path(note));
+        let read = || fs::read_to_string(self.path(marker));
         let content = read().or_else(|_| read()).ok()?;
         let (text, _) = content.strip_suffix('\n')?.rsplit_once('\n')?;
         (content == with_checksum(text)).then(|| text.to_owned())
     }
 
-    pub(crate) fn write(&self, note: MarkerFile, text: &str) -> io::Result<()> {
-        let path = self.path(note);
+    /// Replaces the file atomically and durably.
+    pub(crate) fn write(&self, marker: MarkerFile, text: &str) -> io::Result<()> {
+        let path = self.path(marker);
         fs::rename(write_beside(&path, &with_checksum(text))?, path)?;
         sync_dir(&self.dir)
     }
 
-    pub(crate) fn remove(&self, note: MarkerFile) -> Result<(), OpenError> {
-        remove_durably(&self.path(note))
+    pub(crate) fn remove(&self, marker: MarkerFile) -> Result<(), OpenError> {
+        remove_durably(&self.path(marker))
     }
 
     /// Whether these are the very files on which [`MarkerFiles::set_original`] was called, and no copy.
     /// [`MarkerFile::Origin`] names its own inode, which a move keeps and a copy does not.
     pub(crate) fn is_original(&self) -> bool {
-        self.own_inode()
+        self.origin_inode()
             .is_ok_and(|inode| self.read(MarkerFile::Origin) == Some(inode))
     }
 
@@ -101,22 +104,23 @@ impl MarkerFiles {
             return Ok(());
         }
         let path = self.path(MarkerFile::Origin);
+        // The inode is known only once the file exists. The second write is in place, to keep it.
         self.write(MarkerFile::Origin, "")?;
-        fs::write(&path, with_checksum(&self.own_inode()?))?;
+        fs::write(&path, with_checksum(&self.origin_inode()?))?;
         fs::File::open(path)?.sync_all()
     }
 
-    /// Inode numbers are reused, so this includes the time of birth where the file system has it.
-    fn own_inode(&self) -> io::Result<String> {
+    /// Inode numbers are reused, so this includes the creation time where the file system has it.
+    fn origin_inode(&self) -> io::Result<String> {
         let file = fs::metadata(self.path(MarkerFile::Origin))?;
-        let born = file
+        let created_at = file
             .created()
             .ok()
             .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(format!(
             "{} {}",
             file.ino(),
-            born.unwrap_or_default().as_nanos()
+            created_at.unwrap_or_default().as_nanos()
         ))
     }
 }

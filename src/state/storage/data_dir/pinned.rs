@@ -15,8 +15,8 @@ use parking_lot::RwLock;
 
 const PREFIX: &str = "/proc/self/fd/";
 
-/// These are never closed. Any thread may still have the path, which would lead to another folder
-/// once the descriptor's number is reused.
+/// The pinned folders are never closed. Any thread may still have a path, which would lead to
+/// another folder once the descriptor's number is reused.
 static FOLDERS: RwLock<Vec<File>> = RwLock::new(Vec::new());
 
 /// Returns a path that leads to this folder until the process exits. Fails without `/proc`.
@@ -53,16 +53,17 @@ pub(crate) fn with_real_paths(text: &str) -> Cow<'_, str> {
     };
     let mut shown = head.to_owned();
     for part in tail.split(PREFIX) {
-        let rest = part.trim_start_matches(|it: char| it.is_ascii_digit());
+        let rest = part.trim_start_matches(|character: char| character.is_ascii_digit());
         let number = &part[..part.len() - rest.len()];
         let is_pinned = FOLDERS
             .read()
             .iter()
-            .any(|it| number.parse() == Ok(it.as_raw_fd()));
+            .any(|folder| number.parse() == Ok(folder.as_raw_fd()));
         let link = format!("{PREFIX}{number}");
-        match is_pinned.then(|| fs::read_link(&link)) {
-            Some(Ok(real)) => shown += &real.to_string_lossy(),
-            _ => shown += &link,
+        if is_pinned && let Ok(real) = fs::read_link(&link) {
+            shown += &real.to_string_lossy();
+        } else {
+            shown += &link;
         }
         shown += rest;
     }

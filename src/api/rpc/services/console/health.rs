@@ -42,11 +42,13 @@ impl ConsoleService {
         let asking = all
             .into_iter()
             .map(|member| async move { self.is_damaged(&member).await.then_some(member.id) });
-        let members = join_all(asking).await.into_iter().flatten().collect();
-        Ok(DamageResponse { members })
+        let damaged_ids = join_all(asking).await.into_iter().flatten().collect();
+        Ok(DamageResponse {
+            members: damaged_ids,
+        })
     }
 
-    /// False for a peer that does not answer, which [`Self::health`] reports as unreachable.
+    /// Returns false for a peer that does not answer, which [`Self::health`] reports as unreachable.
     async fn is_damaged(&self, member: &Member) -> bool {
         if member.id == self.cluster.header.member_id {
             return self.cluster.consensus.damage().is_some();
@@ -54,7 +56,8 @@ impl ConsoleService {
         let inquiry = self.cluster.peers.inquiry();
         match timeout(PEER_TIMEOUT, inquiry.peer_state(&member.peer_ur_ls)).await {
             Ok(Ok((_, PeerState::Member(report)))) => report.is_damaged,
-            heard => matches!(heard, Ok(Ok((_, PeerState::Lost)))),
+            Ok(Ok((_, PeerState::Lost))) => true,
+            _ => false,
         }
     }
 
