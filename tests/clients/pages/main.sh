@@ -5,7 +5,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
-docs=$here/../../../docs/operate
+docs=$here/../../../docs
 scratch=$(mktemp -d)
 finish() {
     jobs -p | xargs --no-run-if-empty kill -9 2>/dev/null || true
@@ -32,13 +32,13 @@ server stele "$STELE_SERVER"
 server etcd "$(command -v etcd)"
 export PATH=$scratch/bin:$PATH
 
+# run_page PAGE [EDIT]: runs a page, after applying the sed command EDIT to it.
 run_page() {
-    local page=$1 first kind='' block='' commands='' line
+    local page=$1 edit=${2:-} first kind='' block='' commands='' line
     first=$("$here/../../../scripts/free-ports.sh" 6)
     export CLIENT_URL=http://localhost:$first PEER_URL=http://localhost:$((first + 1))
     export ETCDCTL_ENDPOINTS=localhost:$first
-    mkdir "$scratch/$page"
-    cd "$scratch/$page"
+    cd "$(mktemp -d "$scratch/page.XXXX")"
     while IFS= read -r line; do
         case $line in
         '```'?*) kind=${line#'```'} block='' ;;
@@ -60,7 +60,8 @@ run_page() {
             ;;
         *) [[ -z $kind ]] || block+=$line$'\n' ;;
         esac
-    done < <(sed -E "s/\b12379\b/$((first + 2))/g; s/\b12380\b/$((first + 3))/g
+    done < <(sed -E "$edit
+        s/\b12379\b/$((first + 2))/g; s/\b12380\b/$((first + 3))/g
         s/\b22379\b/$((first + 4))/g; s/\b22380\b/$((first + 5))/g
         s/\b2379\b/$first/g; s/\b2380\b/$((first + 1))/g" "$docs/$page.md")
 }
@@ -70,8 +71,11 @@ run_page() {
 sleep infinity &
 other_job=$!
 for page in backup undo moving quorum-lost tls; do
-    run_page "$page"
+    run_page "operate/$page"
 done
+run_page use/guide
+# The guide says that it holds for etcd too.
+run_page use/guide 's/^stele --data-dir/etcd --data-dir/'
 kill $other_job
 "$here/runbooks.sh"
 ((passed > 0))
