@@ -26,7 +26,7 @@ impl Children {
         set_child_subreaper(Some(getpid()))?;
         Ok(Children {
             exits: unix::signal(SignalKind::child())?,
-            foreign: Vec::from_iter(list()?.into_iter().map(|(pid, _)| pid)),
+            foreign: list()?.into_iter().map(|child| child.pid).collect(),
         })
     }
 
@@ -45,13 +45,14 @@ impl Children {
         let mut spared = self.foreign.clone();
         loop {
             let mut children = list()?;
-            children.retain(|(pid, _)| !spared.contains(pid));
+            children.retain(|child| !spared.contains(&child.pid));
             if children.is_empty() {
                 return Ok(());
             }
             // Stop all first. Otherwise one would see another die, and log an error.
             let mut stopped = Vec::new();
-            for (pid, _) in children.into_iter().filter(|(_, is_running)| *is_running) {
+            for child in children.into_iter().filter(|child| child.is_running) {
+                let pid = child.pid;
                 match kill_process(pid, Signal::STOP) {
                     Ok(()) => stopped.push(pid),
                     // It runs as another user, for example through sudo.
@@ -69,13 +70,29 @@ impl Children {
     }
 }
 
-/// Lists our children, each with whether it still runs. This waits for those that have exited.
-fn list() -> io::Result<Vec<(Pid, bool)>> {
-    let pids = std::fs::read_dir("/proc")?
-        .filter_map(|entry| Pid::from_raw(entry.ok()?.file_name().to_str()?.parse().ok()?));
-    // `waitpid` fails for a process that is not our child.
-    let child = |pid| Some((pid, waitpid(Some(pid), WaitOptions::NOHANG).ok()?.is_none()));
-    Ok(pids.filter_map(child).collect())
+struct ListedChild {
+    pid: Pid,
+    is_running: bool,
+}
+
+/// Lists our children, and reaps those that have exited.
+fn list() -> io::Result<Vec<ListedChild>> {
+    let mut children = Vec::new();
+    for entry in std::fs::read_dir("/proc")?.flatten() {
+        let number = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.parse().ok());
+        let Some(pid) = number.and_then(Pid::from_raw) else {
+            continue;
+        };
+        // `waitpid` fails for a process that is not our child.
+        if let Ok(exit) = waitpid(Some(pid), WaitOptions::NOHANG) {
+            let is_running = exit.is_none();
+            children.push(ListedChild { pid, is_running });
+        }
+    }
+    Ok(children)
 }
 
 /// Kills one child, and waits for it.

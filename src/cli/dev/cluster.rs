@@ -17,7 +17,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use super::children::{self, Children, exit_code};
-use super::control::{self, MemberOrder};
+use super::control::{self, DevControlRequest};
 use super::load::InitialData;
 use super::members::{DevMember, Verbosity};
 use super::options::Job;
@@ -42,14 +42,14 @@ pub(super) struct DevCluster<'a> {
     pub(super) stderr: &'a Stderr,
     pub(super) chaos_seed: Option<u64>,
     pub(super) members: Vec<DevMember>,
-    /// Its process, until it has exited.
+    /// The command's process, until it has exited.
     pub(super) command: Option<Pid>,
     children: &'a mut Children,
-    orders: UnixListener,
+    control_socket: UnixListener,
     /// The process of each member that has not exited, by the member's position.
     running: BTreeMap<usize, Pid>,
-    /// The members that a test has killed by an order, and may start again.
-    resting: BTreeSet<usize>,
+    /// The members that a test has killed with `--kill`, and may start again.
+    killed: BTreeSet<usize>,
     records: Vec<JoinHandle<RunRecord>>,
 }
 
@@ -58,6 +58,19 @@ enum StartPurpose<'a> {
     /// No faults and no TLS.
     Loading,
     Serving(&'a [FaultPlace]),
+}
+
+enum SnapshotLoadError {
+    /// The restore process failed for this reason, which is usually about the file.
+    BadFile(String),
+    /// The restore process could not be started or waited for.
+    Io(io::Error),
+}
+
+impl From<io::Error> for SnapshotLoadError {
+    fn from(error: io::Error) -> SnapshotLoadError {
+        SnapshotLoadError::Io(error)
+    }
 }
 
 impl<'a> DevCluster<'a> {
@@ -73,9 +86,9 @@ impl<'a> DevCluster<'a> {
             members: DevMember::plan(&job.options, &job.dir).map_err(failure)?,
             command: None,
             children,
-            orders: control::listen(&job.dir)?,
+            control_socket: control::listen(&job.dir)?,
             running: BTreeMap::new(),
-            resting: BTreeSet::new(),
+            killed: BTreeSet::new(),
             records: Vec::new(),
         })
     }
@@ -87,13 +100,18 @@ impl<'a> DevCluster<'a> {
         };
         let bad_file = |reason| failure(format!("cannot load {}: {reason}", file.display()));
         // Reading a pipe can block, and we must still notice signals.
-        let (path, dir) = (file.clone(), self.job.dir.clone());
+        let path = file.clone();
+        let dir = self.job.dir.clone();
         let (sender, data) = tokio::sync::oneshot::channel();
         std::thread::Builder::new().spawn(move || sender.send(InitialData::read(&path, &dir)))?;
         match data.await?.map_err(bad_file)? {
-            InitialData::Snapshot(file) => self.restore(&file).await?.map_err(bad_file),
+            InitialData::Snapshot(file) => match self.restore(&file).await {
+                Ok(()) => Ok(()),
+                Err(SnapshotLoadError::BadFile(reason)) => Err(bad_file(reason)),
+                Err(SnapshotLoadError::Io(error)) => Err(error.into()),
+            },
             InitialData::Keys(pairs) => {
-                self.start_some(0..self.members.len(), StartPurpose::Loading)
+                self.start_members(0..self.members.len(), StartPurpose::Loading)
                     .await?;
                 let written = put_all(&self.members[0].loading_url(), pairs).await;
                 written.map_err(bad_file)?;
@@ -102,8 +120,8 @@ impl<'a> DevCluster<'a> {
         }
     }
 
-    /// Creates each member's data directory from a snapshot. The inner error is about the file.
-    async fn restore(&mut self, file: &Path) -> io::Result<Result<(), String>> {
+    /// Creates each member's data directory from a snapshot.
+    async fn restore(&mut self, file: &Path) -> Result<(), SnapshotLoadError> {
         for member in &self.members {
             // A restore prints one line, which fits into the pipe.
             let (mut output, writer) = io::pipe()?;
@@ -112,23 +130,24 @@ impl<'a> DevCluster<'a> {
             if !status.success() {
                 let mut text = String::new();
                 output.read_to_string(&mut text)?;
-                return Ok(Err(match text.trim().trim_start_matches("Error: ") {
+                let reason = match text.trim().trim_start_matches("Error: ") {
                     "" => format!("the restore ended with {status}"),
                     reason => reason.to_owned(),
-                }));
+                };
+                return Err(SnapshotLoadError::BadFile(reason));
             }
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Starts all members, and waits until each serves clients.
     pub(super) async fn start(&mut self, plan: &[FaultPlace]) -> Result<(), Failure> {
-        self.start_some(0..self.members.len(), StartPurpose::Serving(plan))
+        self.start_members(0..self.members.len(), StartPurpose::Serving(plan))
             .await
     }
 
-    /// Does not wait if too few members run to serve.
-    async fn start_some(
+    /// Starts these members. Waits until they serve clients, unless too few run to form a quorum.
+    async fn start_members(
         &mut self,
         positions: impl IntoIterator<Item = usize>,
         purpose: StartPurpose<'_>,
@@ -140,16 +159,19 @@ impl<'a> DevCluster<'a> {
         };
         let mut starting = Vec::new();
         for position in positions {
-            let (member, options) = (&self.members[position], self.options_of(position, purpose));
+            let member = &self.members[position];
+            let options = self.options_of(position, purpose);
             let started = member
                 .start(&self.members, &options, self.stderr.clone(), verbosity)
                 .map_err(|error| failure(format!("cannot start {}: {error}", member.name)))?;
             self.running.insert(position, started.pid);
-            self.resting.remove(&position);
+            self.killed.remove(&position);
             self.records.extend(started.records);
             starting.push(started.is_ready);
         }
-        if self.running.len() <= self.members.len() / 2 {
+
+        let has_quorum = self.running.len() > self.members.len() / 2;
+        if !has_quorum {
             return Ok(());
         }
         match timeout(START_LIMIT, try_join_all(starting)).await {
@@ -162,7 +184,8 @@ impl<'a> DevCluster<'a> {
     }
 
     fn options_of(&self, position: usize, purpose: StartPurpose<'_>) -> Vec<String> {
-        let (member, given) = (&self.members[position], &self.job.options);
+        let member = &self.members[position];
+        let given = &self.job.options;
         let urls = |listened: String, advertised: String| {
             vec![
                 format!("--listen-client-urls={listened}"),
@@ -172,8 +195,9 @@ impl<'a> DevCluster<'a> {
         let passed = given.server_options.iter().cloned();
         let StartPurpose::Serving(plan) = purpose else {
             let mut options = urls(member.loading_url(), member.loading_url());
-            options
-                .extend(passed.filter(|it| LOAD_OPTIONS.iter().any(|name| it.starts_with(name))));
+            let affects_load =
+                |option: &String| LOAD_OPTIONS.iter().any(|name| option.starts_with(name));
+            options.extend(passed.filter(affects_load));
             return options;
         };
         let mut options = urls(
@@ -185,15 +209,13 @@ impl<'a> DevCluster<'a> {
                 "--stele-chaos={}",
                 seed.wrapping_add(position as u64)
             ));
-            options.extend(
-                given
-                    .prefix
-                    .iter()
-                    .map(|it| format!("--stele-chaos-prefix={it}")),
-            );
+            if let Some(prefix) = &given.prefix {
+                options.push(format!("--stele-chaos-prefix={prefix}"));
+            }
         }
-        options
-            .extend((!plan.is_empty()).then(|| format!("--stele-fault-plan={}", plan_text(plan))));
+        if !plan.is_empty() {
+            options.push(format!("--stele-fault-plan={}", plan_text(plan)));
+        }
         options.extend(passed);
         options
     }
@@ -208,18 +230,14 @@ impl<'a> DevCluster<'a> {
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         };
-        Ok(self
-            .records
-            .drain(..)
-            .map(read)
-            .reduce(RunRecord::merged)
-            .unwrap_or_default())
+        let records = self.records.drain(..).map(read);
+        Ok(records.reduce(RunRecord::merged).unwrap_or_default())
     }
 
     pub(super) fn endpoints(&self) -> Vec<String> {
         self.members
             .iter()
-            .map(|it| it.url(self.job.options.has_tls()))
+            .map(|member| member.url(self.job.options.has_tls()))
             .collect()
     }
 
@@ -258,40 +276,46 @@ impl<'a> DevCluster<'a> {
     /// Waits for the command's exit code. A test may remove or kill members, so this fails only
     /// when none is left.
     pub(super) async fn wait(&mut self) -> Result<u8, Failure> {
-        while !self.running.is_empty() || !self.resting.is_empty() {
+        while !self.running.is_empty() || !self.killed.is_empty() {
             let has_children = self.command.is_some() || !self.running.is_empty();
             let (pid, status) = tokio::select! {
                 exit = self.children.next_exit(), if has_children => exit?,
-                accepted = self.orders.accept() => {
+                accepted = self.control_socket.accept() => {
                     let (mut stream, _) = accepted?;
-                    let outcome = self.obey(&mut stream).await;
+                    let outcome = self.serve_control(&mut stream).await;
                     if let Err(error) = control::answer(stream, outcome).await {
-                        self.stderr.tell(format!("cannot answer --kill or --restart: {error}\n"));
+                        self.stderr.print(format!("cannot answer --kill or --restart: {error}\n"));
                     }
                     continue;
                 }
             };
-            if self.command.take_if(|it| *it == pid).is_some() {
+
+            if self.command == Some(pid) {
+                self.command = None;
                 return Ok(exit_code(status));
             }
             if let Some((&position, _)) = self.running.iter().find(|(_, member)| **member == pid) {
                 self.running.remove(&position);
                 let name = &self.members[position].name;
-                self.stderr.tell(format!("{name}: ended with {status}\n"));
+                self.stderr.print(format!("{name}: ended with {status}\n"));
             }
         }
         Err(failure("all members have exited"))
     }
 
-    async fn obey(&mut self, stream: &mut UnixStream) -> Result<(), Failure> {
-        let order = MemberOrder::receive(stream).await?;
+    /// Reads one request of `--kill` or `--restart`, and carries it out.
+    async fn serve_control(&mut self, stream: &mut UnixStream) -> Result<(), Failure> {
+        let request = DevControlRequest::receive(stream).await?;
         if self.job.options.counts_calls() {
             return Err(failure(
                 "--explore and --replay count the calls of one process, so it cannot be killed or restarted",
             ));
         }
         let position = |name: &str| {
-            let found = self.members.iter().position(|it| it.name == name.trim());
+            let found = self
+                .members
+                .iter()
+                .position(|member| member.name == name.trim());
             found.ok_or_else(|| {
                 failure(format!(
                     "there is no member {name:?}; use dev1 to dev{}",
@@ -299,26 +323,29 @@ impl<'a> DevCluster<'a> {
                 ))
             })
         };
-        let positions: BTreeSet<usize> = order
+        let positions: BTreeSet<usize> = request
             .names
             .split(',')
             .map(position)
             .collect::<Result<_, _>>()?;
+
         for position in &positions {
-            self.running
-                .remove(position)
-                .map_or(Ok(()), children::kill)?;
-            self.resting.insert(*position);
+            if let Some(pid) = self.running.remove(position) {
+                children::kill(pid)?;
+            }
+            self.killed.insert(*position);
         }
-        match order.restarts {
-            true => self.start_some(positions, StartPurpose::Serving(&[])).await,
-            false => Ok(()),
+        if request.restarts {
+            self.start_members(positions, StartPurpose::Serving(&[]))
+                .await?;
         }
+        Ok(())
     }
 }
 
 pub(super) fn plan_text(plan: &[FaultPlace]) -> String {
-    Vec::from_iter(plan.iter().map(ToString::to_string)).join(",")
+    let places: Vec<String> = plan.iter().map(ToString::to_string).collect();
+    places.join(",")
 }
 
 pub(super) fn failure(text: impl ToString) -> Failure {

@@ -1,6 +1,6 @@
-//! `--kill` and `--restart`: a test's orders to the supervisor, through a socket in its directory.
+//! `--kill` and `--restart`: a test's requests to the supervisor, through a socket in its directory.
 //!
-//! An order is JSON, up to the end of the stream. The answer is `null` or an error's text.
+//! A request is JSON, up to the end of the stream. The answer is `null` or an error's text.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -16,20 +16,20 @@ use tokio::net::{UnixListener, UnixStream};
 use super::options::DevOptions;
 use crate::cli::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure};
 
-/// The supervisor does nothing else while it reads an order.
+/// The supervisor does nothing else while it reads a request.
 const READ_LIMIT: Duration = Duration::from_secs(5);
-const MAX_ORDER_BYTES: u64 = 4096;
+const MAX_REQUEST_BYTES: u64 = 4096;
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct MemberOrder {
-    /// With commas between them.
+pub(super) struct DevControlRequest {
+    /// The members' names, separated by commas.
     pub(super) names: String,
     pub(super) restarts: bool,
 }
 
-impl MemberOrder {
-    pub(super) fn of(options: &DevOptions) -> Option<MemberOrder> {
-        Some(MemberOrder {
+impl DevControlRequest {
+    pub(super) fn of(options: &DevOptions) -> Option<DevControlRequest> {
+        Some(DevControlRequest {
             names: options.kill.clone().or(options.restart.clone())?,
             restarts: options.restart.is_some(),
         })
@@ -44,16 +44,21 @@ impl MemberOrder {
             stream.shutdown(Shutdown::Write)?;
             Ok(serde_json::from_reader(stream)?)
         };
-        let refusal = ask()
-            .unwrap_or_else(|error| Some(format!("no `stele dev` answers in {dir:?}: {error}")));
-        refusal.map_or(Ok(()), |text| Err(Failure::new(EXIT_ERROR, text)))
+        match ask() {
+            Ok(None) => Ok(()),
+            Ok(Some(refusal)) => Err(Failure::new(EXIT_ERROR, refusal)),
+            Err(error) => {
+                let text = format!("no `stele dev` answers in {dir:?}: {error}");
+                Err(Failure::new(EXIT_ERROR, text))
+            }
+        }
     }
 
-    pub(super) async fn receive(stream: &mut UnixStream) -> io::Result<MemberOrder> {
+    pub(super) async fn receive(stream: &mut UnixStream) -> io::Result<DevControlRequest> {
         let mut bytes = Vec::new();
         tokio::time::timeout(
             READ_LIMIT,
-            stream.take(MAX_ORDER_BYTES).read_to_end(&mut bytes),
+            stream.take(MAX_REQUEST_BYTES).read_to_end(&mut bytes),
         )
         .await??;
         Ok(serde_json::from_slice(&bytes)?)
@@ -65,9 +70,8 @@ pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {
 }
 
 pub(super) async fn answer(mut stream: UnixStream, outcome: Result<(), Failure>) -> io::Result<()> {
-    stream
-        .write_all(&serde_json::to_vec(&outcome.err().map(|it| it.text))?)
-        .await
+    let refusal = outcome.err().map(|failure| failure.text);
+    stream.write_all(&serde_json::to_vec(&refusal)?).await
 }
 
 /// Goes through /proc, because a socket's path may have only 107 bytes.

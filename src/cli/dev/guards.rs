@@ -9,7 +9,7 @@ use clap::Parser as _;
 use rustix::process::{kill_process, setsid};
 
 use super::children::{self, Children, exit_code, own_program};
-use super::control::MemberOrder;
+use super::control::DevControlRequest;
 use super::options::{DevOptions, Job};
 use super::supervisor::{STAND_INS, SUPERVISOR_ARGUMENT, clean_up, stand_in};
 use crate::cli::client::runtime;
@@ -25,8 +25,8 @@ pub(in crate::cli) fn run(options: &DevOptions, is_json: bool) -> Result<u8, Fai
     options
         .check()
         .map_err(|text| Failure::new(EXIT_BAD_ARGS, text))?;
-    if let Some(order) = MemberOrder::of(options) {
-        return order.send(options.dev_dir.as_deref()).map(|()| 0);
+    if let Some(request) = DevControlRequest::of(options) {
+        return request.send(options.dev_dir.as_deref()).map(|()| 0);
     }
     let job = Job {
         parent: 0,
@@ -37,7 +37,7 @@ pub(in crate::cli) fn run(options: &DevOptions, is_json: bool) -> Result<u8, Fai
     };
     let mut guard = own_program()?;
     guard.arg(GUARD_ARGUMENT);
-    runtime()?.block_on(watch_over(guard, &job, None))
+    runtime()?.block_on(run_child(guard, &job, None))
 }
 
 /// Runs the guard. `args` begins with [`GUARD_ARGUMENT`].
@@ -46,7 +46,7 @@ pub(in crate::cli) fn guard(args: impl Iterator<Item = OsString>) -> ExitCode {
     let run = || -> Result<u8, Failure> {
         let mut supervisor = own_program()?;
         supervisor.arg(SUPERVISOR_ARGUMENT);
-        runtime()?.block_on(watch_over(supervisor, &job, Some(job.parent())))
+        runtime()?.block_on(run_child(supervisor, &job, Some(job.parent())))
     };
     ExitCode::from(run().unwrap_or_else(|failure| {
         // If stderr is closed, there is nobody left to tell.
@@ -56,7 +56,7 @@ pub(in crate::cli) fn guard(args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 /// Runs `child` until it or `parent` exits. Only the guard has a `parent`.
-async fn watch_over(mut child: Command, job: &Job, parent: Option<Parent>) -> Result<u8, Failure> {
+async fn run_child(mut child: Command, job: &Job, parent: Option<Parent>) -> Result<u8, Failure> {
     let mut signals = Signals::listen(&STAND_INS.map(|(signal, _)| signal), parent)?;
     let mut children = Children::adopt()?;
     let child = children::start(child.args(job.args_for_child()))
@@ -73,10 +73,12 @@ async fn watch_over(mut child: Command, job: &Job, parent: Option<Parent>) -> Re
                 Stop::Signal(signal) => kill_process(child, signal)?,
                 Stop::ParentExited => return clean_up(&children, &job.dir).map(|()| EXIT_ERROR),
             },
-            exit = children.next_exit() => match exit? {
-                (pid, status) if pid == child => break status,
-                _ => {}
-            },
+            exit = children.next_exit() => {
+                let (pid, status) = exit?;
+                if pid == child {
+                    break status;
+                }
+            }
         }
     };
     // If the child has cleaned up, the remaining children are not ours: a shell that has run

@@ -56,7 +56,7 @@ pub(super) fn read(
             // For example, the text of a panic.
             other => other.join(" "),
         };
-        stderr.tell_if_room(format!("{name}: {}\n", printable(shown.as_bytes())));
+        stderr.print_if_room(format!("{name}: {}\n", printable(shown.as_bytes())));
     }
     mistakes
 }

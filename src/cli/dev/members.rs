@@ -19,7 +19,7 @@ use super::record::RunRecord;
 use super::stderr::Stderr;
 use crate::cli::print::printable;
 
-/// The beginnings of the names of variables that would configure a member.
+/// Environment variables with these prefixes would configure a member, so it does not inherit them.
 const HIDDEN_VARIABLES: [&str; 4] = [
     "ETCD_",
     "ALLOW_NONE_AUTHENTICATION",
@@ -55,15 +55,16 @@ pub(super) enum Verbosity {
 impl DevMember {
     /// Reserves the members' ports.
     pub(super) fn plan(options: &DevOptions, dir: &Path) -> Result<Vec<DevMember>, String> {
-        let (count, first_port, host) = (options.members, options.port, options.host);
-        let client = |index| match first_port {
-            0 => ReservedPort::new(host, 0),
-            _ => ReservedPort::new(
-                host,
-                first_port.checked_add(index).ok_or(format!(
+        let count = options.members;
+        let first_port = options.port;
+        let client = |index| {
+            let port = match first_port {
+                0 => 0,
+                _ => first_port.checked_add(index).ok_or(format!(
                     "--port {first_port} is too high for {count} members: the last port is 65535"
                 ))?,
-            ),
+            };
+            ReservedPort::new(options.host, port)
         };
         // Reserve the client ports first, so that no peer port takes one of them.
         let clients = (0..count).map(client).collect::<Result<Vec<_>, _>>()?;
@@ -90,9 +91,10 @@ impl DevMember {
     }
 
     pub(super) fn listen_url(&self, has_tls: bool) -> String {
-        match has_tls {
-            true => self.client.url.replace("http:", "https:"),
-            false => self.client.url.clone(),
+        if has_tls {
+            self.client.url.replace("http:", "https:")
+        } else {
+            self.client.url.clone()
         }
     }
 
@@ -127,13 +129,19 @@ impl DevMember {
         command.args(options);
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
-            if HIDDEN_VARIABLES.iter().any(|it| text.starts_with(it)) {
+            if HIDDEN_VARIABLES
+                .iter()
+                .any(|prefix| text.starts_with(prefix))
+            {
                 command.env_remove(&name);
             }
         }
-        let ((log, writer), (journal, stdout)) = (io::pipe()?, io::pipe()?);
+
+        let (log, writer) = io::pipe()?;
+        let (journal, stdout) = io::pipe()?;
         command.stdin(Stdio::null()).stdout(stdout).process_group(0);
         let pid = children::start(command.stderr(writer))?;
+
         let (ready, is_ready) = oneshot::channel();
         let trace = self.tracer(stderr.clone(), verbosity);
         let journal_reader = thread::Builder::new().spawn(|| RunRecord::read(journal, trace))?;
@@ -155,19 +163,24 @@ impl DevMember {
         let name = self.name.clone();
         move |call| {
             if verbosity == Verbosity::Calls {
-                stderr.tell_if_room(format!("{name}: {}\n", printable(call.as_bytes())));
+                stderr.print_if_room(format!("{name}: {}\n", printable(call.as_bytes())));
             }
         }
     }
 
     /// The flags that a restore and the server must agree on.
     fn identity(&self, all: &[DevMember]) -> [OsString; 4] {
-        let peers = all.iter().map(|it| format!("{}={}", it.name, it.peer.url));
+        let peers: Vec<String> = all
+            .iter()
+            .map(|member| format!("{}={}", member.name, member.peer.url))
+            .collect();
+        let mut data_dir = OsString::from("--data-dir=");
+        data_dir.push(&self.data_dir);
         [
             format!("--name={}", self.name).into(),
-            OsString::from_iter(["--data-dir=".as_ref(), self.data_dir.as_os_str()]),
+            data_dir,
             format!("--initial-advertise-peer-urls={}", self.peer.url).into(),
-            format!("--initial-cluster={}", Vec::from_iter(peers).join(",")).into(),
+            format!("--initial-cluster={}", peers.join(",")).into(),
         ]
     }
 }

@@ -13,7 +13,7 @@
 //! processes above it. Each of the three cleans up if another is killed.
 //!
 //! The supervisor runs the command beside a [`cluster`], once or many times ([`explore`]). The
-//! members tell it their calls and faults ([`record`]), and tests give it orders ([`control`]).
+//! members report their calls and faults ([`record`]), and tests send requests ([`control`]).
 
 mod children;
 mod cluster;

@@ -130,8 +130,8 @@ impl DevOptions {
     }
 
     pub(super) fn has_tls(&self) -> bool {
-        let is_tls = |it: &String| {
-            let (name, value) = it.split_once('=').unwrap_or((it, "true"));
+        let is_tls = |option: &String| {
+            let (name, value) = option.split_once('=').unwrap_or((option, "true"));
             name == "--cert-file" || (name == "--auto-tls" && parse_bool(value) == Ok(true))
         };
         self.server_options.iter().any(is_tls)
@@ -139,49 +139,59 @@ impl DevOptions {
 
     /// The options that describe the cluster, where they differ from the defaults.
     pub(super) fn cluster_args(&self) -> Vec<OsString> {
-        let texts = [
-            (self.members != 1).then(|| format!("--members={}", self.members)),
-            (self.port != DEFAULT_PORT).then(|| format!("--port={}", self.port)),
-            (self.host != Ipv4Addr::LOCALHOST).then(|| format!("--host={}", self.host)),
-        ];
-        let passed = self
-            .server_options
-            .iter()
-            .map(|it| format!("--server-option={it}"));
-        let load = self
-            .load
-            .iter()
-            .map(|file| OsString::from_iter(["--load=".as_ref(), file.as_os_str()]));
-        texts
-            .into_iter()
-            .flatten()
-            .chain(passed)
-            .map(OsString::from)
-            .chain(load)
-            .collect()
+        let mut args: Vec<OsString> = Vec::new();
+        if self.members != 1 {
+            args.push(format!("--members={}", self.members).into());
+        }
+        if self.port != DEFAULT_PORT {
+            args.push(format!("--port={}", self.port).into());
+        }
+        if self.host != Ipv4Addr::LOCALHOST {
+            args.push(format!("--host={}", self.host).into());
+        }
+        for option in &self.server_options {
+            args.push(format!("--server-option={option}").into());
+        }
+        if let Some(file) = &self.load {
+            let mut load = OsString::from("--load=");
+            load.push(file);
+            args.push(load);
+        }
+        args
     }
 
     /// A command line with these options.
     fn to_args(&self) -> Vec<OsString> {
-        let texts = [
-            self.choose_seed().map(|seed| format!("--chaos={seed}")),
-            self.explore.then(|| "--explore".to_owned()),
-            self.trace.then(|| "--trace".to_owned()),
-            self.allow_give_up.then(|| "--allow-give-up".to_owned()),
-            self.keep_going.then(|| "--keep-going".to_owned()),
-            self.prefix.as_ref().map(|it| format!("--prefix={it}")),
-            self.runs.map(|it| format!("--runs={it}")),
-            self.run_timeout
-                .map(|it| format!("--run-timeout={}ms", it.as_millis())),
-        ];
         let mut args = self.cluster_args();
-        args.extend(texts.into_iter().flatten().map(OsString::from));
-        args.extend(self.replay.iter().map(|it| format!("--replay={it}").into()));
-        args.extend(
-            self.actions
-                .iter()
-                .map(|it| format!("--actions={}", it.name()).into()),
-        );
+        if let Some(seed) = self.choose_seed() {
+            args.push(format!("--chaos={seed}").into());
+        }
+        for (flag, is_set) in [
+            ("--explore", self.explore),
+            ("--trace", self.trace),
+            ("--allow-give-up", self.allow_give_up),
+            ("--keep-going", self.keep_going),
+        ] {
+            if is_set {
+                args.push(flag.into());
+            }
+        }
+        if let Some(prefix) = &self.prefix {
+            args.push(format!("--prefix={prefix}").into());
+        }
+        if let Some(runs) = self.runs {
+            args.push(format!("--runs={runs}").into());
+        }
+        if let Some(timeout) = self.run_timeout {
+            args.push(format!("--run-timeout={}ms", timeout.as_millis()).into());
+        }
+        for place in &self.replay {
+            args.push(format!("--replay={place}").into());
+        }
+        for action in &self.actions {
+            args.push(format!("--actions={}", action.name()).into());
+        }
+
         args.push("--".into());
         args.extend(self.command.iter().cloned());
         args
@@ -225,7 +235,9 @@ impl Job {
             std::process::id().to_string().into(),
             self.dir.clone().into(),
         ];
-        args.extend(self.json.then(|| OsString::from("--json")));
+        if self.json {
+            args.push("--json".into());
+        }
         args.extend(self.options.to_args());
         args
     }

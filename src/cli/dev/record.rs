@@ -23,7 +23,7 @@ pub(super) struct RecordedCall {
 
 #[derive(Debug, Default)]
 pub(super) struct RunRecord {
-    /// Those of the first member's first process, by their ids.
+    /// The calls and events of the first member's first process, indexed by their ids.
     pub(super) calls: Vec<RecordedCall>,
     pub(super) call_count: u64,
     /// For each planned fault that has hit, its position in the plan and its call.
@@ -45,7 +45,8 @@ impl RunRecord {
 
     /// Passes the description of each call to `trace`. Returns when the member has exited.
     pub(super) fn read(journal: PipeReader, trace: impl Fn(&str)) -> RunRecord {
-        let (mut record, mut rules) = (RunRecord::default(), BTreeMap::new());
+        let mut record = RunRecord::default();
+        let mut unfired_rules = BTreeMap::new();
         let lines = BufReader::new(journal).split(b'\n').map_while(Result::ok);
         // A kill can cut the last line, and an option can send other text here.
         for line in lines.filter_map(|line| serde_json::from_slice(&line).ok()) {
@@ -56,21 +57,7 @@ impl RunRecord {
                     key,
                     client,
                     ..
-                } => {
-                    record.call_count += u64::from(method != EVENT);
-                    if record.calls.len() < MAX_KEPT_CALLS {
-                        let end = CallEnd {
-                            result: "no answer".to_owned(),
-                            ..CallEnd::default()
-                        };
-                        record.calls.push(RecordedCall {
-                            method,
-                            key,
-                            client,
-                            end,
-                        });
-                    }
-                }
+                } => record.add_call(method, key, client),
                 JournalLine::End { id, end } => {
                     if let Some(call) = record.calls.get_mut(id as usize) {
                         call.end = end;
@@ -83,13 +70,15 @@ impl RunRecord {
                         .filter(|(known, _)| *known == text)
                         .count();
                     record.rules.insert((text.clone(), number), false);
-                    rules.insert(id, (text, number));
+                    unfired_rules.insert(id, (text, number));
                 }
                 JournalLine::Fault { action, source } => {
                     *record.faults.entry(action.name()).or_default() += 1;
                     match source {
                         FaultSource::Rule(id) => {
-                            record.rules.extend(rules.remove(&id).zip(Some(true)));
+                            if let Some(rule) = unfired_rules.remove(&id) {
+                                record.rules.insert(rule, true);
+                            }
                         }
                         FaultSource::Place(position, call) => {
                             record.hits.insert(position, call as usize);
@@ -99,6 +88,24 @@ impl RunRecord {
             }
         }
         record
+    }
+
+    fn add_call(&mut self, method: String, key: String, client: String) {
+        if method != EVENT {
+            self.call_count += 1;
+        }
+        if self.calls.len() < MAX_KEPT_CALLS {
+            let end = CallEnd {
+                result: "no answer".to_owned(),
+                ..CallEnd::default()
+            };
+            self.calls.push(RecordedCall {
+                method,
+                key,
+                client,
+                end,
+            });
+        }
     }
 
     /// Adds the counts and mistakes of another record.
@@ -114,6 +121,7 @@ impl RunRecord {
         self
     }
 
+    /// Lists the faults of `plan` that did not hit any call.
     pub(super) fn missed(&self, plan: &[FaultPlace]) -> Vec<String> {
         let missed = plan
             .iter()
@@ -129,31 +137,34 @@ impl RunRecord {
         is_json: bool,
     ) -> String {
         let unused = self.rules.iter().filter(|(_, has_fired)| !**has_fired);
-        let unused = BTreeSet::from_iter(
-            unused
-                .map(|((text, _), _)| text.clone())
-                .chain(self.missed(plan)),
-        );
-        let (calls, faults) = (self.call_count, &self.faults);
+        let mut unused: BTreeSet<String> = unused.map(|((text, _), _)| text.clone()).collect();
+        unused.extend(self.missed(plan));
+
+        let calls = self.call_count;
+        let faults = &self.faults;
         if is_json {
             return format!(
                 "{}\n",
                 json!({"calls": calls, "faults": faults, "never_fired": unused, "mistakes": self.mistakes})
             );
         }
-        let counts = Vec::from_iter(
-            faults
-                .iter()
-                .map(|(action, count)| format!("{count} {action}")),
-        );
+
+        let counts: Vec<String> = faults
+            .iter()
+            .map(|(action, count)| format!("{count} {action}"))
+            .collect();
         let counts = if counts.is_empty() {
             "none".to_owned()
         } else {
             counts.join(", ")
         };
         let mut text = format!("Calls: {calls}. Faults: {counts}.");
-        text.extend(chaos_seed.map(|seed| format!(" Chaos seed: {seed}.")));
-        text.extend(unused.iter().map(|rule| format!("\nNever fired: {rule}")));
+        if let Some(seed) = chaos_seed {
+            text += &format!(" Chaos seed: {seed}.");
+        }
+        for rule in &unused {
+            text += &format!("\nNever fired: {rule}");
+        }
         text + "\n" + &mistake_lines(&self.mistakes)
     }
 }

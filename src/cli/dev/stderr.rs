@@ -16,19 +16,22 @@ const RESERVED_TEXTS: usize = 64;
 /// How long to wait for a slow reader of stderr.
 const READER_LIMIT: Duration = Duration::from_secs(2);
 
-/// The thread drops the sender when it has written the text.
-type Text = (String, Option<oneshot::Sender<()>>);
+struct QueuedText {
+    text: String,
+    /// The thread drops this sender when it has written the text.
+    written: Option<oneshot::Sender<()>>,
+}
 
 #[derive(Clone)]
 pub(super) struct Stderr {
-    texts: mpsc::Sender<Text>,
+    texts: mpsc::Sender<QueuedText>,
     dropped: Arc<AtomicU64>,
 }
 
 impl Stderr {
     /// The future waits a short time until all clones are dropped and their texts are written.
     pub(super) fn start() -> io::Result<(Stderr, impl Future<Output = ()>)> {
-        let (texts, mut waiting) = mpsc::channel::<Text>(MAX_WAITING_TEXTS);
+        let (texts, mut waiting) = mpsc::channel::<QueuedText>(MAX_WAITING_TEXTS);
         let dropped = Arc::new(AtomicU64::new(0));
         let stderr = Stderr {
             texts,
@@ -36,7 +39,7 @@ impl Stderr {
         };
         let (running, ended) = oneshot::channel();
         std::thread::Builder::new().spawn(move || {
-            while let Some((mut text, _written)) = waiting.blocking_recv() {
+            while let Some(QueuedText { mut text, written }) = waiting.blocking_recv() {
                 if waiting.is_empty()
                     && let count @ 1.. = dropped.swap(0, Ordering::Relaxed)
                 {
@@ -44,34 +47,36 @@ impl Stderr {
                 }
                 // There is nowhere left to report a write error.
                 let _ = io::stderr().write_all(text.as_bytes());
+                drop(written);
             }
             drop(running);
         })?;
         Ok((stderr, wait_for_reader(ended)))
     }
 
-    pub(super) fn tell(&self, text: String) {
+    pub(super) fn print(&self, text: String) {
         self.queue(text, None);
     }
 
-    /// For texts that can come in floods. They leave room in the queue for errors and the summary.
-    pub(super) fn tell_if_room(&self, text: String) {
+    /// Prints a text that can come in floods. Drops it if the queue is nearly full, to leave room
+    /// for errors and the summary.
+    pub(super) fn print_if_room(&self, text: String) {
         if self.texts.capacity() > RESERVED_TEXTS {
-            self.tell(text);
+            self.print(text);
         } else {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Also waits a short time until the text is written.
-    pub(super) async fn tell_now(&self, text: String) {
+    /// Prints the text, and waits a short time until it is written.
+    pub(super) async fn print_and_wait(&self, text: String) {
         let (writing, written) = oneshot::channel();
         self.queue(text, Some(writing));
         wait_for_reader(written).await;
     }
 
-    fn queue(&self, text: String, writing: Option<oneshot::Sender<()>>) {
-        if self.texts.try_send((text, writing)).is_err() {
+    fn queue(&self, text: String, written: Option<oneshot::Sender<()>>) {
+        if self.texts.try_send(QueuedText { text, written }).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -45,7 +45,7 @@ pub(in crate::cli) fn supervise(args: impl Iterator<Item = OsString>) -> ExitCod
         let (stderr, written) = Stderr::start()?;
         Ok(runtime()?.block_on(async {
             let code = run(&job, &stderr).await.unwrap_or_else(|failure| {
-                stderr.tell(format!("Error: {}\n", failure.text));
+                stderr.print(format!("Error: {}\n", failure.text));
                 failure.code
             });
             drop(stderr);
@@ -62,11 +62,11 @@ pub(in crate::cli) fn supervise(args: impl Iterator<Item = OsString>) -> ExitCod
 /// Kills all descendants, then removes the directory if it exists.
 pub(super) fn clean_up(children: &Children, dir: &Path) -> Result<(), Failure> {
     children.kill_all()?;
-    match dir.exists() {
-        true => fs::remove_dir_all(dir)
-            .map_err(|error| failure(format!("cannot remove {}: {error}", dir.display()))),
-        false => Ok(()),
+    if !dir.exists() {
+        return Ok(());
     }
+    fs::remove_dir_all(dir)
+        .map_err(|error| failure(format!("cannot remove {}: {error}", dir.display())))
 }
 
 async fn run(job: &Job, stderr: &Stderr) -> Result<u8, Failure> {
@@ -82,9 +82,10 @@ async fn run(job: &Job, stderr: &Stderr) -> Result<u8, Failure> {
     })?;
     let work = async {
         let mut cluster = DevCluster::new(job, stderr, &mut children)?;
-        match job.options.explore {
-            true => explore(&mut cluster, &mut signals).await,
-            false => serve(&mut cluster, &mut signals).await,
+        if job.options.explore {
+            explore(&mut cluster, &mut signals).await
+        } else {
+            serve(&mut cluster, &mut signals).await
         }
     };
     let result = work.await;
@@ -102,18 +103,19 @@ async fn explore(cluster: &mut DevCluster<'_>, signals: &mut Signals) -> Result<
     if let Some(stop) = stop
         && let Err(failure) = stop_command(cluster, stop).await
     {
-        cluster.stderr.tell(failure.text + "\n");
+        cluster.stderr.print(failure.text + "\n");
     }
     cluster.stop()?;
     // The report must follow the progress.
-    cluster.stderr.tell_now(String::new()).await;
+    cluster.stderr.print_and_wait(String::new()).await;
     let code = search.print(cluster.job, stop.is_some())?;
-    Ok(stop.map_or(code, code_after))
+    Ok(stop.map_or(code, exit_code_after))
 }
 
-/// Returns the exit code.
+/// Runs the members until the command exits or a signal arrives. Returns the exit code.
 async fn serve(cluster: &mut DevCluster<'_>, signals: &mut Signals) -> Result<u8, Failure> {
-    let (job, plan) = (cluster.job, &cluster.job.options.replay);
+    let job = cluster.job;
+    let plan = &job.options.replay;
     let starting = async {
         cluster.load().await?;
         cluster.start(plan).await?;
@@ -122,9 +124,10 @@ async fn serve(cluster: &mut DevCluster<'_>, signals: &mut Signals) -> Result<u8
     tokio::select! {
         // Ctrl-C also ends a running restore, which is then no error.
         biased;
-        stop = signals.next() => return Ok(code_after(stop)),
+        stop = signals.next() => return Ok(exit_code_after(stop)),
         started = starting => started?,
     }
+
     cluster.start_command(None)?;
     let code = tokio::select! {
         code = cluster.wait() => code?,
@@ -133,13 +136,12 @@ async fn serve(cluster: &mut DevCluster<'_>, signals: &mut Signals) -> Result<u8
     let record = cluster.stop()?;
     cluster
         .stderr
-        .tell(record.summary(plan, cluster.chaos_seed, job.json));
+        .print(record.summary(plan, cluster.chaos_seed, job.json));
     // A replay whose fault has not hit has tested nothing.
-    Ok(if code == 0 && !record.missed(plan).is_empty() {
-        EXIT_ERROR
-    } else {
-        code
-    })
+    if code == 0 && !record.missed(plan).is_empty() {
+        return Ok(EXIT_ERROR);
+    }
+    Ok(code)
 }
 
 async fn stop_command(cluster: &mut DevCluster<'_>, stop: Stop) -> Result<u8, Failure> {
@@ -149,20 +151,21 @@ async fn stop_command(cluster: &mut DevCluster<'_>, stop: Stop) -> Result<u8, Fa
         (_, None) => return Ok(0),
         // The command has got it too. Many programs skip their cleanup after a second one.
         (Stop::Signal(signal), Some(command))
-            if signal == meaning(signal) && group(command) == group(getpid()) => {}
-        (Stop::Signal(signal), Some(command)) => kill_process(command, meaning(signal))?,
+            if signal == original_signal(signal) && group(command) == group(getpid()) => {}
+        (Stop::Signal(signal), Some(command)) => kill_process(command, original_signal(signal))?,
     }
     let exited = timeout(COMMAND_STOP_LIMIT, cluster.wait()).await;
     exited.unwrap_or_else(|_| {
         let text = format!("killed the command: it still ran after {COMMAND_STOP_LIMIT:?}");
-        Err(Failure::new(code_after(stop), text))
+        Err(Failure::new(exit_code_after(stop), text))
     })
 }
 
 /// Prints where the members are. If there is a command, stdout is left to it.
 async fn announce(cluster: &DevCluster<'_>) -> Result<(), Failure> {
     let has_command = !cluster.job.options.command.is_empty();
-    let (endpoints, dir) = (cluster.endpoints(), cluster.job.dir.to_string_lossy());
+    let endpoints = cluster.endpoints();
+    let dir = cluster.job.dir.to_string_lossy();
     let first = &endpoints[0];
     let console = format!("{first}/console/");
     let mut text = format!("Endpoints:  {}\n", endpoints.join(","));
@@ -185,10 +188,12 @@ async fn announce(cluster: &DevCluster<'_>) -> Result<(), Failure> {
             json!({"endpoints": endpoints, "console": console, "chaos_seed": seed, "dev_dir": dir});
         text = format!("{object}\n");
     }
-    match has_command {
-        true => cluster.stderr.tell_now(text).await,
+
+    if has_command {
+        cluster.stderr.print_and_wait(text).await;
+    } else {
         // stdout may be the same full pipe as stderr.
-        false => drop(std::thread::Builder::new().spawn(move || print_or_complain(&text))?),
+        std::thread::Builder::new().spawn(move || print_or_complain(&text))?;
     }
     Ok(())
 }
@@ -201,8 +206,8 @@ fn print_or_complain(text: &str) {
     }
 }
 
-/// The signal that the user has sent.
-fn meaning(signal: Signal) -> Signal {
+/// Maps a stand-in back to the signal that the user has sent. Other signals stay as they are.
+fn original_signal(signal: Signal) -> Signal {
     let row = STAND_INS.iter().find(|(_, stand_in)| *stand_in == signal);
     row.map_or(signal, |(real, _)| *real)
 }
@@ -213,9 +218,11 @@ pub(super) fn stand_in(signal: Signal) -> Signal {
 }
 
 /// After a signal, the exit code that a shell reports for a process that the signal has ended.
-fn code_after(stop: Stop) -> u8 {
+fn exit_code_after(stop: Stop) -> u8 {
     match stop {
-        Stop::Signal(signal) => u8::try_from(128 + meaning(signal).as_raw()).unwrap_or(EXIT_ERROR),
+        Stop::Signal(signal) => {
+            u8::try_from(128 + original_signal(signal).as_raw()).unwrap_or(EXIT_ERROR)
+        }
         Stop::ParentExited => EXIT_ERROR,
     }
 }

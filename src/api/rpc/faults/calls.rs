@@ -4,6 +4,7 @@
 use std::any::Any;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tonic::{Result, Status};
 
@@ -35,7 +36,7 @@ use crate::state::mvcc::KeyRange;
 const TAKEOVER_TIME: Duration = Duration::from_millis(700);
 
 /// etcd's request timeout with default options. A call waits this long for a leader.
-const LEADER_PATIENCE: Duration = Duration::from_secs(7);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A rule without a method applies to these two groups. Logins, streams and maintenance get faults
 /// only if a rule names them.
@@ -55,7 +56,7 @@ const WRITES: [&str; 11] = [
 const READS: [&str; 4] = ["Range", "RangeStream", "Leader", "LeaseTimeToLive"];
 
 /// These calls may wait for long, so the trace also shows their arrival.
-const WAITING: [&str; 2] = ["Lock", "Campaign"];
+const BLOCKING_METHODS: [&str; 2] = ["Lock", "Campaign"];
 
 /// A call of etcd's API, or one request on a watch or keep-alive stream, as the rules see it.
 pub(crate) struct Trial<'a> {
@@ -79,6 +80,29 @@ pub(crate) struct Trial<'a> {
     description: Option<String>,
 }
 
+/// The keys that a request names.
+struct RequestKeys {
+    ranges: Ranges,
+    first_written: Option<Bytes>,
+}
+
+impl RequestKeys {
+    fn of(request: &dyn Any) -> RequestKeys {
+        let mut ranges = Ranges::new();
+        let mut first_written = None;
+        visit_keys(request, &mut |access, key, end| {
+            ranges.push((key.clone(), end.clone()));
+            if access == Access::Write {
+                first_written.get_or_insert_with(|| key.clone());
+            }
+        });
+        RequestKeys {
+            ranges,
+            first_written,
+        }
+    }
+}
+
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
         self.trace_outcome("no answer: it was cancelled, or its deadline has passed");
@@ -93,35 +117,38 @@ impl<'a> Trial<'a> {
         request: &dyn Any,
     ) -> Option<Trial<'a>> {
         let (package, _) = path[1..].split_once('.')?;
-        let (_, method) = path
-            .rsplit_once('/')
-            .filter(|_| ETCD_PACKAGES.contains(&package))?;
+        let (_, method) = path.rsplit_once('/')?;
+        if !ETCD_PACKAGES.contains(&package) {
+            return None;
+        }
+
         let txn = request.downcast_ref::<TxnRequest>();
         let is_read_txn = txn.is_some_and(txn::is_read_only);
         let range = request.downcast_ref::<RangeRequest>();
-        let watched = request
-            .downcast_ref::<WatchCreateRequest>()
-            .map(|it| it.start_revision);
-        let (mut ranges, mut written) = (Ranges::new(), None);
-        visit_keys(request, &mut |access, key, end| {
-            ranges.push((key.clone(), end.clone()));
-            if access == Access::Write {
-                written.get_or_insert_with(|| key.clone());
-            }
-        });
-        let renewed = request
+        let watch = request.downcast_ref::<WatchCreateRequest>();
+        let requested_revision = range
+            .map(|range| range.revision)
+            .or(watch.map(|watch| watch.start_revision));
+
+        let RequestKeys {
+            ranges,
+            first_written,
+        } = RequestKeys::of(request);
+        let renewed_lease = request
             .downcast_ref::<LeaseKeepAliveRequest>()
-            .map(|it| it.id);
-        let key = written
-            .or_else(|| injector.holders.key_of(renewed?))
-            .or(ranges.first().map(|it| it.0.clone()))
+            .map(|renewal| renewal.id);
+        let key = first_written
+            .or_else(|| injector.holders.key_of(renewed_lease?))
+            .or(ranges.first().map(|(key, _)| key.clone()))
             .unwrap_or_default();
+
         let conflict = Fault::planned(FaultAction::Conflict, method);
         let revision = injector.kv.reader.store.revision();
         let description = trace::request(method, request);
-        if WAITING.contains(&method) {
+        if BLOCKING_METHODS.contains(&method) {
             injector.trace(caller, &format!("{description} -> waiting"));
         }
+
         Some(Trial {
             injector,
             caller: caller.clone(),
@@ -130,12 +157,10 @@ impl<'a> Trial<'a> {
             is_serializable: range.is_some_and(|range| range.serializable)
                 || (is_read_txn && txn.is_some_and(txn::is_serializable)),
             is_contender: package != ETCD_PACKAGES[0],
-            past_revision: range
-                .map(|it| it.revision)
-                .or(watched)
-                .filter(|it| (1..=revision + 1).contains(it)),
+            past_revision: requested_revision
+                .filter(|requested| (1..=revision + 1).contains(requested)),
             has_rival: txn.is_some_and(|txn| rivals(txn, &conflict, revision).next().is_some()),
-            relied_lease: renewed.or_else(|| injector.holders.relied_on(caller, &key)),
+            relied_lease: renewed_lease.or_else(|| injector.holders.relied_on(caller, &key)),
             lease_uses: LeaseUse::all_in(request),
             late_writes: injector.late.due_after(&ranges, request.downcast_ref()),
             ranges,
@@ -147,11 +172,14 @@ impl<'a> Trial<'a> {
 
     /// Injects the faults that come before the call's effect.
     pub(crate) async fn before(&self, request: &(impl Any + Sync)) -> Result<()> {
-        let (injector, method) = (self.injector, self.at.method);
+        let injector = self.injector;
+        let method = self.at.method;
         self.stall().await?;
+
         if let Some(drawn) = self.inject(FaultAction::Error, |fault| self.may_fail_with(fault)) {
-            return Err(self.error(drawn.fault.rule.error.1));
+            return Err(self.error(drawn.fault.rule.error.refusal));
         }
+
         let can_be_late = self.can_be_late() && injector.late.has_room();
         if let Some(drawn) = self.inject(FaultAction::LateWrite, |_| can_be_late) {
             let retry = (request as &dyn Any)
@@ -160,19 +188,23 @@ impl<'a> Trial<'a> {
             injector.late.add(
                 self.ranges.clone(),
                 retry.cloned(),
-                self.write_of(request),
+                self.deferred_write(request),
                 drawn.fault.rule.duration,
             );
             return Err(self.error(status::TIMEOUT));
         }
+
         let compaction = injector
             .rules
             .lock()
             .planned(FaultAction::Compact, &self.at);
-        if let Some((drawn, revision)) = compaction.zip(self.past_revision) {
+        if let Some(drawn) = compaction
+            && let Some(revision) = self.past_revision
+        {
             injector.rules.lock().report(&drawn, method, &self.at.key);
             injector.compact_beyond(revision).await;
         }
+
         let txn = (request as &dyn Any).downcast_ref::<TxnRequest>();
         if let Some(txn) = txn {
             self.race(txn).await;
@@ -180,15 +212,16 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
+    /// Injects the faults that make the call wait: an outage, a delay and the loss of its lease.
     async fn stall(&self) -> Result<()> {
         let injector = self.injector;
         if self.needs_leader() {
-            // An outage would reach beyond a prefix.
-            let is_everywhere = |fault: &Fault| fault.is_unasked && fault.rule.prefix.is_empty();
+            // An outage affects all keys, so chaos that is limited to a prefix starts none.
+            let is_everywhere = |fault: &Fault| fault.is_automatic && fault.rule.prefix.is_empty();
             if let Some(drawn) = self.inject(FaultAction::NoLeader, is_everywhere) {
                 injector.begin_outage(drawn.fault.rule.duration);
             }
-            let waiting = tokio::time::timeout(LEADER_PATIENCE, injector.outage_ended());
+            let waiting = tokio::time::timeout(LEADER_TIMEOUT, injector.outage_ended());
             waiting.await.map_err(|_| self.error(status::TIMEOUT))?;
         }
         if let Some(drawn) = self.inject(FaultAction::Delay, |_| true) {
@@ -197,10 +230,10 @@ impl<'a> Trial<'a> {
         if let Some(lease) = self.relied_lease
             && self.inject(FaultAction::LoseLease, |_| true).is_some()
         {
-            injector.holders.starve(lease);
+            injector.holders.withhold_renewals(lease);
             // A keep-alive waits later, without holding up its stream.
             if self.at.method != KEEP_ALIVE {
-                injector.holders.outlast(lease).await;
+                injector.holders.wait_while_withheld(lease).await;
                 tokio::time::sleep(TAKEOVER_TIME).await;
             }
         }
@@ -213,31 +246,35 @@ impl<'a> Trial<'a> {
         outcome: Result<&dyn Any, &Status>,
     ) -> impl Future<Output = Result<()>> + use<> {
         let response = outcome.ok();
-        let compared = response
-            .and_then(|it| it.downcast_ref::<TxnResponse>())
-            .map(|it| it.succeeded);
-        let has_effect = outcome.is_ok() && compared != Some(false);
-        for used in self.lease_uses.iter().filter(|_| has_effect) {
-            self.injector.holders.note(&self.caller, used);
+        let txn = response.and_then(<dyn Any>::downcast_ref::<TxnResponse>);
+        let txn_succeeded = txn.map(|txn| txn.succeeded);
+        let has_effect = outcome.is_ok() && txn_succeeded != Some(false);
+        if has_effect {
+            for lease_use in &self.lease_uses {
+                self.injector.holders.record(&self.caller, lease_use);
+            }
+        } else {
+            self.key_uses.clear();
         }
+
         let can_lose = |fault: &Fault| {
-            outcome.is_ok() && (self.is_write || fault.rule.method.is_some() && compared.is_none())
+            let is_named_by_rule = fault.rule.method.is_some();
+            outcome.is_ok() && (self.is_write || (is_named_by_rule && txn.is_none()))
         };
         let lost = self
             .inject(FaultAction::LoseReply, can_lose)
             .map(|_| self.error(status::TIMEOUT));
-        let granted = response.and_then(|it| it.downcast_ref::<LeaseGrantResponse>());
-        let range = response.and_then(<dyn Any>::downcast_ref::<RangeResponse>);
+
         let mut traced = outcome.map_or_else(trace::error, trace::response);
         if lost.is_some() {
             traced += ", but the reply is lost";
         }
         self.trace_outcome(&traced);
-        if !has_effect {
-            self.key_uses.clear();
-        }
+
+        let grant = response.and_then(<dyn Any>::downcast_ref::<LeaseGrantResponse>);
+        let range = response.and_then(<dyn Any>::downcast_ref::<RangeResponse>);
         let end = CallEnd {
-            result: match (outcome, compared) {
+            result: match (outcome, txn_succeeded) {
                 (Err(status), _) => status.message().to_owned(),
                 (_, Some(true)) => "succeeded".to_owned(),
                 (_, Some(false)) => "compare failed".to_owned(),
@@ -245,9 +282,9 @@ impl<'a> Trial<'a> {
             },
             fits: FaultAction::AT_PLACES
                 .into_iter()
-                .filter(|it| self.fits(*it, has_effect))
+                .filter(|action| self.fits(*action, has_effect))
                 .collect(),
-            ttl_seconds: granted.map_or(0, |it| it.ttl),
+            ttl_seconds: grant.map_or(0, |grant| grant.ttl),
             key_uses: std::mem::take(&mut self.key_uses),
             has_more: range.is_some_and(|range| range.more),
         };
@@ -255,6 +292,7 @@ impl<'a> Trial<'a> {
             id: self.at.id,
             end,
         });
+
         let late_writes = self.late_writes.clone();
         async move {
             for write in late_writes {
@@ -272,6 +310,7 @@ impl<'a> Trial<'a> {
         }
     }
 
+    /// Whether this action would have made a difference to the call, so that a search should try it.
     fn fits(&self, action: FaultAction, has_effect: bool) -> bool {
         match action {
             FaultAction::LoseReply => self.is_write && has_effect,
@@ -292,19 +331,23 @@ impl<'a> Trial<'a> {
     }
 
     fn error(&self, refusal: Refusal) -> Status {
-        match self.is_contender {
-            true => contender_error(refusal.into()),
-            false => refusal.into(),
+        if self.is_contender {
+            contender_error(refusal.into())
+        } else {
+            refusal.into()
         }
     }
 
     /// The call, to be run later. Its outcome is dropped, because the caller has its answer by then.
-    fn write_of(&self, request: &dyn Any) -> BoxFuture<()> {
+    fn deferred_write(&self, request: &dyn Any) -> BoxFuture<()> {
         fn call<M: Any + Clone>(caller: &Caller, request: &dyn Any) -> Option<Call<M>> {
-            let (caller, message) = (caller.clone(), request.downcast_ref::<M>()?.clone());
+            let caller = caller.clone();
+            let message = request.downcast_ref::<M>()?.clone();
             Some(Call { caller, message })
         }
-        let (kv, lease) = (self.injector.kv.clone(), self.injector.lease.clone());
+
+        let kv = self.injector.kv.clone();
+        let lease = self.injector.lease.clone();
         if let Some(put) = call(&self.caller, request) {
             async move { drop(kv.put(put).await) }.boxed()
         } else if let Some(delete) = call(&self.caller, request) {
@@ -324,14 +367,17 @@ impl<'a> Trial<'a> {
     /// Chaos returns an error only where etcd can: "too many requests" for a write, "leader
     /// changed" for a read, and neither of them for a serializable read.
     fn may_fail_with(&self, fault: &Fault) -> bool {
-        !fault.is_unasked
-            || match fault.rule.error.1 {
-                status::TOO_MANY_REQUESTS => self.is_write,
-                status::LEADER_CHANGED => self.is_read && self.needs_leader(),
-                _ => self.needs_leader(),
-            }
+        if !fault.is_automatic {
+            return true;
+        }
+        match fault.rule.error.refusal {
+            status::TOO_MANY_REQUESTS => self.is_write,
+            status::LEADER_CHANGED => self.is_read && self.needs_leader(),
+            _ => self.needs_leader(),
+        }
     }
 
+    /// Draws a fault with this action for the call, and reports it. The caller carries it out.
     fn inject(&self, action: FaultAction, applies: impl Fn(&Fault) -> bool) -> Option<DrawnFault> {
         let selects = |fault: &Fault| {
             let has_method = match &fault.rule.method {
@@ -339,10 +385,12 @@ impl<'a> Trial<'a> {
                 None => self.is_write || self.is_read,
             };
             let prefix = &fault.rule.prefix;
-            has_method && (prefix.is_empty() || self.key_below(prefix).is_some()) && applies(fault)
+            has_method
+                && (prefix.is_empty() || self.key_with_prefix(prefix).is_some())
+                && applies(fault)
         };
         let drawn = self.injector.rules.lock().draw(action, &self.at, selects)?;
-        let key = self.key_below(&drawn.fault.rule.prefix);
+        let key = self.key_with_prefix(&drawn.fault.rule.prefix);
         self.injector
             .rules
             .lock()
@@ -351,7 +399,7 @@ impl<'a> Trial<'a> {
     }
 
     /// The `key` of the first range that can contain a key with this prefix.
-    fn key_below(&self, prefix: &[u8]) -> Option<&[u8]> {
+    fn key_with_prefix(&self, prefix: &[u8]) -> Option<&[u8]> {
         let mut ranges = self.ranges.iter();
         let range = ranges.find(|(key, end)| {
             key.starts_with(prefix) || KeyRange::new(key, end).contains(prefix)

@@ -23,7 +23,7 @@ const MAX_HOLDERS: usize = 64;
 /// The default of Go's sessions. No test waits for a longer lease to expire.
 pub(crate) const MAX_LOST_TTL_SECONDS: i64 = 60;
 
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A successful call gives these keys this lease, or takes theirs away if it is 0.
 pub(super) struct LeaseUse {
@@ -82,7 +82,8 @@ pub(super) struct LeaseHolders {
     service: Arc<LeaseService>,
     /// The oldest first.
     holders: Mutex<VecDeque<LeaseHolder>>,
-    starved: Mutex<BTreeSet<i64>>,
+    /// The leases whose renewals are held back until they expire.
+    withheld: Mutex<BTreeSet<i64>>,
 }
 
 impl LeaseHolders {
@@ -90,14 +91,18 @@ impl LeaseHolders {
         LeaseHolders {
             service,
             holders: Mutex::default(),
-            starved: Mutex::default(),
+            withheld: Mutex::default(),
         }
     }
 
-    pub(super) fn note(&self, caller: &Caller, LeaseUse { key, end, lease }: &LeaseUse) {
+    /// Records that a successful call has attached keys to a lease, or detached them.
+    pub(super) fn record(&self, caller: &Caller, lease_use: &LeaseUse) {
+        let LeaseUse { key, end, lease } = lease_use;
         let mut holders = self.holders.lock();
-        holders.retain(|it| it.lease == *lease || !KeyRange::new(key, end).contains(&it.key));
-        if *lease != 0 && !holders.iter().any(|it| it.key == key) {
+        holders.retain(|holder| {
+            holder.lease == *lease || !KeyRange::new(key, end).contains(&holder.key)
+        });
+        if *lease != 0 && !holders.iter().any(|holder| holder.key == key) {
             holders.push_back(LeaseHolder {
                 key: key.clone(),
                 lease: *lease,
@@ -109,58 +114,58 @@ impl LeaseHolders {
         }
     }
 
-    /// The lease on which a call most likely relies: one from its connection, with a key in the
-    /// nearest folder. Of several, the oldest holds the lock.
+    /// The lease on which a call most likely relies: one from its connection, whose key shares the most
+    /// path segments with `key`. Of several, the oldest holds the lock.
     pub(super) fn relied_on(&self, caller: &Caller, key: &[u8]) -> Option<i64> {
-        let (mut holders, client) = (self.holders.lock(), caller.address());
-        holders.retain(|it| {
-            self.ttl_of(it.lease)
+        let mut holders = self.holders.lock();
+        let client = caller.address();
+        holders.retain(|holder| {
+            self.ttl_of(holder.lease)
                 .is_some_and(|ttl| ttl <= MAX_LOST_TTL_SECONDS)
         });
-        let nearness = |holder: &&LeaseHolder| {
+        let distance = |holder: &&LeaseHolder| {
             let shared = holder
                 .key
                 .iter()
                 .zip(key)
                 .take_while(|(left, right)| left == right);
-            Reverse((
-                holder.client == client,
-                shared.filter(|(byte, _)| **byte == b'/').count(),
-            ))
+            let shared_segments = shared.filter(|(byte, _)| **byte == b'/').count();
+            let is_same_connection = holder.client == client;
+            Reverse((is_same_connection, shared_segments))
         };
-        holders.iter().min_by_key(nearness).map(|it| it.lease)
+        holders
+            .iter()
+            .min_by_key(distance)
+            .map(|holder| holder.lease)
     }
 
+    /// Returns the lease's oldest known key, unless its TTL is too long for `lose-lease`.
     pub(super) fn key_of(&self, lease: i64) -> Option<Bytes> {
-        self.ttl_of(lease)
-            .filter(|ttl| *ttl <= MAX_LOST_TTL_SECONDS)?;
-        Some(
-            self.holders
-                .lock()
-                .iter()
-                .find(|it| it.lease == lease)?
-                .key
-                .clone(),
-        )
+        if self.ttl_of(lease)? > MAX_LOST_TTL_SECONDS {
+            return None;
+        }
+        let holders = self.holders.lock();
+        let holder = holders.iter().find(|holder| holder.lease == lease)?;
+        Some(holder.key.clone())
     }
 
-    pub(super) fn starve(&self, lease: i64) {
-        let mut starved = self.starved.lock();
-        starved.retain(|it| self.ttl_of(*it).is_some());
-        starved.insert(lease);
+    pub(super) fn withhold_renewals(&self, lease: i64) {
+        let mut withheld = self.withheld.lock();
+        withheld.retain(|id| self.ttl_of(*id).is_some());
+        withheld.insert(lease);
     }
 
-    pub(super) fn feed_all(&self) {
-        self.starved.lock().clear();
+    pub(super) fn resume_renewals(&self) {
+        self.withheld.lock().clear();
     }
 
-    /// If the lease is starved, waits until it is gone.
-    pub(super) async fn outlast(&self, lease: i64) {
-        while self.starved.lock().contains(&lease) {
+    /// If the lease's renewals are withheld, waits until it has ended or the rules are cleared.
+    pub(super) async fn wait_while_withheld(&self, lease: i64) {
+        while self.withheld.lock().contains(&lease) {
             if self.ttl_of(lease).is_none() {
-                self.starved.lock().remove(&lease);
+                self.withheld.lock().remove(&lease);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

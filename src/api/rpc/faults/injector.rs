@@ -19,7 +19,7 @@ use super::late::LateWrites;
 use super::mark::Marker;
 use super::place::EVENT;
 use super::rule::FaultAction;
-use super::rules::{FaultRules, Opportunity};
+use super::rules::{Fault, FaultRules, Opportunity};
 use super::trace;
 use crate::api::rpc::access::Caller;
 use crate::api::rpc::grpc::BoxFuture;
@@ -51,6 +51,13 @@ pub(crate) struct Injector {
     pub(super) late: LateWrites,
     /// When the last *outage* ends: a time in which this member pretends to have no leader.
     outage_end: watch::Sender<Option<Instant>>,
+}
+
+/// A fault that ends a watch stream before an event.
+struct WatchCut {
+    action: FaultAction,
+    /// The revision of the event that the watcher does not get.
+    missed_revision: i64,
 }
 
 impl Injector {
@@ -90,19 +97,17 @@ impl Injector {
             .iter()
             .filter_map(|event| Event::decode(event.clone()).ok()?.kv);
         let changes: Vec<KeyValue> = changes.filter(|kv| kv.key != SCRATCH_KEY).collect();
-        match self.cut(caller, &changes) {
-            None => {
-                for change in &changes {
-                    self.trace(caller, &trace::event(change));
-                }
-                return Ok(());
+        if let Some(cut) = self.draw_cut(caller, &changes) {
+            if cut.action == FaultAction::Compact {
+                self.compact_beyond(cut.missed_revision).await;
             }
-            Some((FaultAction::Compact, missed_revision)) => {
-                self.compact_beyond(missed_revision).await;
-            }
-            Some(_) => {}
+            return Err(status::STOPPED.into());
         }
-        Err(status::STOPPED.into())
+
+        for change in &changes {
+            self.trace(caller, &trace::event(change));
+        }
+        Ok(())
     }
 
     pub(super) fn trace(&self, caller: &Caller, text: &str) {
@@ -110,11 +115,12 @@ impl Injector {
         self.rules.lock().journal.write(&line);
     }
 
-    /// The action that keeps these events from their watcher, and the revision that it is about. A
-    /// place names one event, while a rule has one opportunity for the whole response.
-    fn cut(&self, caller: &Caller, changes: &[KeyValue]) -> Option<(FaultAction, i64)> {
+    /// Draws a fault that keeps these events from their watcher. A place names one event, while a
+    /// rule has one opportunity for the whole response.
+    fn draw_cut(&self, caller: &Caller, changes: &[KeyValue]) -> Option<WatchCut> {
         const CUTS: [FaultAction; 2] = [FaultAction::Compact, FaultAction::CutWatch];
-        let below = |prefix: &[u8]| changes.iter().find(|kv| kv.key.starts_with(prefix));
+        let first_with_prefix =
+            |prefix: &[u8]| changes.iter().find(|kv| kv.key.starts_with(prefix));
         let mut rules = self.rules.lock();
         for (position, change) in changes.iter().enumerate() {
             let at = rules.arrive(EVENT, change.key.clone(), caller.address());
@@ -124,15 +130,21 @@ impl Injector {
             };
             rules.journal.write(&JournalLine::End { id: at.id, end });
             let drawn = CUTS.into_iter().find_map(|action| match position {
-                0 => rules.draw(action, &at, |fault| below(&fault.rule.prefix).is_some()),
+                0 => rules.draw(action, &at, |fault| {
+                    first_with_prefix(&fault.rule.prefix).is_some()
+                }),
                 _ => rules.planned(action, &at),
             });
             if let Some(drawn) = drawn {
-                let missed = below(&drawn.fault.rule.prefix)
-                    .filter(|_| position == 0)
-                    .unwrap_or(change);
+                let missed = match position {
+                    0 => first_with_prefix(&drawn.fault.rule.prefix).unwrap_or(change),
+                    _ => change,
+                };
                 rules.report(&drawn, "Watch", &missed.key);
-                return Some((drawn.fault.rule.action, missed.mod_revision));
+                return Some(WatchCut {
+                    action: drawn.fault.rule.action,
+                    missed_revision: missed.mod_revision,
+                });
             }
         }
         None
@@ -147,7 +159,8 @@ impl Injector {
     /// Compacts at the newest revision. A watch can still start at the compacted revision, so that
     /// must be after the missed one.
     async fn compact(&self, missed_revision: i64) -> Result<(), ProposeError> {
-        let (consensus, store) = (&self.kv.consensus, &self.kv.reader.store);
+        let consensus = &self.kv.consensus;
+        let store = &self.kv.reader.store;
         if store.revision() <= missed_revision {
             let put = PutRequest {
                 key: SCRATCH_KEY,
@@ -173,19 +186,16 @@ impl Injector {
     async fn expire_leases(&self) -> Result<()> {
         let prefixes = self.rules.lock().prefixes(FaultAction::ExpireLease);
         for prefix in prefixes {
-            for (id, key) in self.leases_below(prefix.clone()).await? {
+            for (id, key) in self.leases_with_prefix(prefix.clone()).await? {
                 let drawn = self.rules.lock().draw(
                     FaultAction::ExpireLease,
                     &Opportunity::default(),
                     |fault| fault.rule.prefix == prefix,
                 );
                 let Some(drawn) = drawn else { continue };
-                match self
-                    .kv
-                    .consensus
-                    .propose(Origin::Member, LeaseRevokeRequest { id })
-                    .await
-                {
+
+                let revoke = LeaseRevokeRequest { id };
+                match self.kv.consensus.propose(Origin::Member, revoke).await {
                     Ok(_) => self.rules.lock().report(&drawn, "", &key),
                     Err(error) => {
                         self.rules.lock().give_back(&drawn);
@@ -201,7 +211,7 @@ impl Injector {
 
     /// The leases that have a key with this prefix, each with one such key. The empty prefix also
     /// selects the leases without keys.
-    async fn leases_below(&self, prefix: Bytes) -> Result<BTreeMap<i64, Vec<u8>>> {
+    async fn leases_with_prefix(&self, prefix: Bytes) -> Result<BTreeMap<i64, Vec<u8>>> {
         let lease = self.lease.clone();
         run_blocking(move || {
             let mut leases = BTreeMap::new();
@@ -225,10 +235,11 @@ impl Injector {
             .outage_end
             .borrow()
             .is_none_or(|end| now >= end + pause);
-        let (mut rules, tick) = (self.rules.lock(), Opportunity::default());
-        if let Some(drawn) = rules.draw(FaultAction::NoLeader, &tick, |fault| {
-            is_due && !fault.is_unasked
-        }) {
+        let applies = |fault: &Fault| is_due && !fault.is_automatic;
+
+        let mut rules = self.rules.lock();
+        let tick = Opportunity::default();
+        if let Some(drawn) = rules.draw(FaultAction::NoLeader, &tick, applies) {
             rules.report(&drawn, "", b"");
             self.begin_outage(drawn.fault.rule.duration);
         }
@@ -251,10 +262,8 @@ impl Injector {
     pub(super) async fn outage_ended(&self) {
         let mut changes = self.outage_end.subscribe();
         loop {
-            let Some(end) = Some(*changes.borrow_and_update())
-                .filter(is_future)
-                .flatten()
-            else {
+            let outage_end = *changes.borrow_and_update();
+            let Some(end) = outage_end.filter(|end| *end > Instant::now()) else {
                 return;
             };
             tokio::select! {

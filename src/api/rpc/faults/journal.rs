@@ -23,14 +23,11 @@ pub(crate) enum JournalLine {
     },
     /// A line for `--trace`.
     Trace(String),
-    End {
-        id: u64,
-        end: CallEnd,
-    },
-    Rule {
-        id: u64,
-        text: String,
-    },
+    /// The outcome of the call with this id.
+    End { id: u64, end: CallEnd },
+    /// A rule was added.
+    Rule { id: u64, text: String },
+    /// A fault was injected.
     Fault {
         action: FaultAction,
         source: FaultSource,

@@ -16,17 +16,33 @@ use crate::api::rpc::grpc::BoxFuture;
 use crate::proto::etcdserverpb::PutRequest;
 use crate::state::mvcc::KeyRange;
 
-/// Each holds a request of up to 1.5 MB.
+/// Each waiting write holds a request of up to 1.5 MB.
 const MAX_WAITING: usize = 64;
 
 /// Each `key` and `range_end` in a request.
 pub(super) type Ranges = Vec<(Bytes, Bytes)>;
 
-/// It runs once, when it is first awaited.
+/// A write that runs once, when it is first awaited.
 pub(super) type LateWrite = Shared<BoxFuture<()>>;
 
-/// With its ranges, and the retry that it outlasts.
-type WaitingWrite = (Ranges, Option<PutRequest>, LateWrite);
+struct WaitingWrite {
+    ranges: Ranges,
+    /// A put that equals this one is the client's retry, and does not trigger the write.
+    retry: Option<PutRequest>,
+    write: LateWrite,
+}
+
+impl WaitingWrite {
+    fn is_pending(&self) -> bool {
+        self.write.peek().is_none()
+    }
+
+    fn is_due_after(&self, ranges: &Ranges, put: Option<&PutRequest>) -> bool {
+        let overlaps = begins_in(&self.ranges, ranges) || begins_in(ranges, &self.ranges);
+        let is_retry = put.is_some() && self.retry.as_ref() == put;
+        (self.ranges.is_empty() || overlaps) && !is_retry
+    }
+}
 
 #[derive(Default)]
 pub(super) struct LateWrites(Arc<Mutex<Vec<WaitingWrite>>>);
@@ -44,31 +60,37 @@ impl LateWrites {
         write: BoxFuture<()>,
         limit: Duration,
     ) {
-        let (waiting, write) = (self.0.clone(), write.shared());
-        waiting.lock().push((ranges, retry, write.clone()));
+        let write = write.shared();
+        let waiting = self.0.clone();
+        waiting.lock().push(WaitingWrite {
+            ranges,
+            retry,
+            write: write.clone(),
+        });
         tokio::spawn(async move {
             tokio::time::sleep(limit).await;
             write.await;
-            waiting.lock().retain(|(.., it)| it.peek().is_none());
+            waiting.lock().retain(WaitingWrite::is_pending);
         });
     }
 
     /// The writes that follow a call with these ranges. One without keys follows any call.
     pub(super) fn due_after(&self, ranges: &Ranges, put: Option<&PutRequest>) -> Vec<LateWrite> {
-        let begins_in = |left: &Ranges, right: &Ranges| {
-            left.iter().any(|(first, _)| {
-                right
-                    .iter()
-                    .any(|(key, end)| KeyRange::new(key, end).contains(first))
-            })
-        };
         let mut waiting = self.0.lock();
-        waiting.retain(|(.., it)| it.peek().is_none());
-        let due = waiting
+        waiting.retain(WaitingWrite::is_pending);
+        waiting
             .iter()
-            .filter(|(own, ..)| own.is_empty() || begins_in(own, ranges) || begins_in(ranges, own));
-        due.filter(|(_, retry, _)| put.is_none() || retry.as_ref() != put)
-            .map(|(.., write)| write.clone())
+            .filter(|late| late.is_due_after(ranges, put))
+            .map(|late| late.write.clone())
             .collect()
     }
+}
+
+/// Whether a range of `left` begins within a range of `right`.
+fn begins_in(left: &Ranges, right: &Ranges) -> bool {
+    left.iter().any(|(first, _)| {
+        right
+            .iter()
+            .any(|(key, end)| KeyRange::new(key, end).contains(first))
+    })
 }

@@ -32,10 +32,10 @@ pub(super) struct Marker {
     kv: Arc<KvService>,
     lease: Arc<LeaseService>,
     /// The lock also lets only one mark or reset run at a time.
-    marked: Mutex<Option<Marked>>,
+    marked: Mutex<Option<KeysAndLeases>>,
 }
 
-struct Marked {
+struct KeysAndLeases {
     revision: i64,
     keys: BTreeMap<Bytes, KeyValue>,
     /// The granted TTL of each lease.
@@ -63,12 +63,17 @@ impl Marker {
         let marked = self.marked.lock().await;
         let marked = marked.as_ref().ok_or(status::NO_MARK)?;
         // Renew first, so that no marked lease expires during the reset or soon after it.
-        for ids in Vec::from_iter(marked.leases.keys().copied()).chunks(CONCURRENT_LEASES) {
+        let marked_ids: Vec<i64> = marked.leases.keys().copied().collect();
+        for ids in marked_ids.chunks(CONCURRENT_LEASES) {
             self.lease.times.renew(ids).await?;
         }
-        let mut now = self.read().await?;
-        let (extra, missing) = (now.leases_beyond(marked), marked.leases_beyond(&now));
-        let (leases_revoked, leases_granted) = (extra.len() as u64, missing.len() as u64);
+
+        let mut current = self.read().await?;
+        let extra = current.leases_not_in(marked);
+        let missing = marked.leases_not_in(&current);
+        let leases_revoked = extra.len() as u64;
+        let leases_granted = missing.len() as u64;
+
         let revoke = |(id, _)| self.revoke(caller.clone(), id);
         stream::iter(extra)
             .map(Ok)
@@ -80,11 +85,14 @@ impl Marker {
             .try_for_each_concurrent(CONCURRENT_LEASES, grant)
             .await?;
         if leases_revoked > 0 {
-            now = self.read().await?;
+            // Revoking a lease has also deleted its keys.
+            current = self.read().await?;
         }
 
         let kv = &*self.kv;
-        let totals = LocalUndo { kv, caller }.run(marked.repairs(&now)).await?;
+        let totals = LocalUndo { kv, caller }
+            .run(marked.repairs(&current))
+            .await?;
         let is_disturbed = totals.changed_meanwhile + totals.lease_ended > 0;
         status::refuse_if(is_disturbed, status::RESET_DISTURBED)?;
         Ok(ResetResponse {
@@ -95,7 +103,7 @@ impl Marker {
         })
     }
 
-    async fn read(&self) -> Result<Marked> {
+    async fn read(&self) -> Result<KeysAndLeases> {
         self.kv.consensus.read_barrier().await?;
         let store = self.kv.reader.store.clone();
         status::refuse_if(store.key_value_bytes() > MAX_BYTES, status::MARK_TOO_LARGE)?;
@@ -108,17 +116,20 @@ impl Marker {
             };
             let found = store.range(&all).map_err(log_storage_error)?;
             let table = LeaseTable::open_without_keys(&*engine).map_err(log_storage_error)?;
-            let leases: BTreeMap<_, _> = table.leases().map(|it| (it.id, it.ttl_seconds)).collect();
+            let leases: BTreeMap<_, _> = table
+                .leases()
+                .map(|lease| (lease.id, lease.ttl_seconds))
+                .collect();
             let mut keys = BTreeMap::new();
             for record in found.kvs {
                 let kv = KeyValue::decode(record).map_err(|_| status::RECORD_DAMAGED)?;
-                // A lease that has ended between the two reads has taken its keys along.
+                // If a lease has ended between the two reads, its keys are deleted by now.
                 if kv.lease == 0 || leases.contains_key(&kv.lease) {
                     keys.insert(kv.key.clone(), kv);
                 }
             }
             let revision = found.revision;
-            Ok(Marked {
+            Ok(KeysAndLeases {
                 revision,
                 keys,
                 leases,
@@ -145,19 +156,19 @@ impl Marker {
     }
 }
 
-impl Marked {
+impl KeysAndLeases {
     /// The leases that `other` lacks, or has with another TTL.
-    fn leases_beyond(&self, other: &Marked) -> Vec<(i64, i64)> {
+    fn leases_not_in(&self, other: &KeysAndLeases) -> Vec<(i64, i64)> {
         let leases = self.leases.iter().map(|(id, ttl)| (*id, *ttl));
         leases
             .filter(|(id, ttl)| other.leases.get(id) != Some(ttl))
             .collect()
     }
 
-    /// The changes that turn the keys of `now` into these. Deletions come first, to make room under
+    /// The changes that turn the keys of `current` into these. Deletions come first, to make room under
     /// the quotas of prefixes.
-    fn repairs(&self, now: &Marked) -> Vec<Repair> {
-        let new = now
+    fn repairs(&self, current: &KeysAndLeases) -> Vec<Repair> {
+        let new = current
             .keys
             .values()
             .filter(|kv| !self.keys.contains_key(&kv.key));
@@ -165,7 +176,7 @@ impl Marked {
         let puts = self
             .keys
             .values()
-            .filter_map(|kv| Repair::between(Some(kv), now.keys.get(&kv.key)));
+            .filter_map(|kv| Repair::between(Some(kv), current.keys.get(&kv.key)));
         deletions.chain(puts).collect()
     }
 }

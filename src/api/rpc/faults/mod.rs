@@ -1,4 +1,5 @@
-//! Faults by meaning, for tests of clients (`--stele-faults`). `docs/use/testing.md` is the manual.
+//! Fault injection at the API level, for tests of clients (`--stele-faults`).
+//! `docs/use/testing.md` is the manual.
 //!
 //! ```text
 //! rule       what a rule says, and whether it is valid
@@ -71,11 +72,8 @@ impl Faults {
             chaos_seed = settings.chaos_seed,
             "fault injection is on; use this server only for tests"
         );
-        let injector = Arc::new(Injector::new(
-            FaultRules::new(settings.chaos_seed, plan),
-            kv,
-            lease,
-        ));
+        let rules = FaultRules::new(settings.chaos_seed, plan);
+        let injector = Arc::new(Injector::new(rules, kv, lease));
         tokio::spawn(shutdown.run_until_cancelled_owned(injector.clone().run()));
         Faults(Some(injector))
     }
@@ -111,7 +109,7 @@ impl Faults {
             return Ok(());
         };
         let outcome = Box::pin(trial.before(request)).await;
-        let ending = Box::pin(trial.after(outcome.as_ref().map(|it| it as &dyn Any)));
+        let ending = Box::pin(trial.after(outcome.as_ref().map(|response| response as &dyn Any)));
         ending.await.and(outcome)
     }
 
@@ -127,7 +125,7 @@ impl Faults {
         };
         let pass = move |id: Result<i64>| async move {
             if let Ok(id) = id {
-                injector.holders.outlast(id).await;
+                injector.holders.wait_while_withheld(id).await;
             }
             id
         };
@@ -174,7 +172,7 @@ impl Faults {
         let injector = self.admit(&call.caller).await?;
         injector.rules.lock().clear();
         injector.end_outage();
-        injector.holders.feed_all();
+        injector.holders.resume_renewals();
         Ok(proto::ClearRulesResponse {})
     }
 
@@ -186,11 +184,8 @@ impl Faults {
         &self,
         call: Call<proto::ResetRequest>,
     ) -> Result<proto::ResetResponse> {
-        self.admit(&call.caller)
-            .await?
-            .marker
-            .reset(&call.caller)
-            .await
+        let injector = self.admit(&call.caller).await?;
+        injector.marker.reset(&call.caller).await
     }
 
     async fn admit(&self, caller: &Caller) -> Result<&Injector> {

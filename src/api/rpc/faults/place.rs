@@ -14,7 +14,7 @@ pub(crate) const EVENT: &str = "Event";
 /// The [`key_text`] with which a range of all keys begins.
 pub(crate) const ALL_KEYS: &str = "%00";
 
-/// Its key is the first one of its lease.
+/// The method of a keep-alive. It names no key, so a place uses the first key of its lease.
 pub(crate) const KEEP_ALIVE: &str = "LeaseKeepAlive";
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -23,7 +23,7 @@ pub(crate) struct FaultPlace {
     pub(crate) method: String,
     /// A [`key_text`], in which `*` stands for any text without a slash.
     pub(crate) pattern: String,
-    /// From 1.
+    /// Which of the matching calls gets the fault. The first is 1.
     pub(crate) number: u64,
 }
 
@@ -35,21 +35,26 @@ impl FromStr for FaultPlace {
             format!("{text:?} must be ACTION:METHOD:KEY:NUMBER, such as lose-reply:Txn:/counter:2")
         };
         let (rest, number) = text.trim().rsplit_once(':').ok_or_else(malformed)?;
-        let [action, method, pattern] = Vec::from_iter(rest.splitn(3, ':'))[..] else {
+        let parts: Vec<&str> = rest.splitn(3, ':').collect();
+        let [action, method, pattern] = parts[..] else {
+            return Err(malformed());
+        };
+
+        let action = FaultAction::at_places(action)?;
+        let method = if method.eq_ignore_ascii_case(EVENT) {
+            EVENT.to_owned()
+        } else {
+            rule::method(method)?
+        };
+        let pattern = escape(pattern.as_bytes(), b"%*");
+        let Ok(number @ 1..) = number.parse::<u64>() else {
             return Err(malformed());
         };
         Ok(FaultPlace {
-            action: FaultAction::at_places(action)?,
-            method: match method.eq_ignore_ascii_case(EVENT) {
-                true => EVENT.to_owned(),
-                false => rule::method(method)?,
-            },
-            pattern: escape(pattern.as_bytes(), b"%*"),
-            number: number
-                .parse()
-                .ok()
-                .filter(|it| *it > 0)
-                .ok_or_else(malformed)?,
+            action,
+            method,
+            pattern,
+            number,
         })
     }
 }
@@ -77,9 +82,10 @@ pub(crate) fn key_text(key: &[u8]) -> String {
 fn escape(bytes: &[u8], also_kept: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for byte in bytes {
-        match byte.is_ascii_alphanumeric() || b"/._-:".contains(byte) || also_kept.contains(byte) {
-            true => text.push(char::from(*byte)),
-            false => text += &format!("%{byte:02X}"),
+        if byte.is_ascii_alphanumeric() || b"/._-:".contains(byte) || also_kept.contains(byte) {
+            text.push(char::from(*byte));
+        } else {
+            text += &format!("%{byte:02X}");
         }
     }
     text
@@ -88,17 +94,16 @@ fn escape(bytes: &[u8], also_kept: &[u8]) -> String {
 /// Each part of the pattern between two slashes may have one `*`.
 pub(crate) fn key_matches(pattern: &str, key: &str) -> bool {
     let mut parts = key.split('/');
-    let matches = |wanted: &str| {
-        parts
-            .next()
-            .is_some_and(|part| match wanted.split_once('*') {
-                Some((first, last)) => part
-                    .strip_prefix(first)
-                    .is_some_and(|rest| rest.ends_with(last)),
-                None => part == wanted,
-            })
+    let matches_next = |wanted: &str| parts.next().is_some_and(|part| part_matches(wanted, part));
+    pattern.split('/').all(matches_next) && parts.next().is_none()
+}
+
+fn part_matches(pattern: &str, part: &str) -> bool {
+    let Some((prefix, suffix)) = pattern.split_once('*') else {
+        return part == pattern;
     };
-    pattern.split('/').all(matches) && parts.next().is_none()
+    part.strip_prefix(prefix)
+        .is_some_and(|rest| rest.ends_with(suffix))
 }
 
 #[cfg(test)]
@@ -107,7 +112,8 @@ mod tests {
 
     #[test]
     fn any_key_survives_its_text() {
-        let pattern = key_text(&Vec::from_iter(0..=u8::MAX));
+        let all_bytes: Vec<u8> = (0..=u8::MAX).collect();
+        let pattern = key_text(&all_bytes);
         let place: FaultPlace = format!("error:put:{pattern}:3").parse().unwrap();
         assert_eq!(place.to_string(), format!("error:Put:{pattern}:3"));
         assert!(!pattern.contains(['*', ',', '\'', ' ', '$']));

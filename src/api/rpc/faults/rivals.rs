@@ -7,8 +7,8 @@ use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUn
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 
-/// Each with the key that it contests. It has all of `txn`'s compares, so it runs only if that
-/// would have succeeded.
+/// Returns the possible rival transactions, each with the key that it contests. A rival has all of
+/// `txn`'s compares, so it writes only if `txn` would have succeeded.
 pub(super) fn rivals<'a>(
     txn: &'a TxnRequest,
     fault: &'a Fault,
@@ -26,7 +26,7 @@ pub(super) fn rivals<'a>(
 
 /// Operations that make `compare` fail. If it is on a revision or version, the key is put again
 /// with its own value. If it expects no key or a value, they are the transaction's own, as if a
-/// second copy of the client had come first. An unasked fault does only the former, and chaos only
+/// second copy of the client had come first. An automatic fault does only the former, and chaos only
 /// to a key that the client itself puts.
 fn rival_ops(
     txn: &TxnRequest,
@@ -43,7 +43,8 @@ fn rival_ops(
         Some(Op::RequestPut(put)) if put.key == compare.key => Some(put),
         _ => None,
     });
-    let rewrite = (own_put.is_some() || !fault.is_unasked || fault.is_planned()).then(|| {
+    let may_rewrite = own_put.is_some() || !fault.is_automatic || fault.is_planned();
+    let rewrite = may_rewrite.then(|| {
         let request = Some(Op::RequestPut(PutRequest {
             key: compare.key.clone(),
             ignore_value: true,
@@ -52,7 +53,9 @@ fn rival_ops(
         }));
         vec![RequestOp { request }]
     });
-    let own_put = own_put.filter(|put| !put.ignore_value && !fault.is_unasked);
+    let own_put = own_put.filter(|put| !put.ignore_value && !fault.is_automatic);
+
+    // The operand is a number or a value. The other one counts as zero or empty.
     let (number, value) = match compare.target_union.clone() {
         Some(TargetUnion::Value(value)) => (0, value),
         Some(

@@ -88,13 +88,23 @@ impl FaultAction {
     };
 
     pub(crate) fn at_places(name: &str) -> Result<FaultAction, String> {
-        let table = FaultAction::AT_PLACES.map(|it| (it.name(), it));
-        Ok(named(&table, "action", name)?.1)
+        let table = FaultAction::AT_PLACES.map(|action| (action.name(), action));
+        let (_, action) = look_up(&table, "action", name)?;
+        Ok(action)
     }
 
     pub(crate) fn name(self) -> &'static str {
         let row = ACTIONS.iter().find(|(_, action)| *action == self);
         row.expect("each action has a name").0
+    }
+
+    /// Returns 0 for an action that has no duration.
+    fn default_milliseconds(self) -> u64 {
+        match self {
+            FaultAction::Delay | FaultAction::LateWrite => 1000,
+            FaultAction::NoLeader => 3000,
+            _ => 0,
+        }
     }
 
     fn hits_calls(self) -> bool {
@@ -117,8 +127,22 @@ pub(super) struct FaultRule {
     pub(super) probability: f64,
     /// Zero for an action that has no duration.
     pub(super) duration: Duration,
-    /// The name and status of the action `error`.
-    pub(super) error: (&'static str, Refusal),
+    pub(super) error: InjectedError,
+}
+
+/// The error that the action `error` returns.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct InjectedError {
+    /// Its name in a rule. The errors of chaos have an empty name.
+    pub(super) name: &'static str,
+    pub(super) refusal: Refusal,
+}
+
+impl Default for InjectedError {
+    fn default() -> InjectedError {
+        let (name, refusal) = ERRORS[0];
+        InjectedError { name, refusal }
+    }
 }
 
 impl FaultRule {
@@ -131,79 +155,34 @@ impl FaultRule {
             count: 0,
             probability: 1.0,
             duration: Duration::ZERO,
-            error: ERRORS[0],
+            error: InjectedError::default(),
         }
     }
 
     pub(super) fn parse(rule: proto::Rule) -> Result<FaultRule, String> {
         use FaultAction::*;
-        let (name, action) = named(&ACTIONS, "action", &rule.action)?;
-        let default_milliseconds = match action {
-            Delay | LateWrite => 1000,
-            NoLeader => 3000,
-            _ => 0,
+        let (_, action) = look_up(&ACTIONS, "action", &rule.action)?;
+        check_unused_options(action, &rule)?;
+
+        let method = match rule.method.as_str() {
+            "" => None,
+            given => Some(method(given)?),
         };
-        for (option, is_given, is_used) in [
-            ("prefix", !rule.prefix.is_empty(), action != NoLeader),
-            ("method", !rule.method.is_empty(), action.hits_calls()),
-            (
-                "duration",
-                rule.milliseconds != 0,
-                default_milliseconds != 0,
-            ),
-            ("error", !rule.error.is_empty(), action == Error),
-            (
-                "count",
-                rule.count.is_some_and(|it| it > 0),
-                action != PauseChaos,
-            ),
-            (
-                "probability",
-                !matches!(&*rule.probability, "" | "1"),
-                action != PauseChaos,
-            ),
-        ] {
-            if is_given && !is_used {
-                return Err(format!("the action {name} takes no {option}; leave it out"));
-            }
+        if let Some(method) = &method {
+            check_action_fits_method(action, method)?;
         }
-        let method = (!rule.method.is_empty())
-            .then(|| method(&rule.method))
-            .transpose()?;
-        if action == Conflict && method.as_ref().is_some_and(|name| name != "Txn") {
-            return Err("only the method Txn can have a conflict; leave the method out".to_owned());
-        }
-        if action == LateWrite
-            && method
-                .as_deref()
-                .is_some_and(|it| !LATE_METHODS.contains(&it))
-        {
-            return Err(format!(
-                "only {} can be late; name one of them",
-                LATE_METHODS.join(", ")
-            ));
-        }
-        if let (LoseReply, Some(name @ ("Watch" | "LeaseKeepAlive"))) = (action, method.as_deref())
-        {
-            return Err(format!(
-                "a stream of {name} cannot lose one reply; end it with the action error, or end a \
-                 watch at an event with cut-watch"
-            ));
-        }
+
         let error = match rule.error.as_str() {
-            "" => ERRORS[0],
-            name => named(&ERRORS, "error", name)?,
-        };
-        for (stream, name, instead) in [
-            ("Watch", "compacted", "compact"),
-            ("LeaseKeepAlive", "lease-not-found", "expire-lease"),
-        ] {
-            if method.as_deref() == Some(stream) && error.0 == name {
-                return Err(format!(
-                    "etcd never ends a stream of {stream} with {name}; use the action {instead}"
-                ));
+            "" => InjectedError::default(),
+            given => {
+                let (name, refusal) = look_up(&ERRORS, "error", given)?;
+                InjectedError { name, refusal }
             }
+        };
+        if let Some(method) = &method {
+            check_error_fits_method(error.name, method)?;
         }
+
         if let Some(name) = &method
             && !rule.prefix.is_empty()
             && !METHODS_WITH_KEYS.contains(&name.as_str())
@@ -212,8 +191,9 @@ impl FaultRule {
                 "a call of {name} names no key; leave the prefix out"
             ));
         }
+
         let duration = Duration::from_millis(match rule.milliseconds {
-            0 => default_milliseconds,
+            0 => action.default_milliseconds(),
             given => given,
         });
         if duration > MAX_DURATION {
@@ -221,7 +201,8 @@ impl FaultRule {
                 "the duration {duration:?} is over an hour; give a shorter one"
             ));
         }
-        let is_once = matches!(
+
+        let fires_once_by_default = matches!(
             action,
             CutWatch | Compact | ExpireLease | NoLeader | LoseLease
         );
@@ -229,7 +210,7 @@ impl FaultRule {
             action,
             prefix: rule.prefix,
             method,
-            count: rule.count.unwrap_or(is_once.into()),
+            count: rule.count.unwrap_or(fires_once_by_default.into()),
             probability: probability(&rule.probability)?,
             duration,
             error,
@@ -245,11 +226,68 @@ impl FaultRule {
             probability: self.probability.to_string(),
             milliseconds: self.duration.as_millis() as u64,
             error: match self.action {
-                FaultAction::Error => self.error.0.to_owned(),
+                FaultAction::Error => self.error.name.to_owned(),
                 _ => String::new(),
             },
         }
     }
+}
+
+/// Refuses an option that the action would ignore.
+fn check_unused_options(action: FaultAction, rule: &proto::Rule) -> Result<(), String> {
+    let refuse = |option: &str| {
+        let name = action.name();
+        Err(format!("the action {name} takes no {option}; leave it out"))
+    };
+    if !rule.prefix.is_empty() && action == FaultAction::NoLeader {
+        return refuse("prefix");
+    }
+    if !rule.method.is_empty() && !action.hits_calls() {
+        return refuse("method");
+    }
+    if rule.milliseconds != 0 && action.default_milliseconds() == 0 {
+        return refuse("duration");
+    }
+    if !rule.error.is_empty() && action != FaultAction::Error {
+        return refuse("error");
+    }
+    if action == FaultAction::PauseChaos {
+        if rule.count.is_some_and(|count| count > 0) {
+            return refuse("count");
+        }
+        if !matches!(rule.probability.as_str(), "" | "1") {
+            return refuse("probability");
+        }
+    }
+    Ok(())
+}
+
+fn check_action_fits_method(action: FaultAction, method: &str) -> Result<(), String> {
+    match action {
+        FaultAction::Conflict if method != "Txn" => {
+            Err("only the method Txn can have a conflict; leave the method out".to_owned())
+        }
+        FaultAction::LateWrite if !LATE_METHODS.contains(&method) => Err(format!(
+            "only {} can be late; name one of them",
+            LATE_METHODS.join(", ")
+        )),
+        FaultAction::LoseReply if matches!(method, "Watch" | "LeaseKeepAlive") => Err(format!(
+            "a stream of {method} cannot lose one reply; end it with the action error, or end a \
+             watch at an event with cut-watch"
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn check_error_fits_method(error: &str, method: &str) -> Result<(), String> {
+    let instead = match (method, error) {
+        ("Watch", "compacted") => "compact",
+        ("LeaseKeepAlive", "lease-not-found") => "expire-lease",
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "etcd never ends a stream of {method} with {error}; use the action {instead}"
+    ))
 }
 
 /// Ignores case and separators, so `lose-reply` equals `LOSE_REPLY` and `loseReply`.
@@ -258,14 +296,15 @@ fn is_same_name(left: &str, right: &str) -> bool {
     letters(left) == letters(right)
 }
 
-fn named<T: Copy>(
+fn look_up<T: Copy>(
     table: &[(&'static str, T)],
     kind: &str,
     name: &str,
 ) -> Result<(&'static str, T), String> {
     let row = table.iter().find(|(known, _)| is_same_name(known, name));
     row.copied().ok_or_else(|| {
-        let known = Vec::from_iter(table.iter().map(|(name, _)| *name)).join(", ");
+        let names: Vec<&str> = table.iter().map(|(name, _)| *name).collect();
+        let known = names.join(", ");
         format!("unknown {kind} {name:?}; use one of {known}")
     })
 }
@@ -276,7 +315,7 @@ pub(super) fn method(given: &str) -> Result<String, String> {
     let services = POOL
         .services()
         .filter(|service| ETCD_PACKAGES.contains(&service.package_name()));
-    let mut methods = services.flat_map(|service| Vec::from_iter(service.methods()));
+    let mut methods = services.flat_map(|service| service.methods().collect::<Vec<_>>());
     match methods.find(|method| is_same_name(method.name(), name)) {
         Some(method) => Ok(method.name().to_owned()),
         None => Err(format!(

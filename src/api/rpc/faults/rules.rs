@@ -1,8 +1,8 @@
 //! The rules and the planned faults of one member, and the choice of the next fault.
 //!
 //! At each opportunity for an action, the plan is tried first, then the rules from the oldest to the
-//! newest, and then chaos. Chance is a hash of the seed, the rule, the method, the key and how often
-//! these have met. So neither the time nor calls on other keys change it.
+//! newest, and then chaos. A random choice is a hash of the seed, the rule, the method, the key and
+//! how often this combination has occurred. So neither the time nor calls on other keys change it.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::journal::{FaultJournal, FaultSource, JournalLine};
 use super::place::{FaultPlace, key_matches, key_text};
-use super::rule::{FaultAction, FaultRule};
+use super::rule::{FaultAction, FaultRule, InjectedError};
 use crate::api::rpc::status::{self, Refusal};
 use crate::metrics;
 use crate::proto::faults::RuleStatus;
@@ -20,7 +20,7 @@ use crate::proto::faults::RuleStatus;
 /// Each call tries all rules. A test needs a handful.
 const MAX_RULES: usize = 100;
 
-/// Beyond this many counts, in about 35 MB, all begin again.
+/// When [`Dice`] has this many counters, which take about 35 MB, it resets all of them.
 const MAX_COUNTS: usize = 1_000_000;
 
 /// Long enough for another worker to overtake a call, and shorter than usual deadlines.
@@ -29,7 +29,7 @@ pub(crate) const PLANNED_DELAY: Duration = Duration::from_millis(400);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Chaos does only what a real cluster can do to a client, and ends no lease. The probabilities are
-/// per call or watch response.
+/// per call or watch response. The columns are action, probability, duration and error.
 const CHAOS: [(FaultAction, f64, Duration, Refusal); 10] = {
     use FaultAction::*;
     const NONE: Duration = Duration::ZERO;
@@ -48,7 +48,7 @@ const CHAOS: [(FaultAction, f64, Duration, Refusal); 10] = {
 };
 
 /// The id of the rule that `--stele-chaos` makes. It cannot be cleared.
-const OPTION_ID: u64 = 0;
+const CHAOS_FLAG_ID: u64 = 0;
 
 /// The settings that `FaultSettings` cannot take, because it is released.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,20 +59,33 @@ pub(crate) struct FaultPlan {
 }
 
 pub(super) struct FaultRules {
-    /// The oldest first, but [`OPTION_ID`] last.
-    rules: Vec<Counted>,
+    /// Ordered from oldest to newest, except that [`CHAOS_FLAG_ID`] comes last.
+    rules: Vec<CountedRule>,
     last_id: u64,
-    /// Each with the number of its calls so far.
-    places: Vec<(FaultPlace, u64)>,
-    calls: u64,
+    places: Vec<CountedPlace>,
+    next_call_id: u64,
     dice: Dice,
     pub(super) journal: FaultJournal,
 }
 
-struct Counted {
+struct CountedRule {
     id: u64,
     rule: FaultRule,
     injected: u64,
+}
+
+struct CountedPlace {
+    place: FaultPlace,
+    /// How many calls have matched the place's method and key so far.
+    matched: u64,
+}
+
+/// A fault that a rule may inject, depending on its probability.
+struct CandidateFault {
+    rule_position: usize,
+    /// The rule's id and the row of [`CHAOS`]. They are hashed, so a seed's faults depend on them.
+    dice_key: (u64, usize),
+    fault: Fault,
 }
 
 /// A call or an event. The default is the tick of the rules that need neither.
@@ -88,8 +101,9 @@ pub(super) struct Opportunity {
 #[derive(Debug, Clone)]
 pub(super) struct Fault {
     pub(super) rule: FaultRule,
-    /// No one has asked for this very fault, so it must be one that every correct client survives.
-    pub(super) is_unasked: bool,
+    /// Whether chaos or a plan chose the fault, rather than a user's rule. Every correct client
+    /// must survive such a fault.
+    pub(super) is_automatic: bool,
 }
 
 impl Fault {
@@ -103,19 +117,19 @@ impl Fault {
             },
             ..FaultRule::always(action)
         };
-        Fault::unasked(rule)
+        Fault::automatic(rule)
     }
 
-    fn unasked(rule: FaultRule) -> Fault {
+    fn automatic(rule: FaultRule) -> Fault {
         Fault {
             rule,
-            is_unasked: true,
+            is_automatic: true,
         }
     }
 
-    /// Chaos names no method.
+    /// Whether the fault comes from a plan. Unlike those of chaos, such faults name a method.
     pub(super) fn is_planned(&self) -> bool {
-        self.is_unasked && self.rule.method.is_some()
+        self.is_automatic && self.rule.method.is_some()
     }
 }
 
@@ -129,9 +143,13 @@ impl FaultRules {
     pub(super) fn new(chaos_seed: Option<u64>, plan: FaultPlan) -> FaultRules {
         let mut rules = FaultRules {
             rules: Vec::new(),
-            last_id: OPTION_ID,
-            places: plan.places.into_iter().map(|place| (place, 0)).collect(),
-            calls: 0,
+            last_id: CHAOS_FLAG_ID,
+            places: plan
+                .places
+                .into_iter()
+                .map(|place| CountedPlace { place, matched: 0 })
+                .collect(),
+            next_call_id: 0,
             dice: Dice {
                 seed: chaos_seed.unwrap_or_else(rand::random),
                 counts: HashMap::new(),
@@ -151,7 +169,7 @@ impl FaultRules {
 
     pub(super) fn add(&mut self, rule: FaultRule) -> Result<RuleStatus, Refusal> {
         if self.added() >= MAX_RULES {
-            self.rules.retain(Counted::is_active);
+            self.rules.retain(CountedRule::is_active);
         }
         status::refuse_if(self.added() >= MAX_RULES, status::TOO_MANY_RULES)?;
         self.last_id += 1;
@@ -159,11 +177,11 @@ impl FaultRules {
     }
 
     pub(super) fn list(&self) -> Vec<RuleStatus> {
-        self.rules.iter().map(Counted::status).collect()
+        self.rules.iter().map(CountedRule::status).collect()
     }
 
     pub(super) fn clear(&mut self) {
-        self.rules.retain(|counted| counted.id == OPTION_ID);
+        self.rules.retain(|counted| counted.id == CHAOS_FLAG_ID);
     }
 
     /// The prefixes of the rules with this action that have not reached their count.
@@ -171,8 +189,8 @@ impl FaultRules {
         let rules = self
             .rules
             .iter()
-            .filter(|it| it.is_active() && it.rule.action == action);
-        rules.map(|it| it.rule.prefix.clone()).collect()
+            .filter(|counted| counted.is_active() && counted.rule.action == action);
+        rules.map(|counted| counted.rule.prefix.clone()).collect()
     }
 
     /// Counts and journals a call or an event.
@@ -182,14 +200,20 @@ impl FaultRules {
         key: Bytes,
         client: String,
     ) -> Opportunity {
-        let (id, text, mut planned) = (self.calls, key_text(&key), Vec::new());
-        self.calls += 1;
-        for (position, (place, seen)) in self.places.iter_mut().enumerate() {
+        let id = self.next_call_id;
+        self.next_call_id += 1;
+
+        let text = key_text(&key);
+        let mut planned = Vec::new();
+        for (position, CountedPlace { place, matched }) in self.places.iter_mut().enumerate() {
             if place.method == method && key_matches(&place.pattern, &text) {
-                *seen += 1;
-                planned.extend((*seen == place.number).then_some(position));
+                *matched += 1;
+                if *matched == place.number {
+                    planned.push(position);
+                }
             }
         }
+
         self.journal.write(&JournalLine::Call {
             id,
             method: method.to_owned(),
@@ -211,73 +235,84 @@ impl FaultRules {
         at: &Opportunity,
         applies: impl Fn(&Fault) -> bool,
     ) -> Option<DrawnFault> {
-        if let Some(drawn) = self.planned(action, at).filter(|it| applies(&it.fault)) {
+        if let Some(drawn) = self.planned(action, at)
+            && applies(&drawn.fault)
+        {
             return Some(drawn);
         }
-        let (position, _, fault) =
-            self.candidates(action, at)
-                .into_iter()
-                .find(|(_, name, fault)| {
-                    applies(fault)
-                        && self
-                            .dice
-                            .throw((name, at.method, &at.key), fault.rule.probability)
-                })?;
-        self.rules[position].injected += 1;
-        let source = FaultSource::Rule(self.rules[position].id);
-        Some(DrawnFault { source, fault })
+
+        for candidate in self.candidates(action, at) {
+            let fault = candidate.fault;
+            let subject = (candidate.dice_key, at.method, &at.key);
+            if applies(&fault) && self.dice.throw(subject, fault.rule.probability) {
+                let counted = &mut self.rules[candidate.rule_position];
+                counted.injected += 1;
+                let source = FaultSource::Rule(counted.id);
+                return Some(DrawnFault { source, fault });
+            }
+        }
+        None
     }
 
     pub(super) fn planned(&self, action: FaultAction, at: &Opportunity) -> Option<DrawnFault> {
         let position = at
             .planned
             .iter()
-            .find(|it| self.places[**it].0.action == action)?;
+            .find(|position| self.places[**position].place.action == action)?;
         Some(DrawnFault {
             source: FaultSource::Place(*position, at.id),
             fault: Fault::planned(action, at.method),
         })
     }
 
-    /// Each with its rule's position, and with a name for the dice.
-    fn candidates(
-        &self,
-        action: FaultAction,
-        at: &Opportunity,
-    ) -> Vec<(usize, (u64, usize), Fault)> {
-        let with = |action| {
+    /// Lists the faults with this action that the active rules offer, and then those of chaos.
+    fn candidates(&self, action: FaultAction, at: &Opportunity) -> Vec<CandidateFault> {
+        let rules_with = |action| {
             self.rules
                 .iter()
                 .enumerate()
-                .filter(move |(_, it)| it.rule.action == action)
+                .filter(move |(_, counted)| counted.rule.action == action)
         };
-        let mut found = Vec::new();
-        for (position, counted) in with(action).filter(|(_, it)| it.is_active()) {
+        let mut candidates = Vec::new();
+        for (position, counted) in rules_with(action).filter(|(_, counted)| counted.is_active()) {
             let fault = Fault {
                 rule: counted.rule.clone(),
-                is_unasked: false,
+                is_automatic: false,
             };
-            found.push((position, (counted.id, 0), fault));
+            candidates.push(CandidateFault {
+                rule_position: position,
+                dice_key: (counted.id, 0),
+                fault,
+            });
         }
-        let is_paused =
-            with(FaultAction::PauseChaos).any(|(_, it)| at.key.starts_with(&it.rule.prefix));
-        let newest = with(FaultAction::Chaos).max_by_key(|(_, it)| it.id);
-        let Some((position, chaos)) = newest.filter(|(_, it)| it.is_active() && !is_paused) else {
-            return found;
+
+        // Only the newest chaos rule applies.
+        let is_paused = rules_with(FaultAction::PauseChaos)
+            .any(|(_, counted)| at.key.starts_with(&counted.rule.prefix));
+        let newest = rules_with(FaultAction::Chaos).max_by_key(|(_, counted)| counted.id);
+        let Some((position, chaos)) =
+            newest.filter(|(_, counted)| counted.is_active() && !is_paused)
+        else {
+            return candidates;
         };
-        for (row, &(_, probability, duration, error)) in
-            CHAOS.iter().enumerate().filter(|(_, it)| it.0 == action)
-        {
+        for (row, &(row_action, probability, duration, refusal)) in CHAOS.iter().enumerate() {
+            if row_action != action {
+                continue;
+            }
             let rule = FaultRule {
                 action,
                 probability: probability * chaos.rule.probability,
                 duration,
-                error: ("", error),
+                error: InjectedError { name: "", refusal },
                 ..chaos.rule.clone()
             };
-            found.push((position, (OPTION_ID, row), Fault::unasked(rule)));
+            candidates.push(CandidateFault {
+                rule_position: position,
+                dice_key: (CHAOS_FLAG_ID, row),
+                fault: Fault::automatic(rule),
+            });
         }
-        found
+        candidates
     }
 
     /// Takes back a fault that could not be injected.
@@ -291,7 +326,8 @@ impl FaultRules {
 
     /// Logs and counts a fault. `method` and `key` are empty if it has none.
     pub(super) fn report(&self, drawn: &DrawnFault, method: &str, key: &[u8]) {
-        let (Fault { rule, is_unasked }, source) = (&drawn.fault, drawn.source);
+        let Fault { rule, is_automatic } = &drawn.fault;
+        let source = drawn.source;
         let action = rule.action;
         self.journal.write(&JournalLine::Fault { action, source });
         metrics::STELE_FAULTS_INJECTED_TOTAL
@@ -301,36 +337,36 @@ impl FaultRules {
             action = action.name(),
             method = Some(method).filter(|method| !method.is_empty()),
             key = (!key.is_empty()).then(|| key.escape_ascii().to_string()),
-            error = (action == FaultAction::Error).then_some(rule.error.1.text),
-            chaos = *is_unasked && matches!(source, FaultSource::Rule(_)),
+            error = (action == FaultAction::Error).then_some(rule.error.refusal.text),
+            chaos = *is_automatic && matches!(source, FaultSource::Rule(_)),
             "injected a fault"
         );
     }
 
+    /// Counts the rules that clients have added.
     fn added(&self) -> usize {
         self.rules
             .iter()
-            .filter(|counted| counted.id != OPTION_ID)
+            .filter(|counted| counted.id != CHAOS_FLAG_ID)
             .count()
     }
 
     fn insert(&mut self, rule: FaultRule) -> RuleStatus {
-        let (id, mut text) = (self.last_id, rule.action.name().to_owned());
+        let id = self.last_id;
+        let mut text = rule.action.name().to_owned();
         if !rule.prefix.is_empty() {
             text += &format!(" --prefix {}", rule.prefix.escape_ascii());
         }
-        text.extend(
-            rule.method
-                .iter()
-                .map(|method| format!(" --method {method}")),
-        );
+        if let Some(method) = &rule.method {
+            text += &format!(" --method {method}");
+        }
         if rule.action != FaultAction::PauseChaos {
             self.journal.write(&JournalLine::Rule { id, text });
         }
         let position = self.added();
         self.rules.insert(
             position,
-            Counted {
+            CountedRule {
                 id,
                 rule,
                 injected: 0,
@@ -340,7 +376,7 @@ impl FaultRules {
     }
 }
 
-impl Counted {
+impl CountedRule {
     fn is_active(&self) -> bool {
         self.rule.count == 0 || self.injected < self.rule.count
     }
@@ -353,9 +389,10 @@ impl Counted {
     }
 }
 
+/// Makes random choices that depend only on the seed, the subject and its number of throws.
 struct Dice {
     seed: u64,
-    /// By the hash of a subject.
+    /// The number of throws so far, by the hash of their subject.
     counts: HashMap<u64, u64>,
 }
 
@@ -369,6 +406,7 @@ impl Dice {
         let subject = hasher.hash_one(subject);
         let count = self.counts.entry(subject).or_default();
         *count += 1;
-        hasher.hash_one((self.seed, subject, *count)) as f64 <= probability * u64::MAX as f64
+        let roll = hasher.hash_one((self.seed, subject, *count));
+        roll as f64 <= probability * u64::MAX as f64
     }
 }

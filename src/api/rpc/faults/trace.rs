@@ -25,8 +25,8 @@ const MAX_SHOWN_PARTS: usize = 16;
 pub(super) fn request(method: &str, request: &dyn Any) -> String {
     let mut text = method.to_owned();
     if let Some(txn) = request.downcast_ref() {
-        let mut room = MAX_SHOWN_PARTS;
-        return text + &transaction(txn, &mut room);
+        let mut parts_left = MAX_SHOWN_PARTS;
+        return text + &transaction(txn, &mut parts_left);
     }
     visit_keys(request, &mut |_, key, end| {
         text += &format!(" {}", keys(key, end));
@@ -99,18 +99,18 @@ fn range_options(range: &pb::RangeRequest) -> String {
     options.concat()
 }
 
-fn transaction(txn: &pb::TxnRequest, room: &mut usize) -> String {
-    let compares = clause("if", &txn.compare, room, |part, _| compare(part));
-    let success = clause("then", &txn.success, room, operation);
-    let failure = clause("else", &txn.failure, room, operation);
+fn transaction(txn: &pb::TxnRequest, parts_left: &mut usize) -> String {
+    let compares = clause("if", &txn.compare, parts_left, |part, _| compare(part));
+    let success = clause("then", &txn.success, parts_left, operation);
+    let failure = clause("else", &txn.failure, parts_left, operation);
     compares + &success + &failure
 }
 
-/// `room` is the number of parts that may still be shown.
+/// `parts_left` is the number of parts that may still be shown.
 fn clause<T>(
     word: &str,
     parts: &[T],
-    room: &mut usize,
+    parts_left: &mut usize,
     describe: fn(&T, &mut usize) -> String,
 ) -> String {
     if parts.is_empty() {
@@ -118,22 +118,22 @@ fn clause<T>(
     }
     let mut texts = Vec::new();
     for part in parts {
-        if *room == 0 {
+        if *parts_left == 0 {
             texts.push(format!("{} more", parts.len() - texts.len()));
             break;
         }
-        *room -= 1;
-        texts.push(describe(part, room));
+        *parts_left -= 1;
+        texts.push(describe(part, parts_left));
     }
     format!(" {word} {}", texts.join(", "))
 }
 
-fn operation(op: &pb::RequestOp, room: &mut usize) -> String {
+fn operation(op: &pb::RequestOp, parts_left: &mut usize) -> String {
     match &op.request {
         Some(Op::RequestRange(range)) => request("Range", range),
         Some(Op::RequestPut(put)) => request("Put", put),
         Some(Op::RequestDeleteRange(deletion)) => request("DeleteRange", deletion),
-        Some(Op::RequestTxn(nested)) => format!("(Txn{})", transaction(nested, room)),
+        Some(Op::RequestTxn(nested)) => format!("(Txn{})", transaction(nested, parts_left)),
         None => "(empty)".to_owned(),
     }
 }

@@ -13,7 +13,7 @@ const SHOWN_CALLS: usize = 4;
 /// A client makes these calls after it has given up too.
 const CLEANUP: [&str; 4] = ["DeleteRange", "LeaseRevoke", "Unlock", "Resign"];
 
-/// In the order of the report.
+/// What the client did after the fault in a failed run. The report lists findings in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Behaviour {
@@ -24,15 +24,21 @@ pub(super) enum Behaviour {
     Flaky,
 }
 
+/// A run's position in the search, as in "run 3 of 100".
+#[derive(Clone, Copy)]
+pub(super) struct RunNumber {
+    pub(super) number: usize,
+    pub(super) total: usize,
+}
+
 pub(super) struct Finding {
-    /// The run's number, and how many were planned.
-    pub(super) number: (usize, usize),
+    pub(super) run: RunNumber,
     /// The faults that hit.
     pub(super) plan: Vec<FaultPlace>,
     pub(super) behaviour: Behaviour,
     /// The address of the connection that the last fault hit.
     pub(super) connection: Option<String>,
-    /// Those of that connection. If it made none, those of the other connections.
+    /// The next calls of that connection. If it made none, those of the other connections.
     pub(super) next_calls: Vec<String>,
     pub(super) is_same_connection: bool,
     pub(super) output: String,
@@ -41,7 +47,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    pub(super) fn of(plan: &[FaultPlace], run: &CommandRun, number: (usize, usize)) -> Finding {
+    pub(super) fn of(plan: &[FaultPlace], run: &CommandRun, number: RunNumber) -> Finding {
         let hits = &run.record.hits;
         let plan: Vec<FaultPlace> = hits
             .keys()
@@ -62,7 +68,7 @@ impl Finding {
         next_calls.dedup();
         next_calls.truncate(SHOWN_CALLS);
         Finding {
-            number,
+            run: number,
             behaviour: match run.code {
                 _ if plan.is_empty() => Behaviour::Flaky,
                 None => Behaviour::Hung,
@@ -87,11 +93,17 @@ impl Finding {
         self.tries > 1 && self.failures == self.tries
     }
 
+    /// Whether the run is a confirmed wrong result or hang.
+    pub(super) fn is_bug(&self) -> bool {
+        self.is_confirmed() && matches!(self.behaviour, Behaviour::WentOn | Behaviour::Hung)
+    }
+
     pub(super) fn story(&self) -> String {
-        match &self.plan[..] {
-            [] => "No fault had hit, so the command fails by itself at times.".to_owned(),
-            plan => Vec::from_iter(plan.iter().map(sentence)).join(" "),
+        if self.plan.is_empty() {
+            return "No fault had hit, so the command fails by itself at times.".to_owned();
         }
+        let sentences: Vec<String> = self.plan.iter().map(sentence).collect();
+        sentences.join(" ")
     }
 }
 
@@ -158,11 +170,11 @@ pub(super) fn is_related(hit: &RecordedCall, call: &RecordedCall) -> bool {
         return hit.method == call.method;
     }
     let is_near = |left: &str, right: &str| {
-        let folder = left
+        let prefix = left
             .rfind('/')
-            .filter(|it| *it > 0)
+            .filter(|slash| *slash > 0)
             .map_or(left, |slash| &left[..=slash]);
-        left == ALL_KEYS || right.starts_with(folder)
+        left == ALL_KEYS || right.starts_with(prefix)
     };
     is_near(&hit.key, &call.key) || is_near(&call.key, &hit.key)
 }

@@ -12,46 +12,52 @@ const SEPARATORS: [char; 5] = ['/', '-', '_', '.', ':'];
 const MIN_STEM_LETTERS: usize = 4;
 
 pub(super) struct KeyPatterns {
-    steady: HashSet<String>,
+    /// The words that all runs have in their keys.
+    stable_words: HashSet<String>,
 }
 
 impl KeyPatterns {
     pub(super) fn learn(first: &[RecordedCall], second: &[RecordedCall]) -> KeyPatterns {
         KeyPatterns {
-            steady: words(first),
+            stable_words: words(first),
         }
         .narrowed(second)
     }
 
-    /// Also takes the words that this run lacks for random.
+    /// Returns patterns in which a word is also random if these calls lack it.
     pub(super) fn narrowed(&self, calls: &[RecordedCall]) -> KeyPatterns {
         KeyPatterns {
-            steady: &self.steady & &words(calls),
+            stable_words: &self.stable_words & &words(calls),
         }
     }
 
     pub(super) fn of(&self, key: &str) -> String {
-        Vec::from_iter(key.split('/').map(|part| self.of_part(part))).join("/")
+        let parts: Vec<String> = key.split('/').map(|part| self.of_part(part)).collect();
+        parts.join("/")
     }
 
     /// One `*` goes from the first random word to the last.
     fn of_part(&self, part: &str) -> String {
-        let (mut offset, mut random) = (0, None);
+        let mut offset = 0;
+        let mut random_start = None;
+        let mut random_end = 0;
         for word in part.split(SEPARATORS) {
-            if !word.is_empty() && !self.steady.contains(word) {
-                let kept = self.steady.get(stem(word)).map_or(0, String::len);
-                random.get_or_insert((offset + kept, 0)).1 = offset + word.len();
+            if !word.is_empty() && !self.stable_words.contains(word) {
+                let kept = self.stable_words.get(stem(word)).map_or(0, String::len);
+                random_start.get_or_insert(offset + kept);
+                random_end = offset + word.len();
             }
             offset += word.len() + 1;
         }
-        random.map_or(part.to_owned(), |(from, to)| {
-            format!("{}*{}", &part[..from], &part[to..])
-        })
+        match random_start {
+            Some(start) => format!("{}*{}", &part[..start], &part[random_end..]),
+            None => part.to_owned(),
+        }
     }
 }
 
 fn words(calls: &[RecordedCall]) -> HashSet<String> {
-    let words = calls.iter().flat_map(|it| it.key.split(SEPARATORS));
+    let words = calls.iter().flat_map(|call| call.key.split(SEPARATORS));
     words
         .flat_map(|word| [word, stem(word)])
         .map(str::to_owned)
@@ -61,11 +67,10 @@ fn words(calls: &[RecordedCall]) -> HashSet<String> {
 /// The letters before a number, as in `TestCounter4711`.
 fn stem(word: &str) -> &str {
     let letters = word.bytes().take_while(u8::is_ascii_alphabetic).count();
-    &word[..if letters < MIN_STEM_LETTERS {
-        0
-    } else {
-        letters
-    }]
+    if letters < MIN_STEM_LETTERS {
+        return "";
+    }
+    &word[..letters]
 }
 
 #[cfg(test)]

@@ -22,7 +22,8 @@ impl Places<'_> {
     /// One fault of each [kind](kind_of) comes first, then a second of each, and so on. Within such a
     /// round, the actions take turns.
     pub(super) fn singles(&self, calls: &[RecordedCall]) -> Vec<FaultPlace> {
-        let (mut read, mut ranked) = (HashSet::new(), Vec::new());
+        let mut read = HashSet::new();
+        let mut ranked = Vec::new();
         for (call, places) in calls.iter().zip(self.by_call(calls)) {
             // Fixtures write blindly. The code under test reads first, or compares.
             let rank = match &*call.method {
@@ -31,19 +32,25 @@ impl Places<'_> {
                 "Put" | "DeleteRange" | "Watch" => 2,
                 _ => 3,
             };
-            read.extend((call.method == "Range").then_some(&call.key));
+            if call.method == "Range" {
+                read.insert(&call.key);
+            }
             ranked.extend(places.into_iter().map(|place| (rank, place)));
         }
         ranked.sort_by_key(|(rank, _)| *rank);
-        let (mut kinds, mut turns) = (HashMap::new(), HashMap::new());
-        let order = |(_, place): (u8, FaultPlace)| {
-            let round = count(&mut kinds, kind_of(&place));
-            let action = FaultAction::AT_PLACES
+
+        let mut kinds = HashMap::new();
+        let mut turns = HashMap::new();
+        let mut ordered = Vec::new();
+        for (_, place) in ranked {
+            let round = increment(&mut kinds, kind_of(&place));
+            let action_rank = FaultAction::AT_PLACES
                 .iter()
-                .position(|it| *it == place.action);
-            ((round, count(&mut turns, (round, action)), action), place)
-        };
-        let mut ordered = Vec::from_iter(ranked.into_iter().map(order));
+                .position(|action| *action == place.action);
+            let turn = increment(&mut turns, (round, action_rank));
+            let order = (round, turn, action_rank);
+            ordered.push((order, place));
+        }
         ordered.sort_by_key(|(order, _)| *order);
         ordered.into_iter().map(|(_, place)| place).collect()
     }
@@ -58,22 +65,30 @@ impl Places<'_> {
             .collect()
     }
 
-    /// Numbers the calls as the member will.
+    /// Lists the faults that fit each call. The places count the calls as the member will.
     fn by_call(&self, calls: &[RecordedCall]) -> Vec<Vec<FaultPlace>> {
         let actions = &self.options.actions;
         let prefix = self.options.prefix_text();
-        let patterns = Vec::from_iter(calls.iter().map(|it| self.patterns.of(&it.key)));
-        let starred: HashSet<&String> = patterns.iter().filter(|it| it.contains('*')).collect();
-        let (mut seen, mut found) = (HashMap::new(), Vec::new());
+        let patterns: Vec<String> = calls
+            .iter()
+            .map(|call| self.patterns.of(&call.key))
+            .collect();
+        let wildcards: HashSet<&String> = patterns
+            .iter()
+            .filter(|pattern| pattern.contains('*'))
+            .collect();
+
+        let mut seen = HashMap::new();
+        let mut found = Vec::new();
         for (call, pattern) in calls.iter().zip(&patterns) {
-            for matching in starred
-                .iter()
-                .copied()
-                .filter(|it| key_matches(it, &call.key))
-                .chain([&call.key])
-            {
-                count(&mut seen, (&call.method, matching));
+            // A call counts for each pattern that matches it, and for its exact key.
+            for &wildcard in &wildcards {
+                if key_matches(wildcard, &call.key) {
+                    increment(&mut seen, (&call.method, wildcard));
+                }
             }
+            increment(&mut seen, (&call.method, &call.key));
+
             let is_chosen = |action: &&FaultAction| {
                 call.key.starts_with(&prefix) && (actions.is_empty() || actions.contains(action))
             };
@@ -92,12 +107,17 @@ impl Places<'_> {
 /// Faults are of one kind if they differ only in numbers.
 fn kind_of(place: &FaultPlace) -> FaultPlace {
     FaultPlace {
-        pattern: place.pattern.replace(|it: char| it.is_ascii_digit(), ""),
+        pattern: place
+            .pattern
+            .replace(|character: char| character.is_ascii_digit(), ""),
         number: 0,
         ..place.clone()
     }
 }
 
-fn count<T: Eq + Hash>(counts: &mut HashMap<T, u64>, item: T) -> u64 {
-    *counts.entry(item).and_modify(|it| *it += 1).or_insert(1)
+/// Adds one to the item's count, and returns the new count.
+fn increment<T: Eq + Hash>(counts: &mut HashMap<T, u64>, item: T) -> u64 {
+    let count = counts.entry(item).or_default();
+    *count += 1;
+    *count
 }

@@ -106,7 +106,7 @@ impl UnfinishedList<'_> {
     }
 }
 
-/// The first key of each such list.
+/// Returns the first key of each paginated list in which a later page names no revision.
 fn pages_without_revision(calls: &[RecordedCall]) -> Vec<&str> {
     let mut found = Vec::new();
     let mut unfinished: Vec<UnfinishedList<'_>> = Vec::new();

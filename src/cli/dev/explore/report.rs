@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use serde::Serialize;
 use serde_json::json;
 
-use super::finding::{Behaviour, Finding};
+use super::finding::{Behaviour, Finding, RunNumber};
 use super::remarks::Remark;
 use super::runs::CommandRun;
 use crate::cli::dev::cluster::plan_text;
@@ -30,7 +30,8 @@ pub(super) enum Obstacle {
 }
 
 impl Obstacle {
-    pub(super) fn in_plain(run: &CommandRun, is_second: bool) -> Option<Obstacle> {
+    /// Checks whether a run without faults rules out a search.
+    pub(super) fn in_baseline(run: &CommandRun, is_second: bool) -> Option<Obstacle> {
         Some(match (run.code, run.record.call_count) {
             (Some(0), 1..) => return None,
             _ if is_second => Obstacle::NotRepeatable,
@@ -63,7 +64,7 @@ impl Obstacle {
 
 #[derive(Default)]
 pub(super) struct SearchReport {
-    /// With the command's output.
+    /// Why there was no search, and the command's output.
     pub(super) obstacle: Option<(Obstacle, String)>,
     pub(super) is_interrupted: bool,
     pub(super) runs: usize,
@@ -74,7 +75,7 @@ pub(super) struct SearchReport {
     /// With `--allow-give-up`, the runs in which the client gave up. They do not count as failed.
     pub(super) gave_up: Vec<Finding>,
     pub(super) remarks: Vec<Remark>,
-    /// Those of a run without faults.
+    /// The likely mistakes in the requests of a run without faults.
     pub(super) mistakes: BTreeSet<String>,
 }
 
@@ -93,13 +94,17 @@ impl SearchReport {
                 self.warnings()
             );
         }
-        let (mut text, mut gave_up) = (String::new(), 0);
+
+        let mut text = String::new();
+        let mut gave_up = 0;
         for (position, finding) in self.findings.iter().enumerate() {
-            gave_up += usize::from(finding.behaviour == Behaviour::GaveUp);
-            if finding.behaviour != Behaviour::GaveUp || gave_up <= MAX_SHOWN {
+            if finding.has_given_up() {
+                gave_up += 1;
+            }
+            if !finding.has_given_up() || gave_up <= MAX_SHOWN {
                 text += &describe(finding, options);
             }
-            if finding.behaviour != Behaviour::GaveUp || position == 0 {
+            if !finding.has_given_up() || position == 0 {
                 text += &indented(&finding.output);
             }
         }
@@ -107,7 +112,12 @@ impl SearchReport {
         if !warnings.is_empty() {
             text += &format!("\n{warnings}");
         }
-        text += &format!("\n{} of {} runs failed.", self.findings.len(), self.runs);
+        text + &self.totals(gave_up)
+    }
+
+    /// The last paragraph of the text. `gave_up` counts the failed runs in which the client gave up.
+    fn totals(&self, gave_up: usize) -> String {
+        let mut text = format!("\n{} of {} runs failed.", self.findings.len(), self.runs);
         if self.is_interrupted {
             text += " The search was interrupted.";
         }
@@ -143,7 +153,7 @@ impl SearchReport {
         text + "\n"
     }
 
-    /// What a passing test can hide.
+    /// Lists the mistakes and risky calls, which a passing test can hide.
     fn warnings(&self) -> String {
         let mut text = mistake_lines(&self.mistakes);
         for of_kind in self.remarks.chunk_by(|left, right| left.kind == right.kind) {
@@ -155,21 +165,29 @@ impl SearchReport {
     }
 
     pub(super) fn json(&self, options: &DevOptions) -> String {
-        let of_finding = |it: &Finding| {
+        let of_finding = |finding: &Finding| {
             json!({
-                "run": it.number.0,
-                "kind": it.behaviour,
-                "faults": plan_text(&it.plan),
-                "story": it.story(),
-                "connection": it.connection,
-                "next_calls": it.next_calls,
-                "same_connection": it.is_same_connection,
-                "confirmed": it.is_confirmed(),
-                "replay": replay(it, options),
-                "output": it.output,
+                "run": finding.run.number,
+                "kind": finding.behaviour,
+                "faults": plan_text(&finding.plan),
+                "story": finding.story(),
+                "connection": finding.connection,
+                "next_calls": finding.next_calls,
+                "same_connection": finding.is_same_connection,
+                "confirmed": finding.is_confirmed(),
+                "replay": replay(finding, options),
+                "output": finding.output,
             })
         };
-        let of_obstacle = |(it, output): &(Obstacle, String)| json!({"kind": it, "story": it.text(), "output": output});
+        let of_obstacle = |(obstacle, output): &(Obstacle, String)| {
+            json!({
+                "kind": obstacle,
+                "story": obstacle.text(),
+                "output": output,
+            })
+        };
+        let gave_up: Vec<_> = self.gave_up.iter().map(of_finding).collect();
+        let failures: Vec<_> = self.findings.iter().map(of_finding).collect();
         let object = json!({
             "passed": self.has_passed(),
             "obstacle": self.obstacle.as_ref().map(of_obstacle),
@@ -177,17 +195,17 @@ impl SearchReport {
             "runs": self.runs,
             "untried": self.untried,
             "missed": self.missed,
-            "gave_up": Vec::from_iter(self.gave_up.iter().map(of_finding)),
+            "gave_up": gave_up,
             "remarks": self.remarks,
             "mistakes": self.mistakes,
-            "failures": Vec::from_iter(self.findings.iter().map(of_finding)),
+            "failures": failures,
         });
         format!("{object}\n")
     }
 }
 
 fn describe(finding: &Finding, options: &DevOptions) -> String {
-    let (number, total) = finding.number;
+    let RunNumber { number, total } = finding.run;
     let verb = if finding.behaviour == Behaviour::Hung {
         "hung"
     } else {
@@ -234,11 +252,12 @@ fn replay(finding: &Finding, options: &DevOptions) -> String {
         words.extend(["--replay", &plan_text(&finding.plan)].map(OsString::from));
     }
     words.push("--".into());
-    let words = words
+    let quoted: Vec<String> = words
         .iter()
         .chain(&options.command)
-        .map(|it| shell_word(it));
-    format!("stele dev {}", Vec::from_iter(words).join(" "))
+        .map(|word| shell_word(word))
+        .collect();
+    format!("stele dev {}", quoted.join(" "))
 }
 
 /// Quotes a word for a shell. The result has no control characters, so it is safe on a terminal too.

@@ -15,7 +15,7 @@ const OUTPUT_BYTES: u64 = 8192;
 const OUTPUT_LINES: usize = 20;
 
 pub(super) struct CommandRun {
-    /// `None` if it did not end in time.
+    /// The exit code, or `None` if the command did not end in time.
     pub(super) code: Option<u8>,
     pub(super) took: Duration,
     pub(super) output: String,
@@ -50,10 +50,8 @@ impl<'a, 'job> Runner<'a, 'job> {
         limit: Duration,
     ) -> Result<Runner<'a, 'job>, Failure> {
         cluster.load().await?;
-        let (data_dir, initial) = (
-            &cluster.members[0].data_dir,
-            cluster.job.dir.join("initial"),
-        );
+        let data_dir = &cluster.members[0].data_dir;
+        let initial = cluster.job.dir.join("initial");
         fs::create_dir_all(data_dir)?;
         fs::rename(data_dir, &initial)?;
         Ok(Runner {
@@ -63,22 +61,23 @@ impl<'a, 'job> Runner<'a, 'job> {
         })
     }
 
-    pub(super) fn tell(&self, text: String) {
-        self.cluster.stderr.tell(text);
+    pub(super) fn print(&self, text: String) {
+        self.cluster.stderr.print(text);
     }
 
     pub(super) async fn run(&mut self, plan: &[FaultPlace]) -> Result<CommandRun, Failure> {
         let cluster = &mut *self.cluster;
-        let (data_dir, output) = (
-            cluster.members[0].data_dir.clone(),
-            cluster.job.dir.join("output"),
-        );
+        let data_dir = cluster.members[0].data_dir.clone();
+        let output = cluster.job.dir.join("output");
         copy_dir(&self.initial, &data_dir)?;
         cluster.start(plan).await?;
+
         let began = Instant::now();
         cluster.start_command(Some(File::create(&output)?))?;
         let code = tokio::time::timeout(self.limit, cluster.wait()).await;
-        let (took, record) = (began.elapsed(), cluster.stop()?);
+        let took = began.elapsed();
+
+        let record = cluster.stop()?;
         fs::remove_dir_all(data_dir)?;
         Ok(CommandRun {
             code: code.ok().transpose()?,
@@ -93,21 +92,26 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => copy_dir(&entry.path(), &to.join(entry.file_name()))?,
-            false => _ = fs::copy(entry.path(), to.join(entry.file_name()))?,
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_dir(&entry.path(), &target)?;
+        } else {
+            fs::copy(entry.path(), target)?;
         }
     }
     Ok(())
 }
 
 fn last_lines(path: &Path) -> io::Result<String> {
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
-    file.seek(SeekFrom::Start(
-        file.metadata()?.len().saturating_sub(OUTPUT_BYTES),
-    ))?;
+    let mut file = File::open(path)?;
+    let start = file.metadata()?.len().saturating_sub(OUTPUT_BYTES);
+    file.seek(SeekFrom::Start(start))?;
+    let mut bytes = Vec::new();
     file.take(OUTPUT_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    let lines = Vec::from_iter(text.lines().filter(|it| !it.trim().is_empty()));
+    let lines: Vec<&str> = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
     Ok(lines[lines.len().saturating_sub(OUTPUT_LINES)..].join("\n"))
 }

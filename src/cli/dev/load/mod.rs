@@ -37,7 +37,9 @@ impl InitialData {
         let mut file = File::open(path).map_err(|error| error.to_string())?;
         let mut bytes = Vec::new();
         let mut start = (&mut file).take((HEADER_BYTES + BOLT_MAGIC.len()) as u64);
-        (start.read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
+        start
+            .read_to_end(&mut bytes)
+            .map_err(|error| error.to_string())?;
         if bytes.get(HEADER_BYTES..) == Some(&BOLT_MAGIC) {
             if path.is_file() {
                 return Ok(InitialData::Snapshot(path.to_owned()));
@@ -48,7 +50,10 @@ impl InitialData {
                 .map_err(|error| format!("cannot copy it to {}: {error}", copy.display()))?;
             return Ok(InitialData::Snapshot(copy));
         }
-        (file.take(MAX_BYTES as u64).read_to_end(&mut bytes)).map_err(|error| error.to_string())?;
+
+        let mut rest = file.take(MAX_BYTES as u64);
+        rest.read_to_end(&mut bytes)
+            .map_err(|error| error.to_string())?;
         if bytes.len() > MAX_BYTES {
             return Err(format!(
                 "it is larger than {} MiB; load a snapshot instead",
@@ -84,7 +89,7 @@ fn parse(bytes: &[u8]) -> Result<KeysAndValues, String> {
         return response
             .kvs
             .iter()
-            .map(|it| Ok((decode(&it.key)?, decode(&it.value)?)))
+            .map(|pair| Ok((decode(&pair.key)?, decode(&pair.value)?)))
             .collect();
     }
     // The YAML parser also reads JSON, but it refuses surrogate pairs and very long keys.
@@ -124,7 +129,7 @@ struct PrintedPair {
 /// YAML accepts much broken JSON, and makes wrong keys of it. `{a: b}` is still YAML.
 fn is_meant_as_json(text: &str) -> bool {
     let begins =
-        |text: &str, marks: &[&str]| marks.iter().any(|it| text.trim_start().starts_with(it));
+        |text: &str, marks: &[&str]| marks.iter().any(|mark| text.trim_start().starts_with(mark));
     match text.trim_start().strip_prefix('{') {
         Some(rest) => begins(rest, &["\"", "“", "”", "„", "/*", "//"]),
         None => begins(text, &["/* ", "// "]),
@@ -160,7 +165,9 @@ fn parse_yaml(text: &str) -> Result<Pairs, String> {
 /// Puts quotes around the numbers and words of valid JSON, so that they are read as they are written.
 fn quote_scalars(json: &str) -> String {
     let mut quoted = String::with_capacity(json.len());
-    let (mut in_string, mut is_escaped, mut in_scalar) = (false, false, false);
+    let mut in_string = false;
+    let mut is_escaped = false;
+    let mut in_scalar = false;
     for character in json.chars() {
         let is_scalar = !in_string && !"{}[]:,\" \t\r\n".contains(character);
         if is_scalar != in_scalar {
@@ -168,11 +175,15 @@ fn quote_scalars(json: &str) -> String {
         }
         quoted.push(character);
         in_scalar = is_scalar;
-        in_string ^= character == '"' && !is_escaped;
+        if character == '"' && !is_escaped {
+            in_string = !in_string;
+        }
         is_escaped = character == '\\' && !is_escaped;
     }
     // The whole text may be one number.
-    quoted.extend(in_scalar.then_some('"'));
+    if in_scalar {
+        quoted.push('"');
+    }
     quoted
 }
 
