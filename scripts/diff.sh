@@ -11,39 +11,15 @@
 # (default: target/bin/stele).
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+source "$repository/scripts/servers.sh"
 target=${CARGO_TARGET_DIR:-$repository/target}
 reference=${STELE_REFERENCE:-$target/reference}
 stele=${STELE_SERVER:-$target/bin/stele}
 requests=${1:?a request: see the head of scripts/diff.sh}
 [[ -x $stele ]] || { echo "diff.sh: there is no server at $stele (make run builds it)" >&2 && exit 1; }
 scratch=$(mktemp -d)
-servers=()
-finish() {
-    ((${#servers[@]} == 0)) || kill "${servers[@]}" 2>/dev/null || true
-    wait 2>/dev/null || true
-    rm -rf "$scratch"
-}
-trap finish EXIT
-for name in "${!ETCD_@}"; do unset "$name"; done
-
-# start NAME BINARY: starts a server and stores its port in the variable NAME.
-start() {
-    local -n port_of=$1
-    port_of=$("$repository/scripts/free-ports.sh" 2)
-    # Both servers advertise the default peer URL, so that they get the same ids.
-    "$2" --name default --data-dir "$scratch/$1" --listen-client-urls "http://127.0.0.1:$port_of" \
-        --advertise-client-urls http://localhost:2379 \
-        --listen-peer-urls "http://127.0.0.1:$((port_of + 1))" >"$scratch/$1.log" 2>&1 </dev/null &
-    servers+=($!)
-    for _ in {1..300}; do
-        ! "$reference/etcdctl" --endpoints "127.0.0.1:$port_of" endpoint health >/dev/null 2>&1 || return 0
-        kill -0 "$!" 2>/dev/null || break
-        sleep 0.1
-    done
-    echo "diff.sh: $2 does not serve:" >&2
-    tail -n 20 "$scratch/$1.log" >&2
-    exit 1
-}
+use_servers "$scratch" 1
+trap 'kill_servers; rm -rf "$scratch"' EXIT
 
 # answer PORT REQUEST: sends the request to the server on PORT and prints the response.
 answer() {
@@ -78,14 +54,12 @@ answer() {
     esac 2>&1 || echo "(status $?)"
 }
 
-start etcd_port "$reference/etcd"
-start stele_port "$stele"
+start_server 0 "$reference/etcd" --advertise-client-urls http://localhost:2379
+start_server 1 "$stele" --advertise-client-urls http://localhost:2379
 while IFS= read -r request; do
     printf '> %s\n' "$request"
-    # shellcheck disable=SC2154
-    answer "$etcd_port" "$request" >"$scratch/left"
-    # shellcheck disable=SC2154
-    answer "$stele_port" "$request" >"$scratch/right"
+    answer "$(client_port 0)" "$request" >"$scratch/left"
+    answer "$(client_port 1)" "$request" >"$scratch/right"
     printf '%-62s   %s\n' etcd stele
     diff --side-by-side --expand-tabs --width 130 "$scratch/left" "$scratch/right" || true
 done <<<"${requests// ; /$'\n'}"

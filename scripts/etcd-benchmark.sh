@@ -9,13 +9,14 @@
 # by name.
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+source "$repository/scripts/servers.sh"
 reference=${1:?the directory with etcd, etcdctl and benchmark}
 stele=${2:?the binary of stele}
 rounds=${STELE_ROUNDS:-3}
 only=${STELE_ONLY:-.}
 scratch=$(mktemp -d "${TMPDIR:-/var/tmp}/etcd-benchmark.XXXXXX")
-trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$scratch"' EXIT
-for name in "${!ETCD_@}"; do unset "$name"; done
+use_servers "$scratch" 1
+trap 'kill_servers; rm -rf "$scratch"' EXIT
 
 # Each entry is "name|arguments". A leading `tls` argument selects the TLS port.
 SCENARIOS=(
@@ -31,32 +32,26 @@ SCENARIOS=(
     "keep-alive of a lease, 64 clients|lease-keepalive --clients 64 --conns 8 --total 200000"
 )
 
-declare -A port rate p99
+declare -A numbers=([etcd]=0 [stele]=1) rate p99
 
-# start NAME BINARY: serves plain text on port[NAME], and TLS on the next port.
+tls_url() { echo "https://127.0.0.1:$(spare_port "$1")"; }
+
+# start NAME BINARY
 start() {
-    port[$1]=$("$repository/scripts/free-ports.sh" 3)
-    local first=${port[$1]}
-    "$2" --data-dir "$scratch/$1" --auto-tls --quota-backend-bytes 17179869184 \
-        --listen-client-urls "http://127.0.0.1:$first,https://127.0.0.1:$((first + 1))" \
-        --advertise-client-urls "http://127.0.0.1:$first" \
-        --listen-peer-urls "http://127.0.0.1:$((first + 2))" >"$scratch/$1.log" 2>&1 </dev/null &
-    for _ in {1..100}; do
-        ! "$reference/etcdctl" --endpoints "127.0.0.1:$first" put foo bar >/dev/null 2>&1 || return 0
-        sleep 0.1
-    done
-    echo "etcd-benchmark.sh: $2 does not serve:" >&2
-    tail -n 20 "$scratch/$1.log" >&2
-    exit 1
+    local number=${numbers[$1]}
+    start_server "$number" "$2" --auto-tls --quota-backend-bytes 17179869184 \
+        --listen-client-urls "$(client_url "$number"),$(tls_url "$number")"
+    "$reference/etcdctl" --endpoints "$(client_url "$number")" put foo bar >/dev/null
 }
 
 # run NAME ARGUMENTS: prints operations per second, and the 99th percentile latency in milliseconds.
 run() {
-    local name=$1 endpoint=http://127.0.0.1:${port[$1]}
+    local number=${numbers[$1]} endpoint
+    endpoint=$(client_url "$number")
     shift
     if [[ $1 == tls ]]; then
-        endpoint=https://127.0.0.1:$((${port[$name]} + 1))
-        set -- "${@:2}" --cacert "$scratch/$name/fixtures/client/cert.pem"
+        endpoint=$(tls_url "$number")
+        set -- "${@:2}" --cacert "$scratch/data$number/fixtures/client/cert.pem"
     fi
     # Without a timeout, the tool would wait forever for an unreachable server.
     timeout 300 "$reference/benchmark" --endpoints "$endpoint" "$@" >"$scratch/output" 2>&1 || {

@@ -22,6 +22,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 repository=$(cd "$here/../.." && pwd)
+source "$repository/scripts/servers.sh"
 target=${CARGO_TARGET_DIR:-$repository/target}
 client=${1:?which client: see the head of tests/clients/run.sh}
 is_secure=false
@@ -37,15 +38,15 @@ if ! command -v "$server" >/dev/null; then
     exit 1
 fi
 
+use_servers "$scratch" 0
 stop() {
-    "$here/server.sh" stop "$scratch"
+    stop_server 0
     rm -rf "$scratch"
 }
 trap stop EXIT
 
-# The server refuses to start if an option is set by both a variable and a flag.
-for name in "${!ETCD_@}"; do unset "$name"; done
-port=$("$here/../../scripts/free-ports.sh" 3)
+# The first endpoint may get TLS, so it is not the one on which the health is checked.
+port=$(spare_port 0)
 client_url=http://127.0.0.1:$port
 options=()
 if $is_secure; then
@@ -57,16 +58,10 @@ if $is_secure; then
     options=(--cert-file "$certificates/server.pem" --key-file "$certificates/server.pem"
         --auth-token-ttl "$token_ttl" --bcrypt-cost 4)
 fi
-second=127.0.0.1:$((port + 2))
+second=127.0.0.1:$(client_port 0)
 socket=$scratch/socket
-# A single member can listen for peers on any port. It advertises the default peer URL, so that its
-# id matches the one in the tour.
-printf '%s\n' "$server" --name default --data-dir "$scratch/data" \
-    --listen-client-urls "$client_url,http://$second,unix://$socket" \
-    --advertise-client-urls "$client_url" \
-    --listen-peer-urls "http://127.0.0.1:$((port + 1))" "${options[@]}" >"$scratch/command"
-echo $((port + 2)) >"$scratch/port"
-"$here/server.sh" start "$scratch"
+start_server 0 "$server" --listen-client-urls "$client_url,http://$second,unix://$socket" \
+    --advertise-client-urls "$client_url" "${options[@]}"
 
 if $is_secure; then
     export STELE_CA=$certificates/users-ca.pem STELE_USER=root STELE_PASSWORD=secret
@@ -80,7 +75,7 @@ export STELE_ENDPOINT=127.0.0.1:$port STELE_URL=$client_url STELE_SERVER=$server
 # These timeouts are long enough for a busy machine, but still catch a hang.
 export ETCDCTL_COMMAND_TIMEOUT=60s ETCDCTL_DIAL_TIMEOUT=60s
 export STELE_ENDPOINTS=$STELE_ENDPOINT,$second STELE_SOCKET=$socket
-export STELE_RESTART="$here/server.sh restart $scratch"
+export STELE_RESTART="$here/restart.sh $scratch"
 
 # again COMMAND...: tries a command up to three times, because downloads sometimes fail.
 again() {
@@ -181,7 +176,7 @@ code=0
 { run_client </dev/null 2>&1 >&3 | tee "$scratch/complaint" >&2; } 3>&1 || code=$?
 if ((code != 0)); then
     echo "run.sh: the end of the server's log:" >&2
-    tail -n 50 "$scratch/log" >&2
+    tail -n 50 "$scratch/log0" >&2
     # Repeat the error at the end of the output, where readers look for it.
     echo "run.sh: the $client client failed with status $code, and said last:" >&2
     tail -n 40 "$scratch/complaint" >&2

@@ -6,27 +6,19 @@
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 source "$repository/tests/clients/check.sh"
+source "$repository/scripts/servers.sh"
 writer=${1:?the binary that writes}
 reader=${2:?the binary that reads}
 scratch=$(mktemp -d)
-trap 'stop; rm -rf "$scratch"' EXIT
+use_servers "$scratch" 0
+trap 'kill_servers; rm -rf "$scratch"' EXIT
 trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR
-port=$("$repository/scripts/free-ports.sh" 2)
-export ETCDCTL_ENDPOINTS=http://127.0.0.1:$port ETCDCTL_COMMAND_TIMEOUT=60s
+ETCDCTL_ENDPOINTS=$(client_url 0)
+export ETCDCTL_ENDPOINTS ETCDCTL_COMMAND_TIMEOUT=60s
 
 # RocksDB's checksums and Bloom filters have code for each CPU, which depends on the input's length.
 KEY_BYTES=(1 9 17 130 250 1100 2100)
 VALUE_BYTES=(0 100 5000 100000)
-
-# start BINARY DIRECTORY
-start() {
-    printf '%s\n' "$1" --data-dir "$scratch/$2" --listen-peer-urls "http://127.0.0.1:$((port + 1))" \
-        --listen-client-urls "$ETCDCTL_ENDPOINTS" --advertise-client-urls "$ETCDCTL_ENDPOINTS" >"$scratch/command"
-    echo "$port" >"$scratch/port"
-    "$repository/tests/clients/server.sh" start "$scratch"
-}
-
-stop() { "$repository/tests/clients/server.sh" stop "$scratch"; }
 
 keys=()
 
@@ -51,25 +43,24 @@ contents() {
     etcdctl endpoint hashkv
 }
 
-start "$writer" data
+start_server 0 "$writer"
 lease=$(etcdctl lease grant 3600 | cut -d ' ' -f 2)
 write a
-stop
-[[ -n $(find "$scratch/data" -name '*.sst') ]]
-start "$writer" data
+stop_server 0
+[[ -n $(find "$scratch/data0" -name '*.sst') ]]
+start_server 0 "$writer"
 write é
 contents >"$scratch/expected"
 etcdctl snapshot save "$scratch/snapshot.db" &>/dev/null
-kill -KILL "$(<"$scratch/pid")"
-stop
+stop_server 0 KILL
 
-start "$reader" data
+start_server 0 "$reader"
 contents | cmp - "$scratch/expected"
-stop
+stop_server 0
 pass "the data directory, after a kill"
 
 "$reader" snapshot restore "$scratch/snapshot.db" --data-dir "$scratch/restored"
-start "$reader" restored
+start_server 0 "$reader" --data-dir "$scratch/restored"
 contents | cmp - "$scratch/expected"
 pass "the snapshot"
 echo "from $writer to $reader: $passed passed, 0 failed"

@@ -9,13 +9,14 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
+source "$here/../../../scripts/servers.sh"
 LEFT_OUT='Slow|Durations|ExcessiveDatabaseGrowth|Stele'
 tools=$("$here/../../../scripts/install-prometheus.sh")
 scratch=$(mktemp -d)
-declare -A process
+use_servers "$scratch" 3
 finish() {
     local code=$?
-    kill -9 "${process[@]}" 2>/dev/null || true
+    kill_servers
     if ((code != 0)); then tail -n 20 "$scratch"/log* >&2; fi
     rm -rf "$scratch"
 }
@@ -29,20 +30,11 @@ LD_LIBRARY_PATH=$(dirname "$tools"/usr/lib/*/libjsonnet.so.0) "$tools/usr/bin/js
     --exec "((import 'config.libsonnet') + (import 'alerts/alerts.libsonnet') +
         { _config+:: { scrape_interval_seconds: 1 } }).prometheusAlerts" >"$scratch/mixin.json"
 
-# The seven ports after `base` are for clients, peers and Prometheus.
-first_port=$("$here/../../../scripts/free-ports.sh" 7)
-base=$((first_port - 1))
-monitor=http://127.0.0.1:$((base + 7))
-client() { echo "http://127.0.0.1:$((base + $1))"; }
-peer() { echo "http://127.0.0.1:$((base + 3 + $1))"; }
-cluster=m1=$(peer 1),m2=$(peer 2),m3=$(peer 3)
+# Prometheus takes the place of server 0.
+monitor=$(client_url 0)
+cluster=m1=$(peer_url 1),m2=$(peer_url 2),m3=$(peer_url 3)
 for member in 1 2 3; do
-    "$STELE_SERVER" --name "m$member" --data-dir "$scratch/m$member" --quota-backend-bytes 60000000 \
-        --listen-client-urls "$(client $member)" --advertise-client-urls "$(client $member)" \
-        --listen-peer-urls "$(peer $member)" --initial-advertise-peer-urls "$(peer $member)" \
-        --initial-cluster "$cluster" --election-timeout 2500 >"$scratch/log$member" 2>&1 &
-    process[$member]=$!
-    disown
+    start_member $member "$STELE_SERVER" "$cluster" --quota-backend-bytes 60000000 --election-timeout 2500
 done
 
 query() { "$promtool" query instant "$monitor" "$1"; }
@@ -62,18 +54,18 @@ says() {
 }
 
 export ETCDCTL_ENDPOINTS
-ETCDCTL_ENDPOINTS=$(client 1),$(client 2),$(client 3)
-until etcdctl endpoint health >/dev/null 2>&1; do sleep 0.5; done
+ETCDCTL_ENDPOINTS=$(client_url 1),$(client_url 2),$(client_url 3)
+until_ok etcdctl endpoint health
 # Start Prometheus only now, so that it does not count the requests that failed during startup.
 cat >"$scratch/prometheus.json" <<END
 { "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
   "rule_files": ["mixin.json", "$here/../../../docker/monitoring/alerts.yaml"],
   "scrape_configs": [{ "job_name": "etcd", "static_configs": [{ "targets":
-      ["127.0.0.1:$((base + 1))", "127.0.0.1:$((base + 2))", "127.0.0.1:$((base + 3))"] }] }] }
+      ["127.0.0.1:$(client_port 1)", "127.0.0.1:$(client_port 2)", "127.0.0.1:$(client_port 3)"] }] }] }
 END
 "$tools/usr/bin/prometheus" --config.file "$scratch/prometheus.json" --storage.tsdb.path "$scratch/monitor" \
     --web.listen-address "${monitor#http://}" >"$scratch/log" 2>&1 &
-process[monitor]=$!
+echo $! >"$scratch/pid0"
 disown
 until query 'sum(up)' 2>/dev/null | grep --quiet '=> 3 '; do sleep 0.5; done
 # Keep the members busy for several scrapes.
@@ -106,9 +98,9 @@ if is_stele; then
     equals 'members near their limit' 3 "$(near_limit)"
 fi
 
-kill -9 "${process[3]}"
+stop_server 3 KILL
 says 'with a member down' etcdDatabaseQuotaLowSpace etcdHighNumberOfFailedGRPCRequests etcdMembersDown
-kill -9 "${process[2]}"
+stop_server 2 KILL
 says 'without a majority' etcdDatabaseQuotaLowSpace etcdHighNumberOfFailedGRPCRequests \
     etcdInsufficientMembers etcdMembersDown etcdNoLeader
 echo "alerts: $passed as of etcd"

@@ -10,10 +10,12 @@
 # notices a timeout first.
 set -Eeuo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+source "$here/../../../scripts/servers.sh"
 scratch=$(mktemp -d)
+use_servers "$scratch" 4
 unset ETCDCTL_ENDPOINTS ETCDCTL_DIAL_TIMEOUT
 export LC_ALL=C
-declare -A id process
+declare -A id
 finish() {
     local code=$?
     if ((code != 0)); then
@@ -21,43 +23,15 @@ finish() {
         # Print the reason last, where readers look for it.
         cat "$scratch/failure" >&2 || true
     fi
-    end_all
+    kill_servers
     rm -rf "$scratch"
 }
 trap finish EXIT
 trap 'echo "cluster: line $LINENO: failed: $BASH_COMMAND" >>"$scratch/failure"' ERR
 
-# Four client ports, then four peer ports. Members are numbered from 1.
-base=$(($("$here/../../../scripts/free-ports.sh" 8) - 1))
-client_port() { echo $((base + $1)); }
-peer_url() { echo "http://127.0.0.1:$((base + 4 + $1))"; }
-
-# The long election timeout avoids spurious elections on a busy machine.
-start() {
-    local member=$1 cluster=$2 state=$3
-    local url
-    url=http://127.0.0.1:$(client_port "$member")
-    "$STELE_SERVER" --name "m$member" --data-dir "$scratch/m$member" \
-        --listen-client-urls "$url" --advertise-client-urls "$url" \
-        --listen-peer-urls "$(peer_url "$member")" \
-        --initial-advertise-peer-urls "$(peer_url "$member")" \
-        --initial-cluster "$cluster" --initial-cluster-state "$state" \
-        --election-timeout 2500 \
-        >>"$scratch/log$member" 2>&1 </dev/null &
-    process[$member]=$!
-    # Suppress the shell's message when the process is killed.
-    disown
-}
+# start MEMBER CLUSTER STATE. The long election timeout avoids spurious elections on a busy machine.
+start() { start_member "$1" "$STELE_SERVER" "$2" --initial-cluster-state "$3" --election-timeout 2500; }
 at() { etcdctl --endpoints "127.0.0.1:$(client_port "$1")" "${@:2}"; }
-# Retries a command for up to three minutes.
-until_ok() {
-    local deadline=$((SECONDS + 180))
-    until "$@" >/dev/null 2>&1; do
-        ((SECONDS < deadline)) || { echo "cluster: in vain: $*" >>"$scratch/failure" && return 1; }
-        sleep 0.2
-    done
-}
-is_gone() { ! kill -0 "${process[$1]}"; }
 term() { at 1 endpoint status -w fields | sed -n 's/^"RaftTerm" : //p' | head -n 1; }
 leader() { at 1 endpoint status --cluster | awk -F ', ' '$9 == "true" { print $2 }'; }
 
@@ -138,17 +112,18 @@ learner() {
 }
 removal() {
     at_member 3 member remove "${id[4]}"
-    until_ok is_gone 4
+    until_ok has_exited 4
     at_member 2 member remove "${id[4]}"
     start 4 "m4=$(peer_url 4),$cluster" existing
-    until_ok is_gone 4
+    until_ok has_exited 4
     list_of 2
 }
 without_majority() {
     at_member 2 lease grant 600
     # Some expected outputs need the client to time out before the server does.
     export ETCDCTL_COMMAND_TIMEOUT=5s
-    kill -9 "${process[1]}" "${process[3]}"
+    stop_server 3 KILL
+    stop_server 1 KILL
     # Wait until the surviving member has noticed that it has no leader.
     until_ok bash -c "etcdctl --endpoints 127.0.0.1:$(client_port 2) endpoint status | grep 'no leader'"
     local command
@@ -185,14 +160,6 @@ found() {
     sleep 6
     until_ok leads_first
 }
-end_all() {
-    local member
-    for member in "${!process[@]}"; do
-        kill -9 "${process[$member]}" 2>/dev/null || true
-        until is_gone "$member" 2>/dev/null; do sleep 0.05; done
-    done
-    rm -rf "$scratch"/m?
-}
 
 cluster=m1=$(peer_url 1),m2=$(peer_url 2),m3=$(peer_url 3)
 # A stalled machine can cause an election. Start over in that case, as outputs depend on the leader.
@@ -208,7 +175,8 @@ for _ in 1 2 3; do
     without_majority >>"$scratch/shown"
     [[ $begun != "$ended" ]] || break
     echo "REPEATED cluster: an election came in between (term $begun, then $ended)" >&2
-    end_all
+    kill_servers
+    rm -r "$scratch"/data?
 done
 if [[ ${STELE_RECORD:-} == 1 ]]; then
     cp "$scratch/shown" "$here/expected.txt"

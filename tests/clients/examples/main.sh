@@ -3,7 +3,7 @@
 #
 # 1. All of them against the server of tests/clients/run.sh. The naive clients pass here too.
 # 2. Each naive client under its rule, where it must fail, and its correct form, which must pass.
-# 3. All of them under --stele-chaos, for the seeds from 1 to STELE_SEEDS (default: 1).
+# 3. All of them under --stele-chaos, for STELE_SEEDS seeds from STELE_SEED on (both 1 by default).
 #
 # etcd injects no faults, so it gets only the first step.
 set -euo pipefail
@@ -24,28 +24,26 @@ if [[ $("$STELE_SERVER" --help 2>&1) != *--stele-* ]]; then
     exit 0
 fi
 
+source "$here/../../../scripts/servers.sh"
 scratch=$(mktemp -d)
+use_servers "$scratch" 0
 finish() {
     local code=$?
-    "$here/../server.sh" stop "$scratch"
-    ((code == 0)) || { echo "the end of the faulty server's log:" && tail -n 20 "$scratch/log"; } >&2
+    stop_server 0
+    ((code == 0)) || { echo "the end of the faulty server's log:" && tail -n 20 "$scratch/log0"; } >&2
     rm -rf "$scratch"
 }
 trap finish EXIT
-port=$("$here/../../../scripts/free-ports.sh" 2)
-echo "$port" >"$scratch/port"
-export STELE_ENDPOINT=127.0.0.1:$port
+STELE_ENDPOINT=127.0.0.1:$(client_port 0)
+export STELE_ENDPOINT
 
 # serve FLAG: replaces the faulty server with an empty one that has this flag.
 serve() {
-    "$here/../server.sh" stop "$scratch"
-    rm -rf "$scratch/data" "$scratch/log"
-    printf '%s\n' "$STELE_SERVER" "$1" --data-dir "$scratch/data" --unsafe-no-fsync \
-        --listen-client-urls "http://$STELE_ENDPOINT" --advertise-client-urls "http://$STELE_ENDPOINT" \
-        --listen-peer-urls "http://127.0.0.1:$((port + 1))" >"$scratch/command"
-    "$here/../server.sh" start "$scratch"
+    stop_server 0
+    rm -rf "$scratch/data0" "$scratch/log0"
+    start_server 0 "$STELE_SERVER" "$1" --unsafe-no-fsync
 }
-faults() { awk '/injected a fault/ { count++ } END { print count + 0 }' "$scratch/log"; }
+faults() { awk '/injected a fault/ { count++ } END { print count + 0 }' "$scratch/log0"; }
 # wait_for_faults COUNT: a run proves nothing unless it met a fault. The log may lag behind.
 wait_for_faults() {
     local deadline=$((SECONDS + 60))
@@ -72,7 +70,8 @@ pair stale-cache 'the cache has every object' compact --prefix /examples/stale-c
 pair two-holders 'no deposit is lost: 2 deposits, balance 1' \
     expire-lease --prefix /examples/two-holders/lock
 
-for ((seed = 1; seed <= seeds; seed++)); do
+first_seed=${STELE_SEED:-1}
+for ((seed = first_seed; seed < first_seed + seeds; seed++)); do
     serve "--stele-chaos=$seed"
     for program in "$programs"/*; do
         "$program" >/dev/null || { echo "${program##*/} failed with --stele-chaos $seed" >&2 && exit 1; }

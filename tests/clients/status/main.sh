@@ -4,42 +4,18 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
+source "$here/../../../scripts/servers.sh"
 scratch=$(mktemp -d)
-declare -A process
-stop() {
-    kill -KILL "${process[$1]}"
-    wait "${process[$1]}" 2>/dev/null || true
-    unset "process[$1]"
-}
-finish() {
-    for member in "${!process[@]}"; do stop "$member"; done
-    rm -rf "$scratch"
-}
-trap finish EXIT
+use_servers "$scratch" 3
+trap 'kill_servers; rm -rf "$scratch"' EXIT
 
-base=$("$here/../../../scripts/free-ports.sh" 8)
-client_url() { echo "http://127.0.0.1:$((base + $1))"; }
-peer_url() { echo "http://127.0.0.1:$((base + 4 + $1))"; }
 cluster=m0=$(peer_url 0),m1=$(peer_url 1),m2=$(peer_url 2)
 ETCDCTL_ENDPOINTS=$(client_url 0)
 export ETCDCTL_ENDPOINTS LC_ALL=C.UTF-8
 
 # start MEMBER PROGRAM STATE
 start() {
-    "$2" --name "m$1" --data-dir "$scratch/m$1" --bcrypt-cost 4 --quota-backend-bytes 100000000 \
-        --listen-client-urls "$(client_url "$1")" --advertise-client-urls "$(client_url "$1")" \
-        --listen-peer-urls "$(peer_url "$1")" --initial-advertise-peer-urls "$(peer_url "$1")" \
-        --initial-cluster "$cluster" --initial-cluster-state "$3" >"$scratch/log$1" 2>&1 &
-    process[$1]=$!
-}
-
-# Retries a command for up to two minutes, because members start and elect in their own time.
-until_ok() {
-    local deadline=$((SECONDS + 120))
-    until "$@" >"$scratch/said" 2>&1; do
-        ((SECONDS < deadline)) || { echo "status: in vain: $*" | cat - "$scratch/said" >&2 && exit 1; }
-        sleep 0.2
-    done
+    start_member "$1" "$2" "$cluster" --initial-cluster-state "$3" --bcrypt-cost 4 --quota-backend-bytes 100000000
 }
 
 on_terminal() { script -qec "\"\$STELE_SERVER\" status $1" /dev/null </dev/null | tr -d '\r'; }
@@ -84,10 +60,10 @@ until_ok shows '--user root:wrong' 1 ' refused$' 'authentication failed'
 until_ok etcdctl --user root:secret auth disable
 pass "logins"
 
-stop 1
+stop_server 1 KILL
 until_ok shows --cluster 1 '^m1 \w+ - - - - no status$' '^m1: .*refused' "^m2 .* $healthy"
-ETCDCTL_ENDPOINTS=127.0.0.1:$((base + 1)),$(client_url 2) until_ok shows '' 1 '^m1 .* no status$' '^m2 '
-stop 2
+ETCDCTL_ENDPOINTS=127.0.0.1:$(client_port 1),$(client_url 2) until_ok shows '' 1 '^m1 .* no status$' '^m2 '
+stop_server 2 KILL
 until_ok shows --cluster 1 '^m0 \w+ follower etcd [0-9.]+ - .* no leader$'
 pass "members that are down"
 echo "status: $passed passed, 0 failed"
