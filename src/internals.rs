@@ -26,10 +26,10 @@ pub fn peer_gone(inbox: &consensus::PeerInbox, id: u64) {
 }
 
 /// Polls a call, and withdraws its command if raft does not have it, as a detour does.
-pub fn send_away(consensus: &Consensus, now: Instant, poll: impl FnOnce()) {
+pub fn redirect(consensus: &Consensus, now: Instant, poll: impl FnOnce()) {
     let mut batch = ProposalBatch::new(consensus.clone());
     // The caller has its own timeout.
-    let _timeout = batch.send_away(now.into(), poll);
+    let _timeout = batch.redirect(now.into(), poll);
     batch.flush();
 }
 

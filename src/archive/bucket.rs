@@ -1,7 +1,7 @@
 //! The location of an archive: a directory, or a prefix in S3, Google Cloud Storage or Azure.
 //!
 //! Objects are encrypted and decrypted here. A failed request is repeated only briefly, unless the
-//! bucket is [patient](Bucket::patient).
+//! bucket has a [retry timeout](Bucket::with_retry_timeout).
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -67,7 +67,7 @@ impl Bucket {
 
     /// Returns a handle with long retries, for work that is expensive to restart. A request that times
     /// out, or that the server cannot serve now, is retried for up to `limit`.
-    pub(super) fn patient(&self, limit: Duration) -> Result<Bucket, ArchiveError> {
+    pub(super) fn with_retry_timeout(&self, limit: Duration) -> Result<Bucket, ArchiveError> {
         let mut bucket = self.clone();
         if self.directory.is_none() {
             let connected = connect(&self.url, Some(limit))
@@ -214,7 +214,7 @@ impl Bucket {
             content.extend(opener.finish()?);
             unpack(name, &content)
         };
-        decode().map_err(|problem: String| self.bad(name, problem))
+        decode().map_err(|problem: String| self.object_error(name, problem))
     }
 
     pub(super) async fn get_stored(&self, name: &str) -> Result<Bytes, ArchiveError> {
@@ -230,7 +230,7 @@ impl Bucket {
         file: &mut impl Write,
         mut report: impl FnMut(f64),
     ) -> Result<(), ArchiveError> {
-        let bad = |problem| self.bad(name, problem);
+        let bad = |problem| self.object_error(name, problem);
         let read_range = async |start: u64| {
             if start >= size {
                 return Ok(Bytes::new());
@@ -273,7 +273,7 @@ impl Bucket {
 
     /// Makes the error for an object that is missing or unusable. `problem` completes a sentence that
     /// begins with the object's name.
-    pub(super) fn bad(&self, name: &str, problem: impl ToString) -> ArchiveError {
+    pub(super) fn object_error(&self, name: &str, problem: impl ToString) -> ArchiveError {
         ArchiveError::Object {
             object: format!("{}/{name}", self.url),
             problem: problem.to_string(),
@@ -310,7 +310,7 @@ impl Bucket {
                 "the clock of this machine differs too much from the server's; correct it"
             } else if verb == "read" && has(&["403 Forbidden", "BlobArchived"]) {
                 let causes = "it is in cold storage, or the credentials lack a permission";
-                return self.bad(name, format!("cannot be read: {causes} ({text})"));
+                return self.object_error(name, format!("cannot be read: {causes} ({text})"));
             } else if has(&["403 Forbidden"]) {
                 "the credentials are wrong, or lack a permission"
             } else if has(&[
@@ -320,7 +320,7 @@ impl Bucket {
             ]) {
                 "found no credentials; for S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             } else if verb == "read" && matches!(error, object_store::Error::NotFound { .. }) {
-                return self.bad(name, "is missing");
+                return self.object_error(name, "is missing");
             } else {
                 return self.request_error(verb, name, text);
             };

@@ -41,7 +41,8 @@ pub(crate) use bucket::Bucket;
 pub(crate) use error::ArchiveError;
 pub(crate) use format::{ArchiveOwner, ClockStep, Moment, Time};
 pub(crate) use reading::{
-    Catalog, EndedLine, Founder, Line, SeenRevisions, Stretch, Target, USUAL_BUMP, check_whole,
-    check_writer, choose, has_writer, hash_at, is_archive, prune, restore, verify, without,
+    Catalog, EndedLine, Founder, Line, SeenRevisions, Stretch, Target, USUAL_BUMP,
+    check_restorable, check_writer, choose, has_writer, hash_at, is_archive, prune, restore,
+    verify, without,
 };
 pub(crate) use writing::{ArchiveSettings, Archiver, LocalHistory, kept_log_segments};

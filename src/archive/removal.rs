@@ -50,7 +50,7 @@ impl RunRemoval<'_> {
 
     /// Deletes the objects. Bases are deleted first, so that an interruption leaves no base whose
     /// segments are missing.
-    pub(super) async fn carry_out(&self, bucket: &Bucket) -> Result<(), ArchiveError> {
+    pub(super) async fn execute(&self, bucket: &Bucket) -> Result<(), ArchiveError> {
         let name = &self.run.name;
         let bases = self.bases().map(|base| name.base(base.moment)).collect();
         bucket.delete(bases).await?;

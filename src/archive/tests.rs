@@ -4,8 +4,8 @@
 use tempfile::TempDir;
 
 use super::format::{
-    ArchiveSegment, ArchivedEntry, KeptTime, ParentRun, RunName, RunStart, SegmentName, pack,
-    unpack,
+    ArchiveRetention, ArchiveSegment, ArchivedEntry, ParentRun, RunName, RunStart, SegmentName,
+    pack, unpack,
 };
 use super::writing::{expired, last_segment, oldest_retained};
 use super::*;
@@ -136,7 +136,7 @@ impl Sample {
     async fn remove_line(&self, number: usize) {
         let lines = read_lines(&self.bucket).await.unwrap();
         for removal in without(&lines, &lines[number]).unwrap() {
-            removal.carry_out(&self.bucket).await.unwrap();
+            removal.execute(&self.bucket).await.unwrap();
         }
     }
 
@@ -145,7 +145,7 @@ impl Sample {
         let lines = read_lines(&self.bucket).await.unwrap();
         let own = lines.iter().find(|line| line.has(&run_name(letter).text));
         for removal in expired(&lines, own.unwrap(), moment(base)) {
-            removal.carry_out(&self.bucket).await.unwrap();
+            removal.execute(&self.bucket).await.unwrap();
             assert_eq!(self.lines().await.len(), lines.len());
         }
     }
@@ -214,7 +214,8 @@ async fn a_time_between_two_lines_of_a_cluster_is_a_question() {
 #[tokio::test]
 async fn a_wrong_clock_expires_at_most_the_oldest_day() {
     const DAY_MS: i64 = 24 * 60 * 60 * 1000;
-    let week = KeptTime::default().handed_on(std::time::Duration::from_millis(7 * DAY_MS as u64));
+    let week = ArchiveRetention::default()
+        .for_next_run(std::time::Duration::from_millis(7 * DAY_MS as u64));
     for (days, today, oldest_day) in [
         (&[10, 11, 12, 13, 14, 15, 16, 17, 18][..], 18, Some(11)),
         (&[10, 11, 12, 13, 14, 15, 16, 17, 18], 400, Some(12)),

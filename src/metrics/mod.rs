@@ -507,7 +507,7 @@ metrics! {
         metric("stele_archive_enabled", "1 if this member has --stele-archive, else 0.");
     STELE_ARCHIVE_AGE_SECONDS: Gauge = metric(
         "stele_archive_age_seconds",
-        "The time since a restore would last have reached every write. Followers show less than 30 s as 0.",
+        "How far the archive lags behind the cluster. Followers show less than 30 s as 0.",
     );
     STELE_ARCHIVE_WRITTEN_BYTES_TOTAL: IntCounter = metric(
         "stele_archive_written_bytes_total",

@@ -209,6 +209,7 @@ impl Node {
         let bucket = archiving::open_bucket(&config)?;
         let ports = Ports::bind(&config)?;
         if data_dir.content() == DirContent::Etcd {
+            // Only test the peer port before the import. It is bound for raft below.
             drop(bind(&config, &config.listen.peer)?);
         }
         let client_addrs = ports.client_addrs();
@@ -225,7 +226,7 @@ impl Node {
 
         // Bind the peer port only after `opening::open`, in which the members of a new cluster
         // query each other. If our port were bound but not served yet, their queries would hang
-        // instead of failing.
+        // instead of failing. With `auto`, `opening` may serve the port itself until it returns.
         let drive_runtime = DriveRuntime::new().map_err(StartError::Threads)?;
         let peer_runtime = drive_runtime.handle().clone();
         let peer_ports = {
@@ -261,14 +262,14 @@ impl Node {
             archive_age,
             has_eager_progress,
         );
-        let (routes, for_etcd) = member
+        let (peer_grpc, etcd_protocol) = member
             .peers
             .routes(peer_service.clone(), member.incoming.clone());
         let for_peers = PortServices::new(
-            routes.into_axum_router(),
+            peer_grpc.into_axum_router(),
             web::peer_router(
                 probes.clone(),
-                member.responder(&config).into_service(for_etcd),
+                member.responder(&config).into_service(etcd_protocol),
             ),
         );
         peer_listeners.serve_peers(peer_ports, for_peers, &config, &peer_runtime);
@@ -277,6 +278,7 @@ impl Node {
         let unfit = CancellationToken::new();
         let (ready, is_ready) = value::channel(false);
         let (on_fetched, fetched) = value::channel(None);
+        // Switching to a fetched store needs a restart, which an embedded node cannot do.
         let on_fetched = mode.owns_process().then_some(on_fetched);
         let chores = Chores::start(
             &config,
@@ -288,6 +290,7 @@ impl Node {
         );
 
         // A task serves the clients once the member has published itself and, with `auto`, votes.
+        let http_shares_port = ports.client_http.is_empty();
         let clients = Clients {
             check_first: config
                 .cluster
@@ -295,7 +298,7 @@ impl Node {
                 .then(|| member.subject()),
             unfit: unfit.clone(),
             tokens: member.tokens.clone(),
-            services: clients::services(&config, grpc, probes, ports.client_http.is_empty()),
+            services: clients::services(&config, grpc, probes, http_shares_port),
             client: ports.client,
             client_http: ports.client_http,
             shutdown: listeners.shutdown.clone(),

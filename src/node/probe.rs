@@ -48,7 +48,7 @@ impl web::MemberProbe for Probe {
             let passed = tokio::select! {
                 biased;
                 // etcd gives this error too, but only after the request timeout.
-                () = self.consensus.wait_for_serving_state(ServingState::is_unfit) => Err(ProposeError::Timeout),
+                () = self.consensus.wait_for_serving_state(ServingState::is_unready) => Err(ProposeError::Timeout),
                 passed = self.consensus.read_barrier() => passed,
             };
             passed.map_err(status::text)?;

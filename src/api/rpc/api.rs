@@ -90,23 +90,23 @@ impl Api {
         let has_request = method.cardinality != Cardinality::BidiStream;
         let auditor = self.auditor.as_ref().filter(|_| has_request);
         let entry = auditor.and_then(|auditor| auditor.begin(method.path, &caller, &message));
-        let trial = has_request
-            .then(|| self.faults.trial(method.path, &caller, &message))
+        let intercepted = has_request
+            .then(|| self.faults.intercept(method.path, &caller, &message))
             .flatten();
         let admitted = self.authorizer.require(right, &caller).await;
         let mut outcome = 'run: {
             if let Err(refusal) = admitted {
                 break 'run Err(refusal.into());
             }
-            if let Some(trial) = &trial
-                && let Err(fault) = Box::pin(trial.before(&message)).await
+            if let Some(intercepted) = &intercepted
+                && let Err(fault) = Box::pin(intercepted.before(&message)).await
             {
                 break 'run Err(fault);
             }
             function(Call { caller, message }).await
         };
-        if let Some(mut trial) = trial {
-            let ending = Box::pin(trial.after(outcome.as_ref().map(Out::message)));
+        if let Some(mut intercepted) = intercepted {
+            let ending = Box::pin(intercepted.after(outcome.as_ref().map(Out::message)));
             outcome = ending.await.and(outcome);
         }
         if let Some(entry) = entry {

@@ -33,7 +33,7 @@ pub(in crate::archive) struct RunStart {
     pub(in crate::archive) rules: Rules,
     /// `None` in the runs of release 0.1.0.
     #[prost(message, optional, tag = "4")]
-    pub(in crate::archive) retention: Option<KeptTime>,
+    pub(in crate::archive) retention: Option<ArchiveRetention>,
     /// The runs from which this line has taken over, the oldest first.
     #[prost(message, repeated, tag = "5")]
     pub(in crate::archive) replaced: Vec<ReplacedRun>,
@@ -68,7 +68,7 @@ pub(in crate::archive) struct WriterHeartbeat {
     #[prost(uint64, tag = "4")]
     pub(in crate::archive) last: u64,
     #[prost(message, required, tag = "5")]
-    pub(in crate::archive) retention: KeptTime,
+    pub(in crate::archive) retention: ArchiveRetention,
     /// The size for the run's own newest base. `None` in earlier releases.
     #[prost(message, optional, tag = "6")]
     pub(in crate::archive) base: Option<BaseSize>,
@@ -85,7 +85,7 @@ pub(in crate::archive) struct BaseSize {
 
 /// A line's retention, which each run hands on to the next.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(in crate::archive) struct KeptTime {
+pub(in crate::archive) struct ArchiveRetention {
     /// The retention in force.
     #[prost(uint64, tag = "1")]
     pub(in crate::archive) kept_ms: u64,

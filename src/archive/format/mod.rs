@@ -7,8 +7,8 @@ mod owner;
 mod seal;
 
 pub(super) use contents::{
-    ArchiveSegment, ArchivedEntry, BaseSize, KeptTime, ParentRun, ReplacedRun, Rules, RunStart,
-    WriterHeartbeat, pack, unpack,
+    ArchiveRetention, ArchiveSegment, ArchivedEntry, BaseSize, ParentRun, ReplacedRun, Rules,
+    RunStart, WriterHeartbeat, pack, unpack,
 };
 pub(super) use names::{BaseName, RunName, SegmentName};
 pub(crate) use names::{ClockStep, Moment, Time};

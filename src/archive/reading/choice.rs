@@ -168,7 +168,7 @@ fn error_listing<'a>(reason: &str, lines: impl IntoIterator<Item = &'a Line>) ->
 
 /// The line to restore automatically at startup. The line of a restored cluster that was lost before
 /// its first base is skipped, and removed from `lines`.
-pub(in crate::archive) fn line_to_come_back_from(
+pub(in crate::archive) fn line_for_auto_restore(
     lines: &mut Vec<Line>,
 ) -> Result<&Line, ArchiveError> {
     let is_unfinished = |line: &Line| {

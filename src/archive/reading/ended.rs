@@ -10,13 +10,13 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use super::choice::line_to_come_back_from;
+use super::choice::line_for_auto_restore;
 use super::lines::{Catalog, Line, line_of};
 use super::plan::Target;
 use super::restore::replay_to;
 use super::runs::Run;
 use super::seen::SeenRevisions;
-use super::verify::check_whole;
+use super::verify::check_restorable;
 use crate::archive::removal::RunRemoval;
 use crate::archive::{ArchiveError, ArchiveOwner, Bucket, Moment};
 use crate::formats::snapshot::{Founding, Restored};
@@ -99,14 +99,14 @@ impl EndedLine {
         let activity = WriterActivity::of(&lines);
         let highest = SeenRevisions::highest_of(&lines);
         let own_line = founder.own_line(&lines);
-        let line = line_to_come_back_from(&mut lines)?;
+        let line = line_for_auto_restore(&mut lines)?;
         founder.check_owns(line, own_line.as_deref())?;
 
         info!(line = line.name(), end = %line.span().to, "checking that the archive's writer is gone");
         let check_quiet = async || activity.check_unchanged(&Catalog::read(bucket).await?.lines);
         sleep(quiet_period(line)).await;
         check_quiet().await?;
-        check_whole(bucket, line)?;
+        check_restorable(bucket, line)?;
 
         info!(line = line.name(), "restoring the archive");
         let cancelled = founder.cancelled;
@@ -275,7 +275,7 @@ pub(crate) async fn prune(
     WriterActivity::of([line]).check_unchanged(same_line)?;
 
     for removal in removals {
-        removal.carry_out(bucket).await?;
+        removal.execute(bucket).await?;
     }
     Ok(())
 }

@@ -339,7 +339,7 @@ impl Catalog {
     /// Returns `None` if nothing has ever been archived.
     pub(super) async fn read_any(bucket: &Bucket) -> Result<Option<Catalog>, ArchiveError> {
         let names = bucket.runs().await?;
-        let bucket = bucket.patient(RETRY_TIMEOUT)?;
+        let bucket = bucket.with_retry_timeout(RETRY_TIMEOUT)?;
         let runs = read_runs(&bucket, names).await?;
         let lines = lines_of(&bucket, &runs).await?;
 

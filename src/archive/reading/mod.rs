@@ -17,7 +17,7 @@ mod seen;
 mod verify;
 
 pub(crate) use choice::choose;
-pub(super) use choice::line_to_come_back_from;
+pub(super) use choice::line_for_auto_restore;
 pub(crate) use ended::{EndedLine, Founder, has_writer, prune, without};
 pub(crate) use lines::{Catalog, Line, Stretch};
 pub(super) use lines::{line_of, lines_of};
@@ -26,4 +26,4 @@ pub(crate) use restore::{hash_at, restore};
 pub(crate) use runs::is_archive;
 pub(super) use runs::{Run, read_runs};
 pub(crate) use seen::{SeenRevisions, USUAL_BUMP};
-pub(crate) use verify::{check_whole, check_writer, verify};
+pub(crate) use verify::{check_restorable, check_writer, verify};

@@ -191,8 +191,10 @@ fn missing_base(bucket: &Bucket, run: &Run) -> ArchiveError {
             .is_ok_and(|start| start.first <= parent.last)
     };
     match run.parent().filter(continues) {
-        Some(parent) => bucket.bad(&parent.run, "is missing, and the line has no later base"),
-        None => bucket.bad(
+        Some(parent) => {
+            bucket.object_error(&parent.run, "is missing, and the line has no later base")
+        }
+        None => bucket.object_error(
             &run.name.bases(),
             "is missing: the line has no base yet, or has lost it",
         ),
@@ -219,5 +221,5 @@ fn gap(bucket: &Bucket, line: &Line, end: Moment, run: &Run, next: &SegmentName)
         Some(parent) => format!("{}/log/{:020}", parent.run, parent.last),
         None => run.name.segments_from(next.first - 1),
     };
-    bucket.bad(&format!("{lost}-*"), format!("is missing; {advice}"))
+    bucket.object_error(&format!("{lost}-*"), format!("is missing; {advice}"))
 }

@@ -87,12 +87,12 @@ impl Replay {
             .download(&name, base.bytes, &mut copy, downloaded)
             .await?;
 
-        let damaged = |error| bucket.bad(&name, format!("is damaged: {error}"));
+        let damaged = |error| bucket.object_error(&name, format!("is damaged: {error}"));
         let file = SnapshotFile::of_source(copy).map_err(damaged)?;
         let cluster = ClusterRows::read(&file).map_err(damaged)?.cluster;
         let index = cluster.last_applied().index;
         if index != base.moment.index {
-            return Err(bucket.bad(
+            return Err(bucket.object_error(
                 &name,
                 format!("has the wrong name: it ends at entry {index}"),
             ));
@@ -123,7 +123,7 @@ impl Replay {
         };
         replay
             .check_revision(base.moment)
-            .map_err(|problem| bucket.bad(&name, problem))?;
+            .map_err(|problem| bucket.object_error(&name, problem))?;
 
         // A load leaves large values in table files. Until the first write, they can move to blob
         // files slice by slice. Later, freeing any of them needs room for a copy of all.
@@ -171,7 +171,7 @@ impl Replay {
                 error.advising(&format!("a restore is possible up to {}", self.checked))
             })?;
 
-            let bad = |problem| bucket.bad(&run.name.segment(name), problem);
+            let bad = |problem| bucket.object_error(&run.name.segment(name), problem);
             let decoder = start.rules.decoder();
             if let Some(state) = self.apply_segment(&segment, &decoder, until, &bad)? {
                 return Ok(state);

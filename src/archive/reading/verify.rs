@@ -44,7 +44,7 @@ pub(crate) fn check_writer(
 }
 
 /// Fails if the listing shows that the line's newest state cannot be restored.
-pub(crate) fn check_whole(bucket: &Bucket, line: &Line) -> Result<(), ArchiveError> {
+pub(crate) fn check_restorable(bucket: &Bucket, line: &Line) -> Result<(), ArchiveError> {
     let end = Plan::new(bucket, line, Target::Newest)?.end();
 
     // Heartbeats name the last uploaded entry. Those of earlier runs do not count, because such a
@@ -55,7 +55,7 @@ pub(crate) fn check_whole(bucket: &Bucket, line: &Line) -> Result<(), ArchiveErr
         .filter_map(|run| Some((run.heartbeat?.last, &run.name)))
         .max();
     match last_uploaded {
-        Some((last, run)) if last > end.index => Err(bucket.bad(
+        Some((last, run)) if last > end.index => Err(bucket.object_error(
             &format!("{}-*", run.segments_from(last)),
             format!("is missing; a restore is possible up to {end}"),
         )),
@@ -105,7 +105,7 @@ pub(crate) async fn verify(
     report: Report<'_>,
     log_step: &mut dyn FnMut(String),
 ) -> Result<(), ArchiveError> {
-    check_whole(bucket, line).map_err(|error| match line.problem() {
+    check_restorable(bucket, line).map_err(|error| match line.problem() {
         Some(problem) => ArchiveError::Target(problem.to_owned()),
         None => error,
     })?;
@@ -131,7 +131,7 @@ pub(crate) async fn verify(
             let loaded = Digest::of(&replay.state()?)?;
             if let Some(part) = replayed.difference(&loaded) {
                 let problem = format!("differs from the replay that leads to it, in its {part}");
-                return Err(bucket.bad(&run.name.base(from), problem));
+                return Err(bucket.object_error(&run.name.base(from), problem));
             }
             let hash = replayed.hash;
             log_step(format!(

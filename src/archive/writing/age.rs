@@ -26,7 +26,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Enough for at least a quarter of an hour of constant writes. At this limit, every second sample is
+/// Enough for at least a quarter of an hour of constant writes. At this limit, every other sample is
 /// dropped, which makes the age less precise.
 const MAX_SAMPLES: usize = 4096;
 

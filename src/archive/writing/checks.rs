@@ -136,7 +136,7 @@ async fn verify_object(run: &OpenRun<'_>, name: &str, bytes: u64) -> Result<(), 
     let mut file = SnapshotHasher::default();
     bucket.download(name, bytes, &mut file, drop).await?;
     if file.hasher.finalize()[..] != file.tail {
-        return Err(bucket.bad(name, "is damaged: its checksum is wrong"));
+        return Err(bucket.object_error(name, "is damaged: its checksum is wrong"));
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::open_run::OpenRun;
 use super::retry::retry_forever;
-use crate::archive::format::{KeptTime, Moment, Time};
+use crate::archive::format::{ArchiveRetention, Moment, Time};
 use crate::archive::reading::{line_of, lines_of, read_runs};
 use crate::archive::removal::RunRemoval;
 use crate::archive::{ArchiveError, Line};
@@ -34,7 +34,8 @@ pub(super) async fn keep_expiring(run: &OpenRun<'_>) -> Infallible {
             let old = retention.kept_ms / 1000;
             let new = retention.wanted_ms / 1000;
             warn!(
-                "old-seconds" = (retention.kept_ms != KeptTime::UNKNOWN.kept_ms).then_some(old),
+                "old-seconds" =
+                    (retention.kept_ms != ArchiveRetention::UNKNOWN.kept_ms).then_some(old),
                 "new-seconds" = new,
                 "in-seconds" = left.as_secs(),
                 "a new --stele-archive-retention will take effect, and delete all older history; \
@@ -46,7 +47,7 @@ pub(super) async fn keep_expiring(run: &OpenRun<'_>) -> Infallible {
 }
 
 /// Expires the line of `run`. Until that run has a segment, this is the line of its parent.
-async fn expire(run: &OpenRun<'_>, retention: KeptTime) {
+async fn expire(run: &OpenRun<'_>, retention: ArchiveRetention) {
     let pause = RETRY_PAUSE.min(retention.maintenance_interval());
     let lines = retry_forever(pause, || read_own_lines(run)).await;
     let of_parent = || line_of(&lines, &run.start.parent.as_ref()?.run);
@@ -70,7 +71,7 @@ async fn expire(run: &OpenRun<'_>, retention: KeptTime) {
     for removal in expired(&lines, own, oldest) {
         let (bases, segments, bytes) = removal.size();
         info!(run = removal.folder(), bases, segments, bytes, before = %oldest, "deleting expired objects of the archive");
-        retry_forever(pause, || removal.carry_out(&run.retrying_bucket)).await;
+        retry_forever(pause, || removal.execute(&run.retrying_bucket)).await;
     }
 }
 
@@ -86,7 +87,7 @@ async fn read_own_lines(run: &OpenRun<'_>) -> Result<Vec<Line>, ArchiveError> {
 /// The newest base that is older than the retention.
 pub(in crate::archive) fn oldest_retained(
     line: &Line,
-    retention: KeptTime,
+    retention: ArchiveRetention,
     now: Time,
 ) -> Option<Moment> {
     let kept_ms = i64::try_from(retention.kept_ms).unwrap_or(i64::MAX);

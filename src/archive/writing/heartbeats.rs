@@ -65,6 +65,7 @@ where
         Ok(heartbeats)
     };
 
+    // The first poll is only a baseline, because its heartbeats may be of any age.
     let mut seen = retry_forever(interval, attempt).await;
     loop {
         sleep(interval).await;

@@ -1,5 +1,8 @@
 //! A running member's side of the archive.
 //!
+//! A *base* is a snapshot, and a *segment* is a range of raft entries. A *run* is the folder that one
+//! leader writes them to. Runs that continue each other form a *line*.
+//!
 //! Every member records twice a second what it has applied, and keeps more of its raft log
 //! (`history`). A leader finds the run that it can continue (`resume`), and begins its own. It then
 //! uploads `segments` and `bases`, and deletes old objects (`expiry`, `retention`).
@@ -63,7 +66,7 @@ pub(super) use {
 };
 
 /// A follower reports an age up to this as 0. Even with a healthy archive, its evidence can be two
-/// heartbeat intervals old.
+/// heartbeat intervals old: one until the leader writes again, and one until the follower polls.
 const FOLLOWER_PRECISION: Duration = MAX_HEARTBEAT_INTERVAL.saturating_mul(3);
 
 /// How long `OpenRun::retrying_bucket` retries one request. After that, a base starts over.
@@ -195,7 +198,8 @@ impl Archiver {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            // The next segment ends at this observation. A sample just before it makes the age exact.
+            // The next segment ends at the index that `observe` records. The age keeps its own samples
+            // of the applied index, and is exact only if it has one from just before that.
             self.update_age();
             self.observe().await;
         }
@@ -270,6 +274,7 @@ impl Archiver {
     async fn until_role_changes(&self, term: Option<u64>, is_writer: bool) {
         loop {
             let has_changed = if self.stopping.is_cancelled() {
+                // `stopping` makes this member the writer, so only a reader has to switch.
                 !is_writer
             } else {
                 self.consensus.caught_up_leader_term() != term
@@ -346,7 +351,7 @@ impl Archiver {
 
         let mut open = OpenRun {
             bucket,
-            retrying_bucket: bucket.patient(REQUEST_RETRY_LIMIT)?,
+            retrying_bucket: bucket.with_retry_timeout(REQUEST_RETRY_LIMIT)?,
             history: &self.history,
             chain: &self.chain,
             name: Arc::new(RunName::after(newest.as_ref(), self.settings.cluster_id)),
@@ -375,7 +380,7 @@ impl Archiver {
             rules,
             replaced: Vec::new(),
             owner: Some(owner),
-            retention: Some(inherited.handed_on(self.settings.retention)),
+            retention: Some(inherited.for_next_run(self.settings.retention)),
         })
     }
 

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::chain::RestoreChain;
 use super::history::LocalHistory;
-use crate::archive::format::{BaseSize, KeptTime, RunName, RunStart};
+use crate::archive::format::{ArchiveRetention, BaseSize, RunName, RunStart};
 use crate::archive::{ArchiveError, Bucket};
 
 pub(super) struct OpenRun<'a> {
@@ -27,7 +27,7 @@ pub(super) struct OpenRun<'a> {
 
 impl OpenRun<'_> {
     /// The retention that is in force now.
-    pub(super) fn retention(&self) -> KeptTime {
+    pub(super) fn retention(&self) -> ArchiveRetention {
         let first = self.start.retention.expect("this release records it");
         first.after(self.began.elapsed())
     }

@@ -14,8 +14,8 @@ use tracing::warn;
 use super::history::LocalHistory;
 use crate::archive::error::unless_bad_object;
 use crate::archive::format::{
-    ArchiveSegment, KeptTime, Moment, ParentRun, RunName, RunStart, SegmentName, WriterHeartbeat,
-    is_sealed,
+    ArchiveRetention, ArchiveSegment, Moment, ParentRun, RunName, RunStart, SegmentName,
+    WriterHeartbeat, is_sealed,
 };
 use crate::archive::{ArchiveError, Bucket};
 
@@ -53,10 +53,10 @@ pub(super) async fn check_key(bucket: &Bucket, runs: &[RunName]) -> Result<(), A
             } else if is_sealed(&stored) && !bucket.has_key() {
                 let advice =
                     "set --stele-archive-key-file, or use another prefix for a plain archive";
-                return Err(bucket.bad(&name, format!("is encrypted; {advice}")));
+                return Err(bucket.object_error(&name, format!("is encrypted; {advice}")));
             } else if is_sealed(&stored) && outcome.is_ok() {
                 let advice = "give all members the same --stele-archive-key-file, or give a new key a new prefix";
-                outcome = Err(bucket.bad(&name, format!("has another key; {advice}")));
+                outcome = Err(bucket.object_error(&name, format!("has another key; {advice}")));
             }
         }
     }
@@ -67,9 +67,9 @@ pub(super) async fn check_key(bucket: &Bucket, runs: &[RunName]) -> Result<(), A
 pub(super) async fn retention_of(
     bucket: &Bucket,
     parent: Option<&ParentRun>,
-) -> Result<KeptTime, ArchiveError> {
+) -> Result<ArchiveRetention, ArchiveError> {
     let Some(run) = parent.and_then(|parent| RunName::parse(&parent.run)) else {
-        return Ok(KeptTime::default());
+        return Ok(ArchiveRetention::default());
     };
     let read = bucket.get::<WriterHeartbeat>(&run.heartbeat()).await;
     if let Ok(heartbeat) = unless_bad_object(read)? {
@@ -79,7 +79,7 @@ pub(super) async fn retention_of(
     Ok(start
         .ok()
         .and_then(|start| start.retention)
-        .unwrap_or(KeptTime::UNKNOWN))
+        .unwrap_or(ArchiveRetention::UNKNOWN))
 }
 
 /// Finds a recent run that matches the local log, and prefers the one that ends last.

@@ -5,25 +5,25 @@
 
 use std::time::Duration;
 
-use crate::archive::format::KeptTime;
+use crate::archive::format::ArchiveRetention;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Each heartbeat is a paid request, and a restore at startup waits for three of them.
 pub(super) const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-impl KeptTime {
+impl ArchiveRetention {
     /// The retention of a line whose last writer has not recorded one.
-    pub(super) const UNKNOWN: KeptTime = KeptTime {
+    pub(super) const UNKNOWN: ArchiveRetention = ArchiveRetention {
         kept_ms: u64::MAX,
         wanted_ms: 0,
         waited_ms: 0,
     };
 
     /// The retention of the next run, whose leader has the option `wanted`.
-    pub(in crate::archive) fn handed_on(self, wanted: Duration) -> KeptTime {
+    pub(in crate::archive) fn for_next_run(self, wanted: Duration) -> ArchiveRetention {
         let wanted_ms = wanted.as_millis() as u64;
-        KeptTime {
+        ArchiveRetention {
             kept_ms: self.kept_ms.max(wanted_ms),
             wanted_ms,
             waited_ms: if wanted_ms == self.wanted_ms {
@@ -35,7 +35,7 @@ impl KeptTime {
     }
 
     /// The retention after the same leader has led for `elapsed` more.
-    pub(super) fn after(mut self, elapsed: Duration) -> KeptTime {
+    pub(super) fn after(mut self, elapsed: Duration) -> ArchiveRetention {
         self.waited_ms = self.waited_ms.saturating_add(elapsed.as_millis() as u64);
         if self.time_to_change().is_none() {
             self.kept_ms = self.wanted_ms;
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_shorter_retention_needs_a_day_of_leaders_that_want_it() {
-        let mut kept = KeptTime::UNKNOWN;
+        let mut kept = ArchiveRetention::UNKNOWN;
         let hour = DAY / 24;
         for (wanted_days, hours, kept_days) in [
             (30, 25, 30),
@@ -79,7 +79,7 @@ mod tests {
             (3, 2, 3),
             (9, 0, 9),
         ] {
-            kept = kept.handed_on(DAY * wanted_days).after(hour * hours);
+            kept = kept.for_next_run(DAY * wanted_days).after(hour * hours);
             assert_eq!(Duration::from_millis(kept.kept_ms), DAY * kept_days);
         }
     }

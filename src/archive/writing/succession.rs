@@ -19,7 +19,7 @@ use crate::archive::error::unless_bad_object;
 use crate::archive::format::{
     ArchiveSegment, ReplacedRun, RunName, RunStart, SegmentName, WriterHeartbeat,
 };
-use crate::archive::reading::{line_to_come_back_from, read_runs};
+use crate::archive::reading::{line_for_auto_restore, read_runs};
 use crate::archive::{ArchiveError, Bucket, Catalog};
 
 /// An older line is still known to be replaced, unless its own successors are pruned.
@@ -152,7 +152,7 @@ pub(super) async fn check_auto_restore(run: &OpenRun<'_>) -> Infallible {
 
     let attempt = || async {
         let mut lines = Catalog::read(run.bucket).await?.lines;
-        let problem = match line_to_come_back_from(&mut lines) {
+        let problem = match line_for_auto_restore(&mut lines) {
             Ok(line) if line.has(&run.name.text) => return Ok(()),
             Ok(line) => format!("it would take line {} of another cluster", line.name()),
             Err(error) => error.to_string(),

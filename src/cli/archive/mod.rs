@@ -21,7 +21,7 @@ pub(super) enum ArchiveTool {
     Restore(restore::ArchiveRestore),
     /// Checks that the archive has a writer and no hole, and that its newest part replays correctly
     Verify(Box<verify::ArchiveVerify>),
-    /// Deletes a line that has ended, after showing what would go
+    /// Deletes a line that has ended, after showing what would be deleted
     Prune(prune::ArchivePrune),
 }
 

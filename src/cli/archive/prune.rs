@@ -15,7 +15,7 @@ pub(in crate::cli) struct ArchivePrune {
     /// The line to delete; see `archive list`
     #[arg(long)]
     line: String,
-    /// Delete it. Without this, the command only shows what would go
+    /// Delete it. Without this, the command only shows what would be deleted
     #[arg(long)]
     yes: bool,
 }

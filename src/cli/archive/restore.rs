@@ -86,7 +86,7 @@ impl ArchiveMoment {
         // A restore that ends with the line may lack writes that the user expects.
         if self.revision.is_none() && moment.index >= line.span().to.index {
             let end = line.complete_at();
-            if let Err(error) = archive::check_whole(bucket, line) {
+            if let Err(error) = archive::check_restorable(bucket, line) {
                 eprintln!("Warning: {}", escape_controls(&error.to_string()));
             } else if self.time.is_some_and(|time| time.0 > end.0 + CLOCK_SKEW_MS) {
                 eprintln!(

@@ -256,7 +256,7 @@ async fn run_node(
         never = serving => never,
     };
     if ending == Some(Ending::Failed) {
-        let cause = find_cause().or_else(|| node.last_resort());
+        let cause = find_cause().or_else(|| node.advice_without_peers());
         error!(cause, "stopping after a fatal error");
     }
     if let Some(mode) = node.next_start(config, ending) {

@@ -61,11 +61,12 @@ impl Startup {
         };
         self.planned = Some(member.clone());
 
-        let restores = member.start == Start::NewCluster && self.config.private().restores_archive;
+        let should_restore =
+            member.start == Start::NewCluster && self.config.private().restores_archive;
         let restored = match pass.from_archive {
             Some(FromArchive::Store(store)) => Some(store),
             Some(FromArchive::Empty) => None,
-            None if restores => return self.restore(&member, pass.inspection).await,
+            None if should_restore => return self.restore(&member, pass.inspection).await,
             None => None,
         };
         let Some(destination) = self.destination(pass.inspection).await? else {
@@ -82,7 +83,8 @@ impl Startup {
         self.waiting.cancel();
         let mut dir = self.config.data_dir.clone();
         if self.mode.owns_process() {
-            // `DataDir::pin` warns if /proc is missing.
+            // A pinned path leads to this folder even if a volume is mounted over it. Pinning fails
+            // without /proc, which `DataDir::pin` reports.
             dir = pinned::pin(&dir).unwrap_or(dir);
         }
         if late_volume::replaced_path(&inspection.location)
@@ -156,6 +158,7 @@ impl Startup {
         match fetcher.find_source(&peers, retries).await {
             Some(source) => {
                 let fetching = fetcher.fetch(&source, retries);
+                // The next pass sees on the disk whether the fetch has succeeded.
                 late_volume::unless_replaced(&pass.inspection.location, fetching).await;
             }
             None => sleep(pass.pause).await,

@@ -1,4 +1,4 @@
-//! The second half of a pass: asks the peers. With `auto`, it also answers their requests.
+//! The second step of a pass: asks the peers. With `auto`, it also answers their requests.
 
 use std::sync::Arc;
 
@@ -110,8 +110,8 @@ impl PeerContact {
         if !has_peers || lacks_id_for_store {
             return cannot_help(Vec::new());
         }
-        if let Some(limit) = &data.repair_limit {
-            return cannot_help(vec![limit.clone()]);
+        if let Some(reason) = &data.repair_refusal {
+            return cannot_help(vec![reason.clone()]);
         }
 
         for urls in data.peers.iter().flatten() {

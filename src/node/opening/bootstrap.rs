@@ -32,7 +32,7 @@ pub(super) async fn plan(config: &Config) -> Result<NewMember, StartError> {
             })
         }
         FirstStart::Existing(joining) => {
-            let (identity, members) = join(config, joining).await?;
+            let (identity, members) = ask_identity(config, joining).await?;
             Ok(NewMember {
                 start: Start::Joining,
                 identity,
@@ -68,7 +68,10 @@ async fn check_initial_members(config: &Config, new: &Bootstrap) -> Result<(), S
 }
 
 /// Asks the cluster for its member list, and finds the id that `member add` gave this member.
-async fn join(config: &Config, joining: Joining) -> Result<(Identity, Vec<Member>), StartError> {
+async fn ask_identity(
+    config: &Config,
+    joining: Joining,
+) -> Result<(Identity, Vec<Member>), StartError> {
     let urls = joining.other_urls();
     let tls = config.peer_tls.dial.as_ref();
     let asking = peers::members_of(&urls, tls, config.peer_local_address);

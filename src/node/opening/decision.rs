@@ -37,7 +37,8 @@ pub(super) enum FaultKind {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ClusterState {
-    /// The member has data, and has no peers or has used up its repairs.
+    /// No repair is possible: the member knows no peers, leaves them with `--force-new-cluster`, has
+    /// used up its repairs, or has no id under which to fetch a store.
     CannotHelp,
     /// All peers have confirmed that they are empty, and this member has the lowest URL.
     AllEmpty,
@@ -92,6 +93,7 @@ pub(super) fn decide(finding: PassFinding, evidence: Evidence) -> Decision {
         (Empty, _) if !is_auto => (Bootstrap, Once),
         (Empty, AllEmpty) => (CreateCluster, Lasting),
         (Empty, ListsNeither) => (Join, Twice),
+        // This join removes the listed member, whose volume may only be late.
         (Empty, ListsUrl) => (Join, Lasting),
 
         (BadStore(_) | BadLog(_) | Removed, CannotHelp) => (Exit, Twice),
@@ -101,6 +103,7 @@ pub(super) fn decide(finding: PassFinding, evidence: Evidence) -> Decision {
         (BadLog(fault), ListsId) => (Join, fault.needed_evidence()),
         (Removed, ListsNeither) => (Exit, Twice),
 
+        // For example, the cluster has no leader yet, or another member must create it.
         (Empty | BadLog(_) | Removed, _) => (Wait, Once),
     };
     if evidence >= needed { decision } else { Wait }

@@ -46,7 +46,7 @@ fn import_etcd(config: &Config, dir: &mut LockedDir) -> Result<(), StartError> {
     let own_urls = || peer_urls.iter().map(ToString::to_string).collect();
     let import = Import::begin(dir, &settings, config.cluster.is_forced_new.then(own_urls))?;
     // With `--force-new-cluster` the member leaves its peers.
-    let Some(own) = import.identity().filter(|_| !config.cluster.is_forced_new) else {
+    let Some(identity) = import.identity().filter(|_| !config.cluster.is_forced_new) else {
         import.convert()?;
         return Ok(import.commit()?);
     };
@@ -55,7 +55,7 @@ fn import_etcd(config: &Config, dir: &mut LockedDir) -> Result<(), StartError> {
     let runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
     let runtime = runtime.handle();
     let admission = Admission::new(config);
-    let voters = runtime.block_on(admission.check_cluster(own, import.members()))?;
+    let voters = runtime.block_on(admission.check_cluster(identity, import.members()))?;
 
     // The peers compute their hashes during the conversion.
     let hashes = import
@@ -67,8 +67,8 @@ fn import_etcd(config: &Config, dir: &mut LockedDir) -> Result<(), StartError> {
         });
     if let (Some(engine), Some(hashes)) = (import.convert()?, hashes) {
         let store = mvcc::Store::open_read_only(engine)?;
-        if let Some(own) = hashes.own_hash(&store)? {
-            runtime.block_on(hashes.compare(own))?;
+        if let Some(own_hash) = hashes.own_hash(&store)? {
+            runtime.block_on(hashes.compare(own_hash))?;
         }
     }
     Ok(import.commit()?)

@@ -1,4 +1,4 @@
-//! The first half of a pass: reads the locked directory, and proves that it is writable.
+//! The first step of a pass: reads the locked directory, and proves that it is writable.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub(super) struct UnusableData {
     /// The URLs of each peer, if the member has recorded them.
     pub(super) peers: Option<Vec<Vec<String>>>,
     /// Why this member may not repair itself.
-    pub(super) repair_limit: Option<String>,
+    pub(super) repair_refusal: Option<String>,
 }
 
 impl MemberFiles {
@@ -59,8 +59,12 @@ pub(super) fn inspect(
     dir: LockedDir,
 ) -> Result<Inspection, StartError> {
     let wal_dir = config.wal_dir.as_deref();
-    let first_index = wal_dir.map_or(Ok(None), wal::first_index);
-    let has_separate_log = first_index.map_err(ConsensusStartError::from)?.is_some();
+    let has_separate_log = match wal_dir {
+        Some(wal_dir) => wal::first_index(wal_dir)
+            .map_err(ConsensusStartError::from)?
+            .is_some(),
+        None => false,
+    };
     let inspection = if dir.content() == DirContent::Empty && !has_separate_log {
         Inspection {
             location: dir.location(wal_dir)?,
@@ -136,7 +140,8 @@ fn describe_unusable(
         problem,
         identity,
         peers: known.map(|known| known.peers.into_iter().map(|peer| peer.urls).collect()),
-        repair_limit: limit.err().filter(|_| state != DiskState::Removed),
+        // Replacing a removed id does not count as a repair, so the limit does not apply.
+        repair_refusal: limit.err().filter(|_| state != DiskState::Removed),
     }
 }
 

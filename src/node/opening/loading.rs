@@ -119,6 +119,7 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
     let wal = raft.wal().with_reserve(dir.reserves().log());
     let log = consensus::open_log_checked(&raft, &wal, &machine, &engine, kept_segments, losses)?;
 
+    // `examine` accepts this marker only with `--force-new-cluster`, which makes the log valid again.
     markers.remove(MarkerFile::Forgot)?;
     let recorded = if config.unsafe_no_fsync {
         // After a power loss, such a log is like a copy.
@@ -154,7 +155,8 @@ fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Resu
     let wal_dir = dir.wal_dir(config.wal_dir.as_deref());
     let owner = wal::metadata(&wal_dir)?;
     if owner.is_some() {
-        // The log of a running member must not make this one fetch a store under its id.
+        // This only tests the log's lock. If a running member holds it, this one must fail, and not
+        // fetch a store under that member's id.
         wal::WalReader::open(&wal_dir)?;
     }
 
@@ -218,6 +220,7 @@ fn examine_store(
     let applied = mvcc::applied_in(&state)?.index;
     let member_id = Identity::load(&state)?.map(|identity| identity.member_id);
 
+    // A store that has never run, but already has revisions, comes from a restore.
     let has_never_run =
         applied == FIRST_ENTRY.index && !dir.markers().exists(MarkerFile::Origin)?;
     if has_never_run
@@ -241,6 +244,7 @@ fn examine_store(
         Some(member_id) if !is_own_log => return Err(foreign_log(owner, member_id, known)),
         _ => "the store has lost its data, or the end of its MANIFEST".to_owned(),
     };
+    // This converts to `Unusable::Store`, so a peer's store can repair it.
     Err(refused(&path, problem).into())
 }
 

@@ -8,6 +8,9 @@
 //! moves data only if the previous pass had the same finding, and only as its last step. It moves
 //! files aside and never deletes them.
 //!
+//! `auto` means `--initial-cluster-state auto`: the peers' replies decide whether an empty member
+//! creates a cluster or joins one. Without it, an empty member bootstraps at once, as in etcd.
+//!
 //! | step | files |
 //! |---|---|
 //! | read the disk | `inspection`, with `directory` and `loading` |
@@ -71,7 +74,7 @@ impl<E: Into<StartError>> From<E> for NotStarted {
 struct Startup {
     config: Arc<Config>,
     mode: StartMode,
-    /// Cancelled when the start begins to depend on other members or on the archive.
+    /// Cancelling this aborts nothing. It signals that the start now waits for peers or the archive.
     waiting: CancellationToken,
     history: PassHistory,
     /// Where and when the previous pass has read the disk.
@@ -182,12 +185,14 @@ impl Startup {
         let elapsed = self.record_disk_read(&inspection.location, began);
 
         let view = self.ask_peers(&inspection.files).await?;
+        // If a replacement has only removed the old id, the next join is still a replacement.
+        let cluster = match view.state {
+            ClusterState::ListsNeither if self.has_asked_to_replace => ClusterState::ListsUrl,
+            state => state,
+        };
         let finding = PassFinding {
             disk: inspection.files.state(),
-            cluster: match view.state {
-                ClusterState::ListsNeither if self.has_asked_to_replace => ClusterState::ListsUrl,
-                state => state,
-            },
+            cluster,
             is_auto: self.config.private().is_auto,
         };
         let evidence = self
@@ -231,12 +236,13 @@ impl Startup {
 
     /// Asks the peers for the cluster's state, unless the decision does not depend on it.
     async fn ask_peers(&mut self, files: &MemberFiles) -> Result<ClusterView, StartError> {
+        let is_auto = self.config.private().is_auto;
         let not_asked = ClusterView::without_leader(ClusterState::Unknown, Vec::new());
-        let data = match files {
+        let unusable = match files {
             MemberFiles::Sound(_) => return Ok(not_asked),
             MemberFiles::Unusable(data) => Some(data),
-            _ if self.config.private().is_auto => None,
-            _ => return Ok(not_asked),
+            MemberFiles::Untouched(_) | MemberFiles::Empty(_) if is_auto => None,
+            MemberFiles::Untouched(_) | MemberFiles::Empty(_) => return Ok(not_asked),
         };
 
         self.waiting.cancel();
@@ -244,7 +250,7 @@ impl Startup {
             Some(contact) => contact,
             absent => absent.insert(PeerContact::open(&self.config).await?),
         };
-        match data {
+        match unusable {
             Some(data) => Ok(contact.ask_as_damaged(&self.config, data).await),
             None => contact.ask_as_empty().await,
         }

@@ -103,6 +103,7 @@ impl PeerSurvey {
             return ClusterView::without_leader(ClusterState::Unknown, vec![reason]);
         }
 
+        // Put the leader's own report first: `false` sorts before `true`.
         serving.sort_by_key(|(_, report)| report.leader != report.member_id);
         match serving.first() {
             Some((_, report)) => ClusterView {

@@ -98,7 +98,7 @@ fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
     MemberReport {
         cluster_id: member.identity.cluster_id,
         member_id: member.identity.member_id,
-        leader: if member.consensus.sends_away() {
+        leader: if member.consensus.redirects_clients() {
             0
         } else {
             status.leader

@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// The advice for a damaged member without peers.
-    pub(crate) fn last_resort(&self) -> Option<String> {
+    pub(crate) fn advice_without_peers(&self) -> Option<String> {
         if self.published.members().len() > 1 {
             return None;
         }

@@ -141,7 +141,7 @@ impl Authorizer {
         request: R,
     ) -> Result<(R::Reply, Option<Box<CommandReport>>), WriteRefusal> {
         let timer = Timer::request(kind);
-        if caller.token.is_some() && self.consensus.sends_away() {
+        if caller.token.is_some() && self.consensus.redirects_clients() {
             // The token may be newer than this member's state. Wait where the call can be sent away.
             let passed = Box::pin(self.consensus.client_read_barrier()).await;
             passed.map_err(|_| WriteRefusal::Proposal(ProposeError::NoLeader))?;

@@ -59,7 +59,7 @@ const READS: [&str; 4] = ["Range", "RangeStream", "Leader", "LeaseTimeToLive"];
 const BLOCKING_METHODS: [&str; 2] = ["Lock", "Campaign"];
 
 /// A call of etcd's API, or one request on a watch or keep-alive stream, as the rules see it.
-pub(crate) struct Trial<'a> {
+pub(crate) struct InterceptedCall<'a> {
     injector: &'a Injector,
     caller: Caller,
     at: Opportunity,
@@ -103,19 +103,19 @@ impl RequestKeys {
     }
 }
 
-impl Drop for Trial<'_> {
+impl Drop for InterceptedCall<'_> {
     fn drop(&mut self) {
         self.trace_outcome("no answer: it was cancelled, or its deadline has passed");
     }
 }
 
-impl<'a> Trial<'a> {
+impl<'a> InterceptedCall<'a> {
     pub(super) fn of(
         injector: &'a Injector,
         path: &'static str,
         caller: &Caller,
         request: &dyn Any,
-    ) -> Option<Trial<'a>> {
+    ) -> Option<InterceptedCall<'a>> {
         let (package, _) = path[1..].split_once('.')?;
         let (_, method) = path.rsplit_once('/')?;
         if !ETCD_PACKAGES.contains(&package) {
@@ -149,7 +149,7 @@ impl<'a> Trial<'a> {
             injector.trace(caller, &format!("{description} -> waiting"));
         }
 
-        Some(Trial {
+        Some(InterceptedCall {
             injector,
             caller: caller.clone(),
             is_write: WRITES.contains(&method) && !is_read_txn,

@@ -42,7 +42,7 @@ use super::grpc::BoxFuture;
 use super::services::{KvService, LeaseService};
 use super::status;
 use crate::proto::faults as proto;
-use calls::Trial;
+use calls::InterceptedCall;
 pub(crate) use holders::MAX_LOST_TTL_SECONDS;
 use injector::Injector;
 pub(crate) use rule::FaultAction;
@@ -88,14 +88,14 @@ impl Faults {
     }
 
     /// Returns `None` if no fault can hit this call. stele's own services get none.
-    pub(super) fn trial(
+    pub(super) fn intercept(
         &self,
         path: &'static str,
         caller: &Caller,
         request: &dyn Any,
-    ) -> Option<Box<Trial<'_>>> {
+    ) -> Option<Box<InterceptedCall<'_>>> {
         let injector = self.injector_for(caller)?;
-        Trial::of(injector, path, caller, request).map(Box::new)
+        InterceptedCall::of(injector, path, caller, request).map(Box::new)
     }
 
     /// Injects the faults of one request on a stream. An error must end the stream.
@@ -105,11 +105,12 @@ impl Faults {
         caller: &Caller,
         request: &(impl Any + Sync),
     ) -> Result<()> {
-        let Some(mut trial) = self.trial(path, caller, request) else {
+        let Some(mut intercepted) = self.intercept(path, caller, request) else {
             return Ok(());
         };
-        let outcome = Box::pin(trial.before(request)).await;
-        let ending = Box::pin(trial.after(outcome.as_ref().map(|response| response as &dyn Any)));
+        let outcome = Box::pin(intercepted.before(request)).await;
+        let ending =
+            Box::pin(intercepted.after(outcome.as_ref().map(|response| response as &dyn Any)));
         ending.await.and(outcome)
     }
 

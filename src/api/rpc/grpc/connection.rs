@@ -73,7 +73,7 @@ impl GrpcConnection {
     /// Whether to send a waiting call to another member.
     fn grants_detour(&mut self, call: &mut ActiveCall, now: Instant) -> bool {
         let consensus = &self.services.api.consensus;
-        let cannot_serve = consensus.sends_away();
+        let cannot_serve = consensus.redirects_clients();
         if !cannot_serve && !consensus.prefers_others() {
             if self.detours.take().is_some() {
                 self.alternative.set_known(false);
@@ -103,7 +103,7 @@ impl Service for GrpcConnection {
         let api = &self.services.api;
         let is_go_stream = metadata.requires_leader && metadata.is_of_go_client();
         let is_go_watch = is_go_stream && head.path() == WATCH.as_bytes();
-        if is_go_stream && api.consensus.sends_away() {
+        if is_go_stream && api.consensus.redirects_clients() {
             let serving_state = api.consensus.serving_state();
             let now = stream.now();
             let detours = self.detours.get_or_insert_with(|| Detours::new(now));
@@ -140,7 +140,7 @@ impl Service for GrpcConnection {
                 let tally = &mut self.tally;
                 timeout = self
                     .batch
-                    .send_away(now, || call.poll(api, stream, tally, cx));
+                    .redirect(now, || call.poll(api, stream, tally, cx));
             }
         }
         if let Some(time) = timeout.into_iter().chain(call.deadline()).min() {

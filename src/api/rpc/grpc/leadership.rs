@@ -41,7 +41,7 @@ impl Alternative {
 
     /// Whether the client's watches should move there.
     pub(super) fn is_better(&self, serving_state: ServingState) -> bool {
-        serving_state.is_unfit() && self.is_known.load(Ordering::Relaxed)
+        serving_state.is_unready() && self.is_known.load(Ordering::Relaxed)
     }
 
     /// Resolves when [`Alternative::is_better`] holds.
@@ -51,7 +51,7 @@ impl Alternative {
         Box::pin(async move {
             while !alternative.is_better(consensus.serving_state()) {
                 consensus
-                    .wait_for_serving_state(ServingState::is_unfit)
+                    .wait_for_serving_state(ServingState::is_unready)
                     .await;
                 tokio::time::sleep(CHECK_PERIOD).await;
             }

@@ -24,7 +24,7 @@ pub(super) async fn withdraw_after<F: Future>(
     let mut timer = pin!(sleep_until(Instant::now()));
     poll_fn(|cx| {
         let mut polled = Poll::Pending;
-        let timeout = batch.send_away(Instant::now(), || polled = work.as_mut().poll(cx));
+        let timeout = batch.redirect(Instant::now(), || polled = work.as_mut().poll(cx));
         batch.flush();
         // Inside a batch, the work has no timer of its own.
         if let Some(timeout) = timeout {

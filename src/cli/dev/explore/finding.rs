@@ -48,10 +48,12 @@ pub(super) struct Finding {
 
 impl Finding {
     pub(super) fn of(plan: &[FaultPlace], run: &CommandRun, number: RunNumber) -> Finding {
-        let hits = &run.record.hits;
+        // The faults of a pair can hit in either order.
+        let mut hits: Vec<_> = run.record.hits.iter().collect();
+        hits.sort_by_key(|(_, call)| **call);
         let plan: Vec<FaultPlace> = hits
-            .keys()
-            .map(|position| plan[*position].clone())
+            .into_iter()
+            .map(|(position, _)| plan[*position].clone())
             .collect();
         let aftermath = Aftermath::of(&run.record);
         let mut went_on = false;

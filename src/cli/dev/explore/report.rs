@@ -53,7 +53,7 @@ impl Obstacle {
                 "The command passes, but never calls the server. Let it connect to $ETCD_ENDPOINTS."
             }
             Obstacle::NotRepeatable => {
-                "The command passed once, but not a second time with calls and without faults. Let it keep no state and cache no result."
+                "The command passed once, but not a second time with calls and without faults. Let it keep no state and cache no result, and look for a race in it."
             }
             Obstacle::NoPlace => {
                 "No fault fits any call of the command. Check --prefix and --actions."

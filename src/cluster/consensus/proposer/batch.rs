@@ -65,7 +65,7 @@ impl ProposalBatch {
     /// Like [`ProposalBatch::collect`]. A client's read, or a command that can be withdrawn, fails
     /// with `NoLeader` instead of waiting.
     #[must_use]
-    pub(crate) fn send_away(&mut self, now: Instant, poll: impl FnOnce()) -> Option<Instant> {
+    pub(crate) fn redirect(&mut self, now: Instant, poll: impl FnOnce()) -> Option<Instant> {
         self.run(now, true, poll)
     }
 

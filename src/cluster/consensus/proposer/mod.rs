@@ -289,7 +289,7 @@ impl Consensus {
     }
 
     /// Like [`Consensus::read_barrier`], for a call that has changed nothing so far. It fails with
-    /// `NoLeader` under [`ProposalBatch::send_away`].
+    /// `NoLeader` under [`ProposalBatch::redirect`].
     pub(crate) async fn client_read_barrier(&self) -> Result<(), ProposeError> {
         batch::unless_sent_away(pin!(self.read_barrier()), || true).await
     }
@@ -401,9 +401,9 @@ impl Consensus {
         self.inner.shared.serving_state.get()
     }
 
-    /// [`ServingState::sends_away`], without a lock.
-    pub(crate) fn sends_away(&self) -> bool {
-        self.inner.shared.serving_state.sends_away()
+    /// [`ServingState::redirects_clients`], without a lock.
+    pub(crate) fn redirects_clients(&self) -> bool {
+        self.inner.shared.serving_state.redirects_clients()
     }
 
     pub(crate) async fn wait_for_serving_state(&self, is_wanted: fn(ServingState) -> bool) {

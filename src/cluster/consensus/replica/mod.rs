@@ -102,7 +102,7 @@ pub use proposals::{Cancellable, Proposal};
 use reads::{ForwardedReads, ReadRounds};
 use resigning::Resigning;
 pub(crate) use serving_state::ServingState;
-use serving_state::{Contact, StallTimer};
+use serving_state::{Contact, StuckTimer};
 use transfers::Transfers;
 use trimming::Trimming;
 pub use writes::LogWrite;
@@ -148,7 +148,7 @@ pub struct Replica<L: StoredLog, W, R> {
     election: Election,
     resigning: Resigning,
     contact: Contact,
-    stall_timer: StallTimer,
+    stuck_timer: StuckTimer,
     started_peers: StartedPeers,
 
     // Input that waits for raft.
@@ -211,7 +211,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             election: Election::default(),
             resigning: Resigning::default(),
             contact: Contact::default(),
-            stall_timer: StallTimer::default(),
+            stuck_timer: StuckTimer::default(),
             started_peers,
             proposals: Proposals::new(),
             reads: ReadRounds::new(id, start.run, start.read_retry_ticks),
@@ -305,7 +305,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
 
         self.backlog.tick();
-        self.tick_stall_timer();
+        self.tick_stuck_timer();
         self.tick_raft();
         self.tick_contact();
         if let Some(response) = self.late_response.take() {

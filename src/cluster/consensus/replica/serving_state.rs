@@ -35,7 +35,7 @@ const TIMEOUTS_UNTIL_STUCK: u64 = 4;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ServingState {
     /// Clients are redirected, because another member would probably answer sooner.
-    pub(crate) sends_away: bool,
+    pub(crate) redirects_clients: bool,
     /// The member can do nothing that needs a leader.
     pub(crate) is_cut_off: bool,
     /// The member waits for its disk and applies nothing. It can still renew leases.
@@ -46,14 +46,14 @@ pub(crate) struct ServingState {
 
 impl ServingState {
     /// Whether the member reports that it is not ready.
-    pub(crate) fn is_unfit(self) -> bool {
+    pub(crate) fn is_unready(self) -> bool {
         self.is_cut_off || self.is_stalled || self.is_stuck
     }
 }
 
 /// Measures for how long nothing has committed. It never causes a change of the leader.
 #[derive(Default)]
-pub(super) struct StallTimer {
+pub(super) struct StuckTimer {
     /// The commit index at the last tick.
     committed: u64,
     /// The ticks for which a later entry has been waiting.
@@ -82,7 +82,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             0
         };
         ServingState {
-            sends_away: out_of_touch_timeouts >= self.election.longest_timeouts()
+            redirects_clients: out_of_touch_timeouts >= self.election.longest_timeouts()
                 || stalled_timeouts >= 1,
             is_cut_off: self.contact.timely_ticks >= TIMEOUTS_UNTIL_UNREADY * self.election_ticks,
             is_stalled: stalled_timeouts >= TIMEOUTS_UNTIL_UNREADY,
@@ -109,21 +109,21 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     fn is_stuck(&self) -> bool {
-        self.stall_timer.committed == self.node.raft.raft_log.committed
-            && self.stall_timer.ticks >= TIMEOUTS_UNTIL_STUCK * self.election_ticks
+        self.stuck_timer.committed == self.node.raft.raft_log.committed
+            && self.stuck_timer.ticks >= TIMEOUTS_UNTIL_STUCK * self.election_ticks
     }
 
-    pub(super) fn tick_stall_timer(&mut self) {
+    pub(super) fn tick_stuck_timer(&mut self) {
         let log = &self.node.raft.raft_log;
         let committed = log.committed;
-        if committed != self.stall_timer.committed {
-            self.stall_timer = StallTimer {
+        if committed != self.stuck_timer.committed {
+            self.stuck_timer = StuckTimer {
                 committed,
                 ticks: 0,
             };
         }
         if committed < log.last_index() {
-            self.stall_timer.ticks += 1;
+            self.stuck_timer.ticks += 1;
         }
     }
 

@@ -10,7 +10,7 @@ use crate::cluster::consensus::replica::ServingState;
 pub(in crate::cluster::consensus) struct SharedServingState {
     current: watch::Sender<ServingState>,
     /// A copy of the field in `current` that is cheap enough to read on every request.
-    sends_away: AtomicBool,
+    redirects_clients: AtomicBool,
 }
 
 impl SharedServingState {
@@ -25,12 +25,12 @@ impl SharedServingState {
                 "this member is not ready: it waits for its disk while the other members write"
             );
         }
-        if serving_state.is_stuck && !before.is_unfit() {
+        if serving_state.is_stuck && !before.is_unready() {
             tracing::warn!("this member is not ready: no write commits; check the members' disks");
         }
 
-        self.sends_away
-            .store(serving_state.sends_away, Ordering::Relaxed);
+        self.redirects_clients
+            .store(serving_state.redirects_clients, Ordering::Relaxed);
         self.current.send_replace(serving_state);
     }
 
@@ -38,8 +38,8 @@ impl SharedServingState {
         *self.current.borrow()
     }
 
-    pub(in crate::cluster::consensus) fn sends_away(&self) -> bool {
-        self.sends_away.load(Ordering::Relaxed)
+    pub(in crate::cluster::consensus) fn redirects_clients(&self) -> bool {
+        self.redirects_clients.load(Ordering::Relaxed)
     }
 
     pub(in crate::cluster::consensus) async fn wait_for(

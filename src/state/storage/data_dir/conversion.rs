@@ -20,7 +20,7 @@ use super::files::{
     at, create_dir_durably, exchange_log, exists, has_segments, lock, lock_file, move_entries,
     names_in, refused, remove_durably, rename_durably, sync_dir, write_durably,
 };
-use super::marker_files::NOTES;
+use super::marker_files::MARKER_FILE_NAMES;
 use super::{BALLAST_FOLDER, DataDir, FORMAT, MEMBER, MEMBER_FILES, SNAP, WAL, etcd_database};
 use super::{is_placeholder, is_state_file, look_into, read_format, replacement};
 use crate::state::storage::OpenError;
@@ -167,7 +167,12 @@ fn finish(path: &Path, wal_dir: Option<&Path>) -> Result<(), OpenError> {
             return Err(refused(path, problem));
         }
         for name in names_in(&snap_dir)? {
-            if is_state_file(&name) || MEMBER_FILES.iter().chain(&NOTES).any(|own| *own == name) {
+            if is_state_file(&name)
+                || MEMBER_FILES
+                    .iter()
+                    .chain(&MARKER_FILE_NAMES)
+                    .any(|own| *own == name)
+            {
                 remove_durably(&snap_dir.join(name))?;
             }
         }

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::files::{at, lock, names_in, refused};
-use super::marker_files::{MarkerFile, NOTES};
+use super::marker_files::{MARKER_FILE_NAMES, MarkerFile};
 use super::{DIVERGED, DirContent, FORMAT, FORMAT_VERSION, MEMBER, SNAP, WAL};
 use super::{etcd_database, format_in, has_state, is_state_file};
 use crate::state::storage::OpenError;
@@ -44,12 +44,15 @@ impl DamagedDir {
                 return Err(at(&file)(error));
             }
         }
-        let marks = [DIVERGED, NOTES[MarkerFile::Forgot as usize]].map(|name| snap.join(name));
+        let marks =
+            [DIVERGED, MARKER_FILE_NAMES[MarkerFile::Forgot as usize]].map(|name| snap.join(name));
         Ok(DamagedDir {
             store,
             wal: member.join(WAL),
             mark: marks.into_iter().find(|mark| mark.exists()),
-            has_run: snap.join(NOTES[MarkerFile::Origin as usize]).exists(),
+            has_run: snap
+                .join(MARKER_FILE_NAMES[MarkerFile::Origin as usize])
+                .exists(),
             _locks: locks,
         })
     }

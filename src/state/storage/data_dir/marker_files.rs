@@ -28,7 +28,7 @@ pub(crate) enum MarkerFile {
 }
 
 /// The file names, in the order of [`MarkerFile`].
-pub(super) const NOTES: [&str; 5] = ["origin", "forgot", "peers", "repairs", "scrub"];
+pub(super) const MARKER_FILE_NAMES: [&str; 5] = ["origin", "forgot", "peers", "repairs", "scrub"];
 
 /// The marker files of one member. All calls block.
 #[derive(Debug, Clone)]
@@ -69,7 +69,7 @@ impl MarkerFiles {
     }
 
     pub(crate) fn path(&self, marker: MarkerFile) -> PathBuf {
-        self.dir.join(NOTES[marker as usize])
+        self.dir.join(MARKER_FILE_NAMES[marker as usize])
     }
 
     /// Returns the file's text, or `None` if the file is missing, unreadable or damaged.

@@ -117,7 +117,7 @@ impl Gaps {
         self.known.lock().first_unknown(from, to, sequence)
     }
 
-    /// MarkerFiles that the snapshot at `sequence` has no row in `from..to`. Adjacent gaps are joined only
+    /// Records that the snapshot at `sequence` has no row in `from..to`. Adjacent gaps are joined only
     /// if the snapshot at `oldest` can still use the result.
     pub(in crate::state::storage) fn add(
         &self,

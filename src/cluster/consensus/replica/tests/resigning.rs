@@ -82,7 +82,7 @@ fn after_resigning_in_vain_it_keeps_its_streams_and_helps_to_elect() {
     group.write(1);
     group.tick_all(10 * ELECTION_TICKS);
     let serving_state = group.at(1).replica.serving_state();
-    assert!(serving_state.is_unfit() && !serving_state.is_cut_off);
+    assert!(serving_state.is_unready() && !serving_state.is_cut_off);
     group.tick_with_syncs(&[0, 0, 0], 10 * ELECTION_TICKS);
     assert_eq!(group.at(2).texts(), ["x"]);
 }

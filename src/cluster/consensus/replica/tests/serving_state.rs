@@ -16,7 +16,7 @@ fn a_member_that_is_cut_off_keeps_commands_and_then_gives_up() {
         );
         group.tick_all(ELECTION_TICKS);
         let serving_state = group.at(id).replica.serving_state();
-        assert!(serving_state.sends_away && !serving_state.is_unfit());
+        assert!(serving_state.redirects_clients && !serving_state.is_unready());
         group.tick_all(ELECTION_TICKS);
         assert!(group.at(id).replica.serving_state().is_cut_off && ticket.withdraw());
     }
@@ -53,7 +53,7 @@ fn a_stalled_follower_is_unfit_but_still_confirms_reads() {
     group.write(1);
     group.at(3).propose(7, "passes the disk");
     group.tick_all(ELECTION_TICKS);
-    assert!(group.at(3).replica.serving_state().sends_away);
+    assert!(group.at(3).replica.serving_state().redirects_clients);
     group.at(3).propose(8, "kept");
     group.cut = vec![2];
     group.at(1).replica.read(vec![Name(9)]);
@@ -92,7 +92,7 @@ fn a_stall_is_seen_even_if_no_entry_follows_it() {
     let _stalled = group.at(3).writes.split_off(1);
     group.sync(3);
     group.tick_all(ELECTION_TICKS);
-    assert!(group.at(3).replica.serving_state().sends_away);
+    assert!(group.at(3).replica.serving_state().redirects_clients);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_slow_election_sends_no_client_to_the_failed_leader() {
             .at(candidate.unwrap())
             .replica
             .serving_state()
-            .sends_away
+            .redirects_clients
     );
     group.tick_all(3 * ELECTION_TICKS);
     assert!(
@@ -135,6 +135,6 @@ fn a_slow_election_sends_no_client_to_the_failed_leader() {
             .at(candidate.unwrap())
             .replica
             .serving_state()
-            .sends_away
+            .redirects_clients
     );
 }
