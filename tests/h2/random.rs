@@ -17,9 +17,10 @@ use crate::service::pattern;
 fn frames() {
     let seconds = std::env::var("STELE_FUZZ_SECONDS").map_or(0, |text| text.parse().unwrap());
     let end = Instant::now() + Duration::from_secs(seconds);
-    let mut seed = 0;
-    while seed < 5000 || Instant::now() < end {
-        let check = if seed % 20 == 0 {
+    let first: u64 = std::env::var("STELE_SEED").map_or(0, |text| text.parse().unwrap());
+    let mut seed = first;
+    while seed < first + 5000 || Instant::now() < end {
+        let check = if seed.is_multiple_of(20) {
             lawful_client
         } else {
             lawless_client
@@ -28,7 +29,7 @@ fn frames() {
         assert!(result.is_ok(), "seed {seed}");
         seed += 1;
     }
-    println!("{seed} connections in {seconds} s");
+    println!("{} connections in {seconds} s", seed - first);
 }
 
 /// The client changes its flow-control windows at random. The server must stay within these windows

@@ -54,7 +54,7 @@ use std::thread;
 use std::time::Instant;
 
 use self::oracle::Counts;
-use self::support::settings::setting;
+use self::support::settings::{seed_or, setting};
 use self::world::{Outcome, run};
 
 /// Deliberate bugs that the checks must detect.
@@ -92,7 +92,7 @@ pub enum Fault {
 }
 
 fn seeds() -> Range<u64> {
-    let first = setting("STELE_SIM_FIRST_SEED", 0);
+    let first = seed_or("STELE_SIM_FIRST_SEED", 0);
     first..first + setting("STELE_SIM_SEEDS", 200)
 }
 

@@ -30,7 +30,7 @@ use crate::support::client::Client;
 use crate::support::operation::Change;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, op, put_if_unchanged, txn_request};
-use crate::support::settings::{is_set, pick, random, setting};
+use crate::support::settings::{is_set, pick, random, seed_or};
 use crate::support::volume::Volume;
 use crate::support::wait::PATIENCE;
 
@@ -54,7 +54,7 @@ static SOURCES: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
 #[tokio::test]
 #[ignore = "mounts volumes and needs real etcd"]
 async fn stele_has_room_and_history_while_etcd_has() {
-    let first = setting("STELE_SPACE_SEED", 1);
+    let first = seed_or("STELE_SPACE_SEED", 1);
     let rounds = if is_set("STELE_SPACE_SEED") { 1 } else { 3 };
     for seed in first..first + rounds {
         let mut round = Round::start(seed).await;

@@ -21,12 +21,14 @@ pub(crate) fn fuzz<T: AsRef<[u8]>>(known: &'static [T], check: impl Fn(&[u8])) {
     let seconds = seconds.parse().unwrap_or(0);
     let end = Instant::now() + Duration::from_secs(seconds);
     let mut tried_texts = 0_u64;
+    // With a fixed seed, each round would otherwise try the same inputs.
+    let mut seeds = TestRunner::default();
     loop {
         let config = Config {
             failure_persistence: None,
             ..Config::with_cases(CASES)
         };
-        let tried = TestRunner::new(config).run(&texts(known), |text| {
+        let tried = TestRunner::new_with_rng(config, seeds.new_rng()).run(&texts(known), |text| {
             check(&text);
             Ok(())
         });

@@ -22,15 +22,19 @@ pub fn is_set(name: &str) -> bool {
     std::env::var(name).is_ok_and(|text| !text.is_empty() && text != "0")
 }
 
-/// Reads the seed from the environment variable `name`. Set that variable to replay a run. If it is
-/// unset, the seed comes from the clock.
+/// The seed in the suite's own variable `name`, or else in `STELE_SEED`, or else `default`.
+pub fn seed_or(name: &str, default: u64) -> u64 {
+    setting(name, setting("STELE_SEED", default))
+}
+
+/// Like [`seed_or`], with a default from the clock.
 pub fn seed(name: &str) -> u64 {
     let nanoseconds = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(0, |since| since.as_nanos());
     // A six-digit seed gives enough variety and is easy to type.
     let fresh = u64::try_from(nanoseconds / 1000 % 1_000_000).expect("below a million");
-    setting(name, fresh)
+    seed_or(name, fresh)
 }
 
 pub fn random(seed: u64) -> StdRng {

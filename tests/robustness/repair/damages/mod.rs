@@ -16,7 +16,7 @@ use crate::plan::{Plan, UNRECORDED};
 use crate::stage::median;
 use crate::support::process::Program;
 use crate::support::requests::put_request;
-use crate::support::settings::{is_set, seed, setting};
+use crate::support::settings::{is_set, seed, seed_or, setting};
 use crate::trial::Trial;
 
 /// Each round hashes the whole history, so a new cluster starts after this many.
@@ -27,7 +27,7 @@ const ROUNDS_PER_CLUSTER: usize = 20;
 async fn every_damage_is_repaired_without_a_command() {
     const SEED: &str = "STELE_REPAIR_SEED";
     let (rounds, first_seed) = match is_set("STELE_REPAIR_SHORT") {
-        true => (15, setting(SEED, 1)),
+        true => (15, seed_or(SEED, 1)),
         false => (200, seed(SEED)),
     };
     let rounds = setting("STELE_REPAIR_ROUNDS", rounds);

@@ -26,7 +26,7 @@ use self::round::Outcome;
 use crate::columns::align;
 use crate::stage::measure_all;
 use crate::support::process::Program;
-use crate::support::settings::{is_set, seed, setting};
+use crate::support::settings::{is_set, seed, seed_or, setting};
 
 const CASES: &str = "STELE_REPAIR_CASES";
 
@@ -68,7 +68,7 @@ fn chosen_names() -> Vec<String> {
     const SEED: &str = "STELE_REPAIR_SEED";
     let mut fixed = fixed::SHORT.to_vec();
     let seeds = if is_set("STELE_REPAIR_SHORT") {
-        (setting(SEED, 1)..).take(setting("STELE_REPAIR_FAULTS", 3))
+        (seed_or(SEED, 1)..).take(setting("STELE_REPAIR_FAULTS", 3))
     } else {
         fixed.extend(fixed::LONG);
         (seed(SEED)..).take(setting("STELE_REPAIR_FAULTS", 60))
