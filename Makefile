@@ -7,6 +7,10 @@ ifeq ($(CI),true)
 export CARGO_TARGET_DIR ?= $(or $(STELE_TARGET),$(HOME)/.cache/stele/target)
 endif
 target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
+# The suites read STELE_SEED themselves, but proptest has its own variable.
+ifdef STELE_SEED
+export PROPTEST_RNG_SEED ?= $(STELE_SEED)
+endif
 # Real etcd and its tools.
 reference := $(target)/reference
 clients := etcdctl grpcurl tours pages cluster status alerts go go35 streams python targets etcd3gw patroni \
@@ -102,6 +106,7 @@ dist: $(if $(STELE_BINARY),prerequisites,portable) ## tar archives, .debs, SBOMs
 .PHONY: dist-test
 dist-test: dist ## check the output of `make dist` and `make install`
 	tests/package/files.sh '$(target)/dist'
+	tests/package/release_check.sh
 	$(if $(STELE_BINARY),@echo 'NOT RUN for STELE_BINARY: tests/package/portable.sh',tests/package/portable.sh '$(target)/dist')
 
 # The skipped tests and further rounds of transfers need failpoints, which no release has.
@@ -117,6 +122,10 @@ portable-test: prerequisites portable etcd ## scripts, crashes, tours and an exc
 	done; \
 	tests/package/exchange.sh '$(portable)'/{$(firstword $(ARCHITECTURES)),$(lastword $(ARCHITECTURES))}/wrapped; \
 	tests/package/exchange.sh '$(portable)'/{$(lastword $(ARCHITECTURES)),$(firstword $(ARCHITECTURES))}/wrapped
+
+.PHONY: release-check
+release-check: ## as root: every suite, on the packages' binary, for hours; resumes; OPTIONS=--status, or some steps
+	@scripts/release-check.sh '$(target)' $(OPTIONS)
 
 .PHONY: deb-test
 deb-test: dist etcd ## as root: install, run and remove the .deb in a new Debian with systemd
@@ -265,7 +274,7 @@ kubernetes-storage: ## Kubernetes' storage and cacher suites on stele; STELE_KUB
 
 .PHONY: control-plane
 control-plane: $(chosen_server) etcd ## a Kubernetes control plane on etcd and on stele under faults, 30 minutes each; OPTIONS=--help
-	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/control_plane/main.sh soak $(reference) $(OPTIONS)
+	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/control_plane/main.sh soak $(reference) $(STELE_SEED:%=--seed %) $(OPTIONS)
 
 .PHONY: envtest
 envtest: ## controller-runtime's envtest on stele, with conda-forge's kube-apiserver
@@ -403,13 +412,14 @@ deny: ## licences, sources and duplicates of the dependencies
 	@scripts/cargo-deny.sh $(target)/tools check bans licenses sources
 
 .PHONY: docker-test
-docker-test: server etcd ## the image and tests/image, on a base image made here
+docker-test: $(chosen_server) etcd ## the image and tests/image, on a base image made here
 	CARGO_TARGET_DIR=$(target) scripts/docker-test.sh --local
 
 .PHONY: chart
-chart: server etcd ## docker/helm/etcd, rendered by Helm and run as processes; compiles Helm
+chart: $(chosen_server) etcd ## docker/helm/etcd, rendered by Helm and run as processes; compiles Helm
 	go=$$(scripts/install-compat.sh); \
-	CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" tests/clients/run.sh chart
+	STELE_SERVER=$${STELE_SERVER:-$${STELE_BINARY:-$(server)}} \
+	    CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" tests/clients/run.sh chart
 
 .PHONY: fmt
 fmt: ## format all Rust

@@ -1,0 +1,108 @@
+#!/usr/bin/env bash
+# Runs all that must pass before a release, and prints one table. Needs root and micromamba.
+#
+#   scripts/release-check.sh TARGET_DIRECTORY [--status | STEP...]
+#
+# Results are kept for each state of the product's sources. A further run leaves out the steps that
+# have passed, unless they are named. So a repaired test or page costs only its own step, and a change
+# of the product starts the check again. With STELE_BINARY, the check is a trial of that binary.
+set -euo pipefail
+target=$(realpath -m "${1:?the target directory}")
+shift
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+# These make targets need failpoints, no server, or the packages.
+OWN_BUILD_STEPS=(portable lint deny test promise dist-test deb-test portable-test robustness fuzz)
+# These get the portable binary for this machine in STELE_BINARY.
+RELEASE_STEPS=(crash upgrade power-loss archive compat older-etcd clients space scale repair
+    conditions failover archive-alerts docker-test chart envtest kubernetes kubernetes-storage
+    etcd-robustness etcd-tests control-plane)
+STEPS=("${OWN_BUILD_STEPS[@]}" "${RELEASE_STEPS[@]}")
+PRODUCT=(.cargo Cargo.toml Cargo.lock build.rs proto src docker
+    scripts/{build-portable,build-rocksdb,cargo,install-toolchain}.sh)
+
+# is_among WORD WORDS...
+is_among() { [[ " ${*:2} " == *" $1 "* ]]; }
+
+fingerprint() {
+    {
+        git ls-files -z --cached --others --exclude-standard -- "${PRODUCT[@]}" | LC_ALL=C sort -z | xargs -0 sha256sum
+        [[ -z $trial_binary ]] || sha256sum <"$trial_binary"
+    } | sha256sum | cut -c 1-12
+}
+
+has_passed() { grep -qs '^passed' "$results/$1.result"; }
+
+make_step() {
+    # `clients` and `older-etcd` are steps of their own.
+    local options=(--no-print-directory)
+    [[ $1 != compat ]] || options+=(--assume-old=clients --assume-old=older-etcd)
+    if is_among "$1" "${RELEASE_STEPS[@]}"; then
+        STELE_BINARY=$binary make "${options[@]}" "$1"
+    elif [[ $1 == portable ]]; then
+        make "${options[@]}" portable && install "$target/portable/$(dpkg --print-architecture)/stele" "$results"
+    else
+        make "${options[@]}" "$1"
+    fi
+}
+
+run_step() {
+    local begun=$SECONDS result=passed
+    echo "== make $1, with its output in $results/$1.log"
+    rm -f "$results/$1.result"
+    make_step "$1" >"$results/$1.log" 2>&1 </dev/null || result=FAILED
+    if [[ $(fingerprint) != "$product" ]]; then
+        echo "The product has changed during the check, so this result does not count. Run it again." >&2
+        exit 1
+    fi
+    [[ $result == passed ]] || tail -n 30 "$results/$1.log"
+    echo "$result $((SECONDS - begun))" | tee "$results/$1.result"
+}
+
+print_table() {
+    local step result seconds
+    printf '\n%-20s %-8s %7s\n' step result seconds
+    for step in "${STEPS[@]}"; do
+        result='not run' seconds=
+        [[ ! -f $results/$step.result ]] || read -r result seconds <"$results/$step.result"
+        printf '%-20s %-8s %7s\n' "$step" "$result" "$seconds"
+    done
+    [[ -z $trial_binary ]] || echo "This is a trial of $trial_binary, and does not count for a release."
+}
+
+for argument; do
+    if ! is_among "$argument" --status "${STEPS[@]}"; then
+        echo "unknown step $argument: choose from ${STEPS[*]}" >&2
+        exit 2
+    fi
+done
+trial_binary=${STELE_BINARY:+$(realpath -e "$STELE_BINARY")}
+# The caller's settings could shorten a suite, or point it to another server.
+for name in "${!STELE_@}"; do
+    is_among "$name" STELE_{SEED,CACHE,JOBS,TARGET,MINIO,KUBE_APISERVER} || unset "$name"
+done
+unset MAKEFLAGS OPTIONS ARCHITECTURES
+export CARGO_TARGET_DIR=$target
+
+product=$(fingerprint)
+results=$target/release-check/$product
+binary=${trial_binary:-$results/stele}
+mkdir -p "$results"
+# The binary contains this, so a new commit of the same product would cause a new build.
+[[ -s $results/commit ]] || git rev-parse --short HEAD >"$results/commit"
+STELE_GIT_SHA=$(<"$results/commit")
+export STELE_GIT_SHA
+
+trap print_table EXIT
+if is_among --status "$@"; then exit; fi
+status=0
+for step in "${@:-${STEPS[@]}}"; do
+    if (($# == 0)) && has_passed "$step"; then continue; fi
+    if is_among "$step" "${RELEASE_STEPS[@]}" && [[ ! -x $binary ]]; then
+        echo "The step $step needs the binary of the step portable. Let that pass first." >&2
+        exit 1
+    fi
+    run_step "$step"
+    has_passed "$step" || status=1
+done
+exit $status
