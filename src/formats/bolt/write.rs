@@ -144,7 +144,10 @@ impl<F: Write> BoltWriter<F> {
     fn end_tree(&mut self) -> io::Result<u64> {
         let mut level = 0;
         while level + 1 < self.levels.len() {
-            self.end_page(level)?;
+            // The last child joins its parent even if that is full. In a new branch it would be the
+            // only child, and bbolt would panic when it rebalances it (`node.go`).
+            let id = self.write_page(level)?;
+            self.add_to_parent(level, id);
             level += 1;
         }
         let root = self.write_page(level)?;
@@ -159,16 +162,24 @@ impl<F: Write> BoltWriter<F> {
         if self.levels.len() == level + 1 {
             self.levels.push(OpenPage::default());
         }
-        if !self.levels[level + 1].has_room(self.levels[level].first_key.len()) {
+        // A branch takes two children even if their keys need overflow pages. Otherwise no level
+        // would be smaller than the one below it, and the tree would grow without end.
+        let parent = &self.levels[level + 1];
+        if parent.elements.len() >= 2 && !parent.has_room(self.levels[level].first_key.len()) {
             self.end_page(level + 1)?;
         }
+        self.add_to_parent(level, id);
+        Ok(())
+    }
+
+    /// Adds the page `id`, which was just written at `level`, to the open branch above it.
+    fn add_to_parent(&mut self, level: usize, id: u64) {
         let (below, above) = self.levels.split_at_mut(level + 1);
         let (key, branch) = (&below[level].first_key, &mut above[0]);
         let offset = branch.data_len as u32;
         let element = [offset, key.len() as u32, id as u32, (id >> 32) as u32];
         branch.push(element, key, 0);
         branch.data.extend_from_slice(key);
-        Ok(())
     }
 
     /// Writes the open page at `level` with its overflow pages, clears it, and returns its page id.
@@ -179,6 +190,7 @@ impl<F: Write> BoltWriter<F> {
         };
         let (file, page) = (&mut self.file, &mut self.levels[level]);
         let (id, len, count) = (self.next_page, page.len(), page.elements.len());
+        debug_assert!(kind == PageKind::Leaf || count >= 2);
         let pages = len.div_ceil(PAGE_SIZE);
         // In the file, a key's offset is relative to the start of the key's element.
         for (index, element) in page.elements.iter_mut().enumerate() {
