@@ -160,7 +160,7 @@ impl Envelope {
                         _ => return None,
                     },
                     term: stored.term,
-                    index: stored.index,
+                    index: valid_index(stored.index)?,
                     data: stored.data,
                     context: stored.context,
                     ..Entry::default()
@@ -178,13 +178,18 @@ impl Envelope {
             SNAPSHOT => {
                 let stored = StoredSnapshot::decode(self.data).ok()?;
                 Record::Snapshot(LogId {
-                    index: stored.index,
+                    index: valid_index(stored.index)?,
                     term: stored.term,
                 })
             }
             _ => return None,
         })
     }
+}
+
+/// Refuses the largest number, because the readers compute the next index.
+fn valid_index(index: u64) -> Option<u64> {
+    (index < u64::MAX).then_some(index)
 }
 
 /// Appends frames to a buffer.

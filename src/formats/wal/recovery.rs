@@ -189,7 +189,12 @@ impl Replay {
         let is_header = self.sequence.replace(location.sequence) != Some(location.sequence);
         match record {
             Record::Entry(entry) => self.pending.push((LogId::from(&entry), location)),
-            Record::Snapshot(base) => self.index = Some(Index::after(base)),
+            Record::Snapshot(base) => {
+                self.index = Some(Index::after(base));
+                // A snapshot is part of a segment's first write, which is never torn. So the log
+                // is damaged unless a state follows.
+                self.last_state = None;
+            }
             Record::State(state) => {
                 // No checksum covers the record type, so one flipped bit can turn an entry record
                 // into a state record. The entry's type, 0 or 1, would then be read as the term. A
