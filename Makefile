@@ -232,6 +232,10 @@ archive-alerts: $(chosen_server) etcd ## a real Prometheus watches broken and he
 sim: prerequisites ## simulated clusters; STELE_SIM_SEEDS=10000 for more
 	$(cargo_test) --test sim
 
+.PHONY: fuzz
+fuzz: prerequisites ## coverage-guided fuzzing of four parsers, for STELE_FUZZ_SECONDS (1800) each; OPTIONS='h2 json' for some
+	CARGO_TARGET_DIR=$(target) scripts/fuzz.sh $(OPTIONS)
+
 .PHONY: h2spec
 h2spec: prerequisites ## the HTTP/2 server under the conformance suite h2spec
 	@scripts/build-reference.sh $(reference) h2spec

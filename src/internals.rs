@@ -3,13 +3,20 @@
 //! The module exists only with the feature `internals`. It has functions that forward to
 //! `pub(crate)` items, and re-exports of `pub` items from private modules.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use axum::BoxError;
+use bytes::Bytes;
+use prost_reflect::MessageDescriptor;
+
+use crate::api::web::gateway::{json, writer};
 use crate::cluster::consensus::{
     self, Consensus, ConsensusSettings, ConsensusStartError, ProposalBatch,
 };
-use crate::formats::wal::{Losses, Wal, WalError, WalSettings};
+use crate::formats::wal::{Entry, LogRemains, Losses, Wal, WalError, WalSettings};
+use crate::state::log_id::LogId;
 use crate::state::machine::members::Identity;
 use crate::state::machine::{self, Machine};
 use crate::state::storage::{Engine, StorageError};
@@ -62,4 +69,34 @@ pub fn open_log_strictly(
 /// Makes a peer's checkpoint the store of the member `identity`, as a repair does.
 pub fn adopt(copy: &Engine, identity: Identity) -> Result<(), StorageError> {
     machine::adopt(copy, identity).map(drop)
+}
+
+/// Reads the entries that are left of a damaged log, as a salvage does.
+pub fn salvage_entries(dir: &Path) -> Result<Vec<Entry>, WalError> {
+    Ok(LogRemains::read(dir, None, LogId::default())?.entries)
+}
+
+/// Converts the first JSON value in `text` to protobuf, as the gateway does.
+pub fn read_json(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Vec<u8>, BoxError> {
+    let mut encoded = Vec::new();
+    json::read(descriptor, text, &mut encoded)?;
+    Ok(encoded)
+}
+
+/// Converts protobuf to JSON, as the gateway does.
+pub fn write_json(descriptor: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, BoxError> {
+    let mut text = Vec::new();
+    writer::write(descriptor, message, &mut text)?;
+    Ok(text)
+}
+
+/// Returns the complete JSON values of a body that arrives in chunks, as the gateway finds them.
+pub fn split_json(body: &[u8], chunk_bytes: usize) -> Vec<Bytes> {
+    let mut splitter = json::ValueSplitter::default();
+    let mut values = Vec::new();
+    for chunk in body.chunks(chunk_bytes) {
+        splitter.push(chunk);
+        values.extend(std::iter::from_fn(|| splitter.next()));
+    }
+    values
 }

@@ -11,7 +11,7 @@
 //! [`GrpcChannel`](crate::net::GrpcChannel). It follows etcd's `etcdhttp`.
 
 mod console;
-mod gateway;
+pub(crate) mod gateway;
 mod health;
 mod member;
 mod paths;

@@ -19,13 +19,13 @@
 
 mod convert;
 mod errors;
-mod json;
+pub(crate) mod json;
 mod metadata;
 mod methods;
 mod requests;
 mod responses;
 mod websocket;
-mod writer;
+pub(crate) mod writer;
 
 use std::sync::Arc;
 use std::time::Duration;

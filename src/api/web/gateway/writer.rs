@@ -18,7 +18,7 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 ///
 /// # Errors
 /// If `message` is not a valid encoding of its type.
-pub(super) fn write(
+pub(crate) fn write(
     descriptor: &MessageDescriptor,
     mut message: &[u8],
     text: &mut Vec<u8>,

@@ -18,7 +18,7 @@ use thiserror::Error;
 use crate::api::mistakes::{MAX_MISTAKES, excerpt};
 use scalars::integer;
 use tokens::{Lexer, SyntaxError, Token};
-pub(super) use values::ValueSplitter;
+pub(crate) use values::ValueSplitter;
 
 /// The maximum number of nested brackets, which bounds the recursion. Each level of a nested
 /// transaction opens three brackets. The limit fits the deepest transaction that the
@@ -30,7 +30,7 @@ const STRICT_PACKAGE: &str = "stele.faults";
 
 /// In the variants `Token` and `Field`, the first string is the error's position, as `line:column`.
 #[derive(Debug, Error)]
-pub(super) enum JsonError {
+pub(crate) enum JsonError {
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
     #[error("proto: syntax error (line {0}): {1}")]
@@ -43,7 +43,7 @@ pub(super) enum JsonError {
 
 /// Appends the first JSON value in `text` to `encoded` as protobuf. Empty input counts as `{}`.
 /// Returns a description of the first few names that were ignored.
-pub(super) fn read(
+pub(crate) fn read(
     descriptor: &MessageDescriptor,
     text: &[u8],
     encoded: &mut Vec<u8>,
