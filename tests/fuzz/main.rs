@@ -14,7 +14,7 @@ use rand::{Rng as _, SeedableRng as _};
 // The client of `tests/h2` imports `frames` and `service` from the crate's root.
 use targets::{Target, frames, service};
 
-/// About a second for each target, without optimisation.
+/// Less than a second for each target, without optimisation.
 const MUTATIONS: usize = 2000;
 
 #[test]

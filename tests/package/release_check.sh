@@ -28,6 +28,9 @@ pass "a failure does not stop the later steps"
 while read -r step _; do grep -q "^$step:" "$repository/Makefile"; done <made
 pass "each step is a target"
 
+contains "the status" FAILED "$(check --status)"
+equals "the steps of --status" "" "$(<made)"
+
 rm space.fails
 check >/dev/null
 equals "the resumed steps" 'space stele' "$(<made)"
