@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use axum::BoxError;
 use bytes::Bytes;
 use prost_reflect::MessageDescriptor;
+use tower::BoxError;
 
 use crate::api::web::gateway::{json, writer};
 use crate::cluster::consensus::{
@@ -33,7 +33,7 @@ pub fn peer_gone(inbox: &consensus::PeerInbox, id: u64) {
 }
 
 /// Polls a call, and withdraws its command if raft does not have it, as a detour does.
-pub fn redirect(consensus: &Consensus, now: Instant, poll: impl FnOnce()) {
+pub fn send_away(consensus: &Consensus, now: Instant, poll: impl FnOnce()) {
     let mut batch = ProposalBatch::new(consensus.clone());
     // The caller has its own timeout.
     let _timeout = batch.redirect(now.into(), poll);

@@ -254,7 +254,7 @@ impl World {
             .expect("a crash ends its calls");
         let mut polled = Poll::Pending;
         // At the clock's start, no timeout has passed.
-        stele::internals::redirect(&life.consensus, self.around.clock.start(), || {
+        stele::internals::send_away(&life.consensus, self.around.clock.start(), || {
             let mut context = Context::from_waker(Waker::noop());
             polled = in_flight.asking.as_mut().poll(&mut context);
         });
