@@ -281,10 +281,12 @@ async fn writes_go_on_without_the_archive_and_a_long_outage_leaves_a_gap() {
             .unwrap()
             .contains("the archive has a gap")
     );
-    // The segments before the gap are checked too.
-    let is_segment = |path: &std::path::PathBuf| path.parent().unwrap().ends_with("log");
-    let mut segments = place.objects().into_iter().filter(is_segment);
-    fs::write(segments.nth(1).unwrap(), "").unwrap();
+    // The segments before the gap are checked too. Damage the last of them, because an earlier one
+    // is not needed if the next repeats its entries.
+    let segments = place.objects_in("log");
+    let first_run = segments[0].parent();
+    let last = segments.iter().rfind(|path| path.parent() == first_run);
+    fs::write(last.unwrap(), "").unwrap();
     assert!(
         place
             .tool("verify", &[])
