@@ -133,8 +133,8 @@ pub(super) async fn open(
     later: impl Stream<Item = RequestUnion> + Send + 'static,
 ) -> Result<Streaming<WatchResponse>, CallError> {
     let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(later);
-    let request = requiring_leader(requests.map(|it| WatchRequest {
-        request_union: Some(it),
+    let request = requiring_leader(requests.map(|message| WatchRequest {
+        request_union: Some(message),
     }));
     let mut client = WatchClient::new(link).max_decoding_message_size(usize::MAX);
     Ok(client.watch(request).await?.into_inner())

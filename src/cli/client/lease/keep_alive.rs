@@ -1,7 +1,7 @@
 //! `lease keep-alive`: renews a lease three times per TTL.
 //!
-//! It renews through all endpoints at once, so a frozen member costs no time. Another thread than
-//! the one that renews does the printing, so a blocked terminal cannot lose the lease.
+//! It renews through all endpoints at once, so a frozen member costs no time. One thread renews
+//! and another prints, so a blocked terminal cannot lose the lease.
 //!
 //! Like etcdctl, it also ends if no renewal succeeds for a whole TTL, because a script must then
 //! assume that the lease is lost.
