@@ -97,6 +97,8 @@ async fn upload(
                     && group.iter().all(|old| old.end.index < next.first),
                 "a merged segment covers its group"
             );
+            // A segment without a proposal reaches back to the last one. The chain still lists it.
+            group.retain(|old| old.first >= segment.name.first);
             // A group is deleted only after the next merge. If this leader was just deposed, its
             // successor continues from the middle of the group, and never uses the merged segment.
             let deletable = mem::replace(&mut last_merged, group.clone());
