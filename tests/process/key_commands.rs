@@ -198,6 +198,10 @@ impl Running {
         command.stdout(File::create(output).unwrap());
         Running(command.stderr(Stdio::null()).spawn().unwrap())
     }
+
+    pub fn process_id(&self) -> u32 {
+        self.0.id()
+    }
 }
 
 impl Drop for Running {

@@ -3,10 +3,13 @@
 
 use std::fs::{self, File};
 use std::process::Command;
+use std::time::Duration;
 
 use crate::command_line::output_of;
 use crate::key_commands::{Running, check, shell, start, wait_for_text};
 use crate::support::process::{Program, Server};
+use crate::support::proxy::{Mode, Network, Proxy};
+use crate::support::wait::Wait;
 
 fn txn(server: &Server, input: impl AsRef<[u8]>) -> (i32, String) {
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -170,4 +173,45 @@ async fn keep_alive_does_not_wait_for_a_frozen_member_or_for_its_reader() {
     );
     let (_, text) = output_of(&mut shell(&server, &line));
     assert!(text.contains("remaining"), "{text}");
+}
+
+/// Runs `lease keep-alive`, and returns its second line. After the first, responses get the `mode`.
+async fn second_line_of_keep_alive(ttl_seconds: u32, mode: Mode) -> String {
+    const SERVER: usize = 0;
+    const CLIENT: usize = 1;
+    let server = start().await;
+    let network = Network::new();
+    let address = server.url().replace("http://", "");
+    let proxy = Proxy::start(&network, SERVER, &address).unwrap();
+    let url = proxy.url();
+    let id = grant(&server, ttl_seconds);
+
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let line = format!(r#"env ETCDCTL_ENDPOINTS={url} "$STELE" lease keep-alive {id} 2>&1"#);
+    let renewing = Running::start(&server, &line, output.path());
+    network.register(CLIENT, renewing.process_id());
+    let first_line = wait_for_text(output.path(), &format!("TTL({ttl_seconds})\n")).await;
+
+    network.set(SERVER, CLIENT, mode);
+    let wait = Wait::until("the command has printed a second line").every_ms(50);
+    loop {
+        let text = fs::read_to_string(output.path()).unwrap();
+        if let Some((second_line, _)) = text[first_line.len()..].split_once('\n') {
+            return second_line.to_owned();
+        }
+        wait.again(text).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_alive_accepts_an_answer_after_more_than_a_third_of_the_ttl() {
+    let delay = Mode::Delay(Duration::from_millis(4_200));
+    let line = second_line_of_keep_alive(12, delay).await;
+    assert!(line.contains("keepalived"), "{line}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_alive_leaves_a_silent_connection() {
+    let line = second_line_of_keep_alive(21, Mode::Hold).await;
+    assert!(line.contains("timed out; reconnecting"), "{line}");
 }

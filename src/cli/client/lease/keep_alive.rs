@@ -24,6 +24,9 @@ use crate::proto::client::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveRe
 /// The pause before a reconnect, and between checks of the deadline. The shortest TTL is 2 s.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// By default, a member answers or fails a renewal within 7 s. Longer silence means a dead connection.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// Further lines are dropped while the output is blocked, as in etcd's Go client.
 const MAX_WAITING_LINES: usize = 16;
 
@@ -128,7 +131,7 @@ impl LeaseRenewer {
     }
 
     async fn renew_repeatedly(&self, link: Link) -> Result<(), CallError> {
-        while let Some(renewal) = self.renew_in_time(link.clone()).await? {
+        while let Some(renewal) = renew_in_time(link.clone(), self.id).await? {
             let ttl = Duration::from_secs(renewal.ttl.unsigned_abs());
             let interval = ttl / 3;
             let now = Instant::now();
@@ -148,16 +151,15 @@ impl LeaseRenewer {
         Ok(())
     }
 
-    /// After the pause and an unanswered renewal, a third of the TTL is left for a new connection.
-    async fn renew_in_time(&self, link: Link) -> Result<Option<LeaseKeepAliveResponse>, CallError> {
-        let answer = timeout(self.patience.get() / 3, renew(link, self.id)).await;
-        answer.map_err(|_| CallError::other("the renewal timed out"))?
-    }
-
     fn print(&self, line: RenewerOutput) {
         // This fails only while the output is blocked or closed.
         let _ = self.lines.try_send(line);
     }
+}
+
+async fn renew_in_time(link: Link, id: i64) -> Result<Option<LeaseKeepAliveResponse>, CallError> {
+    let answer = timeout(RENEWAL_TIMEOUT, renew(link, id)).await;
+    answer.map_err(|_| CallError::other("the renewal timed out"))?
 }
 
 /// Returns `None` if the lease does not exist.
