@@ -12,6 +12,8 @@
 # STELE_ETCD_TESTS          only tests whose package/name matches this extended regular
 #                           expression, such as 'common/TestKV' or 'AutoTLS'
 # STELE_ETCD_TESTS_SECONDS  longest time for one test (default 300)
+# STELE_ETCD_TESTS_RESUME   a file that lists the finished tests. The next run with this file runs only
+#                           the failed and remaining ones. A run that passes deletes it.
 # STELE_BINARY              another build, or real etcd to confirm the entries that
 #                           say "with etcd too"
 # STELE_EXPECTED            another list of expectations, /dev/null for none
@@ -178,6 +180,7 @@ judge() {
         fi
         ((${#well[@]} == 0)) || surprises+=("passed against expectation:" "${well[@]/#/    }")
     fi
+    [[ $said == FAILED ]] || echo "$package/$test" >>"$finished"
     printf '%s/%s: %s, %d s\n' "$package" "$test" "$said" $((SECONDS - begun))
 }
 
@@ -190,8 +193,9 @@ declare -A list
 read_list
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
+finished=${STELE_ETCD_TESTS_RESUME:-$scratch/finished}
 
-passed=0 failed=0 skipped=0 known=0
+passed=0 failed=0 skipped=0 known=0 earlier=0
 surprises=()
 mapfile -t tests < <(grep -E -- "$only" <<<"$all_tests")
 ((${#tests[@]} > 0)) || die "no test matches $only"
@@ -206,11 +210,17 @@ for test in "${tests[@]}"; do
         printf '%s: skipped by the list\n' "$test"
         continue
     fi
+    if grep -qsxF "$test" "$finished"; then
+        earlier=$((earlier + 1))
+        continue
+    fi
     run_one "${test%%/*}" "${test#*/}" "$log"
     judge "${test%%/*}" "${test#*/}" "$log"
 done
 
 ((${#surprises[@]} == 0)) || printf '%s\n' "" "${surprises[@]}"
 printf '\n%d failed as %s says\n' "$known" "${expected#"$repository/"}"
+((earlier == 0)) || echo "$earlier went as expected in an earlier run"
 printf '%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"
-((failed == 0))
+((failed == 0)) || exit 1
+rm -f "$finished"

@@ -34,9 +34,15 @@ fingerprint() {
 has_passed() { grep -qs '^passed' "$results/$1.result"; }
 
 make_step() {
-    # `clients` and `older-etcd` are steps of their own.
     local options=(--no-print-directory)
-    [[ $1 != compat ]] || options+=(--assume-old=clients --assume-old=older-etcd)
+    case $1 in
+    # `clients` and `older-etcd` are steps of their own.
+    compat) options+=(--assume-old=clients --assume-old=older-etcd) ;;
+    # No check of this suite uses etcd's results.
+    control-plane) options+=(OPTIONS='--targets stele') ;;
+    # The full half hour is for a changed parser.
+    fuzz) options+=(STELE_FUZZ_SECONDS=120) ;;
+    esac
     if is_among "$1" "${RELEASE_STEPS[@]}"; then
         STELE_BINARY=$binary make "${options[@]}" "$1"
     elif [[ $1 == portable ]]; then
@@ -50,6 +56,8 @@ run_step() {
     local begun=$SECONDS result=passed
     echo "== make $1, with its output in $results/$1.log"
     rm -f "$results/$1.result"
+    # A failure that the next attempt does not repeat must still be explained.
+    [[ ! -f $results/$1.log ]] || cat "$results/$1.log" >>"$results/$1.earlier.log"
     make_step "$1" >"$results/$1.log" 2>&1 </dev/null || result=FAILED
     if [[ $(fingerprint) != "$product" ]]; then
         echo "The product has changed during the check, so this result does not count. Run it again." >&2
@@ -92,6 +100,7 @@ mkdir -p "$results"
 [[ -s $results/commit ]] || git rev-parse --short HEAD >"$results/commit"
 STELE_GIT_SHA=$(<"$results/commit")
 export STELE_GIT_SHA
+export STELE_ETCD_TESTS_RESUME=$results/etcd-tests.finished
 
 trap print_table EXIT
 if is_among --status "$@"; then exit; fi
