@@ -343,27 +343,27 @@ upgrade: prerequisites ## a rolling upgrade from the former release, which is bu
 	STELE_FORMER_BINARY=$$former $(cargo_test) --test formats --test archive -- --ignored --nocapture upgrade::
 
 .PHONY: bench
-bench: server etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under an hour
+bench: $(chosen_server) etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under an hour
 	$(load) -- $(OPTIONS)
 
 .PHONY: bench-quick
-bench-quick: server etcd ## etcd and stele side by side, with small data and short rounds: under 10 minutes
+bench-quick: $(chosen_server) etcd ## etcd and stele side by side, with small data and short rounds: under 10 minutes
 	$(load) -- --quick
 
 .PHONY: bench-scale
-bench-scale: server etcd ## memory, lists and restarts with ten million keys
+bench-scale: $(chosen_server) etcd ## memory, lists and restarts with ten million keys
 	$(load) -- --scale
 
 .PHONY: bench-cluster
-bench-cluster: server etcd ## three members of etcd and of stele: puts, gets, a new member
+bench-cluster: $(chosen_server) etcd ## three members of etcd and of stele: puts, gets, a new member
 	$(load) -- --cluster
 
 .PHONY: bench-etcd
-bench-etcd: server etcd ## etcd's own load generator on etcd and on stele: 15 minutes
-	scripts/etcd-benchmark.sh $(reference) $(server)
+bench-etcd: $(chosen_server) etcd ## etcd's own load generator on etcd and on stele: 15 minutes
+	scripts/etcd-benchmark.sh $(reference) $${STELE_BINARY:-$(server)}
 
 .PHONY: bench-kubernetes
-bench-kubernetes: server etcd ## the load of a Kubernetes cluster on etcd and stele, over time: 5 minutes; OPTIONS=--help
+bench-kubernetes: $(chosen_server) etcd ## the load of a Kubernetes cluster on etcd and stele, over time: 5 minutes; OPTIONS=--help
 	@[[ -n "$${STELE_NOTHING_BINARY:-}" || '$(findstring nothing,$(OPTIONS))' == '' ]] || $(MAKE) nothing
 	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
 	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
