@@ -12,8 +12,8 @@
 # STELE_ETCD_TESTS          only tests whose package/name matches this extended regular
 #                           expression, such as 'common/TestKV' or 'AutoTLS'
 # STELE_ETCD_TESTS_SECONDS  longest time for one test (default 300)
-# STELE_ETCD_TESTS_RESUME   a file that lists the finished tests. The next run with this file runs only
-#                           the failed and remaining ones. A run that passes deletes it.
+# STELE_ETCD_TESTS_RESUME   a file that lists the passed tests, which the next run leaves out. A run
+#                           that passes deletes it. Use one file for each binary.
 # STELE_BINARY              another build, or real etcd to confirm the entries that
 #                           say "with etcd too"
 # STELE_EXPECTED            another list of expectations, /dev/null for none
@@ -180,7 +180,7 @@ judge() {
         fi
         ((${#well[@]} == 0)) || surprises+=("passed against expectation:" "${well[@]/#/    }")
     fi
-    [[ $said == FAILED ]] || echo "$package/$test" >>"$finished"
+    [[ $said != passed ]] || echo "$package/$test" >>"$finished"
     printf '%s/%s: %s, %d s\n' "$package" "$test" "$said" $((SECONDS - begun))
 }
 
@@ -220,7 +220,7 @@ done
 
 ((${#surprises[@]} == 0)) || printf '%s\n' "" "${surprises[@]}"
 printf '\n%d failed as %s says\n' "$known" "${expected#"$repository/"}"
-((earlier == 0)) || echo "$earlier went as expected in an earlier run"
+((earlier == 0)) || echo "$earlier passed in an earlier run"
 printf '%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"
 ((failed == 0)) || exit 1
 rm -f "$finished"

@@ -97,7 +97,13 @@ results=$target/release-check/$product
 binary=${trial_binary:-$results/stele}
 mkdir -p "$results"
 # The binary contains this, so a new commit of the same product would cause a new build.
-[[ -s $results/commit ]] || git rev-parse --short HEAD >"$results/commit"
+if [[ ! -s $results/commit ]]; then
+    if [[ -n $(git status --porcelain -- "${PRODUCT[@]}") ]]; then
+        echo "The product has uncommitted changes. Commit them, because the binary names its commit." >&2
+        exit 1
+    fi
+    git rev-parse --short HEAD >"$results/commit"
+fi
 STELE_GIT_SHA=$(<"$results/commit")
 export STELE_GIT_SHA
 export STELE_ETCD_TESTS_RESUME=$results/etcd-tests.finished

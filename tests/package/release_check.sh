@@ -13,7 +13,11 @@ install -D -t scripts "$repository/scripts/release-check.sh"
 install -D /dev/null src/main.rs
 install -D /dev/null "target/portable/$(dpkg --print-architecture)/stele"
 git init --quiet
-git -c user.name=test -c user.email=test@localhost commit --quiet --no-gpg-sign --allow-empty --message test
+commit() {
+    git add src
+    git -c user.name=test -c user.email=test@localhost commit --quiet --no-gpg-sign --message test
+}
+commit
 printf '.DEFAULT:\n\t@echo $@ $(notdir $(STELE_BINARY)) $(STELE_SPACE_SHORT) >>made; test ! -e $@.fails\n' >Makefile
 check() { : >made && scripts/release-check.sh target "$@"; }
 
@@ -37,6 +41,8 @@ equals "the resumed steps" 'space stele' "$(<made)"
 pass "only the failed step is repeated"
 
 echo changed >src/main.rs
+fails_with "an uncommitted change" "Commit them" check
+commit
 fails_with "a suite without its binary" "needs the binary" check crash
 check >/dev/null
 equals "the steps after a change" "$all" "$(<made)"
