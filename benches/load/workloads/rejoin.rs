@@ -26,11 +26,12 @@ pub async fn run(target: &mut Target) -> Sample {
         is_learner: false,
     };
     // The cluster refuses to add a member until the existing members have been connected for five
-    // seconds.
+    // seconds. etcd derives the id from the current second, so it may also choose the removed id.
     let wait = Wait::until("the member is added").every_ms(200);
     while let Err(status) = cluster.member_add(add.clone()).await {
         let is_early = status.message().contains("unhealthy cluster");
-        assert!(is_early, "cannot add the member: {status}");
+        let is_removed_id = status.message().contains("member not found");
+        assert!(is_early || is_removed_id, "cannot add the member: {status}");
         wait.again(status).await;
     }
     if let Some(membership) = &mut lost.settings_mut().membership {
