@@ -254,7 +254,7 @@ diff: $(if $(STELE_SERVER),,quick-server) etcd ## REQ='put a 1 ; get a': etcd's 
 	@STELE_REFERENCE=$(reference) CARGO_TARGET_DIR=$(target) scripts/diff.sh '$(REQ)'
 
 .PHONY: etcd-tests
-etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, over an hour; STELE_ETCD_TESTS='TestKV' for some
+etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, in 40 minutes; STELE_ETCD_TESTS='TestKV' for some
 	@[[ -n "$${STELE_BINARY:-}" ]] || $(cargo) build $(cargo_flags) $(test_features) --bin stele
 	@go=$$(scripts/install-go.sh); PATH="$$go:$$PATH" CARGO_TARGET_DIR=$(target) \
 	    STELE_BINARY=$${STELE_BINARY:-$(target)/quick/stele} scripts/etcd-tests.sh $(reference)
