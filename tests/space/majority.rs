@@ -1,6 +1,5 @@
 //! Three members with default options, of which no majority has room.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -34,27 +33,15 @@ async fn equal_volumes_raise_the_alarm_and_recover_after_a_deletion() {
 pub async fn run_away_on(volumes: [Volume; 3]) {
     /// Together they have 20 MiB in flight.
     const WRITERS: usize = 320;
-    const MIN_WRITES: usize = (110 << 20) / WRITE_BYTES;
     let mut cluster = start_on(&volumes).await;
     let client = cluster.servers[0].client();
-    for round in 0..2 {
-        let total = Cell::new(0);
-        let fill = async |mut number: usize| {
-            let wait = Wait::until("the deleted keys' space is free").every_ms(500);
+    for _ in 0..2 {
+        let fill = async |first: usize| {
+            let mut written = 0;
             loop {
-                match client.write(number, LARGE).await {
-                    Ok(()) => {
-                        number += WRITERS;
-                        total.set(total.get() + 1);
-                    }
-                    Err(status) if status.message() == NO_SPACE => {
-                        if total.get() > MIN_WRITES {
-                            return;
-                        }
-                        // The rewrite after the compaction may still be running.
-                        assert!(round > 0, "an alarm after {} writes", total.get());
-                        wait.again(total.get()).await;
-                    }
+                match client.write(first + written * WRITERS, LARGE).await {
+                    Ok(()) => written += 1,
+                    Err(status) if status.message() == NO_SPACE => return written,
                     // On a busy machine, a put can wait for too long near a full disk.
                     Err(status) => {
                         assert!(status.message().ends_with("too many requests"), "{status}");
@@ -62,12 +49,19 @@ pub async fn run_away_on(volumes: [Volume; 3]) {
                 }
             }
         };
-        join_all((0..WRITERS).map(fill)).await;
-        assert_eq!(client.count_at(0).await.unwrap(), total.get());
+        let total: usize = join_all((0..WRITERS).map(fill)).await.into_iter().sum();
+        assert!(total * WRITE_BYTES > 110 << 20, "{total}");
+        assert_eq!(client.count_at(0).await.unwrap(), total);
         let revision = client.delete_runaway().await;
         // Only a deletion during the alarm compacts the history, and a flush can end the alarm.
         if client.alarm(AlarmAction::Get, 0).await.is_empty() {
             client.try_compact(revision).await.unwrap();
+            let wait = Wait::until("the compaction has freed the space");
+            for volume in &volumes {
+                while volume.free_mib() < 200 {
+                    wait.again(volume.free_mib()).await;
+                }
+            }
         }
         client.wait_for_room().await;
         cluster.assert_running();
