@@ -181,8 +181,7 @@ async fn second_line_of_keep_alive(ttl_seconds: u32, mode: Mode) -> String {
     const CLIENT: usize = 1;
     let server = start().await;
     let network = Network::new();
-    let address = server.url().replace("http://", "");
-    let proxy = Proxy::start(&network, SERVER, &address).unwrap();
+    let proxy = Proxy::start(&network, SERVER, &server.address()).unwrap();
     let url = proxy.url();
     let id = grant(&server, ttl_seconds);
 
