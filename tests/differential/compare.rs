@@ -1,7 +1,8 @@
 //! Decides whether a request has equivalent outcomes on the *reference* (real etcd) and on the
 //! *subject* (the server under test).
 //!
-//! Besides the fields that [`Outcome`] masks, three differences are allowed:
+//! Besides the fields that [`Outcome`] masks, four differences are allowed:
+//! - With `keys_only`, etcd 3.7 leaves out the leases (RNG-20).
 //! - Keys that tie under a range's sort target may come in any order (RNG-16). If a limit cuts
 //!   through a tie, any of those keys may be returned.
 //! - A body that etcd cannot decode must fail with the same code, but the text may differ.
@@ -110,6 +111,12 @@ fn compare_ranges(
     reference: &RangeResponse,
     subject: &RangeResponse,
 ) -> Verdict {
+    let mut subject = subject.clone();
+    if request.keys_only && reference.kvs.iter().all(|kv| kv.lease == 0) {
+        subject.kvs.iter_mut().for_each(|kv| kv.lease = 0);
+    }
+    let subject = &subject;
+
     if reference == subject {
         return Verdict::Same;
     }

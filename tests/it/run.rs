@@ -117,7 +117,7 @@ async fn run_file(
     record: bool,
 ) -> Result<(), Failure> {
     let mut script = Script::parse(&std::fs::read_to_string(path).context("cannot read it")?);
-    if program == Program::Etcd && !script.directives("etcd-crashes").is_empty() {
+    if program == Program::Etcd && !script.directives("etcd-differs").is_empty() {
         return Ok(());
     }
     let mut all_flags = script.server_flags();

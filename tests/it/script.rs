@@ -62,7 +62,7 @@ impl Paragraph {
 
     /// False if the paragraph contains only comments and directives.
     pub(crate) fn has_commands(&self) -> bool {
-        const DIRECTIVES: [&str; 3] = ["server ", "logs ", "etcd-crashes"];
+        const DIRECTIVES: [&str; 3] = ["server ", "logs ", "etcd-differs"];
         match &self.lines[..] {
             [line] if DIRECTIVES.iter().any(|word| line.starts_with(word)) => false,
             lines => !lines.iter().all(|line| line.starts_with('#')),

@@ -15,20 +15,13 @@ impl Buffer {
     const MAX_CHUNK_LEN: usize = 1 << 20;
 
     pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        self.copy_parts(&[bytes])
-    }
-
-    /// The concatenation of `parts`.
-    pub(super) fn copy_parts(&mut self, parts: &[&[u8]]) -> Bytes {
-        let len: usize = parts.iter().map(|part| part.len()).sum();
+        let len = bytes.len();
         if self.chunk.capacity() - self.chunk.len() < len {
             self.chunk = BytesMut::with_capacity(self.next_chunk_len.max(len));
             self.next_chunk_len =
                 (self.next_chunk_len * 2).clamp(Buffer::FIRST_CHUNK_LEN, Buffer::MAX_CHUNK_LEN);
         }
-        for part in parts {
-            self.chunk.put_slice(part);
-        }
+        self.chunk.put_slice(bytes);
         self.chunk.split().freeze()
     }
 }
@@ -41,7 +34,7 @@ mod tests {
     fn copies_share_chunks_and_keep_their_bytes() {
         let mut buffer = Buffer::default();
         let copies: Vec<Bytes> = (0..2000u32)
-            .map(|n| buffer.copy_parts(&[&n.to_be_bytes(), b"!"]))
+            .map(|n| buffer.copy(&[&n.to_be_bytes()[..], b"!"].concat()))
             .collect();
         let large = buffer.copy(&vec![7; 3 << 20]);
         assert_eq!(large.len(), 3 << 20);

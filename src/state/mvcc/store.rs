@@ -278,7 +278,7 @@ impl Store {
         };
         let values = Values::of(columns);
         let read = || {
-            let mut result = select::select_one(stored, values, request, revision)?;
+            let mut result = select::select_one(stored, request, revision)?;
             for kv in &mut result.kvs {
                 *kv = values.resolve(std::mem::take(kv))?;
             }

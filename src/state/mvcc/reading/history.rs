@@ -27,7 +27,9 @@ const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 pub(super) struct HistorySource<'a> {
     walk: Walk<'a>,
     live: Rows<'a>,
+    /// Ends at `end`, or else at the end of `range`.
     deleted: Rows<'a>,
+    range: KeyRange<'a>,
     /// The `end` argument of the last seek.
     end: Option<Vec<u8>>,
     counts: &'a Counts,
@@ -55,6 +57,7 @@ impl<'a> HistorySource<'a> {
             },
             live: snapshot.rows(Column::Current, range.bounds()),
             deleted: snapshot.rows(Column::Deleted, range.deleted_bounds()),
+            range: *range,
             end: None,
             counts,
             keys_read: 0,
@@ -98,9 +101,7 @@ impl<'a> HistorySource<'a> {
         let is_before_end = |key: &[u8]| self.end.as_deref().is_none_or(|end| key < end);
         let live = self.live.row()?.filter(|(key, _)| is_before_end(key));
         let deleted = match self.deleted.row()? {
-            Some((key, at)) => {
-                Some((keys::parse_deleted_by_key(key)?, at)).filter(|(key, _)| is_before_end(key))
-            }
+            Some((key, at)) => Some((keys::parse_deleted_by_key(key)?, at)),
             None => None,
         };
         let sub = match (live, deleted) {
@@ -133,6 +134,16 @@ impl<'a> HistorySource<'a> {
 
 impl<'a> Source<'a> for HistorySource<'a> {
     fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError> {
+        // `Deleted` knows no gaps. Only the iterator's own bound keeps a seek from walking over all
+        // tombstones after `end`.
+        if end != self.end.as_deref() {
+            let bounds = match end {
+                Some(end) => Bounds::until(keys::deleted_by_key(end)),
+                None => self.range.deleted_bounds(),
+            };
+            self.deleted = self.walk.snapshot.rows(Column::Deleted, bounds);
+        }
+
         self.live.seek(start);
         self.deleted.seek(&keys::deleted_by_key(start));
         self.end = end.map(<[u8]>::to_vec);

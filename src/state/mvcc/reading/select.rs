@@ -12,6 +12,7 @@
 //! `keys_only` copies records without parsing them, into a few large buffers. A *stub* is a record
 //! without its large value, which is stored separately.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -85,7 +86,6 @@ pub(crate) type OnProgress<'a> = dyn FnMut(RangeProgress) -> ControlFlow<()> + '
 /// contain a stub.
 pub(crate) fn select_one(
     stored: Option<Bytes>,
-    values: Values<'_>,
     request: &RangeRequest,
     revision: i64,
 ) -> Result<RangeResult, ReadError> {
@@ -100,12 +100,9 @@ pub(crate) fn select_one(
         && plan.passes(&request.key, &stored)?
     {
         if request.keys_only {
-            stored = stored.slice_ref(plan.content_of(&request.key, &stored)?);
+            stored = without_value(&request.key, &stored)?.into_owned().into();
         }
-        if plan.content == Content::WholeThenValueDropped {
-            stored = values.resolve(stored)?;
-        }
-        result.kvs = plan.finish(vec![stored])?;
+        result.kvs = vec![stored];
     }
     Ok(result)
 }
@@ -171,10 +168,9 @@ enum Direction {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Content {
     Whole,
-    /// For a `keys_only` request: the key, revisions and version, but no lease (RNG-20).
-    BeforeValue,
-    /// For a `keys_only` request that sorts by value. The value is dropped after the sort, but the
-    /// lease stays (RNG-20, RNG-21).
+    /// For a `keys_only` request.
+    WithoutValue,
+    /// For a `keys_only` request that sorts by value. The value is dropped after the sort (RNG-21).
     WholeThenValueDropped,
 }
 
@@ -198,7 +194,7 @@ impl<'a> Plan<'a> {
         let content = match (request.keys_only, target) {
             (false, _) => Content::Whole,
             (true, SortTarget::Value) => Content::WholeThenValueDropped,
-            (true, _) => Content::BeforeValue,
+            (true, _) => Content::WithoutValue,
         };
         let direction = match (order, target, limit) {
             (SortOrder::Descend, SortTarget::Key, Some(_)) => Direction::Backwards,
@@ -238,12 +234,11 @@ impl<'a> Plan<'a> {
     }
 
     #[inline]
-    fn content_of<'r>(&self, key: &[u8], stored: &'r [u8]) -> Result<&'r [u8], ReadError> {
-        if self.content != Content::BeforeValue {
-            return Ok(stored);
+    fn content_of<'r>(&self, key: &[u8], stored: &'r [u8]) -> Result<Cow<'r, [u8]>, ReadError> {
+        match self.content {
+            Content::WithoutValue => without_value(key, stored),
+            Content::Whole | Content::WholeThenValueDropped => Ok(Cow::Borrowed(stored)),
         }
-        let fields = fields(key, stored)?;
-        Ok(&fields.record[..fields.before_value])
     }
 
     /// Applies the limit, and drops values that only the sort needed.
@@ -254,10 +249,7 @@ impl<'a> Plan<'a> {
         if self.content == Content::WholeThenValueDropped {
             let mut buffer = Buffer::default();
             for kv in &mut kvs {
-                let fields = fields(&[], kv)?;
-                let (before, after) = (fields.before_value, fields.after_value);
-                let parts = [&fields.record[..before], &fields.record[after..]];
-                *kv = buffer.copy_parts(&parts);
+                *kv = buffer.copy(&without_value(&[], kv)?);
             }
         }
         Ok(kvs)
@@ -353,7 +345,9 @@ impl<'a, 'p> Selection<'a, 'p> {
     #[inline]
     fn add(&mut self, row: LiveKey<'_>) -> Result<(), ReadError> {
         let Some(ranking) = &mut self.ranking else {
-            let stored = self.buffer.copy(self.plan.content_of(row.key, row.stored)?);
+            let stored = self
+                .buffer
+                .copy(&self.plan.content_of(row.key, row.stored)?);
             self.so_far = self.so_far.plus(RangeProgress::of(&stored));
             self.records.push(stored);
             return Ok(());
@@ -362,7 +356,7 @@ impl<'a, 'p> Selection<'a, 'p> {
             SortTarget::Value => self.values.whole(row.stored)?,
             _ => Whole::Borrowed(row.stored),
         };
-        ranking.offer(self.plan.content_of(row.key, &stored)?)?;
+        ranking.offer(&self.plan.content_of(row.key, &stored)?)?;
         self.so_far = RangeProgress {
             records: ranking.len(),
             bytes: ranking.bytes,
@@ -374,6 +368,17 @@ impl<'a, 'p> Selection<'a, 'p> {
     fn into_records(self) -> Vec<Bytes> {
         self.ranking.map_or(self.records, Ranking::into_records)
     }
+}
+
+/// The record for `keys_only`. It keeps its lease, as in etcd 3.6 (RNG-20).
+fn without_value<'r>(key: &[u8], stored: &'r [u8]) -> Result<Cow<'r, [u8]>, ReadError> {
+    let fields = fields(key, stored)?;
+    let head = &fields.record[..fields.before_value];
+    let lease = &fields.record[fields.after_value..];
+    Ok(match lease.is_empty() {
+        true => Cow::Borrowed(head),
+        false => Cow::Owned([head, lease].concat()),
+    })
 }
 
 /// Parses a record. `key` is used only in the error message, and may be empty if it is unknown.

@@ -2,7 +2,7 @@
 //! in number order and defaults left out.
 //!
 //! The same bytes are stored, sent and hashed. A list can therefore copy records without parsing
-//! them, and `keys_only` just truncates each record.
+//! them, and `keys_only` just cuts the value out of each record.
 //!
 //! # Stubs
 //!

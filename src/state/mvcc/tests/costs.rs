@@ -376,3 +376,20 @@ fn background_work_on_long_keys_takes_small_steps() {
     }
     assert!(removal_steps >= 3, "the removal took {removal_steps} steps");
 }
+
+#[test]
+fn a_descending_page_at_an_old_revision_after_deletions() {
+    const KEYS: usize = 2000;
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", KEYS, 1);
+    fixture.delete("a/", "a0");
+    fill(&mut fixture, "a", KEYS, 1);
+    let request = RangeRequest {
+        sort_order: SortOrder::Descend.into(),
+        ..list("a/", "a0", fixture.store.revision(), KEYS as i64)
+    };
+    fixture.put("other", "");
+    assert_touches_at_most(20 * KEYS as u64, || {
+        assert_eq!(fixture.store.range(&request).unwrap().kvs.len(), KEYS);
+    });
+}

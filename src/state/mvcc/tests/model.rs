@@ -194,9 +194,6 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                if target != 4 {
-                    kv.lease = 0;
-                }
             }
         }
         let kvs = kvs.iter().map(|kv| kv.encode_to_vec().into()).collect();

@@ -223,7 +223,7 @@ impl<'a> Staged<'a> {
     /// Answers a request for one key. The result may contain a stub.
     fn select_one(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
         let stored = self.state(&request.key)?.stored().cloned();
-        select::select_one(stored, self.values(), request, self.revision())
+        select::select_one(stored, request, self.revision())
     }
 
     fn values(&self) -> Values<'_> {
