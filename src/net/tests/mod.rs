@@ -1,5 +1,6 @@
 //! Tests of the ports with fake services. `tests/it/protocols.rs` tests them on a whole node.
 
+mod early_answers;
 mod ports;
 mod stalls;
 

@@ -7,6 +7,8 @@
 //! learns that its client is gone. But probes such as `nc -N` close that side and then read, so the
 //! wrapper hides the end of the input until a GET or HEAD is answered.
 
+mod request_body;
+
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -34,6 +36,7 @@ use super::drain::{ConnectionGuard, DRAIN_LIMIT};
 use super::services::HttpServices;
 use super::{ClientInfo, ResponseMemory};
 use crate::net::h2::{ConnectionError, End, MAX_HEADER_BYTES, TLS_RECORD_BYTES};
+use request_body::discard_on_drop;
 
 /// How long a client may take to send the headers of a request, as in etcd.
 pub(super) const HEADER_LIMIT: Duration = Duration::from_secs(5 * 60);
@@ -86,10 +89,10 @@ pub(super) async fn serve(
         is_blocked: false,
         expiry: None,
     };
-    let for_upgrades = guard.clone();
+    let for_requests = guard.clone();
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         if request.headers().contains_key(header::UPGRADE) {
-            request.extensions_mut().insert(for_upgrades.clone());
+            request.extensions_mut().insert(for_requests.clone());
             let socket = UpgradedSocket(Arc::clone(&responding));
             request.extensions_mut().insert(socket);
         }
@@ -97,7 +100,8 @@ pub(super) async fn serve(
         let is_probe = matches!(*request.method(), Method::GET | Method::HEAD);
         let (answering, answered) = is_probe.then(oneshot::channel).unzip();
         *responding.answered.lock() = answered;
-        let response = services.call(request.map(Body::new), &client);
+        let request = discard_on_drop(request, services.stall_limit, &for_requests);
+        let response = services.call(request, &client);
         response.map_ok(move |mut response| {
             drop(answering);
             if responding.records.load(Ordering::Relaxed) >= max_records {
