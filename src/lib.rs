@@ -13,7 +13,7 @@
 //! formats               etcd's bytes and files
 //! state                 the data, and how commands change it
 //!
-//! logging, metrics, proto
+//! limits, logging, metrics, proto
 //! ```
 //!
 //! A layer imports only the layers below it. [`net`] serves [`api`] and [`cluster`], and knows no
@@ -33,6 +33,7 @@ pub mod state;
 
 pub mod net;
 
+mod limits;
 pub mod logging;
 pub mod metrics;
 pub mod proto;

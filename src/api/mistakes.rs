@@ -4,44 +4,29 @@
 //! limited: in one minute, each mistake is logged once, and only the first few mistakes are logged.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use crate::limits::{LogLimit, MAX_REASONS};
 
 /// The log message. `stele dev` finds these warnings by it, and repeats them in its summary.
 pub(crate) const MISTAKE_MESSAGE: &str = "a request probably has a mistake";
 
-/// More than a person makes in one request, and too few to flood a log.
-pub(super) const MAX_MISTAKES: usize = 10;
-
-const PERIOD: Duration = Duration::from_secs(60);
+/// A request is searched for no more mistakes than the log would show.
+pub(super) const MAX_MISTAKES: usize = MAX_REASONS;
 
 /// Enough to recognise a key or a name, and short enough for a line.
 const MAX_EXCERPT_BYTES: usize = 100;
 
-/// The mistakes that were logged in the last minute, each with its time.
 #[derive(Default)]
-pub(crate) struct MistakeLog(Mutex<Vec<(String, Instant)>>);
+pub(crate) struct MistakeLog(LogLimit<60>);
 
 impl MistakeLog {
     /// `mistake` says what is wrong, what happens instead, and the way out. It must not contain the
     /// key, or else one mistake on many keys would use up the limit.
     pub(super) fn warn(&self, client: Option<SocketAddr>, mistake: &str, key: Option<&[u8]>) {
-        if self.is_due(mistake, Instant::now()) {
+        if self.0.is_due_for(mistake) {
             let client = client.map_or("unix socket".to_owned(), |address| address.to_string());
             tracing::warn!(client, key = key.map(excerpt), mistake, "{MISTAKE_MESSAGE}");
         }
-    }
-
-    fn is_due(&self, mistake: &str, now: Instant) -> bool {
-        let mut logged = self.0.lock();
-        logged.retain(|(_, time)| now - *time < PERIOD);
-        let is_repeat = logged.iter().any(|(text, _)| text == mistake);
-        if is_repeat || logged.len() == MAX_MISTAKES {
-            return false;
-        }
-        logged.push((mistake.to_owned(), now));
-        true
     }
 }
 
@@ -62,20 +47,6 @@ pub(super) fn excerpt(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_minute_has_each_mistake_once_and_only_a_few() {
-        let log = MistakeLog::default();
-        let start = Instant::now();
-        let due_at = |now| {
-            let twice_each = (0..100).map(|number| (number / 2).to_string());
-            let due: Vec<String> = twice_each.filter(|text| log.is_due(text, now)).collect();
-            due.concat()
-        };
-        assert_eq!(due_at(start), "0123456789");
-        assert_eq!(due_at(start + PERIOD / 2), "");
-        assert_eq!(due_at(start + PERIOD), "0123456789");
-    }
 
     #[test]
     fn an_excerpt_is_short_and_cannot_control_a_terminal() {

@@ -9,20 +9,15 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use parking_lot::Mutex;
 
 use super::escape_controls;
 use super::outbox::Outbox;
 use super::rotation::{RotatingFile, Rotation};
+use crate::limits::LogLimit;
 use crate::metrics;
 
 /// Limit on queued lines: about one second of calls on a busy server.
 const MAX_LINES: usize = 65_536;
-
-/// Minimum time between two error messages about lost lines.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The classes of calls that can be selected for auditing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,16 +107,13 @@ impl AuditLog {
 /// Counts lost lines and reports them at a limited rate.
 #[derive(Default)]
 struct Losses {
-    reported_at: Mutex<Option<Instant>>,
+    report: LogLimit<10>,
 }
 
 impl Losses {
     fn add(&self, reason: impl Display) {
         metrics::STELE_AUDIT_LINES_LOST_TOTAL.inc();
-        let mut reported_at = self.reported_at.lock();
-        if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
-            *reported_at = Some(Instant::now());
-            drop(reported_at);
+        if self.report.is_due() {
             tracing::error!(%reason, "dropping audit log lines");
         }
     }

@@ -7,6 +7,7 @@
 //! Each metric has a static named after it, minus `etcd_`: `SERVER_HAS_LEADER.set(1)` sets
 //! `etcd_server_has_leader`. The statics are global, so members in one test process share them.
 
+mod budgets;
 mod process;
 mod scrape;
 mod spec;
@@ -18,6 +19,7 @@ use prometheus::{
     Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
 };
 
+pub(crate) use budgets::{budget_of_permits, register_budget};
 pub use scrape::render;
 use spec::{Spec, metric, register};
 
@@ -532,6 +534,18 @@ metrics! {
         "stele_certificate_expiry_timestamp_seconds",
         "When the certificate in this option's file expires, in Unix time.",
     ).by(&["option"]);
+    STELE_MEMORY_BUDGET_LIMIT_BYTES: IntGaugeVec = metric(
+        "stele_memory_budget_limit_bytes",
+        "The size of this memory budget.",
+    ).by(&["budget"]);
+    STELE_MEMORY_BUDGET_USED_BYTES: IntGaugeVec = metric(
+        "stele_memory_budget_used_bytes",
+        "The reserved part of this memory budget. It is at the limit while a call waits for memory.",
+    ).by(&["budget"]);
+    STELE_TOO_MANY_REQUESTS_TOTAL: IntCounterVec = metric(
+        "stele_too_many_requests_total",
+        "Calls that this member has refused with the error 'too many requests'.",
+    ).by(&["reason"]);
     STELE_MEMBER_DAMAGED: IntGauge = metric(
         "stele_member_damaged",
         "1 while this member's store or raft log is known to be damaged.",

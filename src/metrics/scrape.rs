@@ -2,7 +2,10 @@
 
 use prometheus::TextEncoder;
 
-use super::{OS_FD_USED, PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL, REGISTRY, process, register_all};
+use super::{
+    OS_FD_USED, PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL, REGISTRY, STELE_MEMORY_BUDGET_LIMIT_BYTES,
+    STELE_MEMORY_BUDGET_USED_BYTES, budgets, process, register_all,
+};
 
 /// All metrics in Prometheus's text format (see [`super::CONTENT_TYPE`]).
 pub fn render() -> String {
@@ -14,6 +17,13 @@ pub fn render() -> String {
     if let Ok(entries) = std::fs::read_dir("/proc/self/fd") {
         OS_FD_USED.set(entries.count() as i64);
     }
+    budgets::visit(|name, limit_bytes, used_bytes| {
+        let limit = STELE_MEMORY_BUDGET_LIMIT_BYTES.with_label_values(&[name]);
+        limit.set(i64::try_from(limit_bytes).unwrap_or(i64::MAX));
+        let used = STELE_MEMORY_BUDGET_USED_BYTES.with_label_values(&[name]);
+        used.set(used_bytes as i64);
+    });
+
     let mut families = REGISTRY.gather();
     families.extend(process::collect());
     families.sort_by(|one, other| one.name().cmp(other.name()));

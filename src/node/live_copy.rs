@@ -35,6 +35,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
+use crate::limits::LogLimit;
 use crate::state::storage::{DataDir, DiskUse, Engine, HeldFiles, Hold, free_bytes, used_bytes};
 
 /// A sign counts for as long as kubeadm retries, plus the time of one copy on a slow disk.
@@ -52,9 +53,6 @@ const DELETION_TIME: Duration = Duration::from_secs(1);
 
 /// So many closed files are observed at once. One that stays is enough.
 const MAX_CLOSED_FILES: usize = 256;
-
-/// A program that keeps opening the placeholder causes one warning in this time.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -83,8 +81,7 @@ struct Holder {
     member_watch: i32,
     format_watch: i32,
     placeholder_watch: i32,
-    /// The time of the last warning about the placeholder.
-    warned_at: Option<Instant>,
+    placeholder_warning: LogLimit<60>,
     /// The time of the last sign of each kind, while it counts.
     listed_at: Option<Instant>,
     read_at: Option<Instant>,
@@ -106,7 +103,7 @@ impl Holder {
             member_watch: watch(data_dir.member_dir())?,
             format_watch: watch(format)?,
             placeholder_watch: watch(placeholder)?,
-            warned_at: None,
+            placeholder_warning: LogLimit::new(),
             events: AsyncFd::with_interest(events, Interest::READABLE)?,
             listed_at: None,
             read_at: None,
@@ -146,11 +143,7 @@ impl Holder {
             let name = event.file_name().map(CStr::to_bytes);
             if [self.format_watch, self.placeholder_watch].contains(&event.wd()) {
                 self.read_at = Some(now);
-                let is_new = self
-                    .warned_at
-                    .is_none_or(|at| at.elapsed() > WARNING_INTERVAL);
-                if event.wd() == self.placeholder_watch && is_new {
-                    self.warned_at = Some(now);
+                if event.wd() == self.placeholder_watch && self.placeholder_warning.is_due() {
                     warn!(
                         "another program has opened member/snap/db, which holds no data; a copy \
                          of that file alone is no backup, so use `etcdctl snapshot save`"

@@ -19,6 +19,7 @@ mod hosts;
 mod key_commands;
 mod leader;
 mod metrics;
+mod overload;
 mod progress;
 mod quotas;
 mod runbooks;

@@ -63,6 +63,7 @@ async fn a_rate_refuses_only_puts_under_its_prefix_before_the_log() {
     assert_eq!(status().await["raftIndex"], before);
     let text = metrics().await;
     assert!(text.contains(&refusals(23)));
+    assert!(text.contains("stele_too_many_requests_total{reason=\"write_rate\"} 23\n"));
     assert!(text.contains("stele_write_rate_max_bytes_per_second{prefix=\"/a/\"} 1\n"));
     let warnings = || {
         let log = std::fs::read_to_string(server.log_path()).unwrap();

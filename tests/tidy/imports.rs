@@ -26,6 +26,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("state", &[]),
     ("net", &[]),
     ("logging", &["state"]),
+    ("limits", &[]),
     ("metrics", &[]),
     ("proto", &[]),
 ];
@@ -33,7 +34,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// The paths that each module may import, without the name of their layer. A path includes
 /// everything below it and nothing else, so `lease::table` does not allow `lease::lessor`.
 const IMPORTS: &[(&str, &[&str])] = &[
-    // Every module may import these (see FOR_ALL), so they must not import any module themselves.
+    // Every module may import these (see FOR_ALL), so they must not import any other module.
+    ("limits", &[]),
     ("metrics", &[]),
     ("proto", &[]),
     // The lowest layer handles only bytes, so it may not import `proto` (see `NO_PROTO`).
@@ -56,6 +58,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "auth::TokenChange",
             "auth::TreeOrder",
             "auth::table",
+            "lease::sizes",
             "lease::table",
             "log_id",
             "mvcc",
@@ -143,6 +146,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::command",
             "mvcc",
             "storage",
+            "watch::Hub",
         ],
     ),
     (
@@ -272,7 +276,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
 ];
 
 /// Every module may import these, except as listed in [`NO_PROTO`].
-const FOR_ALL: &[&str] = &["metrics", "proto"];
+const FOR_ALL: &[&str] = &["limits", "metrics", "proto"];
 
 /// Modules that may not import the generated messages.
 const NO_PROTO: &[&str] = &["bolt", "storage", "logging", "main"];

@@ -132,6 +132,23 @@ fn consensus_does_not_know_what_a_command_means() {
 }
 
 #[test]
+fn only_an_injected_overload_has_no_reason() {
+    let mut wrong = Findings::default();
+    for source in read_sources() {
+        for (line, code) in source.code_lines() {
+            if !source.is_in("api/rpc/faults") && code.contains("status::TOO_MANY_REQUESTS") {
+                wrong.add(
+                    &source,
+                    line,
+                    "call `limits::refuse`, which reports the reason",
+                );
+            }
+        }
+    }
+    wrong.assert_none();
+}
+
+#[test]
 fn files_have_a_module_comment_and_are_short() {
     let mut wrong = Findings::default();
     for source in read_all_sources() {

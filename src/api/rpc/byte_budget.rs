@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::metrics;
+
 /// A semaphore hands out at most `u32::MAX` permits at once, so a permit cannot be a single byte.
 const BYTES_PER_PERMIT: usize = 1 << 10;
 
@@ -17,15 +19,21 @@ pub(crate) struct ByteBudget {
 }
 
 impl ByteBudget {
-    pub(crate) fn new(bytes: usize) -> ByteBudget {
+    /// `name` is the label of the budget's gauges.
+    pub(crate) fn new(name: &'static str, bytes: usize) -> ByteBudget {
         let permits = (bytes / BYTES_PER_PERMIT).clamp(1, u32::MAX as usize);
-        let free = Arc::new(Semaphore::new(permits));
+        let free = metrics::budget_of_permits(name, permits, BYTES_PER_PERMIT);
         ByteBudget { free, permits }
     }
 
     /// The size of the whole budget.
     pub(crate) fn bytes(&self) -> usize {
         self.permits * BYTES_PER_PERMIT
+    }
+
+    /// Also true while a call waits, because it takes the bytes as they become free.
+    pub(crate) fn is_full(&self) -> bool {
+        self.free.available_permits() == 0
     }
 
     pub(crate) async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {

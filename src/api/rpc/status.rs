@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 
 use crate::cluster::consensus::ProposeError;
 use crate::cluster::space::{DeletionRefused, NoSpace};
+use crate::limits::Overloaded;
 use crate::proto::codec::{MAX_MESSAGE_BYTES, TOO_LARGE};
 use crate::state::auth::{AuthError, Denied, IssueError, PasswordError};
 use crate::state::machine::CommandError;
@@ -352,6 +353,12 @@ impl From<AuthError> for Status {
             AuthError::BadHash => NO_PASSWORD_USER,
         }
         .into()
+    }
+}
+
+impl From<Overloaded> for Status {
+    fn from(_: Overloaded) -> Status {
+        TOO_MANY_REQUESTS.into()
     }
 }
 

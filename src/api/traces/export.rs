@@ -17,6 +17,7 @@ use tracing::warn;
 
 use super::otlp::{self, Attribute, ExportRequest, Resource, ResourceSpans, ScopeSpans};
 use super::{Span, TraceSettings};
+use crate::limits::LogLimit;
 use crate::net::Url;
 use crate::net::dial::{self, Dialer, Link};
 
@@ -28,9 +29,6 @@ const BATCH_DELAY: Duration = Duration::from_secs(5);
 /// Timeout for sending a batch. New spans wait in the queue meanwhile.
 const EXPORT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Minimum time between two logged failures, because a collector may be down for days.
-const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-
 /// Export errors need no specific type, because they are only logged.
 type ExportError = Box<dyn Error + Send + Sync>;
 
@@ -41,15 +39,15 @@ pub(super) async fn run(
     dropped: Arc<AtomicU64>,
 ) {
     let mut link = None;
-    let mut reported_at: Option<Instant> = None;
+    // A collector may be down for days.
+    let warning = LogLimit::<60>::new();
     while let Some(batch) = next_batch(&mut queue).await {
         let count = batch.len() as u64;
         let Err(error) = export(&settings, &mut link, batch, EXPORT_LIMIT).await else {
             continue;
         };
         dropped.fetch_add(count, Ordering::Relaxed);
-        if reported_at.is_none_or(|at| at.elapsed() > REPORT_INTERVAL) {
-            reported_at = Some(Instant::now());
+        if warning.is_due() {
             let dropped = dropped.load(Ordering::Relaxed);
             warn!(%error, dropped, "failed to export traces");
         }

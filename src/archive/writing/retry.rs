@@ -1,27 +1,25 @@
 //! Repeats a failed step of the writer, and reports the failure without flooding the log.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::archive::ArchiveError;
+use crate::limits::LogLimit;
 use crate::metrics;
-
-/// A persistent failure is logged once in this time.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Repeats `attempt` after each `pause` until it succeeds.
 pub(super) async fn retry_forever<T, F>(pause: Duration, mut attempt: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, ArchiveError>>,
 {
-    let mut warned_at: Option<Instant> = None;
+    let warning = LogLimit::<60>::new();
     let mut failing = None;
     loop {
         let error = match attempt().await {
             Ok(value) => {
-                if warned_at.is_some() {
+                if failing.is_some() {
                     info!("the archive works again");
                 }
                 return value;
@@ -31,8 +29,7 @@ where
 
         metrics::STELE_ARCHIVE_FAILURES_TOTAL.inc();
         failing.get_or_insert_with(FailingTask::register);
-        if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
-            warned_at = Some(Instant::now());
+        if warning.is_due() {
             warn!(%error, "failed to write the archive, will retry");
         }
         sleep(pause).await;

@@ -3,6 +3,7 @@
 use thiserror::Error;
 
 use crate::formats::wal::WalError;
+use crate::limits::Overloaded;
 use crate::state::machine::CommandError;
 use crate::state::storage::StorageError;
 
@@ -57,4 +58,10 @@ pub enum ProposeError {
     NotCapable,
     #[error("server stopped")]
     Stopped,
+}
+
+impl From<Overloaded> for ProposeError {
+    fn from(_: Overloaded) -> ProposeError {
+        ProposeError::TooManyRequests
+    }
 }

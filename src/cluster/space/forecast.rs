@@ -6,8 +6,9 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use tracing::{info, warn};
+use tracing::{Level, info, warn};
 
+use crate::limits::LogLimit;
 use crate::metrics;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,22 +21,26 @@ const MAX_SAMPLES: usize = 360;
 const HOUR_SECONDS: f64 = 3600.0;
 const WARN_BELOW_HOURS: f64 = 24.0;
 const LOG_BELOW_HOURS: f64 = 30.0 * 24.0;
-const LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Forecast {
     /// The bytes left below the store's limit.
     store_room: Trend,
     disk_free: Trend,
-    /// The time of the last log line, and whether it was a warning.
-    logged: Option<(Instant, bool)>,
+    hourly: LogLimit<3600>,
 }
 
 impl Forecast {
-    pub(super) fn record(&mut self, store_room_bytes: u64, disk_free_bytes: u64, now: Instant) {
+    /// Returns the level of the line that it has logged, if any.
+    pub(super) fn record(
+        &mut self,
+        store_room_bytes: u64,
+        disk_free_bytes: u64,
+        now: Instant,
+    ) -> Option<Level> {
         let last = self.store_room.0.back();
         if last.is_some_and(|&(at, _)| now < at + SAMPLE_INTERVAL) {
-            return;
+            return None;
         }
         let until_limit = self.store_room.seconds_left(store_room_bytes, now);
         let until_disk_full = self.disk_free.seconds_left(disk_free_bytes, now);
@@ -44,11 +49,10 @@ impl Forecast {
 
         let hours = until_limit.min(until_disk_full) / HOUR_SECONDS;
         let is_urgent = hours < WARN_BELOW_HOURS && self.store_room.0.len() >= MIN_SAMPLES_TO_WARN;
-        let is_repeat = |(at, was_urgent)| now < at + LOG_INTERVAL && (was_urgent || !is_urgent);
-        if hours >= LOG_BELOW_HOURS || self.logged.is_some_and(is_repeat) {
-            return;
+        let level = if is_urgent { Level::WARN } else { Level::INFO };
+        if hours >= LOG_BELOW_HOURS || self.hourly.admit(level.as_str(), now).is_none() {
+            return None;
         }
-        self.logged = Some((now, is_urgent));
         let text = format!(
             "at the current growth, the store reaches its limit {} and the disk is full {}",
             in_words(until_limit),
@@ -58,6 +62,7 @@ impl Forecast {
             true => warn!(store_room_bytes, disk_free_bytes, "{text}"),
             false => info!(store_room_bytes, disk_free_bytes, "{text}"),
         }
+        Some(level)
     }
 }
 
@@ -127,14 +132,10 @@ mod tests {
         let (mut forecast, start) = (Forecast::default(), Instant::now());
         let mut lines = Vec::new();
         for second in 0..5000 {
-            forecast.record(9000 - second, 1 << 30, start + Duration::from_secs(second));
-            lines.extend(
-                forecast
-                    .logged
-                    .map(|(at, warns)| ((at - start).as_secs(), warns)),
-            );
+            let level =
+                forecast.record(9000 - second, 1 << 30, start + Duration::from_secs(second));
+            lines.extend(level.map(|level| (second, level == Level::WARN)));
         }
-        lines.dedup();
         assert_eq!(lines, [(30, false), (590, true), (4190, true)]);
     }
 }

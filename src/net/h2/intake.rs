@@ -43,8 +43,12 @@ impl RequestBudget {
         }
     }
 
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
     fn is_exceeded(&self) -> bool {
-        self.used_bytes.load(Ordering::Relaxed) >= self.limit_bytes
+        self.used_bytes() >= self.limit_bytes
     }
 }
 

@@ -3,13 +3,14 @@
 //! The files are read again every minute, because they can be renewed without a restart.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::BoxError;
 use chrono::{DateTime, TimeDelta, Utc};
 use tracing::warn;
 
 use super::{certificates, rejection};
+use crate::limits::LogLimit;
 use crate::metrics;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -23,7 +24,7 @@ pub(crate) struct CertificateFile {
     /// The gauge's label. It is not the path, because `/metrics` needs no login.
     option: &'static str,
     path: PathBuf,
-    warned_at: Option<DateTime<Utc>>,
+    daily: LogLimit<{ 24 * 3600 }>,
 }
 
 impl CertificateFile {
@@ -32,7 +33,7 @@ impl CertificateFile {
         CertificateFile {
             option,
             path,
-            warned_at: None,
+            daily: LogLimit::new(),
         }
     }
 
@@ -40,7 +41,7 @@ impl CertificateFile {
     pub(crate) async fn watch_expiry(mut self) {
         loop {
             let checking = tokio::task::spawn_blocking(move || {
-                if let Some(warning) = self.check(Utc::now()) {
+                if let Some(warning) = self.check(Utc::now(), Instant::now()) {
                     warn!(option = self.option, file = %self.path.display(), "{warning}");
                 }
                 self
@@ -53,7 +54,7 @@ impl CertificateFile {
     }
 
     /// Sets the gauge, and returns a warning if one is due.
-    fn check(&mut self, now: DateTime<Utc>) -> Option<String> {
+    fn check(&self, now: DateTime<Utc>, monotonic_now: Instant) -> Option<String> {
         let warning = match self.expiry() {
             Ok(end) => {
                 let gauges = &metrics::STELE_CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS;
@@ -68,13 +69,7 @@ impl CertificateFile {
             }
             Err(error) => format!("cannot tell when a certificate expires: {error}"),
         };
-        if self
-            .warned_at
-            .is_some_and(|at| (now - at).abs() < TimeDelta::days(1))
-        {
-            return None;
-        }
-        self.warned_at = Some(now);
+        self.daily.admit("", monotonic_now)?;
         Some(warning)
     }
 
@@ -116,11 +111,15 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         write(&file, &[2041, 2040]);
         let end: DateTime<Utc> = "2040-01-01T00:00:00Z".parse().unwrap();
-        let mut authorities = CertificateFile::new("test-ca-file", file.path().into());
-        assert_eq!(authorities.check(end), None);
+        let authorities = CertificateFile::new("test-ca-file", file.path().into());
+        assert_eq!(authorities.check(end, Instant::now()), None);
 
-        let mut chain = CertificateFile::new("test-cert-file", file.path().into());
-        let mut check = |hours| chain.check(end + TimeDelta::hours(hours));
+        let chain = CertificateFile::new("test-cert-file", file.path().into());
+        let start = Instant::now();
+        let check = |hours| {
+            let elapsed = TimeDelta::hours(1000 + hours).to_std().unwrap();
+            chain.check(end + TimeDelta::hours(hours), start + elapsed)
+        };
         assert_eq!(check(-22 * 24), None);
         assert!(check(-100).unwrap().contains("expires at 2040-01-01"));
         assert_eq!(check(-77), None);

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::listed;
 use crate::cluster::peers::Peers;
 use crate::config::Config;
-use crate::node::repair::{MemberData, POLL_INTERVAL, WaitLogThrottle};
+use crate::node::repair::{MemberData, POLL_INTERVAL, WaitLogLimit};
 use crate::state::machine::members::FIRST_ENTRY;
 use crate::state::mvcc::Store;
 
@@ -41,16 +41,16 @@ pub(in crate::node) async fn settle(
     store: Store,
 ) {
     let id = member.identity.member_id;
-    let mut log_throttle = WaitLogThrottle::default();
+    let log_limit = WaitLogLimit::default();
     if !config.private().is_auto || !is_voter_id(id) {
         return;
     }
-    become_voter(&member, &peers, &mut log_throttle).await;
-    wait_for_initial_majority(&config, &member, &store, &mut log_throttle).await;
+    become_voter(&member, &peers, &log_limit).await;
+    wait_for_initial_majority(&config, &member, &store, &log_limit).await;
 }
 
 /// Asks the leader to promote this member until it is a voter.
-async fn become_voter(member: &MemberData, peers: &Peers, log_throttle: &mut WaitLogThrottle) {
+async fn become_voter(member: &MemberData, peers: &Peers, log_limit: &WaitLogLimit) {
     let id = member.identity.member_id;
     while member.consensus.status().is_learner {
         let promoting = peers.member_promote(member.consensus.status().leader, id, None);
@@ -60,7 +60,7 @@ async fn become_voter(member: &MemberData, peers: &Peers, log_throttle: &mut Wai
             Err(_) => Some("the leader does not answer".to_owned()),
         };
         if let Some(reason) = reason
-            && log_throttle.is_due(&reason)
+            && log_limit.is_due_for(&reason)
         {
             warn!(reason, "waiting to become a voter");
         }
@@ -75,7 +75,7 @@ async fn wait_for_initial_majority(
     config: &Config,
     member: &MemberData,
     store: &Store,
-    log_throttle: &mut WaitLogThrottle,
+    log_limit: &WaitLogLimit,
 ) {
     let is_first_term = || member.consensus.status().term <= FIRST_ENTRY.term + 1;
     let is_restored =
@@ -97,7 +97,7 @@ async fn wait_for_initial_majority(
         members.iter().filter(|listed| !listed.is_learner).count()
     };
     while is_new() && voter_count() < majority {
-        if log_throttle.is_due("") {
+        if log_limit.is_due() {
             info!(
                 majority,
                 "waiting until a majority of --initial-cluster has joined"

@@ -221,13 +221,13 @@ impl Startup {
             return;
         }
         metrics::STELE_MEMBER_DAMAGED.set(1);
-        if self.damage_log.is_due(finding) {
+        if self.damage_log.is_due_for(finding) {
             error!(finding, "this member is damaged");
         }
     }
 
     fn report_waiting(&mut self, reasons: &str) {
-        if self.wait_log.is_due(reasons) {
+        if self.wait_log.is_due_for(reasons) {
             warn!(reasons, "waiting to enter the cluster");
         }
     }

@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::repair::fetching::FetchRetries;
-use super::repair::{POLL_INTERVAL, WaitLogThrottle, grace_period, late_volume};
+use super::repair::{POLL_INTERVAL, WaitLogLimit, grace_period, late_volume};
 use super::{StartError, StartMode};
 use crate::api::rpc::SERVER_VERSION;
 use crate::config::Config;
@@ -90,8 +90,8 @@ struct Startup {
     /// may then fail to add the new one. The next attempt still counts as a replacement.
     has_asked_to_replace: bool,
     fetch_retries: FetchRetries,
-    damage_log: WaitLogThrottle,
-    wait_log: WaitLogThrottle,
+    damage_log: WaitLogLimit,
+    wait_log: WaitLogLimit,
 }
 
 struct LastDiskRead {
@@ -133,8 +133,8 @@ pub(super) async fn open(
         from_archive: None,
         has_asked_to_replace: false,
         fetch_retries: FetchRetries::default(),
-        damage_log: WaitLogThrottle::default(),
-        wait_log: WaitLogThrottle::default(),
+        damage_log: WaitLogLimit::default(),
+        wait_log: WaitLogLimit::default(),
     };
     let opened = startup.run(dir).await;
     if let Some(contact) = startup.contact {

@@ -11,7 +11,7 @@ use bytesize::ByteSize;
 use rand::seq::IndexedRandom as _;
 use tracing::{info, warn};
 
-use super::{WaitLogThrottle, blocking};
+use super::{WaitLogLimit, blocking};
 use crate::cluster::peers::PeerInquiry;
 use crate::cluster::peers::requests::{PeerReply, PeerState};
 use crate::cluster::peers::transfer::lending;
@@ -33,7 +33,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// Paces the attempts and the log lines of a [`Fetcher`].
 #[derive(Default)]
 pub(in crate::node) struct FetchRetries {
-    log_throttle: WaitLogThrottle,
+    log_limit: WaitLogLimit,
     backoff: Duration,
     tried_at: Option<Instant>,
 }
@@ -95,7 +95,7 @@ impl Fetcher {
             }
         }
         let reasons = reasons.join("; ");
-        if sources.is_empty() && retries.log_throttle.is_due(&reasons) {
+        if sources.is_empty() && retries.log_limit.is_due_for(&reasons) {
             warn!(
                 reasons,
                 "waiting for a sound store from a peer; see docs/operate/repair.md"

@@ -31,13 +31,14 @@ pub(super) mod scrub;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::cluster::consensus::Consensus;
 use crate::cluster::peers::PeerInquiry;
 use crate::cluster::peers::requests::MemberInfo;
 use crate::config::Config;
 use crate::formats::wal::Wal;
+use crate::limits::LogLimit;
 use crate::state::machine::Published;
 use crate::state::machine::members::Identity;
 use crate::state::storage::Engine;
@@ -121,26 +122,4 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 /// Limits the log lines of a member that waits.
-#[derive(Default)]
-pub(super) struct WaitLogThrottle {
-    last_reason: String,
-    logged_at: Option<Instant>,
-}
-
-impl WaitLogThrottle {
-    /// Whether the caller should log `reason` now. A new reason is due a second after the last
-    /// line, and the same reason after half a minute.
-    pub(super) fn is_due(&mut self, reason: &str) -> bool {
-        let interval = if self.last_reason == reason {
-            Duration::from_secs(30)
-        } else {
-            Duration::from_secs(1)
-        };
-        let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= interval);
-        if is_due {
-            reason.clone_into(&mut self.last_reason);
-            self.logged_at = Some(Instant::now());
-        }
-        is_due
-    }
-}
+pub(super) type WaitLogLimit = LogLimit<30>;

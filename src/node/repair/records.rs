@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::{MemberData, POLL_INTERVAL, WaitLogThrottle};
+use super::{MemberData, POLL_INTERVAL, WaitLogLimit};
 use crate::cluster::peers::requests::MemberInfo;
 use crate::metrics;
 use crate::state::machine::members::Identity;
@@ -40,7 +40,7 @@ pub(in crate::node) async fn record_peers(member: MemberData) {
     let mut recorded = member
         .blocking(|member| KnownPeers::read(&member.markers))
         .await;
-    let mut log_throttle = WaitLogThrottle::default();
+    let log_limit = WaitLogLimit::default();
     loop {
         let known = KnownPeers {
             cluster_id: member.identity.cluster_id,
@@ -54,7 +54,7 @@ pub(in crate::node) async fn record_peers(member: MemberData) {
                 .await
             {
                 Ok(()) => recorded = Some(known),
-                Err(error) if log_throttle.is_due("") => {
+                Err(error) if log_limit.is_due() => {
                     warn!(%error, "cannot write member/snap/peers");
                 }
                 Err(_) => {}

@@ -12,7 +12,7 @@ use tracing::{debug, warn};
 
 use super::fetching::{FetchRetries, Fetcher};
 use super::records::{self, Repaired};
-use super::{CHECK_DISK, MemberData, POLL_INTERVAL, WaitLogThrottle, grace_period};
+use super::{CHECK_DISK, MemberData, POLL_INTERVAL, WaitLogLimit, grace_period};
 use crate::config::Config;
 use crate::node::clients::publish;
 use crate::proto::etcdserverpb::Member;
@@ -87,7 +87,7 @@ impl Repairer {
         let began = Instant::now();
         let mut verify_at = began;
         let mut pause = Duration::ZERO;
-        let mut log_throttle = WaitLogThrottle::default();
+        let log_limit = WaitLogLimit::default();
         while let Some(error) = self.last_error() {
             let may_be_transient = is_io_error(&error);
             if Instant::now() >= verify_at {
@@ -103,7 +103,7 @@ impl Repairer {
             if !may_be_transient || began.elapsed() >= self.grace_period {
                 match self.repair().await.map_err(|error| error.to_string()) {
                     Ok(AfterRepair::Restart) => return AfterRepair::Restart,
-                    Err(reason) if log_throttle.is_due(&reason) => {
+                    Err(reason) if log_limit.is_due_for(&reason) => {
                         warn!(reason, "cannot repair this member");
                     }
                     Ok(AfterRepair::KeepRunning) | Err(_) => {}

@@ -11,6 +11,8 @@ use thiserror::Error;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
+use crate::limits::{Overload, Overloaded, refuse};
+
 /// bcrypt ignores the bytes of a password beyond this length.
 const MAX_PASSWORD_BYTES: usize = 72;
 
@@ -96,7 +98,8 @@ impl Passwords {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PasswordError> {
-        let _admitted = self.admitted.try_acquire().or(Err(PasswordError::Busy))?;
+        let admitted = self.admitted.try_acquire();
+        let _admitted = admitted.map_err(|_| refuse(Overload::Passwords))?;
         let permit = self.running.clone().acquire_owned().await;
         let running = tokio::task::spawn_blocking(move || {
             // Hold the permit until the work ends, even if the caller has given up.
@@ -104,6 +107,12 @@ impl Passwords {
             work()
         });
         running.await.map_err(|_| PasswordError::Stopped)
+    }
+}
+
+impl From<Overloaded> for PasswordError {
+    fn from(_: Overloaded) -> PasswordError {
+        PasswordError::Busy
     }
 }
 

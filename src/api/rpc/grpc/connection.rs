@@ -21,6 +21,8 @@ use super::record::Tally;
 use crate::api::rpc::api::Api;
 use crate::api::rpc::responses::SharedReservation;
 use crate::cluster::consensus::ProposalBatch;
+use crate::limits::Overload;
+use crate::metrics;
 use crate::net::ClientInfo;
 use crate::net::h2::{End, ErrorCode, Head, RequestBudget, STALL_LIMIT, Service, Stream};
 
@@ -48,12 +50,17 @@ impl GrpcServices {
         max_tasks: usize,
         request_bytes: usize,
     ) -> GrpcServices {
+        let requests = Arc::new(RequestBudget::new(request_bytes));
+        let observed = Arc::clone(&requests);
+        metrics::register_budget("requests", request_bytes, move || observed.used_bytes());
+        Overload::register_counters();
+
         GrpcServices {
             api,
             // Leaked once per member. Every message refers to it, and a reference count that all
             // threads share would slow down small calls.
             decoding: Box::leak(Box::new(DecodingBudget::new(max_tasks, request_bytes))),
-            requests: Arc::new(RequestBudget::new(request_bytes)),
+            requests,
         }
     }
 

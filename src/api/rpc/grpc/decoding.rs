@@ -28,7 +28,7 @@ impl DecodingBudget {
     pub(super) fn new(max_tasks: usize, bytes: usize) -> DecodingBudget {
         DecodingBudget {
             permits: Arc::new(Semaphore::new(max_tasks)),
-            memory: ByteBudget::new(bytes),
+            memory: ByteBudget::new("decoded_requests", bytes),
         }
     }
 

@@ -7,6 +7,8 @@ use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 
 use crate::api::rpc::status;
+use crate::limits::{Overload, OverloadDetails, refuse_with};
+use crate::state::storage::workers;
 
 /// A long task can need a few hundred megabytes, and the allocator holds on to each thread's freed
 /// memory for a few seconds.
@@ -60,6 +62,17 @@ pub(crate) async fn run_with_permit<T: Send + 'static>(
         work()
     })
     .await
+}
+
+/// Starts `work` on a thread of its own, or refuses the call if the system has none left.
+pub(crate) fn spawn_thread(name: &'static str, work: impl FnOnce() + Send + 'static) -> Result<()> {
+    workers::spawn(name, work).map_err(|error| {
+        let details = OverloadDetails {
+            error: Some(error.to_string()),
+            ..OverloadDetails::default()
+        };
+        refuse_with(Overload::Threads, details).into()
+    })
 }
 
 #[cfg(test)]

@@ -33,12 +33,13 @@ pub(super) struct Deferred {
     pub(super) may_read_all: bool,
     /// Whether the client has taken longer than [`MAX_VIEW_WAIT`] for a block.
     is_slow: bool,
-    long_reads: Handle,
+    /// Reads the lists of several blocks.
+    pool: Handle,
 }
 
 impl Deferred {
     /// Blocks while it sums the record sizes.
-    pub(crate) fn new(lists: impl IntoIterator<Item = Unread>, long_reads: Handle) -> Deferred {
+    pub(crate) fn new(lists: impl IntoIterator<Item = Unread>, pool: Handle) -> Deferred {
         let with_size = |unread: Unread| {
             let bytes = unread.lens().map(field_bytes).sum();
             (unread, bytes)
@@ -47,7 +48,7 @@ impl Deferred {
             lists: lists.into_iter().map(with_size).collect(),
             may_read_all: true,
             is_slow: false,
-            long_reads,
+            pool,
         }
     }
 
@@ -67,20 +68,21 @@ impl Deferred {
         self.next().read_all()
     }
 
-    /// Like [`Deferred::read_next`], but in the pool for long reads.
+    /// Like [`Deferred::read_next`], but in a pool.
     pub(super) async fn read_next_in_pool(&mut self) -> Result<Vec<Bytes>> {
+        let pool = self.pool_for_next();
         let unread = self.next();
         let read = || unread.read_all().map_err(log_storage_error);
-        spawn_on(&self.long_reads, read).await
+        spawn_on(&pool, read).await
     }
 
     /// Sends the next list, reading one block ahead. Once the client is slow, this reads all blocks
     /// without waiting, so that the view can be released. Their memory is already reserved.
     pub(super) async fn send_next(&mut self, field: u32, pipe: &Pipe) -> Result<()> {
+        let pool = self.pool_for_next();
         let list = self.next();
         let read = |unread: Unread| {
-            (!unread.is_empty())
-                .then(|| spawn_on(&self.long_reads, move || read_block(unread, field)))
+            (!unread.is_empty()).then(|| spawn_on(&pool, move || read_block(unread, field)))
         };
         let mut next = read(list);
         while let Some(reading) = next {
@@ -94,6 +96,15 @@ impl Deferred {
             pipe.write(block);
         }
         Ok(())
+    }
+
+    /// A list of one block goes to the ordinary blocking pool. Otherwise a transaction would wait
+    /// behind other clients' long reads once for each of its operations.
+    fn pool_for_next(&self) -> Handle {
+        match self.lists.front() {
+            Some((_, bytes)) if *bytes > BLOCK_BYTES => self.pool.clone(),
+            _ => Handle::current(),
+        }
     }
 
     fn next(&mut self) -> Unread {

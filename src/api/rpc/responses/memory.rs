@@ -11,13 +11,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 use tonic::{Result, Status};
 
 use super::list::ListResponse;
 use super::reservation::{LARGE_BYTES, Reservation};
 use super::waiters::Waiters;
 use crate::api::rpc::byte_budget::ByteBudget;
-use crate::api::rpc::status;
+use crate::limits::{Overload, refuse};
 
 /// A quarter of the budget is kept for responses up to this size, so that they never wait
 /// behind lists of the whole store.
@@ -54,9 +55,17 @@ impl Portion {
         }
     }
 
+    /// Why no read permit is free. A read keeps its permit while it waits for memory.
+    fn cause_of_wait(&self) -> Overload {
+        match self.memory.is_full() {
+            true => Overload::ResponseMemory,
+            false => Overload::LongReads,
+        }
+    }
+
     async fn acquire(&self, bytes: usize) -> OwnedSemaphorePermit {
         let mut waiting = pin!(self.memory.reserve(bytes));
-        if let Ok(held) = tokio::time::timeout(STARVED_AFTER, &mut waiting).await {
+        if let Ok(held) = timeout(STARVED_AFTER, &mut waiting).await {
             return held;
         }
         let _starved = self.starved.join();
@@ -66,15 +75,16 @@ impl Portion {
 
 /// Why a read has no response.
 pub(crate) enum HoldError {
-    /// The wait for a read permit or for memory was too long.
-    Busy,
+    /// The wait for a read permit or for memory was too long. The caller may wait again, so this
+    /// counts as a refusal only when it becomes a status.
+    Busy(Overload),
     Read(Status),
 }
 
 impl From<HoldError> for Status {
     fn from(error: HoldError) -> Status {
         match error {
-            HoldError::Busy => status::TOO_MANY_REQUESTS.into(),
+            HoldError::Busy(overload) => refuse(overload).into(),
             HoldError::Read(status) => status,
         }
     }
@@ -82,14 +92,14 @@ impl From<HoldError> for Status {
 
 impl MemoryBudget {
     pub(crate) fn new(bytes: usize, read_permits: usize, max_wait: Duration) -> MemoryBudget {
-        let portion = |bytes: usize| Portion {
+        let portion = |name, bytes: usize| Portion {
             read_permits: Semaphore::new(read_permits),
-            memory: ByteBudget::new(bytes),
+            memory: ByteBudget::new(name, bytes),
             starved: Waiters::default(),
         };
         MemoryBudget {
-            medium: portion(bytes / 4),
-            huge: portion(bytes - bytes / 4),
+            medium: portion("medium_responses", bytes / 4),
+            huge: portion("large_responses", bytes - bytes / 4),
             max_wait,
         }
     }
@@ -119,7 +129,8 @@ impl MemoryBudget {
         reading: impl Future<Output = Result<ListResponse<M>>>,
     ) -> Result<ListResponse<M>, HoldError> {
         let portion = self.portion(expected_bytes);
-        let read_permit = self.in_time(portion.read_permits.acquire()).await?;
+        let read_permit = timeout(self.max_wait, portion.read_permits.acquire()).await;
+        let read_permit = read_permit.map_err(|_| HoldError::Busy(portion.cause_of_wait()))?;
         let _read_permit = read_permit.expect("the semaphore is never closed");
         let memory = self.reserve(expected_bytes).await?;
         let mut response = reading.await.map_err(HoldError::Read)?;
@@ -178,7 +189,8 @@ impl MemoryBudget {
 
     async fn reserve(&self, bytes: usize) -> Result<Reservation, HoldError> {
         let portion = self.portion(bytes);
-        let held = self.in_time(portion.acquire(bytes)).await?;
+        let held = timeout(self.max_wait, portion.acquire(bytes)).await;
+        let held = held.map_err(|_| HoldError::Busy(Overload::ResponseMemory))?;
         Ok(portion.reservation(held))
     }
 
@@ -189,17 +201,13 @@ impl MemoryBudget {
             _ => &self.huge,
         }
     }
-
-    async fn in_time<T>(&self, waiting: impl Future<Output = T>) -> Result<T, HoldError> {
-        let outcome = tokio::time::timeout(self.max_wait, waiting).await;
-        outcome.map_err(|_| HoldError::Busy)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::api::rpc::responses::SharedReservation;
+    use crate::api::rpc::status;
     use crate::net::h2::HeldMemory as _;
 
     const MIB: usize = 1 << 20;

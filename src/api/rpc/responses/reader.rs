@@ -54,7 +54,7 @@ pub(super) struct ReadLimits {
     pub(super) bytes: usize,
 }
 
-pub(super) const IN_PLACE: ReadLimits = ReadLimits {
+const IN_PLACE: ReadLimits = ReadLimits {
     free_bytes: 256 << 10,
     bytes: 1 << 20,
 };
@@ -226,7 +226,12 @@ impl KvReader {
         if result.is_cut {
             return Err(self.refusal(returned));
         }
-        let response = self.respond(self.range_response(result), vec![unread], 0);
+        let response = self.respond(
+            self.range_response(result),
+            vec![unread],
+            0,
+            &self.long_reads,
+        );
         response.map_err(log_storage_error)
     }
 
@@ -240,7 +245,7 @@ impl KvReader {
             return Ok(None);
         };
         self.header.fill(&mut reply.header);
-        let response = self.respond(reply, lists, IN_POOL.bytes)?;
+        let response = self.respond(reply, lists, IN_POOL.bytes, &self.long_reads)?;
         Ok(self.memory.try_hold(response).ok())
     }
 
@@ -262,7 +267,7 @@ impl KvReader {
             let outcome = outcome.map_err(log_storage_error)?;
             let (mut reply, lists) = outcome.map_err(|usage| reader.refusal(usage.returned))?;
             reader.header.fill(&mut reply.header);
-            let response = reader.respond(reply, lists, IN_POOL.bytes);
+            let response = reader.respond(reply, lists, IN_POOL.bytes, &reader.long_reads);
             response.map_err(log_storage_error)
         };
         Ok(self.long_read(estimate.await?, &Arc::new(read)).await?)
@@ -367,14 +372,15 @@ impl KvReader {
     }
 
     /// Blocks while it reads up to `min_deferred_bytes`. A longer response reads its large values
-    /// while it is sent.
+    /// in `pool` while it is sent.
     pub(super) fn respond<M: Split + HasLists>(
         &self,
         message: M,
         lists: Vec<Unread>,
         min_deferred_bytes: usize,
+        pool: &Handle,
     ) -> Result<ListResponse<M>, StoreFailure> {
-        let lists = Deferred::new(lists, self.long_reads.clone());
+        let lists = Deferred::new(lists, pool.clone());
         let response = ListResponse::with_lists(message, lists, min_deferred_bytes)?;
         if response.bytes > MAX_MESSAGE_BYTES {
             return Err(StoreFailure::Refused(status::too_large(response.bytes)));
@@ -431,6 +437,7 @@ mod tests {
 
     use super::*;
     use crate::api::rpc::tests::{Fixture, filled_range, filled_store};
+    use crate::limits::Overload;
     use crate::proto::etcdserverpb::request_op::Request;
 
     /// Also covers the size limit of a response (LIM-4).
@@ -525,7 +532,10 @@ mod tests {
         });
         let _taken = reader.memory.try_reserve(3 << 20);
         let outcome = reader.long_read(Estimate::default(), &read).await;
-        assert!(matches!(outcome, Err(HoldError::Busy)));
+        assert!(matches!(
+            outcome,
+            Err(HoldError::Busy(Overload::ResponseMemory))
+        ));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -18,8 +18,8 @@ impl ReplyBudget {
     pub(crate) fn beside(max_inflight_bytes: usize) -> ReplyBudget {
         let bytes = side_budget_bytes(max_inflight_bytes);
         ReplyBudget {
-            small: ByteBudget::new(bytes / 4),
-            large: ByteBudget::new(bytes - bytes / 4),
+            small: ByteBudget::new("small_replies", bytes / 4),
+            large: ByteBudget::new("large_replies", bytes - bytes / 4),
         }
     }
 

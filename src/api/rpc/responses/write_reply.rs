@@ -2,12 +2,14 @@
 //!
 //! The apply thread leaves large values and long lists out of a reply. By the time they are read
 //! here, the write has taken effect. A failure would lose the old values, so a reply waits longer
-//! for memory than a read, and in a budget that lists cannot take. Only a reply that holds several
-//! megabytes has to wait in the lists' budget.
+//! for memory than a read, and in a budget that lists cannot take. It does not wait for their threads
+//! either. Only a reply that is a long list itself, with very many keys or several megabytes of
+//! small values, waits like one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tonic::Result;
 
@@ -15,9 +17,10 @@ use super::estimate::Estimate;
 use super::list::{ListResponse, Split};
 use super::memory::HoldError;
 use super::metered::stop_if;
-use super::reader::{IN_PLACE, IN_POOL, IsTooMuch, KvReader, OUTGROWN_BYTES};
+use super::reader::{IN_POOL, IsTooMuch, KvReader, OUTGROWN_BYTES};
 use super::reservation::LARGE_BYTES;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
+use crate::limits::{Overload, refuse};
 use crate::proto::etcdserverpb::{DeleteRangeResponse, PutResponse, ResponseHeader, TxnResponse};
 use crate::state::machine::reply::{HasLists, ReplyReads};
 use crate::state::mvcc::{RangeProgress, ReadError, Store};
@@ -62,24 +65,33 @@ impl KvReader {
         let estimate = self
             .estimate(move |store| estimate(store, &sampled))
             .await?;
+        let ordinary_pool = Handle::current();
         let read = Arc::new(move |reader: &Self, is_too_much: &IsTooMuch<'_>| {
-            reader.read_lists(reply.clone(), &reads, is_too_much)
+            reader.read_lists(reply.clone(), &reads, is_too_much, &ordinary_pool)
         });
         if let Ok(response) = self.read_if_small(estimate, &read).await?
             && let Some(response) = self.reply_memory.try_hold_small(response)
         {
             return Ok(response);
         }
+
         let deadline = Instant::now() + MAX_WAIT;
         let reserving = timeout_at(deadline, self.reply_memory.large.reserve(IN_POOL.bytes));
-        let held = reserving.await.map_err(|_| HoldError::Busy)?;
+        let held = reserving.await.map_err(|_| refuse(Overload::ReplyMemory))?;
+
+        // This attempt reads a few megabytes at most, however large the values are.
+        let bounded = Estimate {
+            bytes: estimate.bytes.min(IN_POOL.bytes),
+            ..estimate
+        };
         let holds_much = |so_far: RangeProgress| so_far.held_bytes > IN_POOL.bytes;
-        if let Some(response) = self.read_until(holds_much, estimate, &read).await? {
+        if let Some(response) = self.read_until(holds_much, bounded, &read).await? {
             // A larger reply streams its values, and must not read them ahead for a slow client.
             let mut response = response.holding_at_most(IN_POOL.bytes);
             self.reply_memory.hold_large(&mut response, held);
             return Ok(response);
         }
+
         drop(held);
         let estimate = Estimate {
             bytes: estimate.bytes.max(OUTGROWN_BYTES),
@@ -87,7 +99,7 @@ impl KvReader {
         };
         loop {
             match self.long_read(estimate, &read).await {
-                Err(HoldError::Busy) if Instant::now() < deadline => {}
+                Err(HoldError::Busy(_)) if Instant::now() < deadline => {}
                 outcome => return Ok(outcome?),
             }
         }
@@ -98,6 +110,7 @@ impl KvReader {
         mut reply: M,
         reads: &ReplyReads,
         is_too_much: &IsTooMuch<'_>,
+        pool: &Handle,
     ) -> Result<ListResponse<M>> {
         let mut returned = RangeProgress::NONE;
         let lists = reads.read(&mut reply, &mut |so_far| {
@@ -106,7 +119,7 @@ impl KvReader {
         });
         let lists = lists.map_err(log_storage_error)?;
         let lists = lists.ok_or_else(|| self.refusal(returned))?;
-        let response = self.respond(reply, lists, IN_PLACE.bytes);
+        let response = self.respond(reply, lists, IN_POOL.bytes, pool);
         response.map_err(log_storage_error)
     }
 

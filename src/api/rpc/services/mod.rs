@@ -16,7 +16,6 @@ mod lease;
 mod local_undo;
 mod lock;
 mod maintenance;
-mod once_a_minute;
 mod peer_calls;
 mod reflection;
 mod space;

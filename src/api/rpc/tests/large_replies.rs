@@ -90,6 +90,34 @@ async fn a_small_reply_does_not_wait_for_large_ones_and_holds_little_before_it_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reply_of_large_values_needs_no_thread_for_long_reads() {
+    // This pool fails each job.
+    let stopped = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let fixture = Fixture::alone();
+    let reader = KvReader {
+        long_reads: stopped.handle().clone(),
+        ..fixture.services.api.kv.reader.clone()
+    };
+    stopped.shutdown_background();
+
+    for value_bytes in [10_000, 100_000] {
+        fixture.fill("k", 120, value_bytes).await;
+        let write = txn::of(server::DeleteRangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            prev_kv: true,
+        });
+        let proposal = fixture.consensus.propose_reported(Origin::Member, write);
+        let (reply, report) = proposal.await.unwrap();
+        let response = reader.complete(reply, report.unwrap().reads).await.unwrap();
+        let sent = grpc::capture(true, async |pipe| response.send(pipe).await).await;
+        assert!(sent.len() > 120 * value_bytes);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_nested_transaction_without_writes_skips_the_log() {
     let fixture = Fixture::alone();
     fixture.fill("k", 3, 0).await;

@@ -33,6 +33,7 @@ use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use super::ticket::Ticket;
 use crate::formats::entries::{self, Unproposable};
+use crate::limits::{Overload, refuse};
 use crate::metrics;
 use crate::state::machine::Published;
 use crate::state::machine::command::{CommandError, Origin, Reply, Request};
@@ -45,8 +46,9 @@ use permits::{PERMITS, Permits};
 /// reached before this one.
 const MAX_READERS: usize = 1 << 16;
 
-/// Extra queue capacity for proposals with `Priority::First`, which need no permit.
-const FIRST_PROPOSALS: usize = 256;
+/// Extra queue capacity for proposals with `Priority::First`, which need no permit. A batch of
+/// expired leases takes half of it.
+const FIRST_PROPOSALS: usize = 1024;
 
 /// The queue has room for all proposals in flight.
 const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
@@ -233,12 +235,18 @@ impl Consensus {
         let for_proposals = add_or_fail(
             &waiting.proposals,
             &mut callers.proposals,
+            Overload::PendingWrites,
             |proposal, error| {
                 // Sending fails if the caller has given up.
                 let _ = proposal.waiter.reply.send(Err(error));
             },
         );
-        let for_readers = add_or_fail(&waiting.readers, &mut callers.readers, Reader::fail);
+        let for_readers = add_or_fail(
+            &waiting.readers,
+            &mut callers.readers,
+            Overload::PendingReads,
+            Reader::fail,
+        );
         if for_proposals || for_readers {
             // A failed send is harmless. If the inbox is full, the loop is awake and will check the
             // queues. If the loop has ended, it has closed the queues and dropped the callers.
@@ -250,7 +258,7 @@ impl Consensus {
         match self.inner.drive.try_send(event) {
             Ok(()) if self.inner.shared.waiting.is_closed() => Err(ProposeError::Stopped),
             Ok(()) => Ok(()),
-            Err(TrySendError::Full(_)) => Err(ProposeError::TooManyRequests),
+            Err(TrySendError::Full(_)) => Err(refuse(Overload::RaftQueue).into()),
             Err(TrySendError::Disconnected(_)) => Err(ProposeError::Stopped),
         }
     }
@@ -265,7 +273,7 @@ impl Consensus {
         {
             ProposeError::NoLeader
         } else if self.inner.permits.is_exhausted() && ticket.withdraw() {
-            ProposeError::TooManyRequests
+            refuse(Overload::PendingWrites).into()
         } else if shared.raft.lost_leader_since(began, two_elections) {
             ProposeError::TimeoutLeaderFailed
         } else if shared.raft.lost_contact_since(began) {
@@ -415,6 +423,10 @@ impl Consensus {
         self.inner.shared.membership.removed().await;
     }
 
+    pub(crate) fn published(&self) -> &Published {
+        &self.inner.published
+    }
+
     /// The current leader, term and indexes.
     pub fn status(&self) -> GroupStatus {
         self.inner.shared.status()
@@ -468,10 +480,16 @@ fn whole_reply<R: Request>(outcome: Outcome) -> Result<R::Reply, ProposeError> {
 fn add_or_fail<T>(
     queue: &CallerQueue<T>,
     callers: &mut Vec<T>,
+    overload: Overload,
     fail: impl Fn(T, ProposeError),
 ) -> bool {
     queue.add_all(callers).unwrap_or_else(|error| {
-        callers.drain(..).for_each(|caller| fail(caller, error));
+        for caller in callers.drain(..) {
+            match error {
+                ProposeError::TooManyRequests => fail(caller, refuse(overload).into()),
+                other => fail(caller, other),
+            }
+        }
         false
     })
 }

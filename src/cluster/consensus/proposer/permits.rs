@@ -13,6 +13,8 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use crate::cluster::consensus::error::ProposeError;
+use crate::limits::{Overload, refuse};
+use crate::metrics::budget_of_permits;
 
 /// Allows up to 8192 commands or 64 MB in flight.
 pub(super) const PERMITS: u32 = 8192;
@@ -24,14 +26,18 @@ const BYTES_PER_PERMIT: usize = 8 << 10;
 
 pub(super) struct Permits {
     in_flight: Arc<Semaphore>,
-    waiting: Semaphore,
+    waiting: Arc<Semaphore>,
 }
 
 impl Permits {
     pub(super) fn new() -> Permits {
         Permits {
-            in_flight: Arc::new(Semaphore::new(PERMITS as usize)),
-            waiting: Semaphore::new(WAITING_PERMITS as usize),
+            in_flight: budget_of_permits("writes_in_flight", PERMITS as usize, BYTES_PER_PERMIT),
+            waiting: budget_of_permits(
+                "waiting_writes",
+                WAITING_PERMITS as usize,
+                BYTES_PER_PERMIT,
+            ),
         }
     }
 
@@ -54,7 +60,7 @@ impl Permits {
             Err(TryAcquireError::NoPermits) => {}
         }
         let place = self.waiting.try_acquire_many(needed);
-        let _place = place.map_err(|_| ProposeError::TooManyRequests)?;
+        let _place = place.map_err(|_| refuse(Overload::PendingWrites))?;
         let permit = self.in_flight.clone().acquire_many_owned(needed).await;
         permit.map_err(|_| ProposeError::Stopped)
     }

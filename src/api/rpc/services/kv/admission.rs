@@ -15,6 +15,7 @@ use crate::api::rpc::status::{self, Refusal, log_storage_error};
 use crate::api::rpc::timing::RequestKind;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::space::{Deleter, Deleting, DeletionRefused, NoSpace, PacedWrite};
+use crate::limits::{Overload, refuse};
 use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::state::machine::command::Request;
@@ -54,8 +55,8 @@ impl KvService {
         let (store, mut admitted) = (&self.reader.store, AdmittedWrite::default());
         let cost = quota::txn_cost(write);
         if cost > 0 && self.limit.paces_puts() {
-            admitted.paced = Box::pin(self.limit.pace(cost)).await;
-            status::refuse_if(admitted.paced.is_none(), status::TOO_MANY_REQUESTS)?;
+            let paced = Box::pin(self.limit.pace(cost)).await;
+            admitted.paced = Some(paced.ok_or_else(|| refuse(Overload::DiskSpace))?);
         }
         if !self.limit.has_room(cost).await {
             Box::pin(self.check_store_limit(caller, write, cost)).await?;
@@ -185,8 +186,7 @@ impl KvService {
         if charges.is_empty() || self.writer(caller, write).await?.is_none() {
             return Ok(WriteCharges::default());
         }
-        let is_admitted = self.write_limiter.admit(&self.reader.store, &charges);
-        status::refuse_if(!is_admitted, status::TOO_MANY_REQUESTS)?;
+        self.write_limiter.admit(&self.reader.store, &charges)?;
         Ok(charges)
     }
 

@@ -7,12 +7,11 @@ mod write_limiter;
 
 use std::future::ready;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tonic::Result;
 
 use super::contention::ContentionRecorder;
-use super::once_a_minute::OnceAMinute;
 use crate::api::mistakes::MistakeLog;
 use crate::api::rpc::access::{Authorizer, Call, Caller, guarded_read};
 use crate::api::rpc::grpc::Streaming;
@@ -23,6 +22,7 @@ use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::api::rpc::validate;
 use crate::cluster::consensus::Consensus;
 use crate::cluster::space::StoreLimit;
+use crate::limits::LogLimit;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
@@ -45,7 +45,7 @@ pub(crate) struct KvService {
     pub(crate) max_request_bytes: usize,
     /// The limit on a transaction's operations (TXN-20).
     pub(crate) max_txn_ops: usize,
-    pub(crate) txn_ops_warning: OnceAMinute,
+    pub(crate) txn_ops_warning: LogLimit<60>,
     pub(crate) mistakes: MistakeLog,
 }
 
@@ -177,7 +177,7 @@ impl KvService {
 
     /// Clients match the text of etcd's error, so only the log can name the option.
     fn warn_if_too_many(&self, caller: &Caller, operations: usize) {
-        if operations > self.max_txn_ops && self.txn_ops_warning.is_due(Instant::now()) {
+        if operations > self.max_txn_ops && self.txn_ops_warning.is_due() {
             tracing::warn!(
                 client = caller.address(),
                 operations,

@@ -125,7 +125,7 @@ impl RangeCursor {
     async fn resume(&mut self) -> Result<Chunk> {
         loop {
             match self.wait_and_read().await {
-                Err(HoldError::Busy) => self.view = None,
+                Err(HoldError::Busy(_)) => self.view = None,
                 outcome => return Ok(outcome?),
             }
         }

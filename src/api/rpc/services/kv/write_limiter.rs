@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::api::rpc::services::once_a_minute::OnceAMinute;
+use crate::limits::{Overload, OverloadDetails, Overloaded, refuse_with};
 use crate::metrics;
 use crate::proto::etcdserverpb::compare::TargetUnion;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -97,12 +97,11 @@ impl WriteCharges {
 #[derive(Default)]
 pub(crate) struct WriteLimiter {
     buckets: Mutex<WriteBuckets>,
-    warning: OnceAMinute,
 }
 
 impl WriteLimiter {
-    /// Charges a write and returns true, or counts a refusal and returns false.
-    pub(super) fn admit(&self, store: &Store, charges: &WriteCharges) -> bool {
+    /// Charges a write, or refuses it.
+    pub(super) fn admit(&self, store: &Store, charges: &WriteCharges) -> Result<(), Overloaded> {
         let mut buckets = self.buckets.lock();
         let (now, count) = (Instant::now(), buckets.by_prefix.len());
         let taken = buckets.take(charges, now);
@@ -110,22 +109,19 @@ impl WriteLimiter {
             buckets.keep_only(&store.write_rates());
         }
         let Err(exceeded) = taken else {
-            return true;
+            return Ok(());
         };
         drop(buckets);
         let prefix = exceeded.prefix.escape_ascii().to_string();
         metrics::STELE_WRITE_RATE_REFUSALS_TOTAL
             .with_label_values(&[&prefix])
             .inc();
-        if self.warning.is_due(now) {
-            tracing::warn!(
-                prefix,
-                bytes_per_second = exceeded.bytes_per_second,
-                "refused a write with \"too many requests\" because its prefix is above its write \
-                 rate (see `stele quota list`); this is logged at most once a minute"
-            );
-        }
-        false
+        let details = OverloadDetails {
+            prefix: Some(prefix),
+            bytes_per_second: Some(exceeded.bytes_per_second),
+            error: None,
+        };
+        Err(refuse_with(Overload::WriteRate, details))
     }
 
     /// Takes back the charges of a write that was withdrawn, because its client sends it again.
@@ -341,11 +337,11 @@ mod tests {
 
         // The bucket of a removed rate is dropped when the next bucket is created.
         let limiter = WriteLimiter::default();
-        assert!(limiter.admit(&store, &write(&[&rate("a", 1)], 1)));
+        assert!(limiter.admit(&store, &write(&[&rate("a", 1)], 1)).is_ok());
         let stored = WriteRate::stored_prefix(b"a");
         writer.remove_quota(&stored).unwrap();
         writer.commit(8, 1).unwrap();
-        assert!(limiter.admit(&store, &write(&[&rate("b", 1)], 1)));
+        assert!(limiter.admit(&store, &write(&[&rate("b", 1)], 1)).is_ok());
         let buckets = limiter.buckets.lock();
         assert_eq!(Vec::from_iter(buckets.by_prefix.keys()), ["b"]);
     }

@@ -12,6 +12,7 @@ use tonic::Result;
 use crate::api::rpc::access::{Authorizer, Call, Right};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::header::HeaderSource;
+use crate::api::rpc::responses::spawn_thread;
 use crate::api::rpc::timing::RequestKind;
 use crate::api::rpc::{SERVER_VERSION, STORAGE_VERSION, quota, status};
 use crate::cluster::consensus::Consensus;
@@ -26,7 +27,6 @@ use crate::proto::etcdserverpb::{
 use crate::state::machine::Published;
 use crate::state::mvcc::Store;
 use crate::state::storage::RewriteScope;
-use crate::state::storage::workers;
 use hashing::Hashing;
 use snapshot::Snapshots;
 
@@ -92,10 +92,7 @@ impl MaintenanceService {
                 defragment(&store);
                 drop(guard);
             };
-            if let Err(error) = workers::spawn("stele-defrag", work) {
-                tracing::warn!(%error, "cannot start a thread for a defragmentation");
-                return Err(status::TOO_MANY_REQUESTS.into());
-            }
+            spawn_thread("stele-defrag", work)?;
         }
         Ok(DefragmentResponse { header: None })
     }

@@ -14,13 +14,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Result, Status};
 use tracing::{info, warn};
 
-use crate::api::rpc::responses::Waiters;
+use crate::api::rpc::responses::{Waiters, spawn_thread};
 use crate::api::rpc::status;
 use crate::formats::snapshot::{self, Piece, SaveError};
 use crate::metrics;
 use crate::proto::etcdserverpb::SnapshotResponse;
 use crate::state::mvcc::Store;
-use crate::state::storage::workers;
 
 /// How many 32 KiB pieces may be queued for the client, so that producing and sending overlap.
 const PIECES_AHEAD: usize = 16;
@@ -72,13 +71,8 @@ impl Snapshots {
                 failure.send(Err(status));
             }
         };
-        match workers::spawn("stele-snapshot", work) {
-            Ok(()) => Ok(stream),
-            Err(error) => {
-                warn!(%error, "cannot start a thread for a snapshot");
-                Err(status::TOO_MANY_REQUESTS.into())
-            }
-        }
+        spawn_thread("stele-snapshot", work)?;
+        Ok(stream)
     }
 
     /// Sends the snapshot's pieces to `queue`. Blocks while the queue is full.

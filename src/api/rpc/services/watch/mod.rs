@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 
 use tonic::{Result, Status};
 
-use super::once_a_minute::OnceAMinute;
 use crate::api::rpc::access::{Auditor, Call, Caller, Watches, end_status, reason};
 use crate::api::rpc::faults::Faults;
 use crate::api::rpc::grpc::{IntoReply, Pipe, Streaming};
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::responses::{ListResponse, visit_records};
+use crate::limits::LogLimit;
 use crate::metrics;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
@@ -55,7 +55,7 @@ pub(crate) struct WatchService {
     /// `--stele-eager-progress`.
     pub(crate) has_eager_progress: bool,
     pub(crate) eager_streams: EagerStreams,
-    pub(crate) future_warning: OnceAMinute,
+    pub(crate) future_warning: LogLimit<60>,
 }
 
 impl WatchService {
@@ -134,7 +134,7 @@ impl WatchService {
     fn warn_if_far_ahead(&self, caller: &Caller, start_revision: i64) {
         let revision = self.header.current().unwrap_or_default().revision;
         let is_far = start_revision.saturating_sub(revision) > FAR_FUTURE_REVISIONS;
-        if is_far && self.future_warning.is_due(Instant::now()) {
+        if is_far && self.future_warning.is_due() {
             tracing::warn!(
                 client = caller.address(),
                 start_revision,

@@ -60,7 +60,7 @@ pub(super) struct StoredEvents<'a> {
 
 impl EventBudgets {
     pub(crate) fn new(max_inflight_bytes: usize) -> EventBudgets {
-        let memory = ByteBudget::new(side_budget_bytes(max_inflight_bytes));
+        let memory = ByteBudget::new("paused_watchers", side_budget_bytes(max_inflight_bytes));
         let disk_permits = Arc::new(Semaphore::new(MAX_DISK_READS));
         EventBudgets {
             disk_permits,
