@@ -1,8 +1,9 @@
 //! Revokes expired leases.
 //!
-//! Every half second the leader proposes up to 500 revocations. Each is a separate command with its
-//! own revision (LEA-14, LEA-15). This loop keeps no state: if a proposal is lost or the leader
-//! changes, the lessor reports the lease again.
+//! **The leader sleeps until the next deadline, and keeps one bounded batch of revocations in
+//! flight.** A client's write thus waits behind one batch at most. Each revocation is a separate
+//! command with its own revision (LEA-15). This loop keeps no state: if a proposal is lost or the
+//! leader changes, the lessor reports the lease again.
 //!
 //! A deposed leader may see a lease expire that the new leader has renewed (etcd issue 15247). To
 //! guard against that, each proposal carries the term in which the lease was found expired, and is
@@ -12,39 +13,63 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
+use tokio::time::{sleep, sleep_until};
 
-use super::Rounds;
 use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::limits::LogLimit;
 use crate::metrics;
 use crate::state::lease::Lessor;
 use crate::state::machine::CommandError;
 use crate::state::machine::command::LeaseExpiry;
 
-/// How often to look for expired leases. Unless there is a backlog, a key outlives its lease by at
-/// most this interval plus one commit.
-const INTERVAL: Duration = Duration::from_millis(500);
+/// The longest sleep, after which the loop notices new leases and a new leadership. No TTL is
+/// shorter than a second, so a new lease is noticed before it ends.
+const MAX_SLEEP: Duration = Duration::from_millis(500);
 
-/// Limits revocations to 1,000 a second, so that a mass expiry does not crowd out client writes.
-const REVOCATIONS_PER_ROUND: usize = 500;
+/// A batch ends with the lease that reaches either limit. Applying it takes about ten milliseconds.
+/// Even at a round trip of 500 ms, as many leases end in a second as in etcd.
+const BATCH_LEASES: usize = 500;
+const BATCH_KEYS: usize = 2000;
 
-/// The maximum number of proposals in flight. They share one sync of the raft log. A higher limit
-/// gains nothing.
-const CONCURRENT_PROPOSALS: usize = 16;
+/// A member that runs etcd gets no more than etcd's 1,000 revocations a second (LEA-14). It refuses
+/// its clients' writes if it falls behind the log.
+const ETCD_TIME_PER_LEASE: Duration = Duration::from_millis(1);
 
 /// Runs until consensus stops. Start it when clients are served, because it starts the countdowns.
 pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
-    let mut rounds = Rounds::every(INTERVAL);
-    while rounds.next(&consensus).await {
-        let Some(term) = counting_term(&consensus, &lessor, Instant::now()) else {
+    tokio::select! {
+        never = keep_revoking(&consensus, &lessor) => never,
+        () = consensus.stopped() => {}
+    }
+}
+
+async fn keep_revoking(consensus: &Consensus, lessor: &Lessor) -> ! {
+    let published = consensus.published();
+    let warning = LogLimit::<10>::new();
+    loop {
+        let now = Instant::now();
+        let Some(term) = counting_term(consensus, lessor, now) else {
+            sleep(MAX_SLEEP).await;
             continue;
         };
-        let expired = lessor.expired(Instant::now(), REVOCATIONS_PER_ROUND);
-        for ids in expired.chunks(CONCURRENT_PROPOSALS) {
-            if revoke(&consensus, term, ids).await.is_break() {
-                return;
+
+        let batch = next_batch(lessor, now, |id| published.keys_of_lease(id));
+        if let Err((lease, error)) = revoke(consensus, term, &batch).await {
+            if warning.is_due() {
+                tracing::warn!(lease, %error, "failed to revoke an expired lease, will retry");
             }
+            // During the alarm CORRUPT, refused revocations would otherwise flood the raft log.
+            sleep_until((now + MAX_SLEEP).into()).await;
         }
+
+        let pause = pause_after(
+            batch.len(),
+            now,
+            lessor.next_deadline(),
+            published.has_etcd(),
+        );
+        sleep_until((now + pause).into()).await;
     }
 }
 
@@ -59,31 +84,54 @@ pub fn counting_term(consensus: &Consensus, lessor: &Lessor, now: Instant) -> Op
     term
 }
 
-/// Proposes the revocations concurrently. Returns `Break` if consensus has stopped.
-async fn revoke(consensus: &Consensus, term: u64, ids: &[i64]) -> std::ops::ControlFlow<()> {
-    let mut proposals = JoinSet::new();
-    for &id in ids {
-        let consensus = consensus.clone();
-        proposals.spawn(async move {
-            let request = LeaseExpiry { id, term };
-            (id, consensus.propose_first(request).await)
-        });
+/// The most overdue leases, up to the limits of a batch.
+fn next_batch(lessor: &Lessor, now: Instant, keys_of: impl Fn(i64) -> usize) -> Vec<i64> {
+    let mut batch = Vec::new();
+    let mut keys = 0;
+    while batch.len() < BATCH_LEASES
+        && keys < BATCH_KEYS
+        && let Some(id) = lessor.expired(now, 1).pop()
+    {
+        keys += keys_of(id);
+        batch.push(id);
     }
-    let outcomes = proposals.join_all().await;
-    for (id, outcome) in outcomes {
+    batch
+}
+
+/// The time from a batch of `leases`, which was taken at `began`, to the next one.
+fn pause_after(
+    leases: usize,
+    began: Instant,
+    deadline: Option<Instant>,
+    has_etcd: bool,
+) -> Duration {
+    let until_deadline = deadline.map_or(MAX_SLEEP, |end| end.saturating_duration_since(began));
+    let pause = until_deadline.min(MAX_SLEEP);
+    match has_etcd {
+        true => pause.max(ETCD_TIME_PER_LEASE * leases as u32),
+        false => pause,
+    }
+}
+
+/// Proposes the revocations together, and waits until all are applied or have failed. The error has
+/// the last lease that failed.
+async fn revoke(consensus: &Consensus, term: u64, ids: &[i64]) -> Result<(), (i64, ProposeError)> {
+    let propose = |&id| consensus.propose_first(LeaseExpiry { id, term });
+    let outcomes = join_all(ids.iter().map(propose)).await;
+
+    let mut result = Ok(());
+    for (id, outcome) in ids.iter().zip(outcomes) {
         match outcome {
             Ok(_) => metrics::DEBUGGING_SERVER_LEASE_EXPIRED_TOTAL.inc(),
-            // A client has already revoked the lease, or the leader has changed.
-            Err(ProposeError::Rejected(
-                CommandError::LeaseNotFound | CommandError::LeaderChanged,
-            )) => {}
-            Err(ProposeError::Stopped) => return std::ops::ControlFlow::Break(()),
-            Err(error) => {
-                tracing::warn!(lease = id, %error, "failed to revoke an expired lease, will retry");
-            }
+            // A client has already revoked the lease, or it is the next leader's task.
+            Err(
+                ProposeError::Rejected(CommandError::LeaseNotFound | CommandError::LeaderChanged)
+                | ProposeError::Stopped,
+            ) => {}
+            Err(error) => result = Err((*id, error)),
         }
     }
-    std::ops::ControlFlow::Continue(())
+    result
 }
 
 #[cfg(test)]
@@ -93,6 +141,7 @@ mod tests {
     use super::*;
     use crate::cluster::consensus;
     use crate::proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest, RangeRequest};
+    use crate::state::lease::table::LeaseTime;
     use crate::state::machine::command::Origin;
     use crate::state::machine::members::{Identity, Start};
     use crate::state::machine::{Effects, Machine};
@@ -104,6 +153,40 @@ mod tests {
             lease,
             ..PutRequest::default()
         }
+    }
+
+    #[test]
+    fn a_batch_has_only_ended_leases_and_is_bounded_in_leases_and_keys() {
+        let start = Instant::now();
+        let lease = |id| LeaseTime {
+            id,
+            ttl_seconds: 5,
+            remaining_seconds: 0,
+        };
+        let lessor = Lessor::new((0..600).map(lease), Duration::ZERO, start);
+        let end = start + Duration::from_secs(5);
+        assert_eq!(lessor.next_deadline(), Some(end));
+        assert!(next_batch(&lessor, end - Duration::from_nanos(1), |_| 0).is_empty());
+
+        assert_eq!(next_batch(&lessor, end, |_| 1_000_000), [0]);
+        assert_eq!(next_batch(&lessor, end, |_| BATCH_KEYS / 2), [1, 2]);
+        assert_eq!(next_batch(&lessor, end, |_| 1).len(), BATCH_LEASES);
+        assert_eq!(lessor.next_deadline(), Some(end));
+        assert_eq!(next_batch(&lessor, end, |_| 1).len(), 97);
+        assert!(lessor.next_deadline() > Some(end));
+    }
+
+    #[test]
+    fn the_next_batch_is_due_at_the_next_deadline_or_at_etcds_rate() {
+        let now = Instant::now();
+        let pause_ms = |leases, deadline_ms, has_etcd| {
+            let deadline = now + Duration::from_millis(deadline_ms);
+            pause_after(leases, now, Some(deadline), has_etcd).as_millis()
+        };
+        assert_eq!(pause_ms(500, 0, false), 0);
+        assert_eq!(pause_ms(500, 0, true), 500);
+        assert_eq!(pause_ms(1, 30, true), 30);
+        assert_eq!(pause_ms(0, 60_000, false), 500);
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -170,7 +253,7 @@ mod tests {
         let deadline = Instant::now() + Duration::from_secs(20);
         while lessor.list() != [3] {
             assert!(Instant::now() < deadline, "left: {:?}", lessor.list());
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            sleep(Duration::from_millis(20)).await;
         }
         // Each revocation creates one revision (LEA-15).
         assert_eq!(store.revision(), 7);

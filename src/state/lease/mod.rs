@@ -5,9 +5,10 @@
 //! [`lessor`] is local to this member: it tracks deadlines and handles keep-alives.
 //!
 //! The lessor learns of grants and revocations as they are applied. `chores::expire_leases` asks it
-//! for expired leases and proposes their revocation.
+//! for expired leases and proposes their revocation, in batches that their `sizes` limit.
 
 pub mod lessor;
+pub(crate) mod sizes;
 pub mod table;
 
 pub use lessor::{Lessor, Remaining, Renewal, Standing};

@@ -15,10 +15,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::sizes::LeaseSizes;
 use crate::state::storage::{Bounds, Column, Engine, Lookup, MetaRows, StorageError, keys};
 
 /// The longest TTL that can be granted, about 285 years (LEA-2).
@@ -94,6 +96,7 @@ pub struct LeaseTime {
 pub struct LeaseTable {
     leases: HashMap<i64, StoredLease>,
     key_count: usize,
+    sizes: Arc<LeaseSizes>,
 }
 
 #[derive(Debug, Default)]
@@ -118,6 +121,7 @@ impl LeaseTable {
                 .ok_or_else(|| corrupt(&row, "the lease does not exist"))?;
             lease.keys.insert(Bytes::copy_from_slice(key));
             table.key_count += 1;
+            table.sizes.update(id, lease.keys.len());
         }
         Ok(table)
     }
@@ -191,6 +195,7 @@ impl LeaseTable {
     pub fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {
         let lease = self.leases.remove(&id)?;
         self.key_count -= lease.keys.len();
+        self.sizes.update(id, 0);
         rows.delete_meta(&lease_row(id));
         let key_bytes: usize = lease.keys.iter().map(Bytes::len).sum();
         if lease.keys.len() < MANY_KEYS && key_bytes < MANY_KEY_BYTES {
@@ -231,6 +236,7 @@ impl LeaseTable {
             // Copy the key: it may be a slice that would keep a whole log entry in memory.
             if lease.keys.insert(Bytes::copy_from_slice(&key)) {
                 self.key_count += 1;
+                self.sizes.update(new_lease, lease.keys.len());
             }
         }
     }
@@ -242,6 +248,7 @@ impl LeaseTable {
             && lease.keys.remove(key)
         {
             self.key_count -= 1;
+            self.sizes.update(old_lease, lease.keys.len());
             rows.delete_meta(&attach_row(old_lease, key));
         }
     }
@@ -249,6 +256,10 @@ impl LeaseTable {
     /// The number of keys of all leases.
     pub(crate) fn key_count(&self) -> usize {
         self.key_count
+    }
+
+    pub(crate) fn sizes(&self) -> &Arc<LeaseSizes> {
+        &self.sizes
     }
 
     /// All leases, in arbitrary order.

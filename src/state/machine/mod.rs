@@ -271,7 +271,7 @@ impl Machine {
         self.commit_staged()?;
         self.publish_permissions();
         self.publish_alarms();
-        self.published.set_leased_keys(self.leases.key_count());
+        self.published.set_leases(&self.leases);
         self.effects.revision = self.writer.revision();
         self.effects.applied_index = self.applied.index;
         Ok(std::mem::take(&mut self.effects))

@@ -11,6 +11,8 @@ use super::command::Body;
 use super::version::{Version, Versions, known_since};
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use crate::state::auth::Permissions;
+use crate::state::lease::sizes::LeaseSizes;
+use crate::state::lease::table::LeaseTable;
 
 /// The apply thread replaces each field atomically. Readers need no lock.
 #[derive(Debug, Default)]
@@ -24,6 +26,7 @@ pub struct Published {
     is_stele_only: AtomicBool,
     etcd_auths: ArcSwap<EtcdAuths>,
     leased_keys: AtomicU64,
+    lease_sizes: ArcSwap<LeaseSizes>,
 }
 
 /// What the entries of one etcd member have shown; see `etcd_auth.rs`.
@@ -59,8 +62,18 @@ impl Published {
         self.leased_keys.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_leased_keys(&self, count: usize) {
-        self.leased_keys.store(count as u64, Ordering::Relaxed);
+    /// About how many keys a lease has.
+    pub(crate) fn keys_of_lease(&self, id: i64) -> usize {
+        self.lease_sizes.load().keys(id)
+    }
+
+    pub(super) fn set_leases(&self, leases: &LeaseTable) {
+        self.leased_keys
+            .store(leases.key_count() as u64, Ordering::Relaxed);
+        // Only a start or an installed snapshot brings another table.
+        if !Arc::ptr_eq(&self.lease_sizes.load(), leases.sizes()) {
+            self.lease_sizes.store(Arc::clone(leases.sizes()));
+        }
     }
 
     /// The members, ordered by id (CLU-2).

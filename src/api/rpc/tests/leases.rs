@@ -209,3 +209,24 @@ async fn generated_ids_rise() {
         last = granted.get_ref().id;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_size_of_a_lease_follows_its_keys() {
+    let fixture = Fixture::alone();
+    fixture.grant(1, 600).await;
+    for (keys, lease, expected) in [(24, 1, 24), (8, 0, 16)] {
+        for number in 0..keys {
+            let put = PutRequest {
+                key: format!("k{number}").into(),
+                lease,
+                ..PutRequest::default()
+            };
+            fixture.kv().put(put).await.unwrap();
+        }
+        assert_eq!(fixture.published.keys_of_lease(1), expected);
+    }
+
+    let revoke = server::LeaseRevokeRequest { id: 1 };
+    fixture.consensus.propose_first(revoke).await.unwrap();
+    assert_eq!(fixture.published.keys_of_lease(1), 0);
+}

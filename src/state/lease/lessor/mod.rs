@@ -33,9 +33,8 @@ use tokio::sync::oneshot;
 use super::table::{LeaseChange, LeaseTime};
 use crate::metrics;
 
-/// After a restart or a leader change, at most this many leases expire in any second (LEA-31). This
-/// is three quarters of the rate at which the leader revokes leases. The last quarter is left for
-/// leases that are granted later.
+/// After a restart or a leader change, at most this many leases expire in any second (LEA-31). As
+/// in etcd, very many holders then have more time to reconnect.
 const ENDS_PER_SECOND: usize = 750;
 
 /// An expired lease that still exists after this long is reported again, because the proposal to
@@ -381,6 +380,12 @@ impl Lessor {
             state.set(id, lease);
         }
         ids
+    }
+
+    /// [`Lessor::expired`] reports none of the present leases before this time.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let state = self.state.lock();
+        state.order.first().map(|(wake, _)| *wake)
     }
 
     /// Starts the countdowns for the leader of `term`. Only the first call in a term matters. The
