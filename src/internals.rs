@@ -19,8 +19,14 @@ use crate::formats::wal::{Entry, LogRemains, Losses, Wal, WalError, WalSettings}
 use crate::state::log_id::LogId;
 use crate::state::machine::members::Identity;
 use crate::state::machine::{self, Machine};
+use crate::state::mvcc::Store;
 use crate::state::storage::{Engine, StorageError};
-use crate::state::watch::StreamHandle;
+use crate::state::watch::{Hub, HubSettings, StreamHandle};
+
+/// The server's hub without its thread. The caller runs [`Hub::catch_up`] instead.
+pub fn hub_without_thread(store: Store) -> Hub {
+    Hub::without_thread(Arc::new(store), HubSettings::default())
+}
 
 /// Runs a round of eager progress, as a stream's task does.
 pub fn send_new_progress(stream: &StreamHandle) {

@@ -73,7 +73,7 @@ impl RunningMember {
         } = opened;
         let location = data_dir.location(config.wal_dir.as_deref())?;
         let published = machine.published();
-        let hub = Hub::new(store.clone(), settings::watch(config));
+        let hub = Hub::start(Arc::new(store.clone()), settings::watch(config));
         let lessor = Arc::new(Lessor::new(
             machine.leases(),
             config.election_timeout,

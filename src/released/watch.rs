@@ -1,24 +1,96 @@
-//! Serves watchers from any [`History`]. `state::watch` includes this file.
+//! Starts a hub on any [`History`]. `state::watch` includes this file.
 //!
-//! The server itself uses views of its store. A `History` has only whole pages, so it must hold a
-//! revision in memory however large that is, and a compaction takes effect at once.
+//! A `History` has only whole pages, so the hub must hold a revision in memory however large that is,
+//! and a compaction takes effect at once. A [`Store`] is read as the server reads it.
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 
 use crate::state::mvcc::{Event, EventHead, EventRun, EventsPage, EventsRequest, ReadError, Store};
-use crate::state::watch::history::History;
-use crate::state::watch::past::{EventLog, OpenLog};
+use crate::state::watch::hub::{Hub, HubSettings};
+use crate::state::watch::source::{EventLog, EventSource};
+
+/// Read access to a store's revisions.
+pub trait History: Send + Sync + 'static {
+    /// The last committed revision. It may be ahead of the last revision published to the hub.
+    /// Called under the hub's lock: must not block.
+    fn revision(&self) -> i64;
+
+    /// The compacted revision, or a value below every revision if there was no compaction. Called
+    /// under the hub's lock: must not block.
+    fn compacted_revision(&self) -> i64;
+
+    /// Reads whole revisions, so the result may exceed the requested limits.
+    fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError>;
+
+    /// The number of watchers that want previous values. The hub keeps it up to date.
+    fn previous_wanted(&self) -> Arc<AtomicUsize>;
+}
+
+impl History for Store {
+    fn revision(&self) -> i64 {
+        Store::revision(self)
+    }
+
+    fn compacted_revision(&self) -> i64 {
+        Store::compacted_revision(self)
+    }
+
+    fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
+        Store::events(self, request)
+    }
+
+    fn previous_wanted(&self) -> Arc<AtomicUsize> {
+        Store::previous_wanted(self)
+    }
+}
+
+impl Hub {
+    /// Starts a hub. The current revision of `history` counts as published.
+    pub fn new(history: impl History, settings: HubSettings) -> Arc<Hub> {
+        Hub::start(source_of(history), settings)
+    }
+
+    /// Creates a hub without a thread. The caller runs [`Hub::catch_up`] instead.
+    #[doc(hidden)]
+    pub fn stepped(history: impl History, settings: HubSettings) -> Hub {
+        Hub::without_thread(source_of(history), settings)
+    }
+}
+
+fn source_of(history: impl History) -> Arc<dyn EventSource> {
+    let any: &dyn Any = &history;
+    match any.downcast_ref::<Store>() {
+        Some(store) => Arc::new(store.clone()),
+        None => Arc::new(PagedLog(Arc::new(history))),
+    }
+}
 
 struct PagedLog<H>(Arc<H>);
 
-pub(super) fn log_opener<H: History>(history: Arc<H>) -> OpenLog {
-    let any: &dyn Any = &*history;
-    match any.downcast_ref::<Store>().cloned() {
-        Some(store) => Box::new(move || Ok(Arc::new(store.view_with_history()?))),
-        None => Box::new(move || Ok(Arc::new(PagedLog(Arc::clone(&history))))),
+impl<H: History> EventSource for PagedLog<H> {
+    fn revision(&self) -> i64 {
+        self.0.revision()
+    }
+
+    fn compacted_revision(&self) -> i64 {
+        self.0.compacted_revision()
+    }
+
+    /// This log keeps nothing on disk.
+    fn written_bytes(&self) -> u64 {
+        0
+    }
+
+    fn previous_wanted(&self) -> Arc<AtomicUsize> {
+        self.0.previous_wanted()
+    }
+
+    fn open_log(&self) -> Result<Arc<dyn EventLog>, ReadError> {
+        Ok(Arc::new(PagedLog(Arc::clone(&self.0))))
     }
 }
 

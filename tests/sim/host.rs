@@ -27,7 +27,7 @@ use stele::state::machine::members::{self, Identity};
 use stele::state::machine::{Conf, Effects, Machine, Published};
 use stele::state::mvcc::Store;
 use stele::state::storage::{self, Engine, StorageError};
-use stele::state::watch::{self, CatchUpScheduler, Hub};
+use stele::state::watch::{CatchUpScheduler, Hub};
 
 use super::Fault;
 use super::clock::{Clock, MILLISECOND};
@@ -223,7 +223,7 @@ impl Host {
         let (machine, store) = Machine::open(engine.clone()).unwrap();
         let now = around.clock.instant();
         let lessor = Arc::new(Lessor::new(machine.leases(), ELECTION_TIMEOUT, now));
-        let hub = Arc::new(Hub::stepped(store.clone(), watch::HubSettings::default()));
+        let hub = Arc::new(internals::hub_without_thread(store.clone()));
         let (tokens, published) = (Arc::new(Tokens::default()), machine.published());
         around
             .oracle

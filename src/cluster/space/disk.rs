@@ -70,8 +70,14 @@ impl DiskSpace {
 
     /// Whether `percent` of the reserve could not be refilled after the pending writes and `more_bytes`.
     pub(super) fn is_full(&self, percent: u64, more_bytes: u64) -> bool {
+        self.spare_bytes(percent, more_bytes).is_none()
+    }
+
+    /// How much may be written before [`DiskSpace::is_full`] is true. `None` if it is true now.
+    pub(super) fn spare_bytes(&self, percent: u64, more_bytes: u64) -> Option<u64> {
         let needed_bytes = self.reserve_bytes * percent / 100 + LOG_STEP_BYTES + more_bytes;
-        self.is_refill_refused || self.budget.lasting_bytes() < needed_bytes
+        let spare_bytes = self.budget.lasting_bytes().checked_sub(needed_bytes);
+        spare_bytes.filter(|_| !self.is_refill_refused)
     }
 }
 

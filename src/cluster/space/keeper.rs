@@ -20,6 +20,7 @@ use super::rules::{
 };
 use crate::metrics;
 use crate::state::storage::{DiskUse, SpaceReserve};
+use crate::state::watch::Hub;
 
 /// The loop uses the short interval within [`NEAR_BYTES`] of the limit or of a full disk. Even the
 /// fastest clients write only a few tens of MB in one short interval.
@@ -34,6 +35,8 @@ pub struct SpaceKeeper {
     limit: Arc<StoreLimit>,
     disks: Disks,
     log_reserve: Option<Arc<SpaceReserve>>,
+    /// `None` without a node.
+    hub: Option<Arc<Hub>>,
     last: Measured,
     outlook: SpaceOutlook,
     /// The room of the store's disk at the last measurement.
@@ -76,6 +79,7 @@ impl SpaceKeeper {
             limit,
             disks,
             log_reserve,
+            hub: None,
             room_bytes: 0,
             has_warned: false,
             has_stepped_aside: None,
@@ -88,6 +92,12 @@ impl SpaceKeeper {
             discarded_revision: 0,
             rewritten: (0, 0, 0),
         }
+    }
+
+    /// Makes the keeper limit the compacted history that `hub` keeps for its watchers.
+    pub(crate) fn limiting(mut self, hub: Arc<Hub>) -> SpaceKeeper {
+        self.hub = Some(hub);
+        self
     }
 
     /// For a keeper that runs without a node: it hands over the leadership of a full member itself.
@@ -110,8 +120,12 @@ impl SpaceKeeper {
     async fn keep(&mut self, limit: &StoreLimit) {
         let mut given_up = limit.given_up.subscribe();
         loop {
+            let compacted_revision = limit.store.compacted_revision();
             let measured = self.measure().await;
             let decision = decide(&measured);
+            if let Some(hub) = &self.hub {
+                hub.limit_compacted_history(decision.watcher_bytes, compacted_revision);
+            }
             self.act(&measured, decision).await;
             self.last = measured;
 
@@ -140,8 +154,8 @@ impl SpaceKeeper {
 
     /// A disk that cannot be measured is treated as unlimited.
     ///
-    /// Returns the store's disk, and whether any disk is full.
-    async fn refill(&mut self) -> (DiskSpace, bool) {
+    /// Returns the store's disk, its [`Measured::spare_bytes`], and whether any disk is full.
+    async fn refill(&mut self) -> (DiskSpace, u64, bool) {
         let disks = self.disks.clone();
         let store = self.limit.store.clone();
         let log_reserve = self.log_reserve.clone();
@@ -181,7 +195,8 @@ impl SpaceKeeper {
         let full = full_store.or(full_log);
         self.report(&disks, full, expiry_bytes);
         self.pace_puts(&disks);
-        (disks[0].clone(), full.is_some())
+        let spare_bytes = disks[0].spare_bytes(percent.max(100), expiry_bytes);
+        (disks[0].clone(), spare_bytes.unwrap_or(0), full.is_some())
     }
 
     fn report(&self, disks: &[DiskSpace], full: Option<&DiskSpace>, expiry_bytes: u64) {
@@ -236,7 +251,7 @@ impl SpaceKeeper {
     }
 
     async fn measure(&mut self) -> Measured {
-        let (disk, is_disk_full) = self.refill().await;
+        let (disk, spare_bytes, is_disk_full) = self.refill().await;
         self.log_paused_merges(disk.free_bytes);
         self.outlook.free_bytes = disk.budget.lasting_bytes();
         self.outlook.deletion_room_bytes = disk.budget.room_for(DiskUse::Deletion);
@@ -259,6 +274,7 @@ impl SpaceKeeper {
             has_grown: exact_bytes > self.last.exact_bytes,
             reserve: self.measure_reserve(&disk, compacted),
             free_bytes: disk.free_bytes,
+            spare_bytes,
             is_disk_full,
             is_sole_voter: limit.is_sole_voter(),
             alarm,

@@ -10,6 +10,10 @@ const CLEAR_PERCENT: u64 = 90;
 /// Freeing less than this percentage is not worth the lost history or the rewrite.
 pub(super) const WORTHWHILE_PERCENT: u64 = 5;
 
+/// The percentage of the remaining room that watchers may cost. The rest takes the writes that arrive
+/// while their history is cleaned up.
+const WATCHER_PERCENT: u64 = 25;
+
 /// `--stele-compact-when-full`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CompactWhenFull {
@@ -47,6 +51,8 @@ pub(super) struct Measured {
     /// The files without their garbage, and what the reserve allows. `None` without a reserve.
     pub(super) reserve: Option<Fill>,
     pub(super) free_bytes: u64,
+    /// How much may still be written before the store's disk is full.
+    pub(super) spare_bytes: u64,
     pub(super) is_disk_full: bool,
     pub(super) is_sole_voter: bool,
     /// Set while the member's own alarm is active: the cost of the write that raised it, or 0.
@@ -67,6 +73,8 @@ pub(super) struct SpaceDecision {
     pub(super) has_alarm: bool,
     pub(super) discard: Option<Discard>,
     pub(super) rewrites: bool,
+    /// How much the store may write while watchers keep the history that a compaction has removed.
+    pub(super) watcher_bytes: u64,
 }
 
 /// The history that a member drops by itself.
@@ -105,6 +113,13 @@ pub(super) fn decide(now: &Measured) -> SpaceDecision {
     let is_worth_a_rewrite = |bytes| is_short || is_pressed && bytes > worthwhile_bytes;
     let rewrites = now.unreclaimed_bytes.is_some_and(is_worth_a_rewrite);
 
+    // 4. Watchers' history only adds to the files, which meet the quota only beyond the exact size.
+    let quota_room_bytes = match now.exact_bytes < now.quota_bytes {
+        true => now.quota_bytes,
+        false => by_quota.left_bytes(),
+    };
+    let room_bytes = quota_room_bytes.min(disk_left_bytes).min(now.spare_bytes);
+
     // 5 and 6. Garbage goes first, if it may be what fills the store.
     let is_nearly_full = now.alarm.is_some() || is_above(fill.used_bytes, NEARLY_FULL_PERCENT);
     let counts_garbage = refuses_writes || fill.used_bytes != now.exact_bytes;
@@ -122,6 +137,7 @@ pub(super) fn decide(now: &Measured) -> SpaceDecision {
         has_alarm: is_full || refuses_writes,
         discard,
         rewrites,
+        watcher_bytes: percent(room_bytes, WATCHER_PERCENT),
     }
 }
 
@@ -205,5 +221,24 @@ mod tests {
         for (measured, expected) in cases {
             assert_eq!(in_words(decide(&measured)), expected, "{measured:?}");
         }
+    }
+
+    #[test]
+    fn watchers_get_a_share_of_the_room_that_their_history_could_take() {
+        let share = |file_bytes, exact_bytes, spare_bytes| {
+            let measured = Measured {
+                quota_bytes: 1000,
+                file_bytes,
+                exact_bytes,
+                spare_bytes,
+                ..Measured::default()
+            };
+            decide(&measured).watcher_bytes
+        };
+        assert_eq!(share(5000, 990, 9000), 250);
+        assert_eq!(share(5000, 200, 400), 100);
+        assert_eq!(share(5000, 200, 0), 0);
+        // This store fits its quota only because its files are compressed.
+        assert_eq!(share(800, 5000, 9000), 50);
     }
 }

@@ -142,8 +142,8 @@ fn spawn_disk_chores(running: &mut JoinSet<()>, config: &Config, member: &Runnin
     };
     let limit = member.limit.clone();
     let log_reserve = member.data_dir.reserves().separate_log.clone();
-    running
-        .spawn(SpaceKeeper::of(limit.clone(), disks, log_reserve, config.compact_when_full).run());
+    let keeper = SpaceKeeper::of(limit.clone(), disks, log_reserve, config.compact_when_full);
+    running.spawn(keeper.limiting(member.hub.clone()).run());
     running.spawn(full_disks::run(
         member.data(config),
         member.peers.clone(),

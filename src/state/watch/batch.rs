@@ -44,6 +44,24 @@ impl EventBatch {
         self.events.push(Bytes::new());
     }
 
+    /// The total length of the events as they are sent. It is unknown if any must still be read.
+    pub(super) fn sent_bytes(&self) -> Option<usize> {
+        self.gaps.is_empty().then_some(self.bytes)
+    }
+
+    /// Moves the events of `later`, which must have no gaps, to the end of this batch.
+    pub(super) fn append(&mut self, later: &mut EventBatch) {
+        assert!(later.gaps.is_empty(), "a gap would lose its position");
+        self.events.append(&mut later.events);
+        self.bytes += std::mem::take(&mut later.bytes);
+    }
+
+    /// The number of events, including those that share a placeholder.
+    pub(super) fn count(&self) -> usize {
+        let further = self.gaps.iter().map(|gap| gap.run.subs.len() - 1);
+        self.events.len() + further.sum::<usize>()
+    }
+
     /// What the batch would count towards the limit of a queue.
     pub(super) fn queued_bytes(&self) -> usize {
         self.bytes + self.events.len() * EVENT_OVERHEAD_BYTES

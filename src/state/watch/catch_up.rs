@@ -24,7 +24,7 @@ pub(super) fn run(shared: &HubShared) {
 /// Chooses the watchers for each turn.
 #[derive(Default)]
 pub struct CatchUpScheduler {
-    turns: u64,
+    is_for_the_nearest: bool,
     /// The revision at which the current cycle through the waiting watchers continues.
     position: i64,
     /// The revision at which this cycle ends. The next cycle starts with the watcher furthest
@@ -39,6 +39,10 @@ impl CatchUpScheduler {
         let Some(turn) = self.claim(shared) else {
             return false;
         };
+        // Otherwise one kind of turn could always find that the other has just filled the queue.
+        if turn.has_room() {
+            self.is_for_the_nearest = !self.is_for_the_nearest;
+        }
         turn.run();
         true
     }
@@ -56,10 +60,8 @@ impl CatchUpScheduler {
     }
 
     fn claim<'a>(&mut self, shared: &'a HubShared) -> Option<Turn<'a>> {
-        self.turns += 1;
-        let is_for_the_nearest = self.turns.is_multiple_of(2);
         let mut state = shared.state.lock();
-        let from = if is_for_the_nearest {
+        let from = if self.is_for_the_nearest {
             state.queued_from(state.published - TURN_REVISIONS)?
         } else {
             self.advance(&state)?

@@ -11,11 +11,11 @@ use std::thread::{self, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use super::catch_up::{self, CatchUpScheduler};
-use super::history::History;
 use super::messages::MayWatch;
 use super::queue::ResponseQueue;
 use super::ring::Ring;
 use super::shared::{HubShared, WATCHERS_PER_LOCK};
+use super::source::EventSource;
 use super::stream::{self, Responses, StreamHandle};
 use crate::state::mvcc::RevisionEvents;
 
@@ -56,9 +56,9 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Starts a hub. The current revision of `history` counts as published.
-    pub fn new(history: impl History, settings: HubSettings) -> Arc<Hub> {
-        let mut hub = Hub::stepped(history, settings);
+    /// Starts a hub. The current revision of `source` counts as published.
+    pub(crate) fn start(source: Arc<dyn EventSource>, settings: HubSettings) -> Arc<Hub> {
+        let mut hub = Hub::without_thread(source, settings);
         let (shared, broken) = (hub.shared.clone(), hub.broken.clone().drop_guard());
         let thread = thread::Builder::new()
             .name("watch-catch-up".to_owned())
@@ -72,11 +72,10 @@ impl Hub {
     }
 
     /// Creates a hub without a thread. The simulation calls [`Hub::catch_up`] instead.
-    #[doc(hidden)]
-    pub fn stepped(history: impl History, settings: HubSettings) -> Hub {
+    pub(crate) fn without_thread(source: Arc<dyn EventSource>, settings: HubSettings) -> Hub {
         let ring = Ring::new(settings.ring_revisions, settings.ring_bytes);
         Hub {
-            shared: Arc::new(HubShared::new(history, ring, settings.queue_bytes)),
+            shared: Arc::new(HubShared::new(source, ring)),
             settings,
             catch_up: None,
             broken: CancellationToken::new(),
@@ -106,6 +105,15 @@ impl Hub {
         self.shared.notice_compaction();
     }
 
+    /// Drops the history that a compaction has left to watchers, if the store has written `max_bytes`
+    /// since then. Compactions after `compacted_revision` are exempt, because the caller has not yet
+    /// measured the room that they make.
+    pub(crate) fn limit_compacted_history(&self, max_bytes: u64, compacted_revision: i64) {
+        self.shared
+            .past
+            .release_beyond(max_bytes, compacted_revision);
+    }
+
     /// Checks each watcher with `may_watch`, and suspends or resumes it accordingly. The apply
     /// thread calls this before it acknowledges a change of permissions, so later events reach only
     /// authorized users.
@@ -124,7 +132,7 @@ impl Hub {
         let mut from = Some(0);
         while let Some(slot) = from {
             let mut state = self.shared.state.lock();
-            let current = self.shared.history.revision();
+            let current = self.shared.source.revision();
             from = state.tick_suspended(slot, WATCHERS_PER_LOCK, max_ticks, current);
         }
     }

@@ -17,7 +17,7 @@
 //! In both states:
 //!
 //! - Events arrive in order, without gaps or duplicates.
-//! - A revision is never split across responses.
+//! - A revision is never split across responses, and several share one only up to 1 MiB.
 //! - With events, progress or a denial at revision r, the watcher has every event up to r.
 //! - A stream's memory is bounded by its queue.
 //! - The writer never waits for a reader, and readers do not wait for each other.
@@ -28,7 +28,6 @@
 
 mod batch;
 mod catch_up;
-mod history;
 mod hub;
 mod messages;
 mod past;
@@ -39,6 +38,7 @@ mod recent;
 mod released;
 mod ring;
 mod shared;
+mod source;
 mod spans;
 mod state;
 mod stream;
@@ -51,10 +51,10 @@ mod tests;
 
 #[doc(hidden)]
 pub use catch_up::CatchUpScheduler;
-pub use history::History;
 pub use hub::{Hub, HubSettings};
 pub use messages::{
     Body, CreateError, CreateRequest, Filters, MayWatch, NO_WATCHER, Response, StreamEnd,
 };
+pub use released::History;
 pub use stream::{Responses, StreamHandle};
 pub(crate) use unread::UnreadEvents;

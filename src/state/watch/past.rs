@@ -2,24 +2,27 @@
 //!
 //! A watcher may still have to read a revision when it is compacted: a very large deletion, a large
 //! previous value, or a burst of writes. So **a compaction leaves the watchers that are reading a
-//! view of the history that it removes.** A view delays the freeing of disk space. It is therefore
-//! dropped as soon as no watcher has anything to read, when the watchers have been idle for too
-//! long, and after [`MAX_AGE`] at the latest.
+//! view of the history that it removes.**
+//!
+//! A view delays the freeing of disk space, so the files grow with each write while it exists. It is
+//! dropped when those writes exceed a limit in bytes, when its time is up, or when no watcher has
+//! anything to read. The oldest view always goes first, so a slow watcher cannot cost a faster one its
+//! history.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::recent::RecentEvents;
-use crate::state::mvcc::{
-    EventHead, EventRun, EventsPage, EventsRequest, ReadError, RevisionLimit, View, read_events,
-};
+use super::source::{EventLog, EventSource};
+use crate::limits::LogLimit;
+use crate::state::mvcc::ReadError;
 
-/// How long a view is kept without a read while a queued response needs the store. etcd has such a
-/// response in memory, so this is as long as any other stalled call may keep a view.
+/// How long a view is kept without a read while a queued response needs the store. etcd has
+/// such a response in memory, so this is as long as any other stalled call may keep a view.
 const MAX_IDLE_WHILE_QUEUED: Duration = Duration::from_secs(60);
 
 /// The same while watchers are only behind. etcd cancels those at once.
@@ -28,53 +31,19 @@ const MAX_IDLE: Duration = Duration::from_secs(5);
 /// Enough to send the largest possible response at 4 MB/s.
 const MAX_AGE: Duration = Duration::from_secs(600);
 
-/// With this many views, a further one replaces the least recently used.
-const MAX_VIEWS: usize = 64;
-
-/// A revision with more events is not held in memory, but read while it is sent.
-const LARGE_REVISION: RevisionLimit = RevisionLimit {
-    events: if cfg!(test) { 4 } else { 4096 },
-    bytes: 4 << 20,
-};
-
-/// The events of the revisions from `compacted_revision` to `revision`.
-pub(super) trait EventLog: Send + Sync {
-    /// The events of this revision have no previous values (WAT-19).
-    fn compacted_revision(&self) -> i64;
-
-    fn revision(&self) -> i64;
-
-    /// The page ends before a revision that is too large for memory, so it may be empty.
-    fn page(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError>;
-
-    /// Visits the events of a run, and reads no large value.
-    fn scan(
-        &self,
-        run: &EventRun,
-        with_prev: bool,
-        visit: &mut dyn FnMut(EventHead<'_>),
-    ) -> Result<(), ReadError>;
-
-    /// Reads encoded events until the runs end, or the events have reached `max_bytes`.
-    fn read(
-        &self,
-        runs: &[EventRun],
-        with_prev: bool,
-        max_bytes: usize,
-    ) -> Result<Vec<Bytes>, ReadError>;
-}
-
-/// Opens the current log.
-pub(super) type OpenLog = Box<dyn Fn() -> Result<Arc<dyn EventLog>, ReadError> + Send + Sync>;
+/// Each view keeps a RocksDB snapshot and a version of the count index. With only a few, a burst of
+/// compactions would cancel a watcher whose events etcd would have queued.
+pub(super) const MAX_VIEWS: usize = 64;
 
 pub(super) struct PastEvents {
-    open_current: OpenLog,
+    source: Arc<dyn EventSource>,
     /// The last compaction that [`PastEvents::compacted`] was told of.
     compacted_revision: AtomicI64,
-    /// The views that compactions have left, oldest first.
-    retained: Mutex<Vec<RetainedLog>>,
+    /// The views that the last compactions have left, oldest first.
+    retained: Mutex<VecDeque<RetainedLog>>,
     /// The number of [`PastReader`]s.
     readers: AtomicUsize,
+    release_log: LogLimit<60>,
     pub(super) recent: RecentEvents,
 }
 
@@ -82,6 +51,8 @@ struct RetainedLog {
     log: Arc<dyn EventLog>,
     /// The revision of the compaction that has left it.
     until: i64,
+    /// [`EventSource::written_bytes`] at that compaction.
+    written_bytes: u64,
     began: Instant,
     last_read: Instant,
 }
@@ -90,53 +61,36 @@ struct RetainedLog {
 pub(super) struct PastReader(pub(super) Arc<PastEvents>);
 
 impl PastEvents {
-    pub(super) fn new(open_current: OpenLog, compacted_revision: i64) -> PastEvents {
+    pub(super) fn new(source: Arc<dyn EventSource>) -> PastEvents {
         PastEvents {
-            open_current,
-            compacted_revision: compacted_revision.into(),
+            compacted_revision: source.compacted_revision().into(),
+            source,
             retained: Mutex::default(),
             readers: AtomicUsize::new(0),
+            release_log: LogLimit::new(),
             recent: RecentEvents::default(),
         }
     }
 
-    /// The log that has most of `revision`. It may have nothing of it.
+    /// The oldest log that reaches `revision`. If that revision is gone, the log begins at the first
+    /// later one that is still kept.
     pub(super) fn log_with(&self, revision: i64) -> Result<Arc<dyn EventLog>, ReadError> {
         // Open it first. If it lacks the revision, the compaction has already left its view.
-        let current = (self.open_current)()?;
+        let current = self.source.open_log()?;
         if revision > current.compacted_revision() {
             return Ok(current);
         }
-        Ok(self.use_retained(revision).unwrap_or(current))
-    }
 
-    /// Like [`EventLog::scan`]. The scan counts as reading for as long as it takes.
-    pub(super) fn scan(
-        &self,
-        log: &dyn EventLog,
-        run: &EventRun,
-        with_prev: bool,
-        visit: &mut dyn FnMut(EventHead<'_>),
-    ) -> Result<(), ReadError> {
-        /// They take some tens of milliseconds.
-        const EVENTS_PER_USE: u32 = 1 << 16;
-        log.scan(run, with_prev, &mut |event| {
-            if event.sub.is_multiple_of(EVENTS_PER_USE) {
-                self.use_retained(run.revision);
-            }
-            visit(event);
-        })
-    }
-
-    /// The oldest retained view that has `revision`, which then no longer counts as idle.
-    pub(super) fn use_retained(&self, revision: i64) -> Option<Arc<dyn EventLog>> {
-        for retained in self.retained.lock().iter_mut() {
-            if (retained.log.compacted_revision()..=retained.until).contains(&revision) {
-                retained.last_read = Instant::now();
-                return Some(Arc::clone(&retained.log));
-            }
+        let mut retained = self.retained.lock();
+        let first = retained.partition_point(|view| view.until < revision);
+        // The reader needs the later views next.
+        let now = Instant::now();
+        for view in retained.range_mut(first..) {
+            view.last_read = now;
         }
-        None
+        Ok(retained
+            .get(first)
+            .map_or(current, |view| Arc::clone(&view.log)))
     }
 
     pub(super) fn last_compaction(&self) -> i64 {
@@ -150,19 +104,20 @@ impl PastEvents {
 
     /// Keeps the history up to `revision`. The store must not have begun to remove it.
     pub(super) fn retain(&self, revision: i64) -> Result<(), ReadError> {
-        let log = (self.open_current)()?;
         let now = Instant::now();
-        let mut retained = self.retained.lock();
-        if retained.len() == MAX_VIEWS {
-            let least_used = (0..MAX_VIEWS).min_by_key(|&index| retained[index].last_read);
-            retained.remove(least_used.expect("there are views"));
-        }
-        retained.push(RetainedLog {
-            log,
+        let view = RetainedLog {
+            log: self.source.open_log()?,
             until: revision,
+            written_bytes: self.source.written_bytes(),
             began: now,
             last_read: now,
-        });
+        };
+
+        let mut retained = self.retained.lock();
+        if retained.len() == MAX_VIEWS {
+            retained.pop_front();
+        }
+        retained.push_back(view);
         Ok(())
     }
 
@@ -174,22 +129,40 @@ impl PastEvents {
         !self.retained.lock().is_empty()
     }
 
-    /// Drops the views whose time is up. A read of one view keeps the later ones too, because its
-    /// watcher needs them next.
+    /// See [`Hub::limit_compacted_history`](super::Hub::limit_compacted_history).
+    pub(super) fn release_beyond(&self, max_bytes: u64, compacted_revision: i64) {
+        let released = self.release_while(|view| {
+            let grown_bytes = self.source.written_bytes() - view.written_bytes;
+            view.until <= compacted_revision && grown_bytes >= max_bytes
+        });
+        if let Some(revision) = released
+            && self.release_log.is_due()
+        {
+            tracing::info!(
+                revision,
+                max_bytes,
+                "dropped compacted history to make room; watchers that are further behind are cancelled"
+            );
+        }
+    }
+
     pub(super) fn release_expired(&self, now: Instant) {
         let max_idle = match self.has_readers() {
             true => MAX_IDLE_WHILE_QUEUED,
             false => MAX_IDLE,
         };
-        let mut is_in_use = false;
-        self.retained.lock().retain(|retained| {
-            is_in_use |= now.duration_since(retained.last_read) < max_idle;
-            is_in_use && now.duration_since(retained.began) < MAX_AGE
-        });
+        self.release_while(|view| now >= view.last_read + max_idle || now >= view.began + MAX_AGE);
     }
 
     pub(super) fn release_all(&self) {
         self.retained.lock().clear();
+    }
+
+    /// Returns the revision up to which history was dropped, if any.
+    fn release_while(&self, is_due: impl Fn(&RetainedLog) -> bool) -> Option<i64> {
+        let mut retained = self.retained.lock();
+        let due = retained.iter().take_while(|view| is_due(view)).count();
+        retained.drain(..due).next_back().map(|view| view.until)
     }
 }
 
@@ -203,37 +176,5 @@ impl PastReader {
 impl Drop for PastReader {
     fn drop(&mut self) {
         self.0.readers.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-impl EventLog for View {
-    fn compacted_revision(&self) -> i64 {
-        self.event_rows().compacted_revision
-    }
-
-    fn revision(&self) -> i64 {
-        self.event_rows().revision
-    }
-
-    fn page(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
-        read_events(self.event_rows(), request, LARGE_REVISION)
-    }
-
-    fn scan(
-        &self,
-        run: &EventRun,
-        with_prev: bool,
-        visit: &mut dyn FnMut(EventHead<'_>),
-    ) -> Result<(), ReadError> {
-        self.event_rows().scan(run, with_prev, visit)
-    }
-
-    fn read(
-        &self,
-        runs: &[EventRun],
-        with_prev: bool,
-        max_bytes: usize,
-    ) -> Result<Vec<Bytes>, ReadError> {
-        self.event_rows().read(runs, with_prev, max_bytes)
     }
 }

@@ -6,8 +6,8 @@
 //! the queue is below its count and size limits. A watcher whose events do not fit is *parked*
 //! until there is room.
 //!
-//! The queue can exceed its size limit by one response. That response may be large, because a
-//! revision is never split (WAT-22).
+//! The queue can exceed its limits by one response, which may be large, because a revision is never
+//! split (WAT-22). It also takes all that a turn of the catch-up thread has collected for it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::task::{Context, Poll, Waker};
@@ -38,8 +38,6 @@ pub(super) struct QueuedResponse {
 #[derive(Default)]
 struct QueueState {
     responses: VecDeque<QueuedResponse>,
-    /// Number of responses that have gaps.
-    with_gaps: usize,
     /// Number of control responses in `responses`.
     control: usize,
     /// Total size of the other responses.
@@ -67,7 +65,6 @@ impl QueueState {
         if events > 0 {
             metrics::DEBUGGING_MVCC_PENDING_EVENTS_TOTAL.add(events as i64);
         }
-        self.with_gaps += usize::from(gaps.is_some());
         self.responses.push_back(QueuedResponse { response, gaps });
         if let Some(sender) = self.sender.take() {
             sender.wake();
@@ -83,7 +80,6 @@ impl QueueState {
 
     fn pop(&mut self) -> Option<QueuedResponse> {
         let queued = self.responses.pop_front()?;
-        self.with_gaps -= usize::from(queued.gaps.is_some());
         let response = &queued.response;
         if response.is_control() {
             self.control -= 1;
@@ -111,23 +107,28 @@ impl ResponseQueue {
     }
 
     /// Queues a response, or drops it and returns false if the queue is full. If a progress
-    /// response is dropped, the client asks again (WAT-41). If events are dropped, the caller must
-    /// park the watcher while still holding the hub's lock. Unparking needs the same lock, so it
-    /// cannot run too early and miss the watcher.
+    /// response is dropped, the client asks again (WAT-41).
     pub(super) fn offer(&self, response: Response) -> bool {
-        self.offer_with_gaps(response, None)
-    }
-
-    /// Like [`Self::offer`], for events that may have to be read from the store.
-    pub(super) fn offer_with_gaps(&self, response: Response, gaps: Option<Box<EventGaps>>) -> bool {
         let mut queue = self.queue.lock();
         let fits = response.is_control() || self.has_room(&queue, 1);
         if fits {
-            queue.push(response, gaps);
-        } else if response.body != Body::Progress {
-            queue.has_parked = true;
+            queue.push(response, None);
         }
         fits
+    }
+
+    /// How much the queue can still take. It is 0 at either limit.
+    pub(super) fn room_bytes(&self) -> usize {
+        let queue = self.queue.lock();
+        match self.has_room(&queue, 1) {
+            true => self.limit_bytes - queue.bytes,
+            false => 0,
+        }
+    }
+
+    /// Queues events, whatever the limits. The caller has asked for [`Self::room_bytes`].
+    pub(super) fn push(&self, response: Response, gaps: Option<Box<EventGaps>>) {
+        self.queue.lock().push(response, gaps);
     }
 
     /// How many progress responses a round may offer now. They use at most three quarters
@@ -155,17 +156,6 @@ impl ResponseQueue {
         let gaps = responses.filter_map(|queued| queued.gaps.as_ref());
         let runs = gaps.flat_map(|gaps| &gaps.gaps).map(|gap| gap.run.clone());
         runs.take(max_runs).collect()
-    }
-
-    /// Tells the store's reader that this stream is on its way to the first response with gaps.
-    pub(super) fn keep_history(&self) {
-        let queue = self.queue.lock();
-        let mut responses = queue.responses.iter();
-        if queue.with_gaps > 0
-            && let Some(gaps) = responses.find_map(|queued| queued.gaps.as_ref())
-        {
-            gaps.reader.0.use_retained(gaps.gaps[0].run.revision);
-        }
     }
 
     /// Puts `last` at the front of the queue, and drops all later responses to the same watcher.

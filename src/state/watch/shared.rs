@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
-use super::history::History;
 use super::past::PastEvents;
-use super::released::log_opener;
 use super::ring::Ring;
+use super::source::EventSource;
 use super::state::HubState;
 
 /// Bulk operations release the hub's lock after this many watchers, which take about 0.1 ms.
@@ -24,10 +23,8 @@ pub(super) const WATCHERS_PER_LOCK: usize = 512;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct HubShared {
-    pub(super) history: Arc<dyn History>,
+    pub(super) source: Arc<dyn EventSource>,
     pub(super) past: Arc<PastEvents>,
-    /// The limit of a stream's queue.
-    pub(super) queue_bytes: usize,
     pub(super) state: Mutex<HubState>,
     pub(super) signals: Arc<ProgressSignals>,
     /// Wakes the catch-up thread when a watcher needs to catch up, or when the thread must stop.
@@ -43,15 +40,12 @@ pub(super) struct ProgressSignals {
 }
 
 impl HubShared {
-    pub(super) fn new(history: impl History, ring: Ring, queue_bytes: usize) -> HubShared {
-        let history = Arc::new(history);
-        let open_log = log_opener(Arc::clone(&history));
-        let past = Arc::new(PastEvents::new(open_log, history.compacted_revision()));
-        let state = HubState::new(&*history, Arc::clone(&past), ring);
+    pub(super) fn new(source: Arc<dyn EventSource>, ring: Ring) -> HubShared {
+        let past = Arc::new(PastEvents::new(Arc::clone(&source)));
+        let state = HubState::new(&*source, Arc::clone(&past), ring);
         HubShared {
-            history,
+            source,
             past,
-            queue_bytes,
             state: Mutex::new(state),
             signals: Arc::default(),
             work: Condvar::new(),
@@ -72,7 +66,7 @@ impl HubShared {
     /// If the store has committed a compaction, tells the streams, and keeps its history for the
     /// watchers that are reading.
     pub(super) fn notice_compaction(&self) {
-        let compacted = self.history.compacted_revision();
+        let compacted = self.source.compacted_revision();
         if !self.past.compacted(compacted) {
             return;
         }

@@ -38,7 +38,7 @@ impl StreamHandle {
     /// Creates a watcher and responds with `Created` or `Refused`.
     pub fn create(&self, request: CreateRequest) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.update(|state| state.create(self.stream, request, &*shared.history));
+            shared.update(|state| state.create(self.stream, request, &*shared.source));
         }
     }
 
@@ -123,7 +123,7 @@ impl StreamHandle {
     /// hub has been dropped.
     fn update<T>(&self, change: impl FnOnce(&mut HubState, i64) -> T) -> Option<T> {
         let shared = self.shared.upgrade()?;
-        Some(shared.update(|state| change(state, shared.history.revision())))
+        Some(shared.update(|state| change(state, shared.source.revision())))
     }
 }
 
@@ -173,7 +173,7 @@ impl Responses {
     pub(crate) fn skip_unreadable(&self, watch_id: i64, error: &ReadError) {
         match self.0.shared.upgrade() {
             Some(shared) if *error == ReadError::Compacted => {
-                let compacted = shared.history.compacted_revision();
+                let compacted = shared.source.compacted_revision();
                 shared.update(|state| state.cancel_compacted(self.0.stream, watch_id, compacted));
             }
             _ => _ = self.fail(error),
@@ -199,7 +199,6 @@ impl Responses {
             self.0.continue_round(Round::Periodic);
             self.0.continue_round(Round::Eager);
         }
-        self.0.queue.keep_history();
         let mut response = queued.response;
         let unread = match (&mut response.body, queued.gaps) {
             (Body::Events { events, .. }, Some(gaps)) => {

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::past::{EventLog, PastReader};
+use super::past::PastReader;
+use super::source::EventLog;
 use crate::state::mvcc::{EventRun, ReadError};
 
 /// A place in a response's events that must be filled from the store.
@@ -88,8 +89,7 @@ impl UnreadEvents {
             match self.source_of(part, &mut log)? {
                 PartSource::Memory(event) => visit(event.len()),
                 PartSource::Log(log, run) => {
-                    let past = &self.reader.0;
-                    past.scan(log, run, self.with_prev, &mut |event| visit(event.len))?;
+                    log.scan(run, self.with_prev, &mut |event| visit(event.len))?;
                 }
             }
         }

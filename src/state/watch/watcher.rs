@@ -59,6 +59,8 @@ pub(super) struct Claim {
     pub(super) slot: u32,
     pub(super) serial: u64,
     pub(super) stream: u64,
+    /// The room in the stream's queue when the watcher was claimed.
+    pub(super) room_bytes: usize,
     pub(super) compacted_revision: i64,
     pub(super) next: i64,
     pub(super) range: WatchRange,
@@ -67,14 +69,8 @@ pub(super) struct Claim {
 }
 
 impl Watcher {
-    /// Queues events as one response. Returns false if the caller must park the watcher instead.
-    #[must_use]
-    pub(super) fn offer_events(
-        &mut self,
-        batch: EventBatch,
-        revision: i64,
-        past: &Arc<PastEvents>,
-    ) -> bool {
+    /// Queues events as one response. The caller must have found room in the queue.
+    pub(super) fn push_events(&mut self, batch: EventBatch, revision: i64, past: &Arc<PastEvents>) {
         let body = Body::Events {
             events: batch.events,
             fragment: self.fragment,
@@ -87,8 +83,7 @@ impl Watcher {
             })
         });
         let response = Response::new(self.id, revision, body);
-        let is_queued = self.queue.offer_with_gaps(response, gaps);
-        self.has_had_events |= is_queued;
-        is_queued
+        self.queue.push(response, gaps);
+        self.has_had_events = true;
     }
 }

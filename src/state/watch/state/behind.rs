@@ -21,41 +21,29 @@ impl HubState {
     /// Continues with a watcher that has all events below `next`. It becomes synced if `next` is not
     /// published yet, and otherwise joins its stream's line for the catch-up thread.
     pub(in crate::state::watch) fn resume_at(&mut self, slot: u32, next: i64) {
+        self.sync_or_park(slot, next);
+        self.unpark(self.watchers[slot as usize].stream);
+    }
+
+    /// Like [`HubState::resume_at`], but the caller must unpark the stream afterwards.
+    pub(in crate::state::watch) fn sync_or_park(&mut self, slot: u32, next: i64) {
         if next > self.published {
             self.set_phase(slot, Phase::Synced, next);
         } else {
             self.next_place += 1;
             self.set_phase(slot, Phase::Parked(self.next_place), next);
         }
-        self.unpark(self.watchers[slot as usize].stream);
     }
 
     /// Queues as many of a stream's parked watchers as its window allows. Does nothing until the
     /// stream's queue is half empty.
     pub(in crate::state::watch) fn unpark(&mut self, number: u64) {
         while let Some(stream) = self.streams.get(&number)
-            && stream.in_window < stream.window
+            && stream.in_window < MAX_WINDOW
             && let Some((_, &slot)) = stream.parked.first_key_value()
             && stream.queue.is_half_empty()
         {
             self.set_phase(slot, Phase::Queued, self.watchers[slot as usize].next);
-        }
-    }
-
-    /// Called after a turn that has served `served` of the stream's watchers to its end, and has put
-    /// `put_back` others back for lack of room.
-    pub(in crate::state::watch) fn fit_window(
-        &mut self,
-        number: u64,
-        served: usize,
-        put_back: usize,
-    ) {
-        if let Some(stream) = self.streams.get_mut(&number) {
-            let window = match put_back {
-                0 => 2 * stream.window,
-                _ => served,
-            };
-            stream.window = window.clamp(1, MAX_WINDOW);
         }
     }
 
@@ -84,6 +72,7 @@ impl HubState {
                 slot,
                 serial: watcher.serial,
                 stream: watcher.stream,
+                room_bytes: watcher.queue.room_bytes(),
                 compacted_revision: watcher.compacted_revision,
                 next,
                 range: watcher.range.clone(),

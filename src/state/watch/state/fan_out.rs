@@ -91,12 +91,13 @@ impl HubState {
         if count == 0 {
             return 0;
         }
-        if watcher.offer_events(batch, revision.revision, &self.past) {
-            watcher.last_event = revision.revision;
-            return count;
+        if watcher.queue.room_bytes() == 0 {
+            self.resume_at(slot, revision.revision);
+            return 0;
         }
-        self.resume_at(slot, revision.revision);
-        0
+        watcher.push_events(batch, revision.revision, &self.past);
+        watcher.last_event = revision.revision;
+        count
     }
 
     /// Advances `published` to `revision` without delivering any events. This happens after a

@@ -12,9 +12,8 @@
 //!                                                     +--> Queued ----+
 //! ```
 //!
-//! A stream's *window* is the number of its watchers that may be `Queued` or `Reading`. It follows
-//! the number that the last turn could serve, so the catch-up thread reads little that the queue
-//! cannot take. The other watchers wait in line.
+//! A stream's *window* is its watchers that are `Queued` or `Reading`: at most as many as one turn
+//! of the catch-up thread serves. The other watchers wait in line.
 //!
 //! # Invariants
 //!
@@ -38,12 +37,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use slab::Slab;
 
-use super::history::History;
 use super::messages::{Body, CreateError, CreateRequest, NO_WATCHER, Response, StreamEnd};
 use super::past::PastEvents;
 use super::queue::ResponseQueue;
 use super::ranges::{WatchRange, WatcherIndex};
 use super::ring::Ring;
+use super::source::EventSource;
 use super::watcher::{Phase, Watcher};
 use crate::metrics;
 pub(super) use behind::MAX_WINDOW;
@@ -89,7 +88,6 @@ struct StreamWatchers {
     rounds: progress::Rounds,
     /// The slots of the parked watchers, by their place in line.
     parked: BTreeMap<u64, u32>,
-    window: usize,
     /// Number of watchers that are `Queued` or `Reading`.
     in_window: usize,
     behind: usize,
@@ -98,9 +96,9 @@ struct StreamWatchers {
 }
 
 impl HubState {
-    pub(super) fn new(history: &dyn History, past: Arc<PastEvents>, ring: Ring) -> HubState {
+    pub(super) fn new(source: &dyn EventSource, past: Arc<PastEvents>, ring: Ring) -> HubState {
         HubState {
-            published: history.revision(),
+            published: source.revision(),
             ring,
             past,
             ranges: WatcherIndex::default(),
@@ -112,7 +110,7 @@ impl HubState {
             next_serial: 0,
             next_place: 0,
             behind: 0,
-            previous_wanted: history.previous_wanted(),
+            previous_wanted: source.previous_wanted(),
             is_closed: false,
             matches: Vec::new(),
         }
@@ -134,7 +132,6 @@ impl HubState {
             notified: BTreeMap::new(),
             rounds: progress::Rounds::default(),
             parked: BTreeMap::new(),
-            window: MAX_WINDOW,
             in_window: 0,
             behind: 0,
             future: BTreeSet::new(),
@@ -180,14 +177,14 @@ impl HubState {
     /// Creates a watcher and queues the response. Its header has the store's revision, read under the
     /// lock. A watcher without a start revision gets only later events, even if that revision has
     /// not been published yet (WAT-7).
-    pub(super) fn create(&mut self, number: u64, request: CreateRequest, history: &dyn History) {
+    pub(super) fn create(&mut self, number: u64, request: CreateRequest, source: &dyn EventSource) {
         let Some(stream) = self.streams.get(&number) else {
             return;
         };
         let queue = Arc::clone(&stream.queue);
         // Read in this order, the compacted revision is not above the current one.
-        let compacted = history.compacted_revision();
-        let current = history.revision();
+        let compacted = source.compacted_revision();
+        let current = source.revision();
         let (watch_id, body) = match self.register(number, request, current, compacted) {
             Ok(watch_id) => (watch_id, Body::Created),
             Err(error) => (NO_WATCHER, Body::Refused(error)),
@@ -290,11 +287,6 @@ impl HubState {
         stream.future.remove(&(watcher.progress_from, slot));
         self.unpark(watcher.stream);
         watcher
-    }
-
-    #[cfg(test)]
-    pub(super) fn queued_count(&self) -> usize {
-        self.queued.len()
     }
 
     /// Returns three counts: all watchers, watchers that are behind, and streams.

@@ -31,7 +31,7 @@ fn a_denied_watcher_gets_nothing_but_its_cancellation() {
     catch_up(&hub);
     handle.progress();
     hub.tick_suspended(1);
-    responses.expect(&["0 events @3: 3/0/a/Put"]);
+    responses.expect(&["0 events @3: 3/a/Put"]);
     // Another change of permissions does not extend the grace period.
     permit(&hub, "alice");
     hub.tick_suspended(1);
@@ -50,14 +50,14 @@ fn a_watcher_whose_permission_returns_misses_nothing() {
     script.put(&hub, "a");
     permit(&hub, "bob");
     catch_up(&hub);
-    responses.expect(&["0 events @3: 3/0/a/Put"]);
+    responses.expect(&["0 events @3: 3/a/Put"]);
 
     permit(&hub, "alice");
     permit(&hub, "bob");
     hub.tick_suspended(0);
     script.put(&hub, "a");
     handle.progress();
-    responses.expect(&["0 events @4: 4/0/a/Put", "-1 Progress @4"]);
+    responses.expect(&["0 events @4: 4/a/Put", "-1 Progress @4"]);
 }
 
 #[test]
@@ -68,10 +68,10 @@ fn a_watcher_is_suspended_while_its_history_is_read() {
     let (handle, mut responses) = hub.open_stream();
     handle.create(owned("bob", FIRST));
     let same_hub = Arc::clone(&hub);
-    script.0.lock().interrupt = Some(Box::new(move || permit(&same_hub, "alice")));
+    script.lock().interrupt = Some(Box::new(move || permit(&same_hub, "alice")));
     catch_up(&hub);
     responses.expect(&["0 Created @2"]);
     permit(&hub, "bob");
     catch_up(&hub);
-    responses.expect(&["0 events @2: 2/0/a/Put"]);
+    responses.expect(&["0 events @2: 2/a/Put"]);
 }

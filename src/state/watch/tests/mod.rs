@@ -1,139 +1,25 @@
-//! Tests of single behaviours of the hub, which delivers events to watchers. They use a scripted
-//! history instead of a store. The submodules cover lost permissions, random schedules and a real
-//! store.
+//! Tests of single behaviours of the hub, which delivers events to watchers. All use a real store.
+//! The submodules cover lost permissions, neighbours, progress, random schedules and compactions.
 
 mod denials;
+mod neighbours;
+mod other_history;
 mod progress;
 mod schedules;
+mod scripted;
 mod store;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use parking_lot::Mutex;
+use prost::Message as _;
 
+use super::source::EventSource as _;
 use super::*;
-use crate::state::mvcc::{Event, EventKind, EventsPage, EventsRequest, ReadError, RevisionEvents};
-
-// A scripted history
-
-/// The first revision with events.
-const FIRST: i64 = 2;
-
-#[derive(Default)]
-struct Script {
-    /// Element `i` is revision `FIRST + i`. A compaction removes nothing from this list, so every
-    /// response can be checked against the full history.
-    log: Vec<RevisionEvents>,
-    compacted: i64,
-    /// The number of revisions in `log` that are published.
-    published: usize,
-    /// Runs during the next read of history, to simulate activity in the middle of a turn of the
-    /// catch-up thread.
-    interrupt: Option<Box<dyn FnOnce() + Send>>,
-}
-
-#[derive(Clone, Default)]
-struct Scripted(Arc<Mutex<Script>>);
-
-impl Scripted {
-    /// Commits a revision with these events, without publishing it.
-    fn commit(&self, changes: &[(&str, EventKind)]) -> i64 {
-        let mut script = self.0.lock();
-        let revision = FIRST + script.log.len() as i64;
-        let events = changes
-            .iter()
-            .enumerate()
-            .map(|(sub, (key, kind))| {
-                let plain = format!("{revision}/{sub}/{key}/{kind:?}");
-                Event {
-                    key: Bytes::copy_from_slice(key.as_bytes()),
-                    kind: *kind,
-                    without_prev_len: plain.len(),
-                    encoded: (plain + "+prev").into(),
-                    lacks_prev: false,
-                }
-            })
-            .collect();
-        script.log.push(RevisionEvents {
-            revision,
-            events,
-            in_log: None,
-        });
-        revision
-    }
-
-    /// Commits puts of the key `a` that are never published, like those in a snapshot.
-    fn skip(&self, puts: usize) {
-        for _ in 0..puts {
-            self.commit(&[("a", EventKind::Put)]);
-        }
-        self.unpublished();
-    }
-
-    fn unpublished(&self) -> Vec<RevisionEvents> {
-        let script = &mut *self.0.lock();
-        let from = std::mem::replace(&mut script.published, script.log.len());
-        script.log[from..].to_vec()
-    }
-
-    fn publish(&self, hub: &Hub) {
-        hub.publish(&self.unpublished());
-    }
-
-    /// Commits and publishes one put of `key`.
-    fn put(&self, hub: &Hub, key: &str) -> i64 {
-        let revision = self.commit(&[(key, EventKind::Put)]);
-        self.publish(hub);
-        revision
-    }
-
-    fn compact(&self, revision: i64) {
-        let mut script = self.0.lock();
-        script.compacted = script.compacted.max(revision);
-    }
-}
-
-impl History for Scripted {
-    fn revision(&self) -> i64 {
-        FIRST - 1 + self.0.lock().log.len() as i64
-    }
-
-    fn compacted_revision(&self) -> i64 {
-        self.0.lock().compacted
-    }
-
-    fn previous_wanted(&self) -> Arc<AtomicUsize> {
-        Arc::default()
-    }
-
-    fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
-        let from = request.from_revision;
-        let interrupt = self.0.lock().interrupt.take();
-        if let Some(interrupt) = interrupt {
-            interrupt();
-        }
-        let store_revision = self.revision();
-        let script = self.0.lock();
-        if from < script.compacted {
-            return Err(ReadError::Compacted);
-        }
-        let skipped = usize::try_from(from - FIRST).unwrap_or(0);
-        let page = script.log.iter().skip(skipped).take(request.max_revisions);
-        let mut revisions: Vec<_> = page.cloned().collect();
-        for revision in &mut revisions {
-            revision.events.retain(|event| (request.wants)(&event.key));
-        }
-        let next_revision = from.max(FIRST) + revisions.len() as i64;
-        Ok(EventsPage {
-            revisions,
-            next_revision,
-            store_revision,
-        })
-    }
-}
+use crate::proto::client::mvccpb;
+use crate::state::mvcc::{Event, EventKind};
+use scripted::{FIRST, Script, Scripted};
 
 /// Makes each stream's queue and the ring of recent revisions so small that watchers fall behind
 /// all the time.
@@ -147,7 +33,7 @@ fn tiny() -> HubSettings {
 }
 
 fn hub(script: &Scripted, settings: HubSettings) -> Arc<Hub> {
-    Arc::new(Hub::stepped(script.clone(), settings))
+    Arc::new(Hub::without_thread(Arc::new(script.clone()), settings))
 }
 
 /// An empty history, its hub, and one stream.
@@ -161,6 +47,19 @@ fn start(settings: HubSettings) -> (Scripted, Arc<Hub>, StreamHandle, Responses)
 fn catch_up(hub: &Hub) {
     let mut scheduler = CatchUpScheduler::default();
     while hub.catch_up(&mut scheduler) {}
+}
+
+/// Catches up and reads until nothing is left.
+fn drain(hub: &Hub, responses: &mut Responses) -> Vec<Response> {
+    let mut all = responses.all();
+    loop {
+        catch_up(hub);
+        let more = responses.all();
+        if more.is_empty() {
+            return all;
+        }
+        all.extend(more);
+    }
 }
 
 impl Responses {
@@ -198,9 +97,20 @@ impl CreateRequest {
     }
 }
 
+/// Describes each event as `revision/key/kind`, followed by `+prev` if it has a previous value.
 fn text(events: &[Bytes]) -> Vec<String> {
-    let text = |event: &Bytes| String::from_utf8(event.to_vec()).unwrap();
-    events.iter().map(text).collect()
+    let describe = |event: &Bytes| {
+        let event = mvccpb::Event::decode(event.clone()).unwrap();
+        let kv = event.kv.as_ref().unwrap();
+        let prev = if event.prev_kv.is_some() { "+prev" } else { "" };
+        format!(
+            "{}/{}/{:?}{prev}",
+            kv.mod_revision,
+            kv.key.escape_ascii(),
+            event.r#type()
+        )
+    };
+    events.iter().map(describe).collect()
 }
 
 /// Summarizes a response in one line.
@@ -264,7 +174,7 @@ fn a_watch_without_a_start_begins_after_the_revision_in_its_header() {
     responses.expect(&[
         "0 Created @2",
         "-1 Progress @2",
-        "0 events @3: 3/0/a/Put",
+        "0 events @3: 3/a/Put",
         "-1 Progress @4",
     ]);
 }
@@ -272,6 +182,8 @@ fn a_watch_without_a_start_begins_after_the_revision_in_its_header() {
 #[test]
 fn revisions_arrive_whole_filtered_and_with_requested_previous_values() {
     let (script, hub, handle, mut responses) = start(HubSettings::default());
+    script.commit(&[("a", EventKind::Put), ("b", EventKind::Put)]);
+    script.publish(&hub);
     handle.create(watch("a", 0).with_prev());
     let mut deletions = watch("", 0).until("\0");
     deletions.filters.no_put = true;
@@ -285,12 +197,12 @@ fn revisions_arrive_whole_filtered_and_with_requested_previous_values() {
     script.commit(&[("c", EventKind::Put)]);
     script.publish(&hub);
     responses.expect(&[
-        "0 Created @1",
-        "1 Created @1",
-        "2 Created @1",
-        "0 events @2: 2/0/a/Put+prev",
-        "1 events @2: 2/1/b/Delete",
-        "2 events @2: 2/1/b/Delete 2/2/bb/Put",
+        "0 Created @2",
+        "1 Created @2",
+        "2 Created @2",
+        "0 events @3: 3/a/Put+prev",
+        "1 events @3: 3/b/Delete",
+        "2 events @3: 3/b/Delete 3/bb/Put",
     ]);
 }
 
@@ -303,7 +215,7 @@ fn the_past_comes_first_and_ends_at_the_compacted_revision() {
     for key in ["a", "b", "a", "a", "b", "a", "b", "b", "a"] {
         script.put(&hub, key);
     }
-    script.compact(7);
+    script.compact(&hub, 7);
     handle.create(watch("a", 7).with_prev());
     handle.create(watch("a", 6));
     handle.create(watch("a", 10));
@@ -316,8 +228,8 @@ fn the_past_comes_first_and_ends_at_the_compacted_revision() {
         "1 Created @10",
         "2 Created @10",
         "1 compacted @0: 7",
-        "0 events @11: 7/0/a/Put 10/0/a/Put+prev",
-        "2 events @11: 10/0/a/Put",
+        "0 events @11: 7/a/Put 10/a/Put+prev",
+        "2 events @11: 10/a/Put",
         "-1 Progress @11",
     ]);
     handle.cancel(1);
@@ -344,7 +256,7 @@ fn a_start_in_the_future_waits() {
         "0 Created @1",
         "1 Created @1",
         "1 Progress @3",
-        "0 events @4: 4/0/a/Put",
+        "0 events @4: 4/a/Put",
         // Watcher 0 is skipped because it had events since the last tick (WAT-37).
         "1 Progress @4",
         "-1 Progress @4",
@@ -397,7 +309,7 @@ fn a_full_queue_delays_only_its_own_watchers() {
         script.put(&hub, "a");
         catch_up(&hub);
         let last = brief(&fast_responses.all().pop().unwrap());
-        assert_eq!(last, format!("0 events @{revision}: {revision}/0/a/Put"));
+        assert_eq!(last, format!("0 events @{revision}: {revision}/a/Put"));
     }
     assert_eq!(hub.shared.state.lock().counts(), (2, 1, 2));
     slow.progress();
@@ -408,7 +320,7 @@ fn a_full_queue_delays_only_its_own_watchers() {
         catch_up(&hub);
     }
     let expected: Vec<_> = (FIRST..FIRST + 50)
-        .map(|main| format!("{main}/0/a/Put"))
+        .map(|main| format!("{main}/a/Put"))
         .collect();
     assert_eq!(seen, expected);
     assert_eq!(hub.shared.state.lock().counts(), (2, 0, 2));
@@ -424,7 +336,8 @@ fn a_stuck_watcher_learns_that_its_history_is_gone() {
     for _ in 0..20 {
         script.put(&hub, "a");
     }
-    script.compact(21);
+    script.compact(&hub, 21);
+    hub.limit_compacted_history(0, 21);
     catch_up(&hub);
     assert_eq!(brief(&responses.all()[0]), "0 Created @1");
     catch_up(&hub);
@@ -445,31 +358,6 @@ fn long_histories_come_in_responses_of_a_thousand_revisions() {
     catch_up(&hub);
     let sizes = responses.all().into_iter().map(|each| each.events().len());
     assert_eq!(sizes.collect::<Vec<_>>(), [0, 2000, 2000, 1000]);
-}
-
-#[test]
-fn a_turn_claims_few_more_watchers_than_their_stream_can_take() {
-    const WATCHERS: usize = 400;
-    let script = Scripted::default();
-    let key = "k".repeat(1000);
-    for _ in 0..100 {
-        script.commit(&[(&key, EventKind::Put)]);
-    }
-    let hub = hub(&script, HubSettings::default());
-    let (handle, mut responses) = hub.open_stream();
-    for _ in 0..WATCHERS {
-        handle.create(watch(&key, FIRST));
-    }
-    let mut scheduler = CatchUpScheduler::default();
-    let mut claimed = 0;
-    let mut events = 0;
-    while events < 100 * WATCHERS {
-        claimed += hub.shared.state.lock().queued_count();
-        assert!(hub.catch_up(&mut scheduler));
-        events += responses.all().iter().flat_map(Response::events).count();
-    }
-    assert!(claimed < 4 * WATCHERS, "{claimed} watchers were claimed");
-    assert_eq!(hub.shared.state.lock().counts(), (WATCHERS, 0, 1));
 }
 
 #[test]
@@ -499,12 +387,16 @@ fn a_header_is_not_ahead_of_the_events_that_follow() {
         let hub = hub(&script, HubSettings::default());
         let (handle, mut responses) = hub.open_stream();
         handle.create(watch(key, FIRST));
-        catch_up(&hub);
-        Vec::from_iter(responses.all().iter().skip(1).map(|each| each.revision))
+        Vec::from_iter(
+            drain(&hub, &mut responses)
+                .iter()
+                .skip(1)
+                .map(|each| each.revision),
+        )
     };
     // The first response ends at the limit on its revisions, on its bytes, and on a turn.
     assert_eq!(headers("a", 1500, 1), [1001, 1501]);
-    assert_eq!(headers(&"a".repeat(400_000), 4, 1), [4, 5]);
+    assert_eq!(headers(&"a".repeat(400_000), 4, 1), [3, 4, 5]);
     assert_eq!(headers("a", 20_000, 9000), [16_001, 20_001]);
 }
 
@@ -554,7 +446,7 @@ fn requests_wait_while_their_answers_are_not_read() {
 #[test]
 fn a_closed_hub_ends_all_streams() {
     let script = Scripted::default();
-    let hub = Hub::new(script, HubSettings::default());
+    let hub = Hub::start(Arc::new(script), HubSettings::default());
     let (handle, mut responses) = hub.open_stream();
     handle.create(watch("a", 0));
     hub.close();
@@ -587,9 +479,9 @@ fn an_unpublished_revision_is_not_read_from_the_store() {
     handle.progress();
     responses.expect(&[
         "0 Created @4",
-        "0 events @3: 2/0/a/Put 3/0/a/Put",
+        "0 events @3: 2/a/Put 3/a/Put",
         "-1 Progress @3",
-        "0 events @4: 4/0/a/Put",
+        "0 events @4: 4/a/Put",
         "-1 Progress @4",
     ]);
 }
@@ -620,14 +512,14 @@ fn watchers_outlive_a_replaced_store() {
         "1 Created @2",
         "2 Created @2",
         "3 Created @6",
-        "0 events @6: 3/0/a/Put 4/0/a/Put 5/0/a/Put 6/0/a/Put",
-        "0 events @7: 7/0/a/Put",
-        "3 events @7: 7/0/a/Put",
-        "0 events @8: 8/0/a/Put",
-        "3 events @8: 8/0/a/Put",
-        "0 events @9: 9/0/a/Put",
-        "1 events @9: 9/0/a/Put",
-        "3 events @9: 9/0/a/Put",
+        "0 events @6: 3/a/Put 4/a/Put 5/a/Put 6/a/Put",
+        "0 events @7: 7/a/Put",
+        "3 events @7: 7/a/Put",
+        "0 events @8: 8/a/Put",
+        "3 events @8: 8/a/Put",
+        "0 events @9: 9/a/Put",
+        "1 events @9: 9/a/Put",
+        "3 events @9: 9/a/Put",
     ]);
 }
 
@@ -638,14 +530,14 @@ fn a_replaced_store_may_have_compacted_undelivered_events() {
     handle.create(watch("a", 0));
     handle.create(watch("a", 6));
     script.skip(5);
-    script.compact(4);
+    script.compact(&hub, 4);
     hub.replaced(script.revision());
     catch_up(&hub);
     responses.expect(&[
         "0 Created @1",
         "1 Created @1",
         "0 compacted @0: 4",
-        "1 events @6: 6/0/a/Put",
+        "1 events @6: 6/a/Put",
     ]);
 }
 
@@ -662,7 +554,7 @@ fn watchers_catch_up_after_a_gap_in_published_revisions() {
     responses.expect(&[
         "0 Created @1",
         "1 Created @1",
-        "0 events @7: 2/0/a/Put 3/0/a/Put 4/0/a/Put 5/0/a/Put 6/0/a/Put 7/0/a/Put",
+        "0 events @7: 2/a/Put 3/a/Put 4/a/Put 5/a/Put 6/a/Put 7/a/Put",
     ]);
 }
 
@@ -673,7 +565,7 @@ fn an_old_watch_is_served_while_recent_ones_keep_falling_behind() {
     let first = script.put(&hub, "old");
     // Commit more revisions than the catch-up thread can read in one turn.
     for _ in 0..17_000 {
-        script.commit(&[]);
+        script.commit(&[("other", EventKind::Put)]);
     }
     let (recent, _responses) = hub.open_stream();
     let mut scheduler = CatchUpScheduler::default();

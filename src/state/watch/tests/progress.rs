@@ -29,7 +29,7 @@ fn only_watchers_that_do_not_know_the_revision_are_told() {
     assert!(has_new_progress(&handle));
     handle.send_new_progress();
     handle.send_new_progress();
-    responses.expect(&["1 events @3: 3/0/busy/Put", "0 Progress @3"]);
+    responses.expect(&["1 events @3: 3/busy/Put", "0 Progress @3"]);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_watcher_that_was_behind_is_told_after_its_events_without_another_write() {
     catch_up(&hub);
     assert!(has_new_progress(&handle));
     handle.send_new_progress();
-    responses.expect(&["0 events @3: 2/0/a/Put", "0 Progress @3"]);
+    responses.expect(&["0 events @3: 2/a/Put", "0 Progress @3"]);
 }
 
 #[test]

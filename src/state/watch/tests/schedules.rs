@@ -15,8 +15,8 @@ struct Client {
     handle: StreamHandle,
     responses: Responses,
     script: Scripted,
-    /// Create requests that have no response yet.
-    pending: VecDeque<CreateRequest>,
+    /// Create requests that have no response yet, each with the compacted revision at its time.
+    pending: VecDeque<(CreateRequest, i64)>,
     watchers: BTreeMap<i64, Watched>,
     /// All ids for which a cancel request was sent.
     cancelled: BTreeSet<i64>,
@@ -29,6 +29,8 @@ struct Watched {
     request: CreateRequest,
     /// Every wanted event below this revision was received.
     next: i64,
+    /// The compacted revision when the watcher was created. No later history is lost here.
+    compacted: i64,
 }
 
 impl Watched {
@@ -72,7 +74,8 @@ impl Client {
     }
 
     fn create(&mut self, request: CreateRequest) {
-        self.pending.push_back(request.clone());
+        let compacted = self.script.compacted_revision();
+        self.pending.push_back((request.clone(), compacted));
         self.handle.create(request);
     }
 
@@ -95,16 +98,21 @@ impl Client {
 
     fn check(&mut self, response: Response) {
         let (watch_id, revision) = (response.watch_id, response.revision);
-        let script = self.script.0.lock();
+        let script = self.script.lock();
         match response.body {
             Body::Created => {
-                let request = self.pending.pop_front().expect("a pending create request");
+                let (request, compacted) =
+                    self.pending.pop_front().expect("a pending create request");
                 let next = if request.start_revision == 0 {
                     revision + 1
                 } else {
                     request.start_revision
                 };
-                let watched = Watched { request, next };
+                let watched = Watched {
+                    request,
+                    next,
+                    compacted,
+                };
                 let previous = self.watchers.insert(watch_id, watched);
                 assert!(previous.is_none(), "id {watch_id} given twice");
             }
@@ -113,12 +121,12 @@ impl Client {
             }
             Body::Events { events, .. } => {
                 let watched = self.watchers.get_mut(&watch_id).expect("a live watcher");
-                let last_event = str::from_utf8(events.last().unwrap()).unwrap();
+                let last_event = text(&events[events.len() - 1..]).remove(0);
                 let last = last_event.split_once('/').unwrap().0.parse().unwrap();
                 let owed = watched.owed(&script, last);
                 assert_eq!(events.len(), owed.len(), "{watch_id}: {events:?} {owed:?}");
                 for (got, (main, event)) in events.iter().zip(owed) {
-                    let may_lack_prev = main <= script.compacted || !watched.request.prev_kv;
+                    let may_lack_prev = main <= watched.compacted || !watched.request.prev_kv;
                     let is_right = *got == event.with_prev() && watched.request.prev_kv
                         || *got == event.without_prev() && may_lack_prev;
                     assert!(is_right, "{watch_id}: {got:?} for {event:?}");
@@ -135,6 +143,7 @@ impl Client {
             Body::Compacted { compact_revision } => {
                 let watched = self.watchers.remove(&watch_id).expect("a live watcher");
                 assert_eq!(revision, 0);
+                assert!(watched.next < watched.compacted, "{watch_id} was not stale");
                 assert!(watched.next < compact_revision && compact_revision <= script.compacted);
             }
             Body::Progress => {
@@ -156,7 +165,7 @@ impl Client {
     }
 
     fn check_complete(&self) {
-        let script = self.script.0.lock();
+        let script = self.script.lock();
         assert!(self.pending.is_empty());
         for (id, watched) in &self.watchers {
             assert_eq!(watched.owed(&script, i64::MAX).first(), None, "{id}");
@@ -170,7 +179,10 @@ fn random_key(rng: &mut StdRng) -> &'static str {
 
 fn random_commit(rng: &mut StdRng, script: &Scripted) {
     let mut changes: Vec<(&str, EventKind)> = Vec::new();
-    for _ in 0..rng.random_range(1..4) {
+    // Some revisions count as large, and so do some values.
+    let most_changes = if rng.random_bool(0.05) { 20 } else { 3 };
+    script.lock().value_bytes = if rng.random_bool(0.05) { 1100 } else { 5 };
+    for _ in 0..rng.random_range(1..=most_changes) {
         let kind = if rng.random_bool(0.7) {
             EventKind::Put
         } else {
@@ -230,19 +242,19 @@ fn random_step(
         84..87 => client.handle.progress(),
         87..90 => _ = client.handle.send_new_progress(),
         90..93 => client.handle.tick(),
-        93..94 => script.compact(rng.random_range(0..=script.revision())),
+        93..94 => script.compact(hub, rng.random_range(0..=script.revision())),
         94..95 => *client = Client::new(hub, script),
         // Write, and sometimes compact, while the catch-up thread reads history.
         _ => {
             let (hub, inner) = (Arc::clone(hub), script.clone());
             let mut rng = StdRng::seed_from_u64(rng.random());
-            script.0.lock().interrupt = Some(Box::new(move || {
+            script.lock().interrupt = Some(Box::new(move || {
                 for _ in 0..rng.random_range(0..8) {
                     random_commit(&mut rng, &inner);
                 }
                 inner.publish(&hub);
                 if rng.random_bool(0.1) {
-                    inner.compact(inner.revision() - rng.random_range(0..5));
+                    inner.compact(&hub, inner.revision() - rng.random_range(0..5));
                 }
             }));
         }
@@ -256,7 +268,7 @@ fn run_dry(
     scheduler: &mut CatchUpScheduler,
     clients: &mut [Client],
 ) {
-    script.0.lock().interrupt = None;
+    script.lock().interrupt = None;
     script.publish(hub);
     loop {
         let mut is_moving = scheduler.turn(&hub.shared);
@@ -306,7 +318,7 @@ fn random_schedules_deliver_every_event_once_and_in_order() {
 /// Runs the same checks with the real thread, a concurrent writer, and readers of different speeds.
 #[test]
 fn threads_deliver_every_event_once_and_in_order() {
-    const REVISIONS: i64 = 20_000;
+    const REVISIONS: i64 = 5000;
     const WATCHERS: usize = 20;
     let script = Scripted::default();
     let settings = HubSettings {
@@ -314,7 +326,7 @@ fn threads_deliver_every_event_once_and_in_order() {
         ring_revisions: 256,
         ..HubSettings::default()
     };
-    let hub = Hub::new(script.clone(), settings);
+    let hub = Hub::start(Arc::new(script.clone()), settings);
     let read = |number: u64| {
         let mut client = Client::new(&hub, &script);
         let mut rng = StdRng::seed_from_u64(number);

@@ -1,4 +1,4 @@
-//! Tests of the hub over a real store, including previous values and reads after a compaction.
+//! Previous values and reads after a compaction, checked against a model of the keys.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,9 +9,9 @@ use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 use super::*;
-use crate::proto::client::mvccpb;
 use crate::state::mvcc::{Store, Writer};
 use crate::state::storage::{self, Engine};
+use crate::state::watch::past::MAX_VIEWS;
 
 /// A store, its writer, and the events that watchers should see.
 struct Written {
@@ -43,7 +43,7 @@ impl Written {
         let engine = Engine::open(dir.path(), &storage_settings).unwrap();
         let (store, writer) = Store::open(Arc::new(engine)).unwrap();
         Written {
-            hub: Hub::stepped(store.clone(), settings),
+            hub: Hub::without_thread(Arc::new(store.clone()), settings),
             writer,
             store,
             live: BTreeMap::new(),
@@ -310,16 +310,19 @@ fn a_compaction_takes_nothing_from_a_watcher_that_is_reading() {
 }
 
 #[test]
-fn many_compactions_leave_the_view_that_is_being_read() {
-    let (mut written, _handle, mut responses) = compact_unread_deletion(MANY_KEYS);
-    catch_up(&written.hub);
-    let past = Arc::clone(&written.hub.shared.past);
-    for revision in 5..75 {
-        written.change(&[], &["other"]);
-        written.compact(revision);
-        assert!(past.use_retained(3).is_some(), "{revision}");
+fn only_the_last_compactions_leave_a_view() {
+    for compactions in [MAX_VIEWS, MAX_VIEWS + 1] {
+        let (mut written, _handle, mut responses) = compact_unread_deletion(MANY_KEYS);
+        catch_up(&written.hub);
+        for revision in (5..).take(compactions - 1) {
+            written.change(&[], &["other"]);
+            written.compact(revision);
+        }
+        match compactions {
+            MAX_VIEWS => assert_eq!(decoded(&responses.all()), written.events[&3]),
+            _ => responses.expect(&["0 compacted @0: 68"]),
+        }
     }
-    assert_eq!(decoded(&responses.all()), written.events[&3]);
 }
 
 #[test]
