@@ -4,8 +4,8 @@
 //! keys must stay, or a second client would hold the lock too. The other clients give up but keep
 //! their lease. Their keys must go, or they would win unknowingly, and block everybody.
 //!
-//! stele must never lose a winner's key. It may strand a key only if the member dies or is cut off
-//! for longer than the request timeout, and only if etcd loses or strands keys then too.
+//! stele must never lose a winner's key. It may strand a key only if the member dies, and
+//! only if etcd loses or strands keys then too.
 
 use std::time::Duration;
 
@@ -102,8 +102,8 @@ fn side_by_side() {
 #[test]
 #[ignore = "slow; `make robustness-short` runs it"]
 fn failed_calls_neither_win_nor_unlock() {
-    let faults = [Fault::StopFollower, Fault::CutOff(2)];
-    let outcomes = measure_all(&faults, 2, async |fault| run(*fault, Program::Stele).await);
+    let faults = [Fault::StopFollower, Fault::CutOff(2), Fault::CutOff(9)];
+    let outcomes = measure_all(&faults, 3, async |fault| run(*fault, Program::Stele).await);
     for (fault, outcome) in faults.iter().zip(outcomes) {
         assert_eq!(outcome, Some(Outcome::default()), "{fault:?}");
     }
@@ -195,7 +195,7 @@ async fn run(fault: Fault, program: Program) -> Outcome {
 
 impl Fault {
     fn prevents_cleanup(self) -> bool {
-        matches!(self, Fault::Kill | Fault::CutOff(7..))
+        matches!(self, Fault::Kill)
     }
 
     /// Returns for how many more seconds the fault must last.

@@ -6,10 +6,10 @@
 //! with these services. The keys are read and written by ordinary calls with the caller's
 //! permissions (LCK-11).
 //!
-//! If a call fails or is cancelled while it waits, its key is removed, with one attempt. That
-//! removal may be applied late, after the client has won through another call with the same lease.
-//! So a call wins with a key that has had to wait only if it has written that key last, and a removal
-//! spares the oldest key if another call has written it.
+//! If a call fails or is cancelled while it waits, its key is removed. That removal may be applied
+//! late, after the client has called again with the same lease. So **the key belongs to the call that
+//! has written it last**: only that call wins with a key that has had to wait, and only that call
+//! removes it.
 //!
 //! If a waiting caller's key is deleted or its lease expires, that caller never wins.
 
@@ -28,7 +28,7 @@ use super::withdrawal::withdraw_after;
 use crate::api::rpc::access::{Call, Caller, Watches};
 use crate::api::rpc::services::WriteSource;
 use crate::api::rpc::status::{self, Refusal};
-use crate::cluster::consensus::Consensus;
+use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -46,6 +46,9 @@ const LEASE_SECONDS: i64 = 60;
 
 /// Delay before retrying a read that failed because no leader was available.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
+
+/// Delay before repeating a removal. An overloaded member refuses each attempt at once.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) struct Contenders {
     pub(crate) kv: Arc<KvService>,
@@ -89,14 +92,38 @@ struct Removal {
 }
 
 impl Removal {
-    /// Uses the member's own identity, because the caller's token may have expired.
+    /// Returns after the first attempt. Further attempts run in the background.
     async fn run(self) {
-        if let Err(error) = self.consensus.propose(Origin::Member, self.txn).await {
-            tracing::info!(
-                %error,
-                "cannot remove the key of a failed Lock or Campaign; it may stay until its lease ends"
-            );
+        if let Err(error) = self.attempt().await {
+            tokio::spawn(self.retry(error));
         }
+    }
+
+    async fn retry(self, mut error: ProposeError) {
+        while self.may_repeat_after(error) {
+            tokio::time::sleep(REMOVAL_PAUSE).await;
+            match self.attempt().await {
+                Ok(()) => return,
+                Err(next) => error = next,
+            }
+        }
+        tracing::info!(
+            %error,
+            "cannot remove the key of a failed Lock or Campaign; it may stay until its lease ends"
+        );
+    }
+
+    /// A call through etcd wins without writing the key, so a late removal could unlock it.
+    fn may_repeat_after(&self, error: ProposeError) -> bool {
+        use ProposeError::{NotCapable, Rejected, Stopped, TooLarge};
+        let is_final = matches!(error, Rejected(_) | TooLarge | NotCapable | Stopped);
+        !is_final && !self.consensus.published().has_etcd()
+    }
+
+    /// Uses the member's own identity, because the caller's token may have expired.
+    async fn attempt(&self) -> Result<(), ProposeError> {
+        let txn = self.txn.clone();
+        self.consensus.propose(Origin::Member, txn).await.map(drop)
     }
 }
 
@@ -106,7 +133,7 @@ impl Contenders {
     ///
     /// If the future is dropped, only a write that raft has already goes on. Its key is removed
     /// afterwards if it has to wait. As in etcd, a key that wins at once is kept.
-    pub(super) async fn enter(
+    pub(crate) async fn enter(
         self: &Arc<Self>,
         caller: &Caller,
         name: &Bytes,
@@ -152,7 +179,7 @@ impl Contenders {
                 removal: None,
             };
             let Some(present) = found(&reply, 0)? else {
-                return self.after_write(&name, contender, &reply);
+                return self.after_write(contender, &reply);
             };
             contender.created = present.create_revision;
             let value = value.clone().filter(|value| *value != present.value);
@@ -165,24 +192,19 @@ impl Contenders {
             let reply = self.txn(&caller, take_over).await?;
             // The compare fails if the earlier call's removal has come first.
             if reply.succeeded {
-                return self.after_write(&name, contender, &reply);
+                return self.after_write(contender, &reply);
             }
         }
     }
 
     /// `reply` answers a put of the contender's key, and then a read of the oldest key.
-    fn after_write(
-        &self,
-        name: &Bytes,
-        mut contender: Contender,
-        reply: &TxnResponse,
-    ) -> Result<Contender> {
+    fn after_write(&self, mut contender: Contender, reply: &TxnResponse) -> Result<Contender> {
         contender.written = revision_of(reply);
         let oldest = found(reply, 1)?;
         if oldest.is_none_or(|oldest| oldest.create_revision != contender.created) {
             contender.removal = Some(Removal {
                 consensus: self.consensus.clone(),
-                txn: delete_unless_won(name, &contender),
+                txn: delete_if_unchanged(&contender),
             });
         }
         Ok(contender)
@@ -392,34 +414,18 @@ fn is_created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// Deletes the contender's key if nobody else has written it, or if an older key still exists.
-fn delete_unless_won(name: &Bytes, own: &Contender) -> TxnRequest {
+/// Deletes the contender's key if nobody else has written it.
+fn delete_if_unchanged(own: &Contender) -> TxnRequest {
     let delete = Op::RequestDeleteRange(delete(&own.key));
     let is_unchanged = Compare {
         target: CompareTarget::Mod.into(),
         target_union: Some(TargetUnion::ModRevision(own.written)),
         ..is_created_at(&own.key, own.created)
     };
-    let delete_same_key = if_created_at(&own.key, own.created, delete.clone());
-    let delete_unless_oldest = TxnRequest {
-        compare: vec![none_is_before(name, own.created)],
-        success: Vec::new(),
-        failure: vec![op(Op::RequestTxn(delete_same_key))],
-    };
     TxnRequest {
         compare: vec![is_unchanged],
         success: vec![op(delete)],
-        failure: vec![op(Op::RequestTxn(delete_unless_oldest))],
-    }
-}
-
-/// A compare that is true if no key under the name was created before revision `created`.
-fn none_is_before(name: &Bytes, created: i64) -> Compare {
-    let (key, range_end) = range(name);
-    Compare {
-        result: CompareResult::Greater.into(),
-        range_end,
-        ..is_created_at(&key, created - 1)
+        failure: Vec::new(),
     }
 }
 
@@ -460,7 +466,6 @@ fn decode(record: Bytes) -> Result<KeyValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::consensus::ProposeError;
 
     /// Covers LCK-5.
     #[test]

@@ -147,7 +147,10 @@ impl Fixture {
             source: Box::new(NoSnapshots),
             installer: Box::new(NoSnapshots),
         };
-        let hub = Hub::new(store.clone(), crate::state::watch::HubSettings::default());
+        let hub = Hub::start(
+            Arc::new(store.clone()),
+            crate::state::watch::HubSettings::default(),
+        );
         let follower = lessor.clone();
         let publisher = hub.clone();
         let commits = Arc::new(tokio::sync::Mutex::new(()));
@@ -400,6 +403,26 @@ async fn cancelling_a_second_call_keeps_a_held_lock() {
         let found = fixture.kv().range(request).await.unwrap().into_inner();
         assert_eq!((found.count, found.kvs[0].create_revision), (1, 2));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelling_an_earlier_waiting_call_keeps_the_key_of_a_later_one() {
+    let fixture = Fixture::alone();
+    fixture.grant(1, 600).await;
+    fixture.grant(2, 600).await;
+    lock(fixture.services.clone(), 1).await.unwrap();
+    let contenders = &fixture.services.api.contenders;
+    let caller = Caller::default();
+    let name = "locks/db".into();
+    let earlier = contenders.enter(&caller, &name, 2, None).await.unwrap();
+    let _later = contenders.enter(&caller, &name, 2, None).await.unwrap();
+
+    let before_removal = fixture.consensus.status().applied_index;
+    drop(earlier);
+    while fixture.consensus.status().applied_index == before_removal {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert_eq!(contenders.kv.reader.store.keys_total(), 2);
 }
 
 /// A cancelled waiting call deletes its key (LCK-7), even if an earlier call created that key.
