@@ -2,7 +2,7 @@
 # Names the former release and unpacks its source, for `make upgrade` and `make promise`.
 
 # After a release, set this to its commit.
-FORMER=aee2debf56866a79f9a1083e41c231154d9c9bd9
+FORMER=47b9357180f9784a42a3eb5274b99b675f368286
 
 # unpack_former FOLDER: replaces the folder with the release's source, as the package stele-former.
 unpack_former() {
