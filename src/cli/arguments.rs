@@ -107,6 +107,13 @@ fn name_first(args: Vec<OsString>) -> Vec<OsString> {
     ordered
 }
 
+/// Keeps the caller's variables, such as `ETCDCTL_CERT`, from changing what a test parses.
+#[cfg(test)]
+pub(super) fn without_variables(command: Command) -> Command {
+    let command = command.mut_args(|arg| arg.env(None));
+    command.mut_subcommands(without_variables)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -179,11 +179,13 @@ fn current(lines: &[Line]) -> Vec<&Line> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::arguments::without_variables;
 
     #[test]
     fn a_negative_max_age_is_refused() {
         let read = |age: &str| {
             let command = ArchiveVerify::augment_args(clap::Command::new("verify"));
+            let command = without_variables(command);
             command.try_get_matches_from(["verify", "file:///archive", "--max-age", age])
         };
         read("5m").unwrap();

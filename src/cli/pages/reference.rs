@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory as _};
 
+use crate::cli::arguments::without_variables;
 use crate::cli::failure::EXIT_CODES;
 use crate::cli::tools::Tools;
 use crate::{config, metrics};
@@ -159,7 +160,7 @@ fn usage(built: &Command) -> String {
 
 /// The command that an example runs, such as `stele quota set`.
 fn command_of(example: &str) -> String {
-    let parsed = Tools::command().try_get_matches_from(example.split(' '));
+    let parsed = without_variables(Tools::command()).try_get_matches_from(example.split(' '));
     let parsed = parsed.unwrap_or_else(|error| panic!("{example}: {error}"));
     let (mut names, mut matches) = (vec!["stele"], &parsed);
     while let Some((name, inner)) = matches.subcommand() {
