@@ -3,13 +3,13 @@
 //! Every process gets a key and an endpoint, so that none asks a cloud's metadata address.
 
 use std::fs::{self, File};
-use std::process::{Child, Command};
 use std::time::SystemTime;
 
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use crate::place::{Place, state};
+use crate::support::child::{Child, Command};
 use crate::support::ports::{Port, free_port};
 use crate::support::process::Server;
 use crate::support::wait::Wait;

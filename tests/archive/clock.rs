@@ -2,9 +2,9 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::process::Command;
 
 use crate::place::{Place, newest, state, wait_for_age, wait_for_log};
+use crate::support::child::Command;
 use crate::support::process::{Server, Settings};
 use crate::support::wait::Wait;
 

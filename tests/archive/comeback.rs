@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::{
@@ -11,6 +10,7 @@ use stele::proto::client::etcdserverpb::{
 
 use crate::place::{Place, state, wait_for_log};
 use crate::restores::enable_auth;
+use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server};
 use crate::support::requests::get_request;

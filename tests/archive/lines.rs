@@ -1,11 +1,11 @@
 //! Several histories in one archive never mix, and a change of leader makes no new one.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
 
 use crate::place::{Place, State, state, wait_for_log};
+use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server};
 use crate::support::requests::put_request;

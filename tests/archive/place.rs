@@ -3,13 +3,13 @@
 use std::fs;
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value;
 use stele::formats::snapshot::{self, SnapshotFile};
 use stele::proto::client::etcdserverpb::HashKvRequest;
 use tempfile::TempDir;
 
+use crate::support::child::Command;
 use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;

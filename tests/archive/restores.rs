@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::process::Command;
 
 use stele::proto::client::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, LeaseRevokeRequest,
 };
 
 use crate::place::{Place, metric, newest, state, wait_for_log};
+use crate::support::child::Command;
 use crate::support::client::{Client, PASSWORD, ROOT};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_request};

@@ -4,9 +4,9 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Command};
 
 use crate::place::{Place, state, wait_for_log};
+use crate::support::child::{Child, Command};
 use crate::support::ports::{Port, free_port};
 use crate::support::process::Server;
 use crate::support::wait::Wait;

@@ -4,13 +4,13 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixListener;
-use std::process::Command;
 
 use serde_json::{Value, json};
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::{AlarmRequest, AlarmType};
 use tempfile::TempDir;
 
+use crate::support::child::Command;
 use crate::support::process::{Membership, Program, Server, Settings};
 use crate::support::wait::Wait;
 use crate::{checksums, extract, refusal, unpack};

@@ -3,13 +3,13 @@
 
 use std::fs;
 use std::path::PathBuf;
-#[cfg(feature = "failpoints")]
-use std::process::Command;
 
 use stele::formats::wal::{HardState, WalReader};
 
 #[cfg(feature = "failpoints")]
 use crate::refusal;
+#[cfg(feature = "failpoints")]
+use crate::support::child::Command;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::get_request;

@@ -3,10 +3,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use crate::run;
+use crate::support::child::Command;
 use crate::support::process::{Program, Server, Settings};
 use crate::writers::{Writers, check_acknowledged, summary};
 

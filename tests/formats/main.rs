@@ -27,7 +27,6 @@ mod writers;
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
@@ -36,6 +35,7 @@ use stele::proto::client::etcdserverpb::{
 };
 use stele::proto::client::mvccpb::KeyValue;
 use stele::state::storage::data_dir::FORMAT_VERSION;
+use support::child::Command;
 use support::process::{Program, Server, Settings};
 use support::requests::get_request;
 use tonic::Code;

@@ -3,6 +3,9 @@
 //! Most tests drive a session frame by frame on a simulated clock. They can therefore use the real
 //! limits, even a timeout of a minute or a cap of hundreds of megabytes.
 
+#[path = "../support/child.rs"]
+#[allow(dead_code, unreachable_pub, reason = "other tests share the file")]
+mod child;
 mod client;
 mod flow;
 #[path = "../support/frames.rs"]

@@ -11,6 +11,7 @@ use stele::net::h2::{self, ConnectionError, End, Exchange, Head, Limits, Service
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use tokio::task::JoinSet;
 
+use crate::child::Command;
 use crate::client::WIDE;
 use crate::frames::{self, END_STREAM};
 use crate::service::{TestService, pattern};
@@ -172,7 +173,7 @@ async fn h2spec_passes() {
             ));
         }
     });
-    let mut h2spec = std::process::Command::new(std::env::var("STELE_H2SPEC").unwrap());
+    let mut h2spec = Command::new(std::env::var("STELE_H2SPEC").unwrap());
     let report = h2spec.args([
         "--strict",
         "--timeout",

@@ -32,9 +32,8 @@ mod target;
 mod watch_rights;
 mod words;
 
-use std::process::Command;
-
 use run::run_all;
+use support::child::Command;
 use support::process::Program;
 use support::settings::is_set;
 use target::{Role, TONIC};

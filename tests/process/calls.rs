@@ -1,10 +1,9 @@
 //! Calls a running server through stele's tools and over HTTP.
 
-use std::process::Command;
-
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 
+use crate::support::child::Command;
 use crate::support::process::{Program, Server};
 use crate::support::web::Web;
 

@@ -1,8 +1,6 @@
 //! Tests the command line: help, versions, manual pages and error messages.
 
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
-
+use crate::support::child::Command;
 use crate::support::process::Program;
 
 /// Runs a command. Returns its exit code, and its stdout followed by its stderr.

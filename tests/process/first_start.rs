@@ -5,12 +5,11 @@ use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use crate::command_line::output_of;
+use crate::support::child::Command;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
 
@@ -86,7 +85,7 @@ fn a_directory_of_another_user_is_named_as_such() {
     );
     let mut command = Command::new(dir.path().join("stele"));
     if rustix::process::geteuid().is_root() {
-        command.uid(NOBODY).gid(NOBODY);
+        command.user_and_group(NOBODY);
     }
     let (code, log) = output_of(command.arg("--data-dir=/usr/stele-test"));
     assert_eq!(code, 1);

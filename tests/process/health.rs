@@ -4,9 +4,9 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::process::Command;
 
 use crate::command_line::output_of;
+use crate::support::child::Command;
 use crate::support::ports::{Port, free_port};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_request};

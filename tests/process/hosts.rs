@@ -1,7 +1,5 @@
 //! Tests the server on hosts that differ from ours, which a preloaded library imitates.
 
-use std::process::Command;
-
 use stele::proto::client::etcdserverpb::{
     CompactionRequest, DefragmentRequest, MemberAddRequest, RangeRequest, RequestOp,
     SnapshotRequest,
@@ -9,6 +7,7 @@ use stele::proto::client::etcdserverpb::{
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
+use crate::support::child::Command;
 use crate::support::process::{Membership, Program, Server, Settings};
 use crate::support::requests::{get_request, txn_request};
 

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 
 use stele::proto::client::etcdserverpb::auth_client::AuthClient;
 use stele::proto::client::etcdserverpb::{
@@ -11,6 +11,7 @@ use stele::proto::client::etcdserverpb::{
 };
 
 use crate::command_line::output_of;
+use crate::support::child::{Child, Command};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
@@ -201,13 +202,6 @@ impl Running {
 
     pub fn process_id(&self) -> u32 {
         self.0.id()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
     }
 }
 

@@ -16,6 +16,7 @@ mod first_start;
 mod frames;
 mod health;
 mod hosts;
+mod isolation;
 mod key_commands;
 mod leader;
 mod metrics;

@@ -2,8 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
+use crate::support::child::Command;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::get_request;
 use crate::support::wait::Wait;

@@ -2,10 +2,10 @@
 //! flags.
 
 use std::os::unix::fs::FileTypeExt as _;
-use std::process::Command;
 
 use tokio::net::UnixStream;
 
+use crate::support::child::Command;
 use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::get_request;

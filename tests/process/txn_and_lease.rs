@@ -2,11 +2,11 @@
 //! `tests/clients/etcdctl` compares their output with that of etcdctl.
 
 use std::fs::{self, File};
-use std::process::Command;
 use std::time::Duration;
 
 use crate::command_line::output_of;
 use crate::key_commands::{Running, check, shell, start, wait_for_text};
+use crate::support::child::Command;
 use crate::support::process::{Program, Server};
 use crate::support::proxy::{Mode, Network, Proxy};
 use crate::support::wait::Wait;

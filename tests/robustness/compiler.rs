@@ -1,7 +1,8 @@
 //! Compiles the C files of this folder with `$CC` or `cc`.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+
+use crate::support::child::Command;
 
 /// Returns the path of the program or library. `name` is relative to this folder.
 pub fn compile(name: &str, flags: &[&str]) -> PathBuf {

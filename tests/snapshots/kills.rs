@@ -2,7 +2,6 @@
 //! operation is complete or it can be run again.
 
 use std::path::Path;
-use std::process::Child;
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
@@ -10,6 +9,7 @@ use tokio::task::JoinHandle;
 #[cfg(feature = "failpoints")]
 use super::restore_arguments;
 use super::{content, restored, save};
+use crate::support::child::Child;
 use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;

@@ -21,6 +21,7 @@ use std::path::Path;
 use stele::proto::client::etcdserverpb::{
     HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
 };
+use support::child::Command;
 use support::cluster::Cluster;
 use support::process::{Program, Server, Settings};
 use support::read_back;
@@ -208,7 +209,7 @@ async fn commands_of_manuals_run_unchanged() {
             data_dir.display()
         ),
     ] {
-        let output = std::process::Command::new(&etcdutl)
+        let output = Command::new(&etcdutl)
             .args(command.split(' '))
             .current_dir(dir.path())
             .output()

@@ -1,10 +1,9 @@
 //! On a volume without hard links, a restore must work and a new member must receive the state.
 
-use std::process::Command;
-
 use stele::proto::client::etcdserverpb::MemberAddRequest;
 
 use super::{restore_arguments, save};
+use crate::support::child::Command;
 use crate::support::process::{Membership, Program, Server, Settings};
 use crate::support::requests::get_request;
 use crate::tools::{Tool, spawn};

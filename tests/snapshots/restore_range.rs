@@ -1,12 +1,14 @@
 //! `stele restore-range` restores a prefix to an earlier revision, but keeps concurrent changes.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use stele::proto::client::mvccpb::KeyValue;
 
+use crate::support::child::Command;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
 use crate::support::requests::put_request;
+use crate::support::wait::Wait;
 use crate::tools::{Tool, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,12 +78,14 @@ async fn a_key_that_was_changed_meanwhile_is_left_alone() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("a program of ours");
+    let wait = Wait::until("the tool has restored the first key");
     loop {
         let (_, all) = read_back::everything(&client, 0).await.expect("all keys");
         if all[0].value == "old" {
             assert_eq!(all[KEYS - 1].value, "new", "the tool did not block");
             break;
         }
+        wait.again(&all[0].value).await;
     }
     client.put(key(KEYS - 1), "newer").await;
     let ended = restoring.wait_with_output().expect("it ends");

@@ -3,8 +3,9 @@
 use std::ffi::OsStr;
 use std::fmt::Debug;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
+use crate::support::child::{Child, Command};
 use crate::support::process::Program;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,12 @@
 //! Code that the test programs share. A test starts a [`process::Server`] or a
-//! [`cluster::Cluster`], calls it with a [`client::Client`], and polls with a [`wait::Wait`].
+//! [`cluster::Cluster`], calls it with a [`client::Client`], and polls with a [`wait::Wait`]. It
+//! runs any other program with a [`child::Command`].
 //!
 //! Each program includes this folder as a module and uses only a part of it.
 #![allow(dead_code)]
 
 pub mod cgroup;
+pub mod child;
 pub mod client;
 pub mod cluster;
 pub mod history;

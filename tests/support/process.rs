@@ -5,12 +5,13 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
+use super::child::{Child, Command};
 use super::client::{Client, certified, channel};
 use super::ports::{Port, free_port};
 use super::proxy::{Network, Proxy};
@@ -58,7 +59,7 @@ impl Program {
     }
 }
 
-/// How to start a server. It inherits the test's environment, except for `ETCD_` variables.
+/// How to start a server. [`Command`] decides what it inherits from the test.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub program: Program,
@@ -296,11 +297,6 @@ impl Server {
             }
             None => Command::new(&program),
         };
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD_") {
-                command.env_remove(name);
-            }
-        }
         if let Some(dir) = &self.settings.working_dir {
             command.current_dir(dir);
         }
@@ -308,7 +304,6 @@ impl Server {
             .args(self.arguments())
             .args(self.settings.flags())
             .envs(self.settings.environment.clone())
-            .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a file handle can be copied"))
             .stderr(log)
             .spawn();

@@ -1,7 +1,8 @@
 //! Checks that the build does not depend on the caller's protoc.
 
 use std::os::unix::fs::symlink;
-use std::process::Command;
+
+use crate::child::Command;
 
 #[test]
 fn cargo_does_not_get_the_callers_protoc() {

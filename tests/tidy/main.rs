@@ -6,10 +6,14 @@
 //! `manual.rs` the links between pages.
 
 mod build;
+#[path = "../support/child.rs"]
+#[allow(dead_code, unreachable_pub, reason = "other tests share the file")]
+mod child;
 mod citations;
 mod cycles;
 mod imports;
 mod manual;
+mod processes;
 mod source;
 #[path = "../support/statements.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]

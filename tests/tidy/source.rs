@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 pub(crate) struct Source {
-    /// `src` or `benches`.
+    /// `src`, `benches` or `tests`.
     pub(crate) root: &'static str,
     /// Relative to `root`, with slashes.
     pub(crate) path: String,
@@ -39,7 +39,7 @@ pub(crate) fn read_all_sources() -> Vec<Source> {
     sources
 }
 
-fn read_below(name: &'static str) -> Vec<Source> {
+pub(crate) fn read_below(name: &'static str) -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
     let mut sources = Vec::new();
     collect(name, &root, &root, &mut sources);

@@ -1,13 +1,13 @@
 //! The JSON report: every round of every scenario, and a description of the machine.
 
 use std::fs;
-use std::process::Command;
 use std::time::SystemTime;
 
 use serde::Serialize;
 
 use crate::options::Options;
 use crate::rounds::Row;
+use crate::support::child::Command;
 use crate::support::process::Program;
 
 #[derive(Serialize)]

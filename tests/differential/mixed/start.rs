@@ -1,11 +1,11 @@
 //! Starts a mixed cluster, either empty or from a snapshot that etcdutl has restored.
 
 use std::path::Path;
-use std::process::Command;
 
 use stele::proto::client::etcdserverpb::StatusRequest;
 
 use crate::accounts;
+use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::printed;
 use crate::support::process::{Program, Server, Settings};

@@ -7,9 +7,8 @@ mod trace;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::Errno;
@@ -18,6 +17,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::command_line::output_of;
+use crate::support::child::{Child, Command};
 use crate::support::client::Client;
 use crate::support::ports::free_port;
 use crate::support::process::Program;
@@ -81,9 +81,7 @@ impl Sandbox {
     /// Runs a shell's `line` in a new terminal, whose keyboard is the child's stdin.
     fn in_terminal(&self, line: &str) -> Child {
         let mut script = self.command("script");
-        script
-            .args(["-qefc", line, "screen"])
-            .env("SHELL", "/bin/sh");
+        script.args(["-qefc", line, "screen"]);
         script.stdin(Stdio::piped()).stdout(Stdio::null());
         script.spawn().expect("util-linux's script is installed")
     }
@@ -130,14 +128,12 @@ impl Drop for Sandbox {
 
 fn first_line(command: &mut Command) -> (Child, String) {
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-    let mut line = String::new();
-    let mut stdout = BufReader::new(child.stdout.take().unwrap());
-    stdout.read_line(&mut line).unwrap();
+    let line = child.read_line().unwrap();
     (child, line)
 }
 
 fn stop(mut child: Child, signal: Signal) -> Option<i32> {
-    kill_process(Pid::from_child(&child), signal).unwrap();
+    kill_process(child.pid(), signal).unwrap();
     child.wait().unwrap().code()
 }
 
@@ -249,8 +245,8 @@ async fn nothing_is_left_after_kill_9() {
         let (mut dev, _) = first_line(dev.process_group(0));
         assert_eq!(fs::read_dir(sandbox.path("tmp")).unwrap().count(), 1);
         match victim {
-            "stele dev" => kill_process(Pid::from_child(&dev), Signal::KILL),
-            "its group" => kill_process_group(Pid::from_child(&dev), Signal::KILL),
+            "stele dev" => kill_process(dev.pid(), Signal::KILL),
+            "its group" => kill_process_group(dev.pid(), Signal::KILL),
             _ => kill_process(sandbox.process(victim), Signal::KILL),
         }
         .unwrap();
@@ -445,7 +441,7 @@ async fn a_terminal_with_tostop_shows_the_output_and_the_command_ignores_no_stop
     sandbox.wait_for_text("screen", "Endpoints:").await;
     assert!(terminal.wait().unwrap().success());
     let screen = sandbox.read("screen");
-    // Only SIGTSTP, SIGTTIN and SIGTTOU count. A test that runs in the background ignores SIGINT.
+    // Only SIGTSTP, SIGTTIN and SIGTTOU count.
     let ignored = |text: &str| {
         let mask = text.split_once("SigIgn:\t").unwrap().1;
         u64::from_str_radix(&mask[..16], 16).unwrap() & (0b111 << 19)
@@ -496,7 +492,7 @@ async fn a_signal_to_the_process_group_reaches_the_command_once() {
         dev.arg(script).process_group(0).stdout(Stdio::null());
         let mut dev = dev.spawn().unwrap();
         sandbox.wait_for_text("log", "started").await;
-        kill_process_group(Pid::from_child(&dev), signal).unwrap();
+        kill_process_group(dev.pid(), signal).unwrap();
         assert_eq!(dev.wait().unwrap().code(), Some(9));
         assert_eq!(sandbox.read("log"), "started\nsignal\n");
         sandbox.assert_empty();
@@ -535,7 +531,7 @@ async fn sighup_to_all_its_processes_ends_it_unless_it_is_ignored() {
         if launcher == "nohup" {
             let command = Pid::from_raw(command.trim().parse().unwrap()).unwrap();
             kill_process(command, Signal::HUP).unwrap();
-            kill_process(Pid::from_child(&dev), Signal::TERM).unwrap();
+            kill_process(dev.pid(), Signal::TERM).unwrap();
         }
         assert_eq!(dev.wait().unwrap().code(), Some(code));
         sandbox.assert_empty();

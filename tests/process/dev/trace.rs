@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::{Sandbox, first_line};
@@ -56,7 +56,7 @@ async fn each_call_is_shown_as_it_was_understood_and_the_summary_repeats_mistake
         sandbox.wait_for_text("log", line).await;
     }
 
-    kill_process(Pid::from_child(&dev), Signal::TERM).unwrap();
+    kill_process(dev.pid(), Signal::TERM).unwrap();
     assert!(dev.wait().unwrap().success());
     let log = sandbox.read("log");
     assert_eq!(log.matches("dev1: 127.0.0.1:").count(), 6, "{log}");

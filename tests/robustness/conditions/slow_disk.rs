@@ -2,16 +2,16 @@
 //!
 //! The delay is below the page cache, so it reaches stele's `pread` and etcd's page faults alike.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::os::unix::process::CommandExt as _;
+use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::compiler::compile;
+use crate::support::child::{Child, Command};
 
 static PROGRAM: LazyLock<PathBuf> =
     LazyLock::new(|| compile("conditions/slow_disk.c", &["-pthread", "-lfuse3"]));
@@ -34,9 +34,9 @@ impl SlowDisk {
             .args(folders)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            // Ctrl-C must not reach it: killed during an eviction, it could wait for itself in the
+            // It must not be killed: during an eviction, it could wait for itself in the
             // kernel forever. It exits when this process closes its stdin.
-            .process_group(0)
+            .without_reaper()
             .spawn();
         let child = Mutex::new(child.unwrap());
         read_count(&mut child.lock());
@@ -66,9 +66,7 @@ impl Drop for SlowDisk {
 }
 
 fn read_count(child: &mut Child) -> u64 {
-    let (output, mut line) = (child.stdout.as_mut(), String::new());
-    let mut output = BufReader::new(output.expect("stdout is a pipe"));
-    output.read_line(&mut line).unwrap();
+    let line = child.read_line().unwrap();
     let count = line.trim().parse();
     count.expect("the slow disk has exited; it needs /dev/fuse and the right to mount")
 }

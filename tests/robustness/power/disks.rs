@@ -1,14 +1,14 @@
 //! One real file system for each member, on the disks of `volatile_disks.c`.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::os::unix::process::CommandExt as _;
+use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
 
 use tempfile::TempDir;
 
 use crate::compiler::compile;
+use crate::support::child::{Child, Command};
 use crate::support::wait::Wait;
 
 static PROGRAM: LazyLock<PathBuf> =
@@ -33,7 +33,7 @@ impl Disks {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             // It must outlive the file systems, also after Ctrl-C. It exits when its stdin ends.
-            .process_group(0)
+            .without_reaper()
             .spawn()
             .unwrap();
         let mut disks = Disks { root, child, count };
@@ -97,10 +97,9 @@ impl Disks {
     fn command(&mut self, command: &str) -> bool {
         const EXITED: &str = "the disks' program has exited; it needs root and /dev/fuse";
         let input = self.child.stdin.as_mut().expect("stdin is a pipe");
-        let (command, mut answer) = (format!("{command}\n"), String::new());
+        let command = format!("{command}\n");
         input.write_all(command.as_bytes()).expect(EXITED);
-        let output = self.child.stdout.as_mut().expect("stdout is a pipe");
-        BufReader::new(output).read_line(&mut answer).unwrap();
+        let answer = self.child.read_line().unwrap();
         assert!(!answer.is_empty(), "{EXITED}");
         answer == "on\n"
     }

@@ -3,13 +3,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use tokio::time::sleep;
 
 use super::files::{self, SEGMENT};
 use super::keys::Keys;
 use super::member::{self, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_voters};
+use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server};

@@ -2,10 +2,12 @@
 //! starts puts and linearizable gets on a schedule, watches, and renews a lease of 10 s.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::io::Write as _;
+use std::process::Stdio;
 
 use serde::Deserialize;
+
+use crate::support::child::{Child, Command};
 
 /// Dropping this ends the process. Its methods block.
 pub struct Clients(Child);
@@ -94,10 +96,12 @@ impl Clients {
     }
 
     fn read(&mut self) -> Report {
-        let output = self.0.stdout.as_mut().expect("stdout is a pipe");
-        let line = BufReader::new(output).lines().next();
-        let line = line.expect("the Go clients have exited; see their error above");
-        serde_json::from_str(&line.unwrap()).unwrap()
+        let line = self.0.read_line().unwrap();
+        assert!(
+            !line.is_empty(),
+            "the Go clients have exited; see their error above"
+        );
+        serde_json::from_str(&line).unwrap()
     }
 }
 

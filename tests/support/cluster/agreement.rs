@@ -5,7 +5,7 @@
 //! write meanwhile. Leases may still expire and members may compact, so a difference counts only
 //! if the state did not change during the comparison.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use anyhow::{Context as _, Error, Result, ensure};
 use prost::Message;
@@ -15,6 +15,7 @@ use stele::proto::client::etcdserverpb::{
     AuthUserListRequest, HashKvRequest, LeaseLeasesRequest, Member, MemberListRequest,
 };
 
+use crate::support::child::Command;
 use crate::support::client::certified;
 use crate::support::client::{Client, PASSWORD, ROOT, Rpc};
 use crate::support::process::Program;

@@ -1,6 +1,5 @@
 //! The supervised cluster of one case: starts it, and waits until it has recovered.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -15,6 +14,7 @@ use super::supervisor::Supervisor;
 use super::writers::{self, Acknowledged};
 use crate::repair::keys;
 use crate::repair::member::{self, AUTO};
+use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::printed;
 use crate::support::process::{Program, Server};
