@@ -4,7 +4,7 @@ use crate::Findings;
 use crate::source::{Source, read_below};
 
 /// The files in `tests` that may use the standard library's `Command`.
-const EXEMPT: &[&str] = &["support/child.rs", "scale/watchdog.rs"];
+const EXEMPT: &[&str] = &["support/child.rs"];
 
 #[test]
 fn tests_start_processes_in_one_way() {
