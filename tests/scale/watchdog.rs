@@ -126,10 +126,9 @@ impl Process {
 async fn a_process_above_the_cap_is_killed() {
     use std::os::unix::process::ExitStatusExt as _;
 
-    let mut child = std::process::Command::new("sleep")
-        .arg("120")
-        .spawn()
-        .unwrap();
+    use crate::support::child::Command;
+
+    let mut child = Command::new("sleep").arg("120").spawn().unwrap();
     let watchdog = Watchdog::start(&[child.id()], 0).unwrap();
     watchdog.first_death().await;
     assert_eq!(child.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
