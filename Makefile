@@ -209,11 +209,15 @@ space: $(chosen_server) etcd ## small volumes, full disks and little memory; tes
 
 .PHONY: scale
 scale: $(chosen_server) ## every kind of request at its worst size, under a memory cap; OPTIONS='txns:: long_keys' for some
-	$(scale)
+	$(scale) --skip neighbours::
 
 .PHONY: scale-short
 scale-short: $(chosen_server) ## a third of these cases, in about two minutes
-	STELE_SCALE_SHORT=1 $(scale)
+	STELE_SCALE_SHORT=1 $(scale) --skip neighbours::
+
+.PHONY: neighbours
+neighbours: $(chosen_server) ## ordinary clients beside each difficult one, in about four minutes; OPTIONS='slow_watcher mass_' for some
+	$(own_mounts) $(scale) neighbours::
 
 .PHONY: archive
 archive: $(chosen_server) ## the continuous backup with a real S3 server, Azurite and faults; tests/archive/main.rs lists the settings

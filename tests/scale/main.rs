@@ -5,6 +5,9 @@
 //! CPU time grows about linearly. `cases/mod.rs` lists the cases, and `run.rs` judges them.
 //! `make scale` runs all of them, and `make scale-short` those for CI.
 //!
+//! The cases send each hard request alone. In [`neighbours`], difficult clients run beside ordinary
+//! ones: `make neighbours`. That test reads only STELE_SCALE_CASES and STELE_SCALE_SUBJECT.
+//!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | STELE_SCALE_CASES | run only the cases whose names contain one of these words | all |
@@ -15,6 +18,7 @@
 #![allow(unreachable_pub, reason = "other test binaries share the files")]
 
 mod cases;
+mod check;
 mod connection;
 #[path = "../support/frames.rs"]
 #[allow(dead_code, reason = "other test binaries share the file")]
@@ -22,6 +26,12 @@ mod frames;
 mod keys;
 mod members;
 mod meter;
+mod neighbours;
+mod plan;
+#[path = "../robustness/record.rs"]
+#[allow(dead_code, reason = "other test binaries share the file")]
+#[allow(unfulfilled_lint_expectations, reason = "dead code is allowed")]
+mod record;
 mod requests;
 mod run;
 #[path = "../support/mod.rs"]

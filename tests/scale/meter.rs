@@ -73,7 +73,7 @@ fn cpu_of_all(members: &Members) -> Result<Duration> {
     members.process_ids().into_iter().map(cpu_of).sum()
 }
 
-fn cpu_of(process_id: u32) -> Result<Duration> {
+pub fn cpu_of(process_id: u32) -> Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process_id}/stat"))?;
     // The program's name may contain spaces. User and system time are the 12th and 13th field
     // after it.

@@ -12,7 +12,6 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 
 use crate::cases::{Case, Check, Form, SizedCheck};
 use crate::members::Members;
-use crate::meter::Cost;
 use crate::support::process::Program;
 use crate::table::{self, Row};
 
@@ -26,10 +25,10 @@ const MAX_GROWTH: u32 = 15;
 /// 10 ms, and only the large size fills a memtable or misses the caches.
 const FLOOR: Duration = Duration::from_millis(100);
 
-const ATTEMPTS: usize = 3;
+pub const ATTEMPTS: usize = 3;
 
 /// Keeps a case from hanging. The longest one runs for two minutes.
-const PATIENCE: Duration = Duration::from_secs(240);
+pub const PATIENCE: Duration = Duration::from_secs(240);
 
 /// After a failure, waiting any longer for the cluster would be slower than filling a new one.
 const RECOVERY: Duration = Duration::from_secs(30);
@@ -139,7 +138,7 @@ async fn check_growth(
 
         let large = supervise(members, run(members, SCALE * usual_size)).await?;
         row.large = Some(large);
-        let verdict = judge(usual, large);
+        let verdict = judge(usual.cpu, large.cpu);
         if verdict.is_ok() || attempt == ATTEMPTS {
             return verdict;
         }
@@ -149,10 +148,11 @@ async fn check_growth(
     }
 }
 
-fn judge(usual: Cost, large: Cost) -> Result<()> {
-    let allowed = MAX_GROWTH * usual.cpu.max(FLOOR);
+/// Compares the CPU times of the two sizes.
+pub fn judge(usual: Duration, large: Duration) -> Result<()> {
+    let allowed = MAX_GROWTH * usual.max(FLOOR);
     ensure!(
-        large.cpu <= allowed,
+        large <= allowed,
         "{SCALE} times the size costs over {MAX_GROWTH} times the CPU time"
     );
     Ok(())
@@ -181,10 +181,7 @@ async fn supervise<T>(members: &Members, work: impl Future<Output = Result<T>>) 
 
 #[test]
 fn linear_growth_passes_and_quadratic_growth_fails() {
-    let cost = |milliseconds| Cost {
-        cpu: Duration::from_millis(milliseconds),
-        peak_bytes: 0,
-    };
+    let cost = Duration::from_millis;
     assert!(judge(cost(200), cost(3_000)).is_ok());
     assert!(judge(cost(200), cost(3_010)).is_err());
     assert!(judge(cost(0), cost(1_500)).is_ok());
