@@ -8,6 +8,9 @@ use crate::state::mvcc::{Event, EventRun};
 /// What an event costs in a queue, besides its bytes.
 pub(super) const EVENT_OVERHEAD_BYTES: usize = size_of::<Bytes>();
 
+/// What a batch with gaps costs besides, because it needs a response of its own.
+const RESPONSE_OVERHEAD_BYTES: usize = 256;
+
 #[derive(Default)]
 pub(super) struct EventBatch {
     /// Encoded events, and placeholders for `gaps`.
@@ -62,9 +65,13 @@ impl EventBatch {
         self.events.len() + further.sum::<usize>()
     }
 
-    /// What the batch would count towards the limit of a queue.
+    /// The memory that the batch would take in a queue.
     pub(super) fn queued_bytes(&self) -> usize {
-        self.bytes + self.events.len() * EVENT_OVERHEAD_BYTES
+        let event_bytes = self.bytes + self.events.len() * EVENT_OVERHEAD_BYTES;
+        match self.gaps.is_empty() {
+            true => event_bytes,
+            false => event_bytes + RESPONSE_OVERHEAD_BYTES,
+        }
     }
 
     /// Gives the events one allocation of their own, so that they keep nothing else in memory.

@@ -180,6 +180,11 @@ impl Responses {
         }
     }
 
+    /// Waits until a compaction has reached `revision`.
+    pub(crate) async fn compaction_of(&self, revision: i64) {
+        self.0.compaction_after(revision - 1).await;
+    }
+
     /// Ends the stream, because the events of a response could not be read.
     pub(crate) fn fail(&self, error: &ReadError) -> StreamEnd {
         if let ReadError::Storage(error) = error {

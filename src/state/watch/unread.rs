@@ -74,12 +74,10 @@ impl UnreadEvents {
         self.parts.is_empty()
     }
 
-    /// Whether the next events from the store are only in a view that a compaction has left.
-    pub(crate) fn is_compacted(&self) -> bool {
+    /// The revision of the next event that must be read from the store.
+    pub(crate) fn stored_revision(&self) -> Option<i64> {
         let mut runs = self.parts.iter().filter_map(|part| part.run.as_ref());
-        let compacted_revision = self.reader.0.last_compaction();
-        runs.next()
-            .is_some_and(|run| run.revision <= compacted_revision)
+        runs.next().map(|run| run.revision)
     }
 
     /// Visits the encoded length of each event, and reads no large value.

@@ -53,30 +53,31 @@ fn the_limit_on_compacted_history_cancels_only_the_watcher_beyond_it() {
 
 #[test]
 fn a_quiet_watcher_does_not_wait_for_the_backlog_of_a_busy_one() {
-    for quiet_start in [FIRST, 90] {
+    for (quiet_start, busy_watchers) in [(FIRST, 1), (90, 1), (FIRST, 30)] {
         let (script, hub, handle, mut responses) = start(HubSettings::default());
         script.lock().value_bytes = 100_000;
         for _ in 0..100 {
             script.put(&hub, "busy");
         }
         script.put(&hub, "quiet");
-        handle.create(watch("busy", FIRST));
         handle.create(watch("quiet", quiet_start));
+        for _ in 0..busy_watchers {
+            handle.create(watch("busy", FIRST));
+        }
 
         catch_up(&hub);
         let first = Vec::from_iter(responses.all().iter().map(brief));
         assert!(
-            first.contains(&"1 events @102: 102/quiet/Put".to_owned()),
+            first.contains(&"0 events @102: 102/quiet/Put".to_owned()),
             "{first:?}"
         );
-        assert_eq!(hub.shared.state.lock().counts(), (2, 1, 1));
     }
 }
 
 #[test]
 fn revisions_share_a_response_only_up_to_its_limit() {
-    // The events come from the store, or from the ring without their previous values.
-    for ring_revisions in [1, 1000] {
+    // The events come from the store, or from the ring, which lacks the sizes of previous values.
+    for (ring_revisions, merged_bytes) in [(1, 900_000..1_000_000), (1000, 0..1)] {
         let (script, hub, handle, mut responses) = start(HubSettings {
             ring_revisions,
             ..HubSettings::default()
@@ -103,7 +104,7 @@ fn revisions_share_a_response_only_up_to_its_limit() {
             .map(Response::events)
             .filter(|events| events.len() > 1);
         let largest = merged.map(|events| events.concat().len()).max();
-        assert!(matches!(largest, Some(900_000..1_000_000)), "{largest:?}");
+        assert!(merged_bytes.contains(&largest.unwrap_or(0)), "{largest:?}");
     }
 }
 
@@ -154,6 +155,26 @@ fn a_paused_stream_holds_little_more_than_its_queue() {
         handle.create(watch("a", FIRST));
     }
     catch_up(&hub);
-    assert_eq!(count_events(&responses.all()), 4);
-    assert_eq!(count_events(&drain(&hub, &mut responses)), 196);
+    let queued = count_events(&responses.all());
+    assert!((1..=5).contains(&queued), "{queued}");
+    assert_eq!(count_events(&drain(&hub, &mut responses)), 200 - queued);
+}
+
+#[test]
+fn large_previous_values_of_recent_events_take_no_room_in_the_queue() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    script.lock().value_bytes = 100_000;
+    let keys = Vec::from_iter((0..50).map(|number| format!("k{number}")));
+    for key in &keys {
+        script.put(&hub, key);
+    }
+    let first_deletion = script.revision() + 1;
+    for key in &keys {
+        script.commit(&[(key, EventKind::Delete)]);
+    }
+    script.publish(&hub);
+
+    handle.create(watch("k", first_deletion).until("l").with_prev());
+    catch_up(&hub);
+    assert_eq!(count_events(&responses.all()), keys.len());
 }

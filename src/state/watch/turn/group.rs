@@ -1,8 +1,8 @@
 //! The watchers of one turn, and how much is collected for them.
 //!
-//! **When a stream has collected half of its share, its busy watchers stop at that revision. The quiet
-//! ones read on until the share is full.** All keep what they have, so the next turn goes on from there,
-//! and a quiet watcher does not wait for a busy one's backlog.
+//! **When a stream has filled its share, its busy watchers stop at that revision. The quiet ones get a
+//! second share, and read on until that is full.** All keep what they have, so the next turn goes on from
+//! there, and a quiet watcher does not wait for a busy one's backlog.
 //!
 //! Watchers whose events of one revision exceed the share stop before that revision. One of them always
 //! gets it, because a revision is never split.
@@ -15,10 +15,14 @@ use crate::state::mvcc::{Event, EventKind};
 use crate::state::watch::ranges::WatcherIndex;
 use crate::state::watch::watcher::Claim;
 
-/// A stream's share is the room in its queue, plus this much for each of its watchers in the turn.
+/// A stream's share is half the room in its queue, plus this much for each of its watchers in the turn.
 /// Without it, claiming thousands of watchers would cost more than delivering their few events. A
 /// watcher itself takes about as much memory.
 const SHARE_PER_WATCHER_BYTES: usize = if cfg!(test) { 16 } else { 512 };
+
+/// A busy watcher has collected half of its stream's average, and at least this much. Among thousands
+/// of watchers, one or two events are chance, and separating those would read the history twice.
+const MIN_BUSY_BYTES: usize = 8 * SHARE_PER_WATCHER_BYTES;
 
 /// Limit on the collected events of all streams. They share their bytes, and take 32 MB besides.
 const MAX_COLLECTED_EVENTS: usize = 1 << 20;
@@ -59,11 +63,12 @@ struct StreamShare {
     members: Vec<usize>,
     /// The members that have got events of the current revision, in that order.
     collecting: Vec<usize>,
+    /// The used part of the current share.
     collected_bytes: usize,
     limit_bytes: usize,
     /// Whether the limit was reached, even if watchers have made room since.
     is_full: bool,
-    has_stopped_busy: bool,
+    is_second: bool,
 }
 
 /// An event on its way to the watchers of its key.
@@ -84,7 +89,7 @@ impl WatcherGroup {
             .or_insert(self.streams.len());
         if stream == self.streams.len() {
             self.streams.push(StreamShare {
-                limit_bytes: claim.room_bytes,
+                limit_bytes: claim.room_bytes / 2,
                 ..StreamShare::default()
             });
         }
@@ -151,17 +156,23 @@ impl WatcherGroup {
             }
 
             if share.is_full {
-                self.stop_busy(stream, 0, revision + 1);
-            } else if !share.has_stopped_busy && share.collected_bytes >= share.limit_bytes / 2 {
-                share.has_stopped_busy = true;
-                let half_of_average = share.collected_bytes.div_ceil(2 * share.members.len());
-                self.stop_busy(stream, half_of_average, revision + 1);
+                self.end_share(stream, revision + 1);
             }
         }
     }
 
-    /// Stops the stream's members that have collected at least `min_bytes`.
-    fn stop_busy(&mut self, stream: usize, min_bytes: usize, next: i64) {
+    /// Stops the stream's busy members after its first share, and all after its second.
+    fn end_share(&mut self, stream: usize, next: i64) {
+        let share = &mut self.streams[stream];
+        let half_of_average = share.collected_bytes.div_ceil(2 * share.members.len());
+        let min_bytes = match share.is_second {
+            false => half_of_average.max(MIN_BUSY_BYTES),
+            true => 0,
+        };
+        share.is_second = true;
+        share.is_full = false;
+        share.collected_bytes = 0;
+
         for index in 0..self.streams[stream].members.len() {
             let position = self.streams[stream].members[index];
             if self.members[position].collected_bytes >= min_bytes {

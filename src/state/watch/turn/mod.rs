@@ -10,8 +10,6 @@
 mod collected;
 mod group;
 
-use std::sync::Arc;
-
 use super::messages::{Body, Response, StreamEnd};
 use super::shared::{HubShared, WATCHERS_PER_LOCK};
 use super::source::EventLog;
@@ -98,20 +96,13 @@ impl<'a> Turn<'a> {
             let compacted = log.compacted_revision();
             if self.reached < compacted {
                 self.group.stop_compacted(self.reached, compacted);
-            } else if let Some(recent) = recent.filter(|recent| self.is_complete(recent)) {
+            } else if let Some(recent) = recent {
                 self.route_all(recent.iter().map(AsRef::as_ref), compacted);
             } else if let Some(large) = self.read_page(&*log, published)? {
                 return self.route_large(&*log, large);
             }
         }
         Ok(())
-    }
-
-    /// The ring lacks large previous values. Without their sizes, revisions cannot share a response.
-    fn is_complete(&self, recent: &[Arc<RevisionEvents>]) -> bool {
-        let mut events = recent.iter().flat_map(|revision| &revision.events);
-        !self.group.needs_prev
-            || !events.any(|event| event.lacks_prev && self.group.wants(&event.key))
     }
 
     /// Reads one page from the store, and routes its events. If its first revision is too large for

@@ -3,7 +3,7 @@
 //!
 //! A stream holds one block of such events at a time, so a response may be larger than memory. A
 //! longer response is measured first, because a message begins with its length. If a compaction
-//! overtakes a paused client, the rest is read into memory, provided that a budget has room.
+//! overtakes the client, the rest is read into memory, provided that a budget has room.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::sleep;
 use tonic::Result;
 
 use super::fragments::{Fragment, Fragmenter};
@@ -54,7 +54,7 @@ pub(super) struct StoredEvents<'a> {
     /// `None` once all are read.
     unread: Option<Arc<UnreadEvents>>,
     read: VecDeque<Bytes>,
-    /// Set once the rest was read for a paused client.
+    /// Set once the rest was read because of a compaction.
     memory: Option<OwnedSemaphorePermit>,
 }
 
@@ -186,24 +186,36 @@ impl<'a> StoredEvents<'a> {
 
     /// Returns when the client can take another block, however long that takes.
     async fn wait_for_client(&mut self, unsent_bytes: usize, pipe: &Pipe) -> Result<()> {
-        while timeout(MAX_VIEW_WAIT, pipe.writable()).await.is_err() {
-            let is_compacted = self
-                .unread
-                .as_deref()
-                .is_some_and(UnreadEvents::is_compacted);
-            let budget = &self.budgets.memory;
-            if is_compacted
-                && unsent_bytes <= budget.bytes()
-                && let Some(memory) = budget.try_reserve(unsent_bytes)
-            {
-                self.memory = Some(memory);
-                while !self.is_all_read() {
-                    self.read_more().await?;
-                    tokio::task::yield_now().await;
-                }
+        self.memory = tokio::select! {
+            biased;
+            Some(memory) = self.reserve_once_compacted(unsent_bytes) => Some(memory),
+            () = pipe.writable() => return Ok(()),
+        };
+
+        // Compacted history may be dropped at any time, and a begun message must be completed.
+        while !self.is_all_read() {
+            self.read_more().await?;
+            tokio::task::yield_now().await;
+        }
+        pipe.writable().await;
+        Ok(())
+    }
+
+    /// Returns `None` if the rest does not need the store, or can never fit into the budget.
+    async fn reserve_once_compacted(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let revision = self.unread.as_ref()?.stored_revision()?;
+        let budget = &self.budgets.memory;
+        if bytes > budget.bytes() {
+            return None;
+        }
+
+        self.responses.compaction_of(revision).await;
+        loop {
+            match budget.try_reserve(bytes) {
+                Some(memory) => return Some(memory),
+                None => sleep(MAX_VIEW_WAIT).await,
             }
         }
-        Ok(())
     }
 
     fn fail(&self, error: &ReadError) -> tonic::Status {
