@@ -21,7 +21,7 @@ use prometheus::{
 
 pub(crate) use budgets::{budget_of_permits, register_budget};
 pub use scrape::render;
-use spec::{Spec, metric, register};
+use spec::{Spec, metric, metrics, register};
 
 /// The content type of [`render`]'s text.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -30,28 +30,6 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 
 /// See [`set_extensive`].
 static IS_EXTENSIVE: AtomicBool = AtomicBool::new(false);
-
-/// Defines a static for each metric. Also defines `register_all`, so that a scrape shows unused
-/// metrics as zero. The statics after `@private` are not part of the Rust API.
-macro_rules! metrics {
-    ($($old:ident: $a:ty = $b:expr;)* @private $($new:ident: $c:ty = $d:expr;)*) => {
-        metrics! { @all $(pub $old: $a = $b;)* $(pub(crate) $new: $c = $d;)* }
-    };
-    (@all $($scope:vis $name:ident: $kind:ty = $spec:expr;)*) => {
-        $(
-            #[doc = concat!("`", stringify!($kind), "`. The help text in the table describes it.")]
-            $scope static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
-        )*
-
-        fn register_all() {
-            $(LazyLock::force(&$name);)*
-        }
-
-        /// For each metric: the name of its static, its type and its definition.
-        const TABLE: &[(&str, &str, Spec)] =
-            &[$((stringify!($name), stringify!($kind), $spec)),*];
-    };
-}
 
 metrics! {
     // Consensus

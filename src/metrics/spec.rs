@@ -121,3 +121,26 @@ pub(super) fn register<M: Metric>(registry: &Registry, spec: &Spec) -> M {
         .expect("the table's names are unique");
     metric
 }
+
+/// Defines a static for each metric. Also defines `register_all`, so that a scrape shows unused
+/// metrics as zero. The statics after `@private` are not part of the Rust API.
+macro_rules! metrics {
+    ($($old:ident: $a:ty = $b:expr;)* @private $($new:ident: $c:ty = $d:expr;)*) => {
+        metrics! { @all $(pub $old: $a = $b;)* $(pub(crate) $new: $c = $d;)* }
+    };
+    (@all $($scope:vis $name:ident: $kind:ty = $spec:expr;)*) => {
+        $(
+            #[doc = concat!("`", stringify!($kind), "`. The help text in the table describes it.")]
+            $scope static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
+        )*
+
+        fn register_all() {
+            $(LazyLock::force(&$name);)*
+        }
+
+        /// For each metric: the name of its static, its type and its definition.
+        const TABLE: &[(&str, &str, Spec)] =
+            &[$((stringify!($name), stringify!($kind), $spec)),*];
+    };
+}
+pub(super) use metrics;
