@@ -33,6 +33,7 @@ pub(crate) struct UnreadEvents {
     parts: VecDeque<Part>,
     with_prev: bool,
     reader: PastReader,
+    held: Option<Arc<dyn EventLog>>,
 }
 
 struct Part {
@@ -67,6 +68,7 @@ impl UnreadEvents {
             parts,
             with_prev: gaps.with_prev,
             reader: gaps.reader,
+            held: None,
         }
     }
 
@@ -80,9 +82,24 @@ impl UnreadEvents {
         runs.next().map(|run| run.revision)
     }
 
+    /// Keeps the events readable, even if their history is dropped. That delays the freeing of disk
+    /// space, so call [`Self::release_history`] before waiting for a client.
+    pub(crate) fn hold_history(&mut self) {
+        if self.held.is_none()
+            && let Some(revision) = self.stored_revision()
+        {
+            // The next read meets an error again, and reports it.
+            self.held = self.reader.0.log_with(revision).ok();
+        }
+    }
+
+    pub(crate) fn release_history(&mut self) {
+        self.held = None;
+    }
+
     /// Visits the encoded length of each event, and reads no large value.
     pub(crate) fn visit_lens(&self, visit: &mut dyn FnMut(usize)) -> Result<(), ReadError> {
-        let mut log = None;
+        let mut log = self.held.clone();
         for part in &self.parts {
             match self.source_of(part, &mut log)? {
                 PartSource::Memory(event) => visit(event.len()),
@@ -96,7 +113,7 @@ impl UnreadEvents {
 
     /// Reads the first events, until they have reached `max_bytes`. They stay in this list.
     pub(crate) fn peek(&self, max_bytes: usize) -> Result<Vec<Bytes>, ReadError> {
-        let mut log = None;
+        let mut log = self.held.clone();
         let mut events = Vec::new();
         let mut bytes = 0;
         for part in &self.parts {

@@ -52,6 +52,8 @@ pub(super) struct Watcher {
     /// updated, so that publishing does no work for idle watchers.
     pub(super) next: i64,
     pub(super) phase: Phase,
+    /// Whether it was last stopped so that its stream's quiet watchers could pass it (`turn/group.rs`).
+    pub(super) is_busy: bool,
 }
 
 /// A copy of some of a watcher's fields, so that the catch-up thread can work without the lock.
@@ -66,6 +68,7 @@ pub(super) struct Claim {
     pub(super) range: WatchRange,
     pub(super) filters: Filters,
     pub(super) prev_kv: bool,
+    pub(super) is_busy: bool,
 }
 
 impl Watcher {

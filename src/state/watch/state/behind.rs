@@ -28,6 +28,7 @@ impl HubState {
     /// Like [`HubState::resume_at`], but the caller must unpark the stream afterwards.
     pub(in crate::state::watch) fn sync_or_park(&mut self, slot: u32, next: i64) {
         if next > self.published {
+            self.watchers[slot as usize].is_busy = false;
             self.set_phase(slot, Phase::Synced, next);
         } else {
             self.next_place += 1;
@@ -78,6 +79,7 @@ impl HubState {
                 range: watcher.range.clone(),
                 filters: watcher.filters,
                 prev_kv: watcher.prev_kv,
+                is_busy: watcher.is_busy,
             });
         }
         claims

@@ -240,6 +240,7 @@ impl HubState {
             last_event: next - 1,
             last_progress: 0,
             next,
+            is_busy: false,
             phase: Phase::Synced,
         });
         self.next_serial += 1;

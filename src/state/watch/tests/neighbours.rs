@@ -75,6 +75,27 @@ fn a_quiet_watcher_does_not_wait_for_the_backlog_of_a_busy_one() {
 }
 
 #[test]
+fn busy_watchers_at_different_revisions_do_not_hold_up_a_quiet_one() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    script.lock().value_bytes = 100_000;
+    for _ in 0..100 {
+        script.put(&hub, "busy");
+    }
+    script.put(&hub, "quiet");
+    handle.create(watch("quiet", FIRST));
+    for number in 0..30 {
+        handle.create(watch("busy", FIRST + number % 3));
+    }
+
+    let mut first_turns = Vec::new();
+    for _ in 0..10 {
+        catch_up(&hub);
+        first_turns.extend(responses.all().iter().map(brief));
+    }
+    assert!(first_turns.contains(&"0 events @102: 102/quiet/Put".to_owned()));
+}
+
+#[test]
 fn revisions_share_a_response_only_up_to_its_limit() {
     // The events come from the store, or from the ring, which lacks the sizes of previous values.
     for (ring_revisions, merged_bytes) in [(1, 900_000..1_000_000), (1000, 0..1)] {

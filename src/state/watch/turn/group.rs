@@ -165,17 +165,19 @@ impl WatcherGroup {
     fn end_share(&mut self, stream: usize, next: i64) {
         let share = &mut self.streams[stream];
         let half_of_average = share.collected_bytes.div_ceil(2 * share.members.len());
-        let min_bytes = match share.is_second {
-            false => half_of_average.max(MIN_BUSY_BYTES),
-            true => 0,
-        };
-        share.is_second = true;
+        let busy_bytes = half_of_average.max(MIN_BUSY_BYTES);
+        let is_last = mem::replace(&mut share.is_second, true);
         share.is_full = false;
         share.collected_bytes = 0;
 
         for index in 0..self.streams[stream].members.len() {
             let position = self.streams[stream].members[index];
-            if self.members[position].collected_bytes >= min_bytes {
+            let member = &mut self.members[position];
+            // Of a watcher that is further ahead, only an earlier turn can tell.
+            if member.is_active && member.claim.next < next {
+                member.claim.is_busy = member.collected_bytes >= busy_bytes;
+            }
+            if is_last || member.claim.is_busy {
                 self.stop(position, next);
             }
         }

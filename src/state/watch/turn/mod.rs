@@ -213,6 +213,8 @@ impl<'a> Turn<'a> {
             return;
         };
 
+        watcher.is_busy = claim.is_busy;
+
         // The last header has the last revision that was searched for this watcher. etcd reports the
         // store's revision (WAT-25), so a client that resumes there loses events.
         let mut responses = member.collected.responses.drain(..).peekable();

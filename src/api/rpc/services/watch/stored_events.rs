@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
@@ -120,6 +121,7 @@ impl<'a> StoredEvents<'a> {
         pipe: &Pipe,
     ) -> Result<()> {
         self.read = std::mem::take(&mut response.events).into();
+        self.with_unread(hold_history);
         let fragmenter = Fragmenter::new(&response, fragment_bytes.unwrap_or(usize::MAX));
         let fragments = match self.measure(fragmenter).await? {
             Ok(fragments) => fragments,
@@ -186,13 +188,22 @@ impl<'a> StoredEvents<'a> {
 
     /// Returns when the client can take another block, however long that takes.
     async fn wait_for_client(&mut self, unsent_bytes: usize, pipe: &Pipe) -> Result<()> {
-        self.memory = tokio::select! {
-            biased;
-            Some(memory) = self.reserve_once_compacted(unsent_bytes) => Some(memory),
-            () = pipe.writable() => return Ok(()),
-        };
+        let mut memory = self
+            .reserve_once_compacted(unsent_bytes)
+            .now_or_never()
+            .flatten();
+        if memory.is_none() {
+            self.with_unread(UnreadEvents::release_history);
+            memory = tokio::select! {
+                biased;
+                Some(memory) = self.reserve_once_compacted(unsent_bytes) => Some(memory),
+                () = pipe.writable() => return Ok(()),
+            };
+        }
+        self.memory = memory;
 
         // Compacted history may be dropped at any time, and a begun message must be completed.
+        self.with_unread(hold_history);
         while !self.is_all_read() {
             self.read_more().await?;
             tokio::task::yield_now().await;
@@ -218,7 +229,18 @@ impl<'a> StoredEvents<'a> {
         }
     }
 
+    fn with_unread(&mut self, change: fn(&mut UnreadEvents)) {
+        if let Some(unread) = &mut self.unread {
+            change(Arc::get_mut(unread).expect("no read is running"));
+        }
+    }
+
     fn fail(&self, error: &ReadError) -> tonic::Status {
         end_status(self.responses.fail(error))
     }
+}
+
+/// Never waits for the disk. Without the hold, each block opens the history by itself.
+fn hold_history(unread: &mut UnreadEvents) {
+    if_cached(|| unread.hold_history());
 }
