@@ -8,6 +8,12 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// jemalloc's defaults, which `MALLOC_CONF` overrides. It would make four arenas for each core of the
+/// host, and each keeps freed memory of its own. Threads allocate from their own caches most of the time.
+#[allow(unsafe_code, reason = "jemalloc looks for this symbol")]
+#[unsafe(export_name = "malloc_conf")]
+static ALLOCATOR_OPTIONS: &[u8; 10] = b"narenas:8\0";
+
 /// Explains an old CPU before an illegal instruction kills the process. The loader calls this
 /// before RocksDB's constructors, which run before `main`.
 #[cfg(all(target_arch = "x86_64", target_feature = "sse4.2"))]

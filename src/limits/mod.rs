@@ -1,10 +1,13 @@
-//! How every layer reports that it has reached a limit.
+//! The host's limits, and how every layer reports that it has reached a limit.
 //!
+//! `cgroup` reads a container's limits, and `threads` sizes the pools for them.
 //! `overload` names the reasons for "too many requests", and `log_limit` keeps a repeated warning
 //! from flooding the log. The gauges of the memory budgets are in [`crate::metrics`].
 
+pub(crate) mod cgroup;
 mod log_limit;
 mod overload;
+pub(crate) mod threads;
 
 pub(crate) use log_limit::{LogLimit, MAX_REASONS};
 pub(crate) use overload::{Overload, OverloadDetails, Overloaded, refuse, refuse_with};

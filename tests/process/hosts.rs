@@ -154,3 +154,17 @@ async fn an_import_works_where_open_folders_cannot_be_renamed() {
     assert!(server.data_dir().join("member.before-stele").exists());
     assert_eq!(server.client().must(get_request("key")).await.count, 1);
 }
+
+#[tokio::test]
+async fn threads_follow_the_memory_limit_unless_the_operator_chooses() {
+    let (settings, _dir) = preloading("tests/process/many_cores.c");
+    let small = settings.argument("--stele-memory-bytes=128MiB");
+    let chosen = small.clone().variable("TOKIO_WORKER_THREADS", "64");
+
+    let server = Server::start(small).await;
+    assert!(server.process_status("Threads").unwrap() < 64);
+    assert_ne!(server.process_status("THP_enabled"), Some(1));
+
+    let server = Server::start(chosen).await;
+    assert!(server.process_status("Threads").unwrap() > 64);
+}

@@ -1,11 +1,8 @@
-//! Makes the allocator return freed memory sooner if the member has little.
-//!
-//! jemalloc keeps freed pages for ten seconds, because reusing them is cheaper than getting new ones.
-//! After a very large command they can amount to 70 MB, which a small limit cannot spare.
+//! Keeps the allocator from holding much more memory than the member uses.
 
 #![allow(unsafe_code, reason = "jemalloc's settings have only a C interface")]
 
-use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_ulong, c_void};
 use std::{io, ptr};
 
 use rustix::io::Errno;
@@ -30,6 +27,23 @@ unsafe extern "C" {
     ) -> c_int;
 }
 
+/// With transparent huge pages, the first byte of each arena and of each stack can cost 2 MiB. An
+/// operator who wants them asks jemalloc for them.
+pub(super) fn avoid_huge_pages() -> io::Result<()> {
+    if read_text(c"opt.thp")? == c"always" || read_text(c"opt.metadata_thp")? != c"disabled" {
+        return Ok(());
+    }
+
+    let (disable, unused): (c_ulong, c_ulong) = (1, 0);
+    // SAFETY: this operation takes four numbers, and touches no memory.
+    match unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// jemalloc keeps freed pages for ten seconds, because reusing them is cheaper than getting new ones.
+/// After a very large command they can amount to 70 MB, which a small limit cannot spare.
 pub(super) fn fit_to(limit_bytes: usize) -> io::Result<()> {
     if limit_bytes >= AMPLE_BYTES {
         return Ok(());
@@ -68,7 +82,14 @@ fn set_decay(name: &CStr) -> rustix::io::Result<()> {
     check(status)
 }
 
-/// `T` must be an integer type. jemalloc refuses one of the wrong size.
+/// `name` must be an option whose value is a string.
+fn read_text(name: &CStr) -> rustix::io::Result<&'static CStr> {
+    let text: *const c_char = read(name)?;
+    // SAFETY: jemalloc returns one of its string constants.
+    Ok(unsafe { CStr::from_ptr(text) })
+}
+
+/// `T` must be an integer or a pointer. jemalloc refuses one of the wrong size.
 fn read<T: Default>(name: &CStr) -> rustix::io::Result<T> {
     let mut value = T::default();
     let mut len = size_of::<T>();

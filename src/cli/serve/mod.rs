@@ -4,6 +4,7 @@
 mod allocator;
 mod diagnosis;
 mod greeting;
+mod runtime;
 mod systemd;
 
 use std::convert::Infallible;
@@ -103,6 +104,8 @@ fn version_text() -> String {
 }
 
 fn serve(config: Config, parent: Option<Parent>) -> ExitCode {
+    // This comes before the log's thread, which would take huge pages too.
+    let small_pages = allocator::avoid_huge_pages();
     if let Err(error) = logging::init(&config.log) {
         eprintln!("{error}");
         return ExitCode::FAILURE;
@@ -122,6 +125,9 @@ fn serve(config: Config, parent: Option<Parent>) -> ExitCode {
         warn!("--stele-exit-with-parent has no effect: the parent is outside this PID namespace");
     }
     let parent = parent.filter(|_| config.testing.exits_with_parent);
+    if let Err(error) = small_pages {
+        warn!(%error, "failed to turn off transparent huge pages; the member may need more memory");
+    }
     if let Some(total_bytes) = config.memory.total_bytes {
         if let Err(error) = allocator::fit_to(total_bytes) {
             warn!(%error, "failed to make the allocator return freed memory sooner");
@@ -184,11 +190,7 @@ fn run_member(mut config: Config, parent: Option<Parent>) -> std::io::Result<Exi
     let mut signals = signal_runtime.block_on(async { listen(parent) })?;
     let mut mode = StartMode::Process;
     loop {
-        let runtime = Builder::new_multi_thread()
-            .thread_name("stele-rpc")
-            .on_thread_start(workers::track_this_thread)
-            .enable_all()
-            .build()?;
+        let runtime = runtime::start(config.memory.total_bytes)?;
         let next = runtime.block_on(run_node(&config, mode, &mut signals));
         runtime.shutdown_timeout(RUNTIME_LIMIT);
         mode = match next {

@@ -4,12 +4,10 @@
 //! can lower the default budgets but never raises them, because other processes may share the
 //! cgroup. A budget that is set explicitly, such as with `--stele-cache-bytes`, is never adjusted.
 
-use std::fs;
-use std::path::Path;
-
 use crate::config::flags::{self, Key};
 use crate::config::sources::precedence::FlagValues;
 use crate::config::{ConfigError, invalid, size};
+use crate::limits::cgroup;
 
 /// The lowest accepted `--stele-memory-bytes`. An idle member needs about half of this.
 const MIN_TOTAL_BYTES: usize = 64 << 20;
@@ -19,9 +17,6 @@ const MAX_WITHOUT_UNIT: u64 = 16_384;
 
 /// Reserved for code, connections, queued writes, and freed memory that the allocator still holds.
 const OVERHEAD_BYTES: usize = 192 << 20;
-
-/// Version 1 of cgroups shows "no limit" as a number near 2^63.
-const UNLIMITED_BYTES: u64 = 1 << 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryShares {
@@ -49,9 +44,7 @@ pub(crate) fn shares(
             ));
         }
     }
-    // A system without this file has no cgroups.
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    divide(values, cgroup_limit(&groups, Path::new("/sys/fs/cgroup")))
+    divide(values, cgroup::limit(cgroup::MEMORY_BYTES))
 }
 
 fn divide(values: &FlagValues, cgroup_bytes: Option<usize>) -> Result<MemoryShares, ConfigError> {
@@ -93,38 +86,6 @@ fn divide(values: &FlagValues, cgroup_bytes: Option<usize>) -> Result<MemoryShar
     })
 }
 
-/// The lowest memory limit among the listed cgroups and their ancestors. Missing files are skipped:
-/// in a container, `root` is the container's own cgroup, so the listed paths may not exist under
-/// it. Only version 1 shows the limit of an ancestor above `root`, in `memory.stat`. `memory.high`
-/// counts as a limit, because the kernel throttles a process that exceeds it.
-fn cgroup_limit(groups: &str, root: &Path) -> Option<usize> {
-    let of_line = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let files = match controllers {
-            "" => [("memory.max", ""), ("memory.high", "")],
-            _ => [
-                ("memory.limit_in_bytes", ""),
-                ("memory.stat", "hierarchical_memory_limit "),
-            ],
-        };
-        let of_group = |group| {
-            let read = |(file, label)| {
-                let text =
-                    fs::read_to_string(root.join(controllers).join(group).join(file)).ok()?;
-                let number = text.lines().find_map(|line| line.strip_prefix(label))?;
-                number.parse::<u64>().ok()
-            };
-            files.into_iter().filter_map(read).min()
-        };
-        Path::new(group).ancestors().filter_map(of_group).min()
-    };
-    let limit = groups.lines().filter_map(of_line).min();
-    limit
-        .filter(|&bytes| bytes < UNLIMITED_BYTES)?
-        .try_into()
-        .ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -157,35 +118,5 @@ mod tests {
             let shares = divide(&values, Some(limit_mib << 20)).unwrap();
             assert_eq!(shares.max_response_bytes >> 20, response_mib);
         }
-    }
-
-    #[test]
-    fn the_lowest_limit_on_the_way_to_the_root_counts() {
-        let root = tempfile::tempdir().unwrap();
-        for (file, text) in [
-            ("pod/memory.max", "300\n"),
-            ("pod/a/memory.max", "max\n"),
-            ("pod/b/memory.max", "200\n"),
-            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
-            ("memory/old/memory.limit_in_bytes", "100\n"),
-            ("pod/c/memory.max", "200\n"),
-            ("pod/c/memory.high", "150\n"),
-            ("pod/b/memory.high", "max\n"),
-            (
-                "memory/task/memory.stat",
-                "rss 1\nhierarchical_memory_limit 50\n",
-            ),
-        ] {
-            let file = root.path().join(file);
-            fs::create_dir_all(file.parent().unwrap()).unwrap();
-            fs::write(file, text).unwrap();
-        }
-        let limit = |groups| cgroup_limit(groups, root.path());
-        assert_eq!(limit("0::/pod/a"), Some(300));
-        assert_eq!(limit("0::/pod/b"), Some(200));
-        assert_eq!(limit("5:cpu:/\n4:memory:/old/hidden\n0::/"), Some(100));
-        assert_eq!(limit("0::/pod/c"), Some(150));
-        assert_eq!(limit("4:memory:/task"), Some(50));
-        assert_eq!(limit("4:memory:/\n0::/"), None);
     }
 }

@@ -122,7 +122,9 @@ impl SnapshotFile {
     fn read(source: &Arc<dyn ReadAt>, has_checksum: bool) -> Result<SnapshotFile, FileError> {
         // Checksum and validation take about equally long, so they run in parallel.
         let mut opened = thread::scope(|scope| {
-            let checking = has_checksum.then(|| scope.spawn(|| verify_checksum(&**source)));
+            let start =
+                || thread::Builder::new().spawn_scoped(scope, || verify_checksum(&**source));
+            let checking = has_checksum.then(start).transpose()?;
             let opened = SnapshotFile::validate(source.clone());
             // Report a wrong checksum first, because it explains any other error.
             if let Some(checking) = checking {

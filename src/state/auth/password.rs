@@ -5,13 +5,12 @@
 //! Passwords are never stored or logged, and their memory is wiped after use.
 
 use std::sync::Arc;
-use std::thread::available_parallelism;
 
 use thiserror::Error;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
-use crate::limits::{Overload, Overloaded, refuse};
+use crate::limits::{Overload, Overloaded, refuse, threads};
 
 /// bcrypt ignores the bytes of a password beyond this length.
 const MAX_PASSWORD_BYTES: usize = 72;
@@ -50,7 +49,7 @@ impl Passwords {
     /// `cost` is bcrypt's cost factor, from 4 to 31. Raising it by one doubles the work.
     pub fn new(cost: u32) -> Passwords {
         // Leave half of the cores to other requests.
-        let cores = available_parallelism().map_or(1, |cores| cores.get() / 2);
+        let cores = threads::cores() / 2;
         Passwords {
             cost,
             running: Arc::new(Semaphore::new(cores.max(1))),

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::thread;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, InfoLogger, LogLevel,
@@ -12,6 +11,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Column;
 use super::disk::SpaceReserve;
+use crate::limits::threads;
 
 /// The columns with most of the bytes. Their files often reach the last level without a rewrite.
 pub(super) const LARGE: [Column; 3] = [Column::Log, Column::Values, Column::Current];
@@ -43,8 +43,7 @@ impl Default for Settings {
             memtable_bytes: 64 << 20,
             // Two threads let a flush run during a compaction. More than four would take cores
             // from the clients of a small machine.
-            background_jobs: thread::available_parallelism()
-                .map_or(2, |cores| cores.get().clamp(2, 4)),
+            background_jobs: threads::cores().clamp(2, 4),
             large_value_bytes: 1 << 10,
             is_stepped: false,
         }
@@ -151,12 +150,6 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     options.set_max_manifest_file_size(16 << 20);
     // On a nearly full disk, the preallocation of one file would take the room of the next.
     options = options.get_options_from_string("allow_fallocate=false")?;
-    if settings.is_stepped {
-        // A simulation opens thousands of tiny stores. Threads that open files and the text log
-        // would take much of its time.
-        options = options.get_options_from_string("max_file_opening_threads=1")?;
-        options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
-    }
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // RocksDB's WAL is off, so the columns must be flushed atomically. Otherwise the data, the
@@ -171,6 +164,12 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     // Each RocksDB instance gets half of the descriptors, because two instances are open while a
     // raft snapshot is installed.
     limit_open_files(&mut options, memory.descriptors / 2);
+    if settings.is_stepped {
+        // A simulation opens thousands of tiny stores. Threads that open files and the text log
+        // would take much of its time.
+        options.set_max_file_opening_threads(1);
+        options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
+    }
     options.set_skip_stats_update_on_db_open(true);
     // Let the kernel read ahead when it sees sequential reads. Otherwise a list makes one disk read
     // for each large value that is not in the page cache, and takes about four times as long.
@@ -190,6 +189,8 @@ pub(super) fn limit_open_files(options: &mut Options, files: u64) {
     // The limit is divided among the shards of the file cache, and each share is rounded up. With
     // the default of 64 shards, the total would be several times a small limit.
     options.set_table_cache_num_shard_bits(if files < 512 { 0 } else { 3 });
+    // RocksDB ends the process if it cannot start one of these threads. 16 is its default.
+    options.set_max_file_opening_threads(i32::try_from(threads::optional(16)).unwrap_or(1));
 }
 
 /// Options of one column.

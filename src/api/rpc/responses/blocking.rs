@@ -7,7 +7,7 @@ use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 
 use crate::api::rpc::status;
-use crate::limits::{Overload, OverloadDetails, refuse_with};
+use crate::limits::{Overload, OverloadDetails, refuse_with, threads};
 use crate::state::storage::workers;
 
 /// A long task can need a few hundred megabytes, and the allocator holds on to each thread's freed
@@ -24,8 +24,7 @@ pub fn max_turns(memory_bytes: Option<usize>) -> usize {
 
 /// How many processors long tasks of one kind may use: half of them, but at least one.
 pub fn max_readers() -> usize {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    (processors / 2).max(1)
+    (threads::cores() / 2).max(1)
 }
 
 /// Runs `work` in the serving runtime's pool for blocking work.

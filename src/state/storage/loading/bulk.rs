@@ -257,7 +257,9 @@ impl<'e> Bulk<'e> {
         self.wait_for_builders(MAX_UNFINISHED_FILES - 1)?;
         self.permits.recv().expect("`self` has a sender");
         let permit = BuilderPermit(self.permit_sender.clone());
-        self.builders.push_back(thread::spawn(move || work(permit)));
+        let builder = thread::Builder::new().spawn(move || work(permit));
+        let failed = |error| StorageError::files(self.engine.generation().db.path(), &error);
+        self.builders.push_back(builder.map_err(failed)?);
         Ok(())
     }
 

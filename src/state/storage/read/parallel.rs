@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::sleep::with_time_asleep;
+use crate::limits::threads;
 
 /// A thread takes this many keys at a time.
 const STEP_KEYS: usize = 4;
@@ -82,7 +83,7 @@ struct ThreadPermit;
 
 impl ThreadPermit {
     fn take() -> Option<ThreadPermit> {
-        let add = |helpers| (helpers < MAX_HELPERS).then_some(helpers + 1);
+        let add = |helpers| (helpers < threads::optional(MAX_HELPERS)).then_some(helpers + 1);
         let taken = HELPERS.fetch_update(Relaxed, Relaxed, add);
         taken.ok().map(|_| ThreadPermit)
     }
