@@ -219,6 +219,14 @@ scale-short: $(chosen_server) ## a third of these cases, in about two minutes
 neighbours: $(chosen_server) ## ordinary clients beside each difficult one, in about four minutes; OPTIONS='slow_watcher mass_' for some
 	$(own_mounts) $(scale) neighbours::
 
+.PHONY: hosts
+hosts: $(chosen_server) etcd ## stele and etcd with many cores, huge pages and a container's limits, on Debian's kernel under qemu
+	$(real_servers) tests/hosts/run.sh virtual '$(target)/hosts/kernel'
+
+.PHONY: hosts-short
+hosts-short: $(chosen_server) etcd ## as root or with sudo: the same job without qemu and cgroups, in under 30 seconds
+	$(real_servers) tests/hosts/run.sh local
+
 .PHONY: archive
 archive: $(chosen_server) ## the continuous backup with a real S3 server, Azurite and faults; tests/archive/main.rs lists the settings
 	STELE_MINIO=$$(CARGO_TARGET_DIR=$(target) scripts/install-s3.sh) STELE_BINARY=$${STELE_BINARY:-$(server)} \

@@ -23,4 +23,5 @@ git ls-files -z '*.py' | xargs -0 "$tools/python/bin/ruff" check --no-cache
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" scripts/*.py tests/clients/kubernetes/*.py \
     tests/clients/kubernetes/control_plane/*.py benches/kubernetes/samples/*.py
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/promise/*.py tests/clients/alerts/*.py
+"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/hosts/*.py
 "$tools/bin/actionlint" .github/workflows/*
