@@ -244,3 +244,20 @@ async fn a_new_cluster_begins_with_a_snapshot() {
     members[0].restart().await;
     assert_eq!(content(&members[0]).await.keys, expected.keys + 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd and its tools: make compat"]
+async fn one_member_starts_after_etcdutl_has_restored_it_with_a_log_directory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("db");
+    let expected = saved_workload(4, &file).await;
+
+    let option = format!("--wal-dir={}", dir.path().join("log").display());
+    let mut server = Server::create(Settings::new(Program::Stele).argument(&option));
+    let mut arguments = restore_arguments(&server, &file);
+    arguments.push(option);
+    run(Tool::Etcdutl, &arguments);
+
+    server.restart().await;
+    assert_eq!(content(&server).await, expected);
+}

@@ -226,6 +226,7 @@ fn examine_store(
     if has_never_run
         && config.wal_dir.is_some()
         && Store::open_read_only(Arc::new(state))?.revision() > 1
+        && !(member_id == Some(owner.member_id) && first <= applied && is_new_log(wal_dir))
     {
         let problem = format!(
             "it was restored, but {} has the raft log from before; empty --wal-dir",
@@ -246,6 +247,15 @@ fn examine_store(
     };
     // This converts to `Unusable::Store`, so a peer's store can repair it.
     Err(refused(&path, problem).into())
+}
+
+/// A restore or an import leaves a log that ends with the first entry. An unreadable log counts as old,
+/// because its repair could replace the restored store.
+fn is_new_log(wal_dir: &Path) -> bool {
+    let reader = wal::WalReader::open(wal_dir);
+    let later = reader.and_then(|reader| reader.read_with(FIRST_ENTRY.index + 1, |_| false));
+    later
+        .is_ok_and(|later| later.entries.is_empty() && later.hard_state.commit <= FIRST_ENTRY.index)
 }
 
 /// A member that has replaced itself while --wal-dir was not mounted finds the log of its former id
