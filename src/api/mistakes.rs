@@ -32,7 +32,14 @@ impl MistakeLog {
 
 /// The beginning of a client's bytes. Quotes and all that is not printable are escaped.
 pub(super) fn excerpt(bytes: &[u8]) -> String {
-    let shown = &bytes[..bytes.len().min(MAX_EXCERPT_BYTES)];
+    let mut shown = &bytes[..bytes.len().min(MAX_EXCERPT_BYTES)];
+    // Leave out a character that the limit has split.
+    if shown.len() < bytes.len()
+        && let Some(last) = shown.utf8_chunks().last()
+    {
+        shown = &shown[..shown.len() - last.invalid().len()];
+    }
+
     let mut text = String::new();
     for chunk in shown.utf8_chunks() {
         text.extend(chunk.valid().escape_debug());
@@ -53,5 +60,9 @@ mod tests {
         assert_eq!(excerpt("é\n\x1b\u{202e}".as_bytes()), r"é\n\u{1b}\u{202e}");
         assert_eq!(excerpt(b"a\xff"), r"a\xff");
         assert_eq!(excerpt(&[b'a'; 5000]).len(), MAX_EXCERPT_BYTES + 3);
+        for start in ["", "a", "aa"] {
+            let text = start.to_owned() + &"日".repeat(100);
+            assert!(excerpt(text.as_bytes()).ends_with("日..."));
+        }
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! The rules and error texts match Go's `protojson`, which etcd uses; no Rust library matches them.
 //! Field names may be spelled as in the `.proto` file or in camel case. Unknown fields and unknown
-//! enum names are ignored and reported as mistakes, except in [`STRICT_PACKAGE`]. `writer` does the
-//! opposite conversion.
+//! enum names are ignored and reported as mistakes, except in [`STRICT_PACKAGE`] and where a user
+//! would get an empty password. `writer` does the opposite conversion.
 
+mod passwords;
 mod scalars;
 mod tokens;
 mod values;
@@ -39,6 +40,11 @@ pub(crate) enum JsonError {
     Field(String, String),
     #[error("proto: exceeded max recursion depth")]
     TooDeep,
+    /// Does not name the field, which may be the password itself.
+    #[error(
+        "the request has an unknown field, and would set an empty password; put it in `password`"
+    )]
+    EmptyPassword,
 }
 
 /// Appends the first JSON value in `text` to `encoded` as protobuf. Empty input counts as `{}`.
@@ -48,6 +54,7 @@ pub(crate) fn read(
     text: &[u8],
     encoded: &mut Vec<u8>,
 ) -> Result<Vec<String>, JsonError> {
+    let start = encoded.len();
     let mut reader = JsonReader {
         text,
         tokens: Lexer::new(text),
@@ -62,6 +69,10 @@ pub(crate) fn read(
             reader.tokens.next()?;
         }
         outcome?;
+    }
+
+    if !reader.mistakes.is_empty() && passwords::sets_empty(descriptor, &reader.encoded[start..]) {
+        return Err(JsonError::EmptyPassword);
     }
     Ok(reader.mistakes)
 }
@@ -334,6 +345,29 @@ mod tests {
         assert_eq!(size("kv/put", r#"{"key":"AA=="}"#), 3);
         assert_eq!(size("kv/txn", r#"{"compare":[{"version":0}]}"#), 4);
         assert_eq!(size("cluster/member/add", r#"{"peerURLs":[""]}"#), 2);
+    }
+
+    #[test]
+    fn an_unknown_field_cannot_cause_an_empty_password() {
+        for (call, fields, is_refused) in [
+            ("add", r#""passwd":"secret""#, true),
+            ("add", r#""password":"","secret":"password""#, true),
+            ("add", r#""options":{"nopassword":true}"#, true),
+            ("add", r#""hashedPassword":"AA==","passwd":"secret""#, true),
+            ("changepw", r#""Password":"secret""#, true),
+            ("add", r#""password":"""#, false),
+            ("add", r#""password":"secret","roles":[]"#, false),
+            ("add", r#""options":{"no_password":true},"roles":[]"#, false),
+            ("changepw", r#""hashedPassword":"AA==","roles":[]"#, false),
+        ] {
+            let (path, text) = (
+                format!("auth/user/{call}"),
+                format!(r#"{{"name":"ann",{fields}}}"#),
+            );
+            let error = encode(&path, &text).err().map(|error| error.to_string());
+            assert_eq!(error.is_some(), is_refused, "{text}");
+            assert!(!error.unwrap_or_default().contains("secret"));
+        }
     }
 
     #[test]
