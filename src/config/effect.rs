@@ -46,7 +46,11 @@ pub fn without_effect() -> impl Iterator<Item = WithoutEffect> {
 }
 
 /// Rejects the options that cannot safely be ignored, and adds a warning for the ignored ones.
-pub(super) fn check(values: &FlagValues, notices: &mut Vec<String>) -> Result<(), ConfigError> {
+pub(super) fn check(
+    values: &FlagValues,
+    has_data: bool,
+    notices: &mut Vec<String>,
+) -> Result<(), ConfigError> {
     let (mut ignored, mut obsolete) = (Vec::new(), Vec::new());
     for flag in FLAGS.iter().filter(|flag| values.is_given(flag)) {
         let name = flag.name;
@@ -56,8 +60,8 @@ pub(super) fn check(values: &FlagValues, notices: &mut Vec<String>) -> Result<()
         match flag.support {
             Support::Dropped => obsolete.push(format!("--{name} (obsolete in etcd, ignored)")),
             _ if !values.differs_from_default(flag) => {}
-            Support::Refused(why) => return invalid(format!("--{name}: {why}")),
-            Support::Later(why) | Support::NoCounterpart(why) => {
+            Support::Refused(why) if !has_data => return invalid(format!("--{name}: {why}")),
+            Support::Refused(why) | Support::Later(why) | Support::NoCounterpart(why) => {
                 ignored.push(format!("--{name} ({why})"));
             }
             Support::Works | Support::RenamedTo(_) | Support::Gate(_) => {}

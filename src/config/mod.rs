@@ -241,12 +241,12 @@ impl Config {
     fn check(mut values: FlagValues, mut notices: Vec<String>) -> Result<Config, ConfigError> {
         let given = values.to_line();
         let gates = values.take_old_names(&mut notices) + &values.get(flags::FEATURE_GATES);
-        effect::check(&values, &mut notices)?;
         let values = &values;
-
-        let listen = options::listening::listen(values)?;
         let name = values.get(flags::NAME);
         let data_dir = path(values, flags::DATA_DIR).unwrap_or_else(|| default_data_dir(&name));
+        effect::check(values, has_log(values, &data_dir), &mut notices)?;
+
+        let listen = options::listening::listen(values)?;
         let self_made = options::tls::self_made(values, &listen, &data_dir, &mut notices)?;
         let tls = options::tls::settings(values, &listen, &self_made, &mut notices)?;
         let peer_tls = options::tls::peer_settings(values, &listen, &self_made, &mut notices)?;
@@ -375,6 +375,13 @@ fn default_data_dir(name: &str) -> PathBuf {
         true => earlier,
         false => format!("{name}.etcd").into(),
     }
+}
+
+/// Whether the member certainly belongs to a cluster already.
+fn has_log(values: &FlagValues, data_dir: &Path) -> bool {
+    let wal_dir = path(values, flags::WAL_DIR).unwrap_or_else(|| data_dir.join("member/wal"));
+    let mut files = wal_dir.read_dir().into_iter().flatten().flatten();
+    files.any(|file| file.path().extension().is_some_and(|end| end == "wal"))
 }
 
 /// Whether the directory has a member's data. An unreadable directory is assumed to have some.

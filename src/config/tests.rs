@@ -804,3 +804,14 @@ fn fuzzed_files_and_arguments_are_read_or_refused() {
         let _ = parse(&String::from_utf8_lossy(text));
     });
 }
+
+#[test]
+fn leftover_options_that_etcd_ignores_only_cause_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("member/wal")).unwrap();
+    std::fs::write(dir.path().join("member/wal/0.wal"), "").unwrap();
+    for flag in ["--discovery", "--peer-client-cert-auth"] {
+        let notices = config(&format!("{flag}=1 --data-dir {}", dir.path().display())).notices;
+        assert!(notices.concat().contains(flag), "{notices:?}");
+    }
+}

@@ -35,7 +35,7 @@ const WINDOW_BYTES: u32 = 1 << 20;
 
 #[derive(Debug, Clone)]
 pub struct DialSettings {
-    /// Used for `https` and `unixs` URLs.
+    /// Used for `https` and `unixs` URLs. `None` trusts the system's CAs, and has no certificate.
     pub tls: Option<ClientTls>,
     /// The source address of connections. `None` lets the system choose.
     pub local_address: Option<IpAddr>,
@@ -60,6 +60,7 @@ pub enum DialError {
     Http1 { url: Url, source: hyper::Error },
     #[error("cannot connect to {0}: timed out")]
     TimedOut(Url),
+    /// Never returned. It remains for code that names it.
     #[error(
         "cannot connect to {0}: it needs TLS, but no trusted CA is configured for outgoing \
          connections"
@@ -187,10 +188,9 @@ impl Dialer {
             return Ok(stream);
         }
         let url = url.clone();
-        let Some(tls) = &self.settings.tls else {
-            return Err(DialError::NoTls(url));
-        };
-        match tls.clone().connect(host, protocol, stream).await {
+        let tls = self.settings.tls.clone();
+        let tls = tls.unwrap_or_else(ClientTls::without_options);
+        match tls.connect(host, protocol, stream).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(source) => Err(DialError::Tls { url, source }),
         }

@@ -522,7 +522,7 @@ pub fn check_key_files(config: &Config) -> Result<(), StartError> {
     for settings in [&config.tls, &config.peer_tls.listen].into_iter().flatten() {
         settings.check()?;
     }
-    if let Some(dial) = &config.peer_tls.dial {
+    if let Some(dial) = config.peer_tls.dial_in_use() {
         dial.check()?;
     }
     settings::tokens(config)?;

@@ -160,7 +160,7 @@ pub(super) fn certificate_files(config: &Config) -> Vec<CertificateFile> {
     let peer = config.peer_tls.listen.as_ref();
     let [own, peer_own] = [client, peer].map(|tls| Some(&tls?.cert_file));
     let [ca, peer_ca] = [client, peer].map(|tls| Some(&tls?.client_auth.as_ref()?.ca_file));
-    let dial = config.peer_tls.dial.as_ref();
+    let dial = config.peer_tls.dial_in_use();
     let dialing = dial.and_then(|tls| Some(&tls.key_pair.as_ref()?.cert_file));
     let files = [
         ("cert-file", own),

@@ -325,6 +325,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("hyper", &["net"]),
     ("hyper_util", &["net"]),
     ("rustls", &["net"]),
+    ("rustls_native_certs", &["net"]),
     ("tokio_rustls", &["net"]),
     ("webpki", &["net"]),
     ("x509_cert", &["net", "state/auth/jwt"]),

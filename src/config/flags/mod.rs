@@ -113,7 +113,7 @@ pub(super) enum Support {
     Later(&'static str),
     /// Does not apply to stele. The option is ignored with a warning.
     NoCounterpart(&'static str),
-    /// Cannot safely be ignored, so the start fails.
+    /// Would decide which cluster a new member joins, so a first start fails. Later ones warn.
     Refused(&'static str),
     /// An older name of another flag.
     RenamedTo(&'static str),

@@ -135,7 +135,7 @@ flags! {
         /// Private key file of --discovery-cert.
         DISCOVERY_KEY: String = flag("discovery-key", "")
             .file("discovery-config/client/secure/key");
-        /// CA file for verifying the discovery service's TLS certificate.
+        /// CA file for verifying the discovery service's TLS certificate (default: the system's CAs).
         DISCOVERY_CACERT: String = flag("discovery-cacert", "")
             .file("discovery-config/client/secure/cacert");
         /// User name for the discovery service, or name:password.
@@ -234,7 +234,8 @@ flags! {
         /// Require TLS client certificates from peers (mutual TLS). Needs --peer-trusted-ca-file.
         PEER_CLIENT_CERT_AUTH: bool = flag("peer-client-cert-auth", "false")
             .file("peer-transport-security/client-cert-auth");
-        /// CA file for verifying peer certificates. If set, every peer needs a certificate.
+        /// CA file for verifying peer certificates. If set, every peer needs a certificate. If not,
+        /// the system's CAs verify the peers that this member dials, and anyone may call it.
         PEER_TRUSTED_CA_FILE: String = flag("peer-trusted-ca-file", "")
             .file("peer-transport-security/trusted-ca-file");
         /// Comma-separated common names (CN). A peer certificate must have one of them.

@@ -88,10 +88,9 @@ fn tls(values: &FlagValues) -> Result<Option<ClientTls>, ConfigError> {
     {
         return Ok(None);
     }
-    let trust = match ca_file {
-        _ if trusts_anybody => Trust::Anybody,
-        Some(ca_file) => Trust::Authorities(ca_file),
-        None => return invalid("discovery over TLS needs --discovery-cacert"),
+    let trust = match trusts_anybody {
+        true => Trust::Anybody,
+        false => Trust::of(ca_file),
     };
     let key_pair = key_pair(values, flags::DISCOVERY_CERT, flags::DISCOVERY_KEY)?;
     Ok(Some(ClientTls::new(key_pair, trust)))

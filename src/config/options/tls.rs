@@ -171,8 +171,16 @@ fn validity_years(values: &FlagValues) -> Result<u32, ConfigError> {
 pub struct PeerTls {
     /// For the peer port, if any of its URLs uses TLS.
     pub listen: Option<ServerTls>,
-    /// For dialing peers.
+    /// For dialing peers, if any TLS option applies to that.
     pub dial: Option<ClientTls>,
+}
+
+impl PeerTls {
+    /// A member with a plain peer port and no CA file may name a certificate that it never needs.
+    pub(crate) fn dial_in_use(&self) -> Option<&ClientTls> {
+        let dial = self.dial.as_ref();
+        dial.filter(|dial| self.listen.is_some() || !dial.trust.is_system())
+    }
 }
 
 /// TLS settings for the peer port and for dialing peers. Both use the same certificate unless
@@ -232,7 +240,12 @@ pub(crate) fn peer_settings(
         flags::PEER_CLIENT_KEY_FILE,
     )?;
     if values.get(flags::PEER_CLIENT_CERT_AUTH) && ca_file.is_none() {
-        return invalid("--peer-client-cert-auth needs --peer-trusted-ca-file");
+        if url.is_some() {
+            return invalid("--peer-client-cert-auth needs --peer-trusted-ca-file");
+        }
+        let notice =
+            "--peer-client-cert-auth is ignored, since no URL in --listen-peer-urls uses TLS";
+        notices.push(notice.to_owned());
     }
     if path(values, flags::PEER_CRL_FILE).is_some() && ca_file.is_none() {
         return invalid("--peer-crl-file needs --peer-trusted-ca-file");
@@ -249,9 +262,24 @@ pub(crate) fn peer_settings(
         allowed_common_names: values.get(flags::PEER_CERT_ALLOWED_CN),
         names_users: false,
     });
+    let names = [
+        flags::PEER_CERT_ALLOWED_CN.flag,
+        flags::PEER_CERT_ALLOWED_HOSTNAME.flag,
+    ];
+    if url.is_some()
+        && ca_file.is_none()
+        && let Some(given) = non_default(values, &names)
+    {
+        notices.push(format!(
+            "without --peer-trusted-ca-file, anyone may call the peer port; {given} limits \
+             only whom this member dials"
+        ));
+    }
+
+    let dial = dial(for_dialing.or(own.clone()), Trust::of(ca_file));
     Ok(PeerTls {
         listen: url.and(own.as_ref()).map(|pair| port(pair, client_auth)),
-        dial: ca_file.map(|ca_file| dial(for_dialing.or(own), Trust::Authorities(ca_file))),
+        dial: (dial != ClientTls::without_options()).then_some(dial),
     })
 }
 

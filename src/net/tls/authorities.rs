@@ -21,8 +21,9 @@ use webpki::{EndEntityCert, VerifiedPath};
 
 use super::purpose::Purpose;
 use super::rejection::{self, Rejection};
+use super::system_roots::SystemRoots;
 use super::terms::Terms;
-use super::{TlsError, certificates, version1};
+use super::{TlsError, certificates, policies, version1};
 
 #[derive(Debug)]
 pub(super) struct Authorities {
@@ -49,18 +50,47 @@ impl Authorities {
         })
     }
 
-    /// Verifies the certificates that the other side has presented. Does not check host names.
+    /// Leaves out the certificates that webpki cannot use, as Go does with those that it cannot.
+    pub(super) fn of_system(provider: &CryptoProvider) -> Authorities {
+        let mut roots = RootCertStore::empty();
+        let mut certificates = SystemRoots::current().read();
+        certificates.retain(|certificate| roots.add(certificate.clone()).is_ok());
+        Authorities {
+            certificates,
+            roots,
+            algorithms: provider.signature_verification_algorithms,
+        }
+    }
+
+    /// Verifies the certificates that the other side has presented. The caller checks the names in
+    /// the returned terms.
     pub(super) fn verify(
         &self,
         purpose: Purpose,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), Error> {
+    ) -> Result<Terms, Error> {
         rejection::check_key(end_entity)?;
-        if self.certificates.contains(end_entity) {
-            return Ok(Terms::read(end_entity)?.check_use(purpose, now)?);
+        let terms = Terms::read(end_entity)?;
+        for intermediate in intermediates {
+            Terms::read(intermediate)?;
         }
+
+        if !self.certificates.contains(end_entity) {
+            self.verify_chain(purpose, end_entity, intermediates, now)?;
+        }
+        terms.check_use(purpose, now)?;
+        Ok(terms)
+    }
+
+    fn verify_chain(
+        &self,
+        purpose: Purpose,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
         if let Some(old) = version1::parse(end_entity) {
             let (listed, algorithms) = (&self.certificates, &self.algorithms);
             return version1::verify(old, intermediates, listed, algorithms, purpose, now);
@@ -97,10 +127,28 @@ impl Authorities {
         let position = self.roots.roots.iter().position(is_root);
         let root = &self.certificates[position.ok_or(CertificateError::UnknownIssuer)?];
         let intermediates = path.intermediate_certificates().map(webpki::Cert::der);
+
+        let mut chain = vec![Terms::read(&path.end_entity().der())?];
         for (below, issuer) in intermediates.chain([root.clone()]).enumerate() {
-            Terms::read(&issuer)?.check_signing(purpose, now, below)?;
+            let issuer = Terms::read(&issuer)?;
+            issuer.check_signing(purpose, now, below)?;
+            if issuer.has_name_constraints
+                && let Some(odd) = chain.iter().find(|terms| !terms.names.can_be_constrained())
+            {
+                let problem = "has a name without a valid domain, below a CA with name constraints";
+                return Err(odd.rejection(problem).into());
+            }
+            chain.push(issuer);
         }
-        Ok(())
+
+        // A root's policies do not count.
+        chain.pop();
+        match policies::are_met(&Vec::from_iter(chain.iter().map(|terms| &terms.policies))) {
+            true => Ok(()),
+            false => Err(chain[0]
+                .rejection("lacks a policy that its chain requires")
+                .into()),
+        }
     }
 }
 
@@ -114,7 +162,7 @@ fn explain(
     use CertificateError::{ExpiredContext, NotValidYetContext, UnknownIssuer};
     let reject = |problem: String| match Terms::read(end_entity) {
         Ok(terms) => terms.rejection(&problem).into(),
-        Err(error) => error,
+        Err(malformed) => Error::from(malformed),
     };
     let cause = rejection::find_cause(end_entity, intermediates).map(Rejection::into);
     match fault {

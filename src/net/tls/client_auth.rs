@@ -16,7 +16,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use super::authorities::Authorities;
 use super::purpose::Purpose;
 use super::revocation::RevocationLists;
-use super::{TlsError, names, version1};
+use super::{TlsError, version1};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientAuth {
@@ -66,14 +66,15 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.ca
+        let terms = self
+            .ca
             .verify(Purpose::Client, end_entity, intermediates, now)?;
         if let Some(revoked) = &self.revoked {
             let mut chain = std::iter::once(end_entity).chain(intermediates);
             chain.try_for_each(|der| revoked.check(der))?;
         }
         let hosts = &self.settings.allowed_hostnames;
-        names::check(end_entity, hosts, &self.settings.allowed_common_names)?;
+        terms.check_allowed(hosts, &self.settings.allowed_common_names)?;
         Ok(ClientCertVerified::assertion())
     }
 

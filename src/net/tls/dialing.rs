@@ -6,15 +6,14 @@
 //! `baseConfig`). Members with `--peer-auto-tls` accept any certificate.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::ProtocolVersion::{TLSv1_2, TLSv1_3};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -22,7 +21,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::authorities::Authorities;
 use super::purpose::Purpose;
-use super::{TlsError, Version, certified_key, names, provider, version1, versions};
+use super::{ServerTls, TlsError, Version, certified_key, provider, version1, versions};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
@@ -41,10 +40,22 @@ pub struct ClientTls {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
-    /// Accepts a certificate for the dialed host if an authority in this file has signed it.
+    /// Accepts a certificate for the dialed host if an authority in this file has signed it. An
+    /// empty path stands for the system's authorities.
     Authorities(PathBuf),
     /// Any certificate. This protects against eavesdropping, but not against active attacks.
     Anybody,
+}
+
+impl Trust {
+    /// Without a CA file, the system's authorities are trusted.
+    pub(crate) fn of(ca_file: Option<PathBuf>) -> Trust {
+        Trust::Authorities(ca_file.unwrap_or_default())
+    }
+
+    pub(crate) fn is_system(&self) -> bool {
+        *self == Trust::of(None)
+    }
 }
 
 /// The paths of a certificate and its private key, both in PEM.
@@ -69,9 +80,26 @@ impl ClientTls {
         }
     }
 
+    /// What a connection uses if no TLS option is given.
+    pub(crate) fn without_options() -> ClientTls {
+        ClientTls::new(None, Trust::of(None))
+    }
+
     /// Reads the TLS files, so that an invalid file is detected at startup.
     pub fn check(&self) -> Result<(), TlsError> {
-        self.client_config().map(drop)
+        self.client_config(String::new()).map(drop)
+    }
+
+    /// Performs a handshake in memory, as if `server` had been dialled as `host`.
+    pub(crate) async fn try_with(self, server: ServerTls, host: &str) -> Result<(), TlsError> {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let accepting = Arc::new(server).accept(far, None);
+        match tokio::join!(self.connect(host, b"h2", near), accepting) {
+            (Ok(_), accepted) => accepted.map(drop),
+            // Only the side that has sent the alert knows the cause.
+            (Err(error), Err(cause)) if error.alert().is_some() => Err(cause),
+            (Err(error), _) => Err(error),
+        }
     }
 
     pub(in crate::net) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
@@ -80,19 +108,23 @@ impl ClientTls {
         protocol: &[u8],
         stream: S,
     ) -> Result<TlsStream<S>, TlsError> {
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let read = tokio::task::spawn_blocking(move || self.client_config());
+        // rustls cannot announce a host such as `etcd.1` (SNI). For an address, it announces nothing.
+        let name = ServerName::try_from(host.to_owned()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let host = host.to_owned();
+        let read = tokio::task::spawn_blocking(move || self.client_config(host));
         let mut config = read.await.map_err(io::Error::other)??;
         config.alpn_protocols = vec![protocol.to_vec()];
         let connector = TlsConnector::from(Arc::new(config));
         Ok(connector.connect(name, stream).await?)
     }
 
-    fn client_config(&self) -> Result<ClientConfig, TlsError> {
+    fn client_config(&self, host: String) -> Result<ClientConfig, TlsError> {
         let versions = versions(self.min_version, self.max_version);
         let provider = Arc::new(provider(&self.cipher_suites, versions)?);
         let verifier = Arc::new(ServerVerifier {
+            host,
             authorities: match &self.trust {
+                trust if trust.is_system() => Some(Authorities::of_system(&provider)),
                 Trust::Authorities(path) => Some(Authorities::read(path, &provider)?),
                 Trust::Anybody => None,
             },
@@ -118,8 +150,15 @@ impl ClientTls {
     }
 }
 
+/// Whether a server accepts a client that has dialled `host` and announces it (SNI).
+pub(crate) fn is_server_name(host: &str) -> bool {
+    ServerName::try_from(host).is_ok()
+}
+
 #[derive(Debug)]
 struct ServerVerifier {
+    /// The name or address that was dialled.
+    host: String,
     /// If `None`, any certificate is accepted, provided that the server has its private key.
     authorities: Option<Authorities>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -131,15 +170,15 @@ impl ServerCertVerifier for ServerVerifier {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
+        _announced: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(authorities) = &self.authorities {
-            authorities.verify(Purpose::Server, end_entity, intermediates, now)?;
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+            let terms = authorities.verify(Purpose::Server, end_entity, intermediates, now)?;
+            terms.check_host(&self.host)?;
             let hosts = &self.settings.allowed_hostnames;
-            names::check(end_entity, hosts, &self.settings.allowed_common_names)?;
+            terms.check_allowed(hosts, &self.settings.allowed_common_names)?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -9,7 +9,7 @@ use axum::BoxError;
 use chrono::{DateTime, TimeDelta, Utc};
 use tracing::warn;
 
-use super::{certificates, rejection};
+use super::{certificates, terms};
 use crate::limits::LogLimit;
 use crate::metrics;
 
@@ -65,7 +65,10 @@ impl CertificateFile {
                     return None;
                 }
                 let verb = if end < now { "expired" } else { "expires" };
-                format!("a certificate {verb} at {end}; replace the file, which needs no restart")
+                format!(
+                    "a certificate {verb} at {end}; replace the file, which needs no restart \
+                     unless it is a copy from systemd's LoadCredential"
+                )
             }
             Err(error) => format!("cannot tell when a certificate expires: {error}"),
         };
@@ -78,8 +81,8 @@ impl CertificateFile {
     fn expiry(&self) -> Result<DateTime<Utc>, BoxError> {
         let all = certificates(&self.path)?;
         // A system's CA file may have a few certificates that cannot be parsed.
-        let parsed = all.iter().filter_map(|der| rejection::parse(der).ok());
-        let ends = parsed.map(|it| it.tbs_certificate.validity.not_after.to_system_time());
+        let parsed = all.iter().filter_map(|der| terms::not_after(der).ok());
+        let ends = parsed.map(|end| end.to_system_time());
         let end = match self.option.ends_with("ca-file") {
             true => ends.max(),
             false => ends.min(),

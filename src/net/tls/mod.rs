@@ -13,12 +13,16 @@
 //! | `client_auth` | verification of client certificates |
 //! | `dialing` | verification of server certificates |
 //! | `authorities` | the CA file, and chains to its certificates |
-//! | `terms` | what a certificate may be used for, and whether it may sign others |
+//! | `system_roots` | the system's CAs |
+//! | `terms` | whom a certificate names, what it may be used for, and whether it may sign others |
+//! | `encoding` | ASN.1 strings and lists |
 //! | `purpose` | extended key usage |
 //! | `version1` | X.509 versions that rustls cannot parse |
 //! | `revocation` | revocation lists |
 //! | `expiry` | the gauge and the warning before a member's own certificates expire |
-//! | `names` | allowed host names and common names |
+//! | `names` | common names, alternative names, and the hosts that they match |
+//! | `name_syntax` | which domains, URIs and name constraints are well-formed |
+//! | `policies` | certificate policies that a CA requires |
 //! | `origin` | the comparison of a certificate with the remote address |
 //! | `rejection` | error messages for rejected certificates |
 //! | `self_made` | self-signed certificates |
@@ -27,14 +31,18 @@
 mod authorities;
 mod client_auth;
 mod dialing;
+mod encoding;
 mod expiry;
+mod name_syntax;
 mod names;
 mod origin;
+mod policies;
 mod purpose;
 mod rejection;
 mod revocation;
 mod self_made;
 mod suites;
+mod system_roots;
 mod terms;
 mod version1;
 
@@ -48,7 +56,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ServerConfig, SignatureScheme};
+use rustls::{AlertDescription, ServerConfig, SignatureScheme};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
@@ -57,12 +65,15 @@ use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
 pub use client_auth::ClientAuth;
+pub(crate) use dialing::is_server_name;
 pub use dialing::{ClientTls, KeyPair, Trust};
 pub(crate) use expiry::CertificateFile;
 use rejection::Rejection;
 pub use self_made::{SelfMade, SelfMadeError};
 pub use suites::is_cipher_suite;
 use suites::{provider, versions};
+pub(crate) use system_roots::SystemRoots;
+use terms::Terms;
 
 /// Post-quantum signatures (FIPS 204), which TLS 1.2 does not have.
 const ML_DSA: [SignatureScheme; 3] = [
@@ -140,15 +151,22 @@ pub enum TlsError {
 impl TlsError {
     /// Whether the server does not speak the protocol that was offered (ALPN).
     pub(crate) fn is_protocol_refused(&self) -> bool {
-        let refusal = rustls::Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
+        self.alert() == Some(AlertDescription::NoApplicationProtocol)
+    }
+
+    /// The alert with which the other side has ended the handshake.
+    fn alert(&self) -> Option<AlertDescription> {
         let TlsError::Io(error) = self else {
-            return false;
+            return None;
         };
-        error.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&refusal)
+        match error.get_ref()?.downcast_ref()? {
+            rustls::Error::AlertReceived(alert) => Some(*alert),
+            _ => None,
+        }
     }
 
     /// Whether the other side closed or reset the connection without a TLS alert.
-    pub(super) fn is_disconnect(&self) -> bool {
+    pub(crate) fn is_disconnect(&self) -> bool {
         use io::ErrorKind::{ConnectionReset, UnexpectedEof};
         matches!(self, TlsError::Io(error) if matches!(error.kind(), UnexpectedEof | ConnectionReset))
     }
@@ -190,7 +208,8 @@ impl ServerTls {
     pub(super) fn common_name<S>(&self, stream: &TlsStream<S>) -> Option<Box<str>> {
         self.client_auth.as_ref().filter(|auth| auth.names_users)?;
         let end_entity = stream.get_ref().1.peer_certificates()?.first()?;
-        Some(names::common_name(end_entity).unwrap_or_default().into())
+        let terms = Terms::read(end_entity).expect("the handshake has verified it");
+        Some(terms.common_name.into())
     }
 
     fn server_config(&self) -> Result<ServerConfig, TlsError> {

@@ -18,12 +18,11 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use super::TlsError;
+use super::names::MAX_SHOWN_NAMES;
 use super::rejection::{self, Rejection};
+use super::terms::Terms;
 use crate::net::dns::Resolver;
 use crate::net::lookup::{ADDRESSES, LookupError, Lookups};
-
-/// An error message lists at most this many names.
-const MAX_NAMES: usize = 20;
 
 /// How long an answer can admit a peer while the name servers are slow. It is longer than a slow
 /// lookup, but short, because an address can get another owner.
@@ -42,21 +41,24 @@ static ALL_NAMES: Lookups<IpAddr, Vec<String>> = Lookups::new(|address| {
 });
 
 pub(super) async fn check(der: &[u8], remote: IpAddr) -> Result<(), TlsError> {
-    let certificate = rejection::parse(der)?;
-    let (addresses, hosts) = rejection::alternative_names(&certificate);
+    let terms = Terms::read(der).map_err(TlsError::Refused)?;
+    let addresses = terms.names.addresses;
+    let hosts = terms.names.hosts;
     let remote = remote.to_canonical();
-    let is_listed = addresses.iter().any(|own| own.to_canonical() == remote);
-    if is_listed || (addresses.is_empty() && hosts.is_empty()) {
+    if addresses.contains(&remote) || (addresses.is_empty() && hosts.is_empty()) {
         return Ok(());
     }
     // Both messages are the ones that etcd logs.
     let message = if hosts.is_empty() {
-        let names = addresses.iter().take(MAX_NAMES).map(ToString::to_string);
+        let names = addresses
+            .iter()
+            .take(MAX_SHOWN_NAMES)
+            .map(ToString::to_string);
         let names = Vec::from_iter(names).join(", ");
         format!("x509: certificate is valid for {names}, not {remote}")
     } else if let Err(failure) = is_one_of(remote, &hosts).await {
         let quoted = |name: &String| format!("{:?}", rejection::cut(name));
-        let names = Vec::from_iter(hosts.iter().take(MAX_NAMES).map(quoted)).join(" ");
+        let names = Vec::from_iter(hosts.iter().take(MAX_SHOWN_NAMES).map(quoted)).join(" ");
         let failure = failure.map(|text| format!(" ({text})")).unwrap_or_default();
         format!("tls: \"{remote}\" does not match any of DNSNames [{names}]{failure}")
     } else {

@@ -3,7 +3,6 @@
 //! webpki often reports only the name of an error. [`find_cause`] inspects the certificates and
 //! describes the problem.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
@@ -11,8 +10,7 @@ use rustls::{CertificateError, Error, OtherError};
 use thiserror::Error;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::UintRef;
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
+use x509_cert::ext::pkix::BasicConstraints;
 use x509_cert::name::Name;
 use x509_cert::spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned};
 use x509_cert::{Certificate, Version};
@@ -59,10 +57,6 @@ impl Rejection {
     }
 }
 
-pub(super) fn parse(der: &[u8]) -> Result<Certificate, Error> {
-    Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding.into())
-}
-
 pub(super) fn cut(name: &str) -> String {
     name.chars().take(MAX_NAME_CHARS).collect()
 }
@@ -100,13 +94,10 @@ pub(super) fn check_key(end_entity: &CertificateDer<'_>) -> Result<(), Rejection
     }
 }
 
-pub(super) fn is_authority(certificate: &Certificate) -> bool {
-    let constraints = certificate.tbs_certificate.get::<BasicConstraints>();
-    matches!(constraints, Ok(Some((_, constraints))) if constraints.ca)
-}
-
 fn role_problem(certificate: &Certificate, is_leaf: bool) -> Option<&'static str> {
-    Some(match (is_leaf, is_authority(certificate)) {
+    let constraints = certificate.tbs_certificate.get::<BasicConstraints>().ok()?;
+    let is_authority = constraints.is_some_and(|(_, constraints)| constraints.ca);
+    Some(match (is_leaf, is_authority) {
         (true, true) => {
             "is a CA certificate (CA:TRUE); it can be used as a leaf certificate only if it is in \
              the trusted CA file"
@@ -144,22 +135,4 @@ fn signature_problem(algorithm: &AlgorithmIdentifierOwned) -> Option<String> {
     Some(format!(
         "is signed with {hash}, which is not secure; sign it with SHA-256"
     ))
-}
-
-pub(super) fn alternative_names(certificate: &Certificate) -> (Vec<IpAddr>, Vec<String>) {
-    let mut addresses = Vec::new();
-    let mut hosts = Vec::new();
-    let names = certificate.tbs_certificate.get::<SubjectAltName>();
-    let names = names.ok().flatten().map(|(_, SubjectAltName(names))| names);
-    for name in names.into_iter().flatten() {
-        match name {
-            GeneralName::DnsName(host) => hosts.push(host.to_string()),
-            GeneralName::IpAddress(bytes) => {
-                addresses.extend(<[u8; 4]>::try_from(bytes.as_bytes()).map(IpAddr::from));
-                addresses.extend(<[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from));
-            }
-            _ => {}
-        }
-    }
-    (addresses, hosts)
 }

@@ -17,8 +17,8 @@ use x509_cert::crl::CertificateList;
 use x509_cert::der::Decode;
 use x509_cert::name::Name;
 
-use super::rejection::{self, Rejection};
-use super::{TlsError, unreadable};
+use super::terms::Terms;
+use super::{TlsError, rejection, unreadable};
 
 /// For each list: its issuer and the revoked serial numbers, stripped of leading zeros.
 #[derive(Debug)]
@@ -33,16 +33,16 @@ impl RevocationLists {
     }
 
     pub(super) fn check(&self, der: &[u8]) -> Result<(), rustls::Error> {
-        let certificate = rejection::parse(der)?;
-        let signed = &certificate.tbs_certificate;
-        let serial = without_zeros(signed.serial_number.as_bytes());
+        let terms = Terms::read(der)?;
+        let serial = without_zeros(&terms.serial);
+        let may_be_issuer = |name| terms.issuer.as_ref().is_none_or(|own| own == name);
         let mut listing = self
             .0
             .iter()
             .filter(|(_, revoked)| revoked.contains(serial));
-        if listing.any(|(issuer, _)| self.0.len() == 1 || *issuer == signed.issuer) {
+        if listing.any(|(issuer, _)| self.0.len() == 1 || may_be_issuer(issuer)) {
             let problem = format!("is revoked, serial number {}", rejection::serial(serial));
-            return Err(Rejection::of(&certificate, &problem).into());
+            return Err(terms.rejection(&problem).into());
         }
         Ok(())
     }

@@ -128,7 +128,7 @@ mod tests {
     use x509_cert::ext::pkix::{ExtendedKeyUsage, KeyUsage};
 
     use super::super::purpose::Purpose;
-    use super::super::rejection::{alternative_names, is_authority};
+    use super::super::terms::Terms;
     use super::*;
 
     #[test]
@@ -145,14 +145,15 @@ mod tests {
         let certificate = Certificate::from_der(&der).unwrap();
         let own = &certificate.tbs_certificate;
         assert_eq!(own.subject.to_string(), "O=etcd");
-        assert!(is_authority(&certificate));
+        let terms = Terms::read(&der).unwrap();
+        assert!(terms.is_authority);
         let usage = own.get::<KeyUsage>().unwrap().unwrap().1;
         assert!(usage.digital_signature() && usage.key_encipherment() && usage.crl_sign());
         assert!(!usage.key_cert_sign());
         let ExtendedKeyUsage(usages) = own.get().unwrap().unwrap().1;
         assert!(Purpose::Server.is_allowed_by(&usages));
         assert!(!Purpose::Client.is_allowed_by(&usages));
-        let (addresses, names) = alternative_names(&certificate);
+        let (addresses, names) = (terms.names.addresses, terms.names.hosts);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         assert_eq!((&addresses[..], &names[..]), hosts.split_at(2));
         let validity = &own.validity;

@@ -61,3 +61,35 @@ async fn without_verification_a_certificate_of_version_1_is_accepted() {
         assert!(is_trusted(&server, &Trust::Anybody, "localhost").await);
     }
 }
+
+#[tokio::test]
+async fn private_names_match_as_in_go() {
+    let authority = Authority::new();
+    let mut params = params("server", &["*.etcd", "etcd.1", "0.0.0.0"]);
+    params.serial_number = Some(vec![7; 32].into());
+    let (certificate, key) = authority.issue(params);
+    authority.write("server.pem", certificate.pem());
+    authority.write("server.key", key.serialize_pem());
+
+    let server = authority.without_client_auth();
+    let trust = Trust::Authorities(authority.file("ca.pem"));
+    for (host, expected) in [("etcd-0.etcd", true), ("etcd.1", true), ("etcd.2", false)] {
+        assert_eq!(is_trusted(&server, &trust, host).await, expected, "{host}");
+    }
+    assert!(!is_trusted(&server, &Trust::of(None), "etcd.1").await);
+}
+
+#[tokio::test]
+async fn a_trial_handshake_names_the_cause_on_either_side() {
+    let authority = Authority::new();
+    for max_version in [Version::Tls12, Version::Tls13] {
+        let server = ServerTls {
+            max_version,
+            ..authority.settings()
+        };
+        let client = ClientTls::new(None, Trust::Authorities(authority.file("ca.pem")));
+        let trial = |host| client.clone().try_with(server.clone(), host);
+        assert_fails(trial("other").await, "not valid for name");
+        assert_fails(trial("localhost").await, "no certificates");
+    }
+}
