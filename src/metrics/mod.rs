@@ -508,6 +508,10 @@ metrics! {
         "stele_archive_failing_tasks",
         "The archive's tasks, such as a base or a deletion, whose last attempt has failed.",
     );
+    STELE_PEER_DIAL_FAILING: IntGaugeVec = metric(
+        "stele_peer_dial_failing",
+        "1 until this member has succeeded in dialing a peer, even if the peer's own connection works.",
+    ).by(&["To"]);
     STELE_CERTIFICATE_EXPIRY_TIMESTAMP_SECONDS: IntGaugeVec = metric(
         "stele_certificate_expiry_timestamp_seconds",
         "When the certificate in this option's file expires, in Unix time.",

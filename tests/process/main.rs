@@ -8,6 +8,7 @@ mod command_line;
 mod connections;
 mod contention;
 mod dev;
+mod dialing;
 mod failover;
 mod faults;
 mod first_start;

@@ -15,7 +15,9 @@ use futures_util::future::try_join_all;
 use super::check_move::MoveOptions;
 use super::error::{CallError, CallErrorKind};
 use super::save::{download, private_dir};
-use super::{ClientOptions, Connector, Link, convert, retry_if_lagging, runtime};
+use super::{
+    ClientOptions, Connector, Link, check_dials, convert, member_name, retry_if_lagging, runtime,
+};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::formats::snapshot::{
     Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
@@ -42,13 +44,15 @@ const MAX_SHOWN: usize = 20;
 pub(in crate::cli) enum CheckTool {
     /// Compares the keys, leases, users, alarms and member lists of all members
     ///
-    /// Downloads a snapshot from each member into TMPDIR. Exits with 1 if the members differ.
+    /// Downloads a snapshot from each member into TMPDIR. Exits with 1 if the members differ, or if
+    /// one cannot dial another.
     Cluster(ClientOptions),
     /// Checks whether a running cluster of etcd can move to stele; changes nothing
     ///
     /// Prints one line of pass, warn or fail for each check, with the remedy. Exits with 1 if a
     /// check fails. Downloads a snapshot into TMPDIR and imports it there. On a member's machine,
-    /// and as root or etcd's user, it also checks that member's options and disk.
+    /// and as root or etcd's user, it also checks that member's options, certificates and disk, and
+    /// dials its peers.
     Move(MoveOptions),
 }
 
@@ -61,11 +65,12 @@ impl CheckTool {
         };
         let limit = client.command_timeout.unwrap_or(START_LIMIT);
         let deadline = Instant::now() + limit.min(START_LIMIT);
-        let (members, outcome) = loop {
+        let (members, outcome, failed_dials) = loop {
             let comparing = client.within_timeout(async |link, connector| {
                 let members = list_members(link).await?;
                 let outcome = compare_in_rounds(client, connector, &members).await?;
-                Ok((members, outcome))
+                let failed_dials = check_dials::failures(client, connector, &members).await;
+                Ok((members, outcome, failed_dials))
             });
             let compared = runtime()?.block_on(comparing);
             match compared {
@@ -78,6 +83,9 @@ impl CheckTool {
             }
         };
         match outcome {
+            Ok(_) if !failed_dials.is_empty() => {
+                Err(Failure::new(EXIT_ERROR, failed_dials.join("\n")))
+            }
             Ok((revision, salted)) => Ok(agreement(members.len(), revision, &salted)),
             Err(differences) => Err(Failure::new(EXIT_ERROR, report(&members, &differences))),
         }
@@ -102,7 +110,9 @@ async fn compare_in_rounds(
     for _ in 0..MAX_ROUNDS {
         let files = members.iter().map(|member| async {
             let file = snapshot_of(client, connector, member, dir.path()).await;
-            file.map_err(|error| error.context(format!("no snapshot of member {}", name(member))))
+            file.map_err(|error| {
+                error.context(format!("no snapshot of member {}", member_name(member)))
+            })
         });
         let (files, sources): (Vec<_>, Vec<_>) = try_join_all(files).await?.into_iter().unzip();
         // Compare on another thread, so that this slow step does not delay the connection's
@@ -184,10 +194,6 @@ async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<MemberSou
     retry_if_lagging(attempt).await
 }
 
-fn name(member: &Member) -> String {
-    format!("{:x} ({})", member.id, member.name)
-}
-
 fn agreement(members: usize, revision: i64, salted: &[String]) -> String {
     let mut text = format!("the {members} members have the same data at revision {revision}\n");
     if !salted.is_empty() {
@@ -206,7 +212,7 @@ fn report(members: &[Member], differences: &[DifferingItem]) -> String {
         text += &format!("\n{}", difference.item);
         for (member, value) in members.iter().zip(&difference.values) {
             let value = value.as_deref().unwrap_or("missing");
-            text += &format!("\n  {}: {value}", name(member));
+            text += &format!("\n  {}: {value}", member_name(member));
         }
     }
     if differences.len() > MAX_SHOWN {

@@ -13,6 +13,9 @@ pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 pub(super) const NO_LEADER_EXPLANATION: &str =
     "A member without a leader cannot reach a majority, or an election is running.";
 
+/// The errors of a login that is older than a change of the users, or than `auth enable`.
+const OUTDATED_LOGIN: [&str; 2] = ["revision of auth store is old", "user name is empty"];
+
 #[derive(Debug)]
 pub(super) struct CallError {
     pub(super) kind: CallErrorKind,
@@ -63,6 +66,14 @@ impl CallError {
         CallError {
             kind: CallErrorKind::TimedOut,
             text: "context deadline exceeded".to_owned(),
+        }
+    }
+
+    /// An outdated login is no refusal for a command that can log in again.
+    pub(super) fn after_login(self) -> CallError {
+        match OUTDATED_LOGIN.iter().any(|end| self.text.ends_with(end)) {
+            true => CallError::other(self.text),
+            false => self,
         }
     }
 
@@ -165,6 +176,19 @@ mod tests {
             let text = format!("member a: {}", status.message());
             let error = CallError::from(status).context("member a");
             assert_eq!((error.kind, error.to_string()), (kind, text));
+        }
+    }
+
+    #[test]
+    fn an_outdated_login_is_final_only_without_a_user() {
+        for (text, kind) in [
+            ("etcdserver: revision of auth store is old", Other),
+            ("etcdserver: user name is empty", Other),
+            ("etcdserver: key is not provided", Refused),
+        ] {
+            let error = CallError::from(Status::invalid_argument(text));
+            assert_eq!(error.kind, Refused);
+            assert_eq!(error.after_login().kind, kind);
         }
     }
 

@@ -2,6 +2,7 @@
 //! environment variables are those of etcdctl.
 
 mod check;
+mod check_dials;
 mod check_move;
 mod error;
 pub(super) mod fault;
@@ -9,6 +10,7 @@ mod fill;
 mod go_json;
 mod keys;
 mod lease;
+mod metrics_page;
 mod newest_write;
 mod no_leader;
 mod quota;
@@ -45,17 +47,10 @@ use crate::config::parse_duration;
 use crate::net::Url;
 use crate::net::dial::{self, Dialer};
 use crate::net::tls::{ClientTls, KeyPair, Trust};
-use crate::proto::client::etcdserverpb::AuthenticateRequest;
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
+use crate::proto::client::etcdserverpb::{AuthenticateRequest, Member};
 use crate::proto::health::HealthCheckRequest;
 use crate::proto::health::health_client::HealthClient;
-
-/// The CA bundles of common distributions.
-const COMMON_AUTHORITIES: [&str; 3] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/cert.pem",
-];
 
 /// etcdctl's default for `--command-timeout`, which applies to the commands of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,6 +68,7 @@ const TXN_OPS: usize = 100;
 const TXN_BYTES: usize = 500_000;
 
 const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+const IS_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Connection")]
@@ -213,13 +209,23 @@ impl ClientOptions {
         work: impl AsyncFnOnce(Link, &Connector) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
         let dialer = Dialer::new(dial::DialSettings {
-            tls: self.tls(),
+            tls: Some(self.tls()),
             local_address: None,
             connect_limit: self.dial_timeout,
             ping_interval: PING_TIME,
             ping_timeout: PING_TIME,
         });
+        let (url, dialed) = self.choose_endpoint(&dialer).await?;
+        self.logged_in(dialer, &url, dialed, work).await
+    }
+
+    /// Dials the first endpoint that answers. A learner serves few calls, so it is the last choice.
+    async fn choose_endpoint(
+        &self,
+        dialer: &Dialer,
+    ) -> Result<(Url, (Link, dial::LinkDriver)), CallError> {
         let mut failure = CallError::other("no endpoints");
+        let mut learner = None;
         let mut endpoints = self.named_endpoints().peekable();
         while let Some(endpoint) = endpoints.next() {
             let url = self.url(endpoint)?;
@@ -230,11 +236,18 @@ impl ClientOptions {
                     continue;
                 }
             };
-            if endpoints.peek().is_none() || self.answers(&mut dialed).await {
-                return self.logged_in(dialer, &url, dialed, work).await;
+            if endpoints.peek().is_none() && learner.is_none() {
+                return Ok((url, dialed));
+            }
+            match self.probe(&mut dialed).await {
+                Some(Err(status)) if status.message() == IS_LEARNER => {
+                    learner.get_or_insert((url, dialed));
+                }
+                Some(_) => return Ok((url, dialed)),
+                None => {}
             }
         }
-        Err(failure)
+        learner.ok_or(failure)
     }
 
     fn named_endpoints(&self) -> impl Iterator<Item = &String> {
@@ -242,12 +255,15 @@ impl ClientOptions {
     }
 
     /// The kernel accepts connections for a paused member too, so only a response shows that it runs.
-    async fn answers(&self, (link, connection): &mut (Link, dial::LinkDriver)) -> bool {
+    async fn probe(
+        &self,
+        (link, connection): &mut (Link, dial::LinkDriver),
+    ) -> Option<tonic::Result<()>> {
         let mut client = HealthClient::new(link.clone());
         let check = client.check(HealthCheckRequest::default());
         tokio::select! {
-            answered = tokio::time::timeout(self.dial_timeout, check) => answered.is_ok(),
-            _ = connection => false,
+            answered = tokio::time::timeout(self.dial_timeout, check) => Some(answered.ok()?.map(drop)),
+            _ = connection => None,
         }
     }
 
@@ -279,6 +295,7 @@ impl ClientOptions {
         connector
             .with_link(url, async |link| work(link, &connector).await)
             .await
+            .map_err(CallError::after_login)
     }
 
     /// Returns the user name and password, if a user is configured.
@@ -307,19 +324,17 @@ impl ClientOptions {
         Url::of_endpoint(endpoint, has_tls).map_err(|error| error.to_string())
     }
 
-    fn tls(&self) -> Option<ClientTls> {
-        let mut common = COMMON_AUTHORITIES.iter().map(PathBuf::from);
-        let common = || common.find(|path| path.exists());
+    fn tls(&self) -> ClientTls {
         let trust = match self.insecure_skip_tls_verify {
             true => Trust::Anybody,
-            false => Trust::Authorities(self.cacert.clone().or_else(common)?),
+            false => Trust::of(self.cacert.clone()),
         };
         let key_pair = self.cert.clone().zip(self.key_file.clone());
         let key_pair = key_pair.map(|(cert_file, key_file)| KeyPair {
             cert_file,
             key_file,
         });
-        Some(ClientTls::new(key_pair, trust))
+        ClientTls::new(key_pair, trust)
     }
 }
 
@@ -365,6 +380,10 @@ fn requiring_leader<T>(message: T) -> tonic::Request<T> {
     let yes = tonic::metadata::MetadataValue::from_static("true");
     request.metadata_mut().insert("hasleader", yes);
     request
+}
+
+fn member_name(member: &Member) -> String {
+    format!("{:x} ({})", member.id, member.name)
 }
 
 /// Converts a message between its server-side and client-side generated types.

@@ -21,6 +21,7 @@ pub(super) struct MemberFacts {
     pub(super) id: u64,
     /// The member's name, or its id if it has none.
     pub(super) name: String,
+    pub(super) peer_urls: Vec<String>,
     /// As the member reports it, such as `3.5.16`.
     pub(super) release: Result<String, String>,
     /// Its HashKV at the revision of the trial import.
@@ -65,6 +66,21 @@ pub(super) struct LocalFacts {
     pub(super) name: String,
     pub(super) options: OptionFacts,
     pub(super) disk: Result<DiskFacts, String>,
+    pub(super) peers: Result<Vec<PeerFault>, String>,
+}
+
+/// Why a connection between a converted member and a peer would fail.
+#[derive(Debug, Clone)]
+pub(super) enum PeerFault {
+    OwnCertificate(String),
+    /// The member's host, which stele does not accept as a TLS server name.
+    OwnHost(String),
+    Dial {
+        url: String,
+        cause: String,
+        /// False if the peer may be down, or the member may have another network than this check.
+        is_certain: bool,
+    },
 }
 
 #[derive(Debug, Clone)]

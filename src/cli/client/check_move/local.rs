@@ -7,29 +7,41 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use super::facts::{ClusterFacts, DiskFacts, LocalFacts, OptionFacts};
+use super::facts::{ClusterFacts, DiskFacts, LocalFacts, MemberFacts, OptionFacts};
+use super::peers::{self, SharedView};
 use crate::cli::health::Process;
 use crate::config::{self, Action, Config};
 use crate::formats::wal::metadata;
+use crate::net::tls::SystemRoots;
 use crate::node::check_key_files;
 use crate::state::storage::data_dir::etcd_database;
 use crate::state::storage::free_bytes;
 
 /// Examines flags that the operator has given.
-pub(super) fn of_flags(flags: &[String]) -> LocalFacts {
-    let config = read_config(flags.to_vec(), crate::cli::variables());
-    let disk = match &config {
-        Ok(config) => measure(&etcd_database(&config.data_dir)),
-        Err(_) => Err("its data directory is unknown".to_owned()),
+pub(super) fn of_flags(flags: &[String], cluster: &ClusterFacts) -> LocalFacts {
+    let name = "the given member";
+    let config = match read_config(flags.to_vec(), crate::cli::variables()) {
+        Ok(config) => config,
+        Err(reason) => {
+            let disk = Err("its data directory is unknown".to_owned());
+            return without_peers(name, OptionFacts::Refused(reason), disk);
+        }
     };
-    LocalFacts {
-        name: "the given member".to_owned(),
-        options: examine(config, true),
-        disk,
-    }
+
+    let view = SharedView {
+        has_files: true,
+        has_network: false,
+    };
+    let own = cluster
+        .members
+        .iter()
+        .find(|member| member.name == config.name);
+    let disk = measure(&etcd_database(&config.data_dir));
+    examine(name, &config, own, cluster, view, disk)
 }
 
-/// Examines the cluster's members that run on this machine. Changes the working directory.
+/// Examines the cluster's members that run on this machine. Takes on the working directory and
+/// the system's CAs of each.
 pub(super) fn of_processes(cluster: &ClusterFacts) -> Result<Vec<LocalFacts>, String> {
     let mut found = Vec::new();
     for process in Process::members().map_err(|error| format!("/proc: {error}"))? {
@@ -47,13 +59,15 @@ pub(super) fn of_processes(cluster: &ClusterFacts) -> Result<Vec<LocalFacts>, St
         };
         let database = files.iter().find(|file| file.ends_with("member/snap/db"));
         let database = database.ok_or_else(|| "it has no database open".to_owned());
-        let options = options_of(&process).unwrap_or_else(|error| {
-            OptionFacts::Unknown(format!("process {}: {error}", process.pid))
-        });
-        found.push(LocalFacts {
-            name: member.name.clone(),
-            options,
-            disk: database.and_then(|database| measure(database)),
+        let disk = database.and_then(|database| measure(database));
+        let name = &member.name;
+        found.push(match options_of(&process) {
+            Ok((Ok(config), view)) => examine(name, &config, Some(member), cluster, view, disk),
+            Ok((Err(reason), _)) => without_peers(name, OptionFacts::Refused(reason), disk),
+            Err(error) => {
+                let reason = format!("process {}: {error}", process.pid);
+                without_peers(name, OptionFacts::Unknown(reason), disk)
+            }
         });
     }
     found.sort_by(|one, other| one.name.cmp(&other.name));
@@ -75,15 +89,24 @@ fn seen_by(process: &Process, path: &Path) -> PathBuf {
     }
 }
 
-fn options_of(process: &Process) -> io::Result<OptionFacts> {
+fn options_of(process: &Process) -> io::Result<(Result<Config, String>, SharedView)> {
     let (mut flags, mut variables) = (Vec::from_iter(process.flags()), process.variables()?);
     redirect_config_file(&mut flags, &mut variables, |path| {
         seen_by(process, path.as_ref()).display().to_string()
     });
     env::set_current_dir(process.file("cwd"))?;
-    let file_id = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
-    let has_our_root = file_id(&process.file("root"))? == file_id("/".as_ref())?;
-    Ok(examine(read_config(flags, variables), has_our_root))
+    let variable = |wanted: &str| {
+        let (_, value) = variables.iter().find(|(name, _)| name == wanted)?;
+        Some(value.into())
+    };
+    SystemRoots::named_by(variable).adopt();
+
+    let file_id = |path: PathBuf| fs::metadata(path).map(|found| (found.dev(), found.ino()));
+    let view = SharedView {
+        has_files: file_id(process.file("root"))? == file_id("/".into())?,
+        has_network: file_id(process.file("ns/net"))? == file_id("/proc/self/ns/net".into())?,
+    };
+    Ok((read_config(flags, variables), view))
 }
 
 /// Replaces the path of the configuration file, wherever it is given.
@@ -119,14 +142,34 @@ fn read_config(flags: Vec<String>, variables: Vec<(String, String)>) -> Result<C
     }
 }
 
+fn examine(
+    name: &str,
+    config: &Config,
+    own: Option<&MemberFacts>,
+    cluster: &ClusterFacts,
+    view: SharedView,
+    disk: Result<DiskFacts, String>,
+) -> LocalFacts {
+    let mut facts = without_peers(name, examine_options(config, view.has_files), disk);
+    if let OptionFacts::Accepted { .. } = facts.options {
+        facts.peers = peers::examine(config, own, cluster, view);
+    }
+    facts
+}
+
+fn without_peers(name: &str, options: OptionFacts, disk: Result<DiskFacts, String>) -> LocalFacts {
+    LocalFacts {
+        name: name.to_owned(),
+        options,
+        disk,
+        peers: Err("its options or certificates cannot be used here".to_owned()),
+    }
+}
+
 /// `has_our_root` says whether the paths in the options mean the same files for us.
-fn examine(config: Result<Config, String>, has_our_root: bool) -> OptionFacts {
-    let config = match config {
-        Ok(config) => config,
-        Err(reason) => return OptionFacts::Refused(reason),
-    };
+fn examine_options(config: &Config, has_our_root: bool) -> OptionFacts {
     let makes_files = config.self_made.client.is_some() || config.self_made.peer.is_some();
-    match check_key_files(&config) {
+    match check_key_files(config) {
         Err(error) if has_our_root && !makes_files => OptionFacts::Refused(error.to_string()),
         Err(error) => OptionFacts::Unknown(format!(
             "its certificate or key files cannot be read from here: {error}"
@@ -134,7 +177,7 @@ fn examine(config: Result<Config, String>, has_our_root: bool) -> OptionFacts {
         Ok(()) => OptionFacts::Accepted {
             quota_bytes: config.quota_bytes.unwrap_or(u64::MAX),
             allows_old_etcd: config.private().allows_old_etcd,
-            notices: config.notices,
+            notices: config.notices.clone(),
         },
     }
 }

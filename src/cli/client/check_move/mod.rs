@@ -1,11 +1,12 @@
 //! `check move`: tells whether a running cluster of etcd can move to stele, and changes nothing.
 //!
 //! [`remote`] asks the members and tries an import of a snapshot. [`local`] reads the options and
-//! measures the disk of the members on this machine. Both only collect [`facts`], and [`verdict`]
-//! judges them.
+//! measures the disk of the members on this machine, and [`peers`] tries their connections. They only
+//! collect [`facts`], and [`verdict`] judges them.
 
 mod facts;
 mod local;
+mod peers;
 mod remote;
 #[cfg(test)]
 mod tests;
@@ -39,7 +40,7 @@ impl MoveOptions {
         // disk.
         let local = match self.flags.is_empty() {
             true => local::of_processes(&cluster),
-            false => Ok(vec![local::of_flags(&self.flags)]),
+            false => Ok(vec![local::of_flags(&self.flags, &cluster)]),
         };
         let lines = verdict::judge(&MoveFacts { cluster, local });
         let shown = lines

@@ -158,12 +158,14 @@ impl AskedMember<'_> {
         } else {
             name
         };
+        let peer_urls = self.member.peer_ur_ls.clone();
         let (url, status) = match self.reach().await {
             Ok(reached) => reached,
             Err(reason) => {
                 return MemberFacts {
                     id,
                     name,
+                    peer_urls,
                     release: Err(reason.clone()),
                     hash: Err(reason.clone()),
                     quota_bytes: Err(reason.clone()),
@@ -185,6 +187,7 @@ impl AskedMember<'_> {
         MemberFacts {
             id,
             name,
+            peer_urls,
             release: Ok(status.version),
             hash,
             quota_bytes,

@@ -19,6 +19,7 @@ fn healthy() -> MoveFacts {
     let member = |id| MemberFacts {
         id,
         name: format!("m{id}"),
+        peer_urls: Vec::new(),
         release: Ok("3.6.14".to_owned()),
         hash: Ok(7),
         quota_bytes: Ok(2 * GB),
@@ -28,6 +29,7 @@ fn healthy() -> MoveFacts {
     let local = |id| LocalFacts {
         name: format!("m{id}"),
         options: accepted(&[], 2 * GB, false),
+        peers: Ok(Vec::new()),
         disk: Ok(DiskFacts {
             free_bytes: 3 * GB,
             database_bytes: GB,
@@ -52,6 +54,18 @@ fn healthy() -> MoveFacts {
 
 fn member(facts: &mut MoveFacts) -> &mut MemberFacts {
     &mut facts.cluster.members[0]
+}
+
+fn fault(facts: &mut MoveFacts, fault: PeerFault) {
+    local(facts).peers = Ok(vec![fault]);
+}
+
+fn failed_dial(is_certain: bool) -> PeerFault {
+    PeerFault::Dial {
+        url: "https://m2".to_owned(),
+        cause: "odd".to_owned(),
+        is_certain,
+    }
 }
 
 fn local(facts: &mut MoveFacts) -> &mut LocalFacts {
@@ -105,8 +119,13 @@ const CASES: &[VerdictCase] = &[
     (|it| local(it).options = OptionFacts::Refused("--odd".into()), "Fail options", "m1: --odd"),
     (|it| local(it).options = OptionFacts::Unknown("denied".into()), "Warn options", "denied"),
     (|it| local(it).options = accepted(&["--old"], 2 * GB, false), "Warn options", "--old"),
-    (|it| it.local.as_mut().unwrap().truncate(1), "Warn options, Warn disk", "not checked for m2."),
-    (|it| it.local = unknown(), "Warn options, Warn disk", "after `--`"),
+    (|it| it.local.as_mut().unwrap().truncate(1), "Warn options, Warn peers, Warn disk", "not checked for m2."),
+    (|it| it.local = unknown(), "Warn options, Warn peers, Warn disk", "after `--`"),
+    (|it| fault(it, PeerFault::OwnCertificate("odd".into())), "Fail peers", "certificate: odd"),
+    (|it| { fault(it, PeerFault::OwnCertificate("odd".into())); it.cluster.members.truncate(1); }, "Warn peers", "Replace it"),
+    (|it| fault(it, failed_dial(true)), "Fail peers", "m1 cannot dial https://m2: odd"),
+    (|it| fault(it, failed_dial(false)), "Warn peers", "while the peer runs"),
+    (|it| local(it).peers = unknown(), "Warn peers", "not checked for m1"),
     (|it| free(it, 2 * GB), "Warn disk", "m1 has 2.0 GB free"),
     (|it| free(it, GB), "Fail disk", "needs up to 2.1 GB"),
     (|it| local(it).disk = unknown(), "Warn disk", "twice the size"),
@@ -120,7 +139,7 @@ fn each_fact_has_its_verdict() {
         let mut lines = judge(&facts);
         assert_eq!(
             lines.chunk_by(|a, b| a.topic == b.topic).count(),
-            8 + usize::from(expected.contains("clients")),
+            9 + usize::from(expected.contains("clients")),
             "{lines:?}"
         );
         let reminder = lines.pop().unwrap().to_string();

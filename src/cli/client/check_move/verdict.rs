@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::facts::{LocalFacts, MemberFacts, MoveFacts, OptionFacts, TrialFault, V2Api};
+use super::facts::{LocalFacts, MemberFacts, MoveFacts, OptionFacts, PeerFault, TrialFault, V2Api};
 use crate::cli::print::rounded_bytes;
 use crate::state::machine::release::{Compatibility, LOWEST_SAFE, Release};
 use crate::state::storage::MIN_FREE_BYTES;
@@ -81,7 +81,7 @@ impl TopicLines {
 
 pub(super) fn judge(facts: &MoveFacts) -> Vec<CheckLine> {
     type Rule = fn(&MoveFacts, &mut TopicLines);
-    let rules: [(&str, Rule); 9] = [
+    let rules: [(&str, Rule); 10] = [
         ("release", releases),
         ("hash", hashes),
         ("alarms", alarms),
@@ -89,6 +89,7 @@ pub(super) fn judge(facts: &MoveFacts) -> Vec<CheckLine> {
         ("v2 API", v2_api),
         ("clients", clients),
         ("options", options),
+        ("peers", peers),
         ("disk", disks),
         ("backups", backups),
     ];
@@ -324,6 +325,56 @@ fn options(facts: &MoveFacts, lines: &mut TopicLines) {
                 "Run this check where the member runs, with etcd's flags after `--`",
             ),
         }
+    }
+}
+
+fn peers(facts: &MoveFacts, lines: &mut TopicLines) {
+    for LocalFacts { name, peers, .. } in local_members(facts, lines) {
+        match peers {
+            Ok(faults) if faults.is_empty() => {
+                lines.pass(format!("stele can connect {name} with its peers"));
+            }
+            Ok(faults) => {
+                for fault in faults {
+                    peer_fault(name, fault, facts.cluster.members.len() == 1, lines);
+                }
+            }
+            Err(reason) => lines.warn(
+                &format!("not checked for {name}: {reason}"),
+                "Run this check where stele will run, with etcd's flags after `--`",
+            ),
+        }
+    }
+}
+
+fn peer_fault(name: &str, fault: &PeerFault, is_alone: bool, lines: &mut TopicLines) {
+    let (text, remedy, is_failure) = match fault {
+        PeerFault::OwnCertificate(cause) => (
+            format!("{name}: a stele peer would refuse this member's certificate: {cause}"),
+            "Replace it, or add its CA to this member's CA file",
+            !is_alone,
+        ),
+        PeerFault::OwnHost(host) => (
+            format!("{name}: stele refuses {host:?} as a TLS server name, which etcd would send"),
+            "Change the peer URL, or stop etcd on all members before you start stele on any",
+            !is_alone,
+        ),
+        PeerFault::Dial {
+            url,
+            cause,
+            is_certain,
+        } => (
+            format!("{name} cannot dial {url}: {cause}"),
+            match is_certain {
+                true => "Correct the certificates, the URL or the network",
+                false => "Check again in the member's network, while the peer runs",
+            },
+            *is_certain,
+        ),
+    };
+    match is_failure {
+        true => lines.fail(&text, remedy),
+        false => lines.warn(&text, remedy),
     }
 }
 

@@ -6,13 +6,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use http::Request;
-use http_body_util::{BodyExt as _, Limited};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
-use tonic::body::Body;
 
 use crate::cli::client::error::{CallError, CallErrorKind};
+use crate::cli::client::metrics_page::MetricsPage;
 use crate::cli::client::{CALL_TIMEOUT, ClientOptions, Connector, Link};
 use crate::net::Url;
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
@@ -22,9 +20,6 @@ use crate::proto::client::etcdserverpb::{
 };
 use crate::proto::client::space::CapacityRequest;
 use crate::proto::client::space::space_client::SpaceClient;
-
-/// Limit on the metrics page. etcd's takes about 200 kB.
-const MAX_PAGE_BYTES: usize = 16 << 20;
 
 /// The time for a member that lags a little to apply our login.
 const LOGIN_LAG: Duration = Duration::from_secs(1);
@@ -51,6 +46,7 @@ pub(super) struct Vitals {
     pub(super) used_bytes: u64,
     pub(super) limit_bytes: Option<u64>,
     pub(super) members: Vec<Member>,
+    pub(super) page: MetricsPage,
 }
 
 impl Sighting {
@@ -176,15 +172,16 @@ async fn vitals(
     let (members, capacity, page) = tokio::join!(
         timeout(patience, members(link)),
         timeout(patience, space.capacity(CapacityRequest::default())),
-        timeout(patience, metrics_page(connector, url)),
+        timeout(patience, MetricsPage::fetch(connector, url)),
     );
     let page = page.ok().flatten().unwrap_or_default();
-    let metric = |start: &str| page.lines().find_map(|line| line.strip_prefix(start));
-    let version = metric("stele_version{version=\"").and_then(|rest| rest.split('"').next());
+    let version = page
+        .after("stele_version{version=\"")
+        .and_then(|rest| rest.split('"').next());
     let server = match (version, &capacity) {
         (Some(version), _) => format!("stele {version}"),
         // stele 0.1 does not report its version.
-        _ if metric("stele_").is_some() => "stele".to_owned(),
+        _ if page.after("stele_").is_some() => "stele".to_owned(),
         (_, Ok(Ok(_))) => "stele".to_owned(),
         (_, Ok(Err(refusal))) if refusal.code() == Code::Unimplemented => {
             format!("etcd {}", status.version)
@@ -198,7 +195,7 @@ async fn vitals(
         ),
         // `Status` has no quota before etcd 3.6.
         _ if status.db_size_quota == 0 => {
-            let quota = metric("etcd_server_quota_backend_bytes ");
+            let quota = page.after("etcd_server_quota_backend_bytes ");
             let quota = quota.and_then(|it| it.parse::<f64>().ok());
             (status.db_size, quota.map(|it| it as i64))
         }
@@ -211,13 +208,6 @@ async fn vitals(
         // A negative quota is no limit.
         limit_bytes: limit_bytes.and_then(|it| it.try_into().ok()),
         members: members.ok().and_then(Result::ok).unwrap_or_default(),
+        page,
     })
-}
-
-async fn metrics_page(connector: &Connector, url: &Url) -> Option<String> {
-    let mut link = connector.dialer.dial_http1(url).await.ok()?;
-    let request = Request::get("/metrics").body(Body::empty()).ok()?;
-    let body = link.send(request).await.ok()?.into_body();
-    let page = Limited::new(body, MAX_PAGE_BYTES).collect().await.ok()?;
-    String::from_utf8(page.to_bytes().into()).ok()
 }

@@ -6,6 +6,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 use super::survey::{Reading, Sighting, Vitals};
 use crate::cli::client::error::{CallErrorKind, NO_LEADER, NO_LEADER_EXPLANATION};
+use crate::cli::client::metrics_page::DIAL_FAILURE_HINT;
 use crate::cli::print::{printable, rounded_bytes};
 
 const MAX_COLUMNS: usize = 100;
@@ -42,7 +43,9 @@ pub(super) fn render(sightings: &[Sighting]) -> String {
         if sighting.vitals().is_some() && !answered.insert((sighting.id(), name(sighting))) {
             continue;
         }
-        let (words, explained): (IndexSet<_>, Vec<_>) = troubles(sighting).into_iter().unzip();
+        let mut troubles = troubles(sighting);
+        troubles.extend(dial_failure(sighting, sightings));
+        let (words, explained): (IndexSet<_>, Vec<_>) = troubles.into_iter().unzip();
         notes.extend(explained);
         rows.push(cells(sighting, sightings, words.first().unwrap_or(&"none")));
         for further in words.iter().skip(1) {
@@ -127,6 +130,36 @@ fn troubles(sighting: &Sighting) -> Vec<(&'static str, String)> {
     }
 }
 
+/// The trouble of a member that cannot dial peers which are known to run.
+fn dial_failure(sighting: &Sighting, all: &[Sighting]) -> Option<(&'static str, String)> {
+    let own = sighting.id()?;
+    let page = &sighting.vitals()?.page;
+    let has_answered = |id| {
+        all.iter()
+            .any(|peer| peer.id() == Some(id) && peer.vitals().is_some())
+    };
+    let is_running = |id| page.is_connected(own, id) || has_answered(id);
+
+    let members = all
+        .iter()
+        .filter_map(Sighting::vitals)
+        .flat_map(|vitals| &vitals.members);
+    let failing = members.filter(|peer| page.cannot_dial(peer.id) && is_running(peer.id));
+    let peers: IndexSet<_> = failing
+        .map(|peer| printable(peer.name.as_bytes()))
+        .collect();
+    if peers.is_empty() {
+        return None;
+    }
+
+    let peers = Vec::from_iter(peers).join(", ");
+    let note = format!(
+        "{}: it cannot dial {peers}; {DIAL_FAILURE_HINT}",
+        name(sighting)
+    );
+    Some(("cannot dial", note))
+}
+
 fn aligned(rows: &[Cells]) -> String {
     let widest = |column: usize| {
         rows.iter()
@@ -192,6 +225,7 @@ mod tests {
 
     use super::*;
     use crate::cli::client::error::CallError;
+    use crate::cli::client::metrics_page::MetricsPage;
     use crate::logging::is_control_or_direction;
     use crate::proto::client::etcdserverpb::{Member, ResponseHeader, StatusResponse};
 
@@ -233,6 +267,7 @@ mod tests {
             used_bytes: 1_200_000,
             limit_bytes: Some(2 << 30),
             members: Vec::new(),
+            page: MetricsPage::default(),
         };
         sighting(member_id, name, Reading::Answered(vitals))
     }
@@ -268,6 +303,38 @@ c\\x1b[J: timeout
 ";
         assert_eq!(render(&sightings), expected);
         assert_eq!(lag(sightings[2].vitals().unwrap(), &sightings[2..]), None);
+    }
+
+    #[test]
+    fn a_failed_dial_is_a_trouble_only_if_the_peer_runs() {
+        let silent = |id, name| sighting(id, name, Reading::NotStarted);
+        let mut sightings = [
+            answering(1, "a", "stele", 1, &[]),
+            answering(2, "answers", "etcd", 1, &[]),
+            silent(3, "calls"),
+            silent(4, "is down"),
+        ];
+        let members = sightings
+            .iter()
+            .filter_map(|sighting| sighting.member.clone())
+            .collect();
+        let Reading::Answered(vitals) = &mut sightings[0].reading else {
+            unreachable!()
+        };
+        vitals.members = members;
+        let lines = [
+            r#"stele_peer_dial_failing{To="2"} 1"#,
+            r#"stele_peer_dial_failing{To="3"} 1"#,
+            r#"stele_peer_dial_failing{To="4"} 1"#,
+            r#"etcd_network_active_peers{Local="1",Remote="3"} 1"#,
+        ];
+        vitals.page = MetricsPage(lines.join("\n"));
+
+        let table = render(&sightings);
+        assert!(
+            table.contains("a: it cannot dial answers, calls;"),
+            "{table}"
+        );
     }
 
     #[test]

@@ -93,6 +93,8 @@ impl Dialing {
 
     /// Dials until a connection is established. Cancel safe.
     pub(super) async fn connect(&mut self) -> (Url, PeerConnection) {
+        // An attempt that hangs counts too.
+        self.remote.metrics.dial_failing.set(1);
         loop {
             tokio::select! {
                 () = tokio::time::sleep(self.delay) => {}
@@ -235,6 +237,7 @@ impl Dialing {
         let protocol = if self.was_http1 { "etcd" } else { "stele" };
         info!(member, %url, protocol, "established TCP streaming connection with remote peer");
         self.last_error.clear();
+        self.remote.metrics.dial_failing.set(0);
     }
 
     async fn dial_grpc(&self, url: &Url) -> Result<PeerConnection, DialFailure> {

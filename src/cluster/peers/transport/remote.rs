@@ -67,6 +67,7 @@ pub(super) enum OwnLink {
 pub(super) struct PeerMetrics {
     active: prometheus::IntGauge,
     known: prometheus::IntGauge,
+    pub(super) dial_failing: prometheus::IntGauge,
     disconnected: prometheus::IntCounter,
     pub(super) sent_bytes: prometheus::IntCounter,
     sent_failures: prometheus::IntCounter,
@@ -81,6 +82,7 @@ impl PeerMetrics {
         PeerMetrics {
             active: metrics::NETWORK_ACTIVE_PEERS.with_label_values(&pair),
             known: metrics::NETWORK_KNOWN_PEERS.with_label_values(&pair),
+            dial_failing: metrics::STELE_PEER_DIAL_FAILING.with_label_values(&to),
             disconnected: metrics::NETWORK_DISCONNECTED_PEERS_TOTAL.with_label_values(&pair),
             sent_bytes: metrics::NETWORK_PEER_SENT_BYTES_TOTAL.with_label_values(&to),
             sent_failures: metrics::NETWORK_PEER_SENT_FAILURES_TOTAL.with_label_values(&to),

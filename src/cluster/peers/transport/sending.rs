@@ -40,6 +40,7 @@ pub(super) fn start(group: &Arc<PeerGroup>, id: u64, urls: Vec<Url>) -> Arc<Remo
         let sending = keep_sending(&group, &peer, dialing, &mut lanes);
         peer.closing.run_until_cancelled(sending).await;
         peer.set_lost(&mut lanes);
+        peer.metrics.dial_failing.set(0);
     });
     remote
 }
