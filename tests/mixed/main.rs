@@ -4,6 +4,9 @@
 //! modules have short cases. All of them end by comparing the members' state. `make mixed` runs the
 //! tests that need real etcd, and `make test` runs [`protocol`] and [`http1_proxy`].
 //!
+//! [`certificates`] compares which certificates etcd and stele accept, and moves members that have
+//! unusual ones.
+//!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | STELE_REFERENCE_ETCD | the etcd to use; only [`in_place`], [`replacement`] and [`turns`] support 3.5 and 3.6 | `etcd` in `PATH` |
@@ -17,6 +20,7 @@
 
 mod accounts;
 mod applying;
+mod certificates;
 mod divergence;
 mod forwarding;
 mod http1_proxy;
