@@ -3,7 +3,7 @@
 //! Each peer is dialled with the member's settings, and asked only for its version. The member's own
 //! certificates are tried in memory, as a caller's and a server's, because no stele peer may exist yet.
 
-use std::error::Error as _;
+use std::error::Error;
 use std::io;
 use std::time::Duration;
 
@@ -138,15 +138,19 @@ impl PeerTrial<'_> {
         let request = Request::get("/version").body(Body::empty());
         match timeout(STEP_LIMIT, link.send(request.expect("the path is valid"))).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => {
-                let cause = error
-                    .source()
-                    .and_then(|cause| cause.downcast_ref::<io::Error>());
-                let is_alert =
-                    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::InvalidData);
-                Err(fault(&CallError::broken(&error), must_answer || is_alert))
-            }
+            Ok(Err(error)) => Err(fault(
+                &CallError::broken(&error),
+                must_answer || is_alert(&error),
+            )),
             Err(_) => Err(fault(&"no answer", must_answer)),
         }
+    }
+}
+
+/// Whether a TLS alert has ended the connection.
+fn is_alert(error: &(dyn Error + 'static)) -> bool {
+    match error.downcast_ref::<io::Error>() {
+        Some(error) => error.kind() == io::ErrorKind::InvalidData,
+        None => error.source().is_some_and(is_alert),
     }
 }
