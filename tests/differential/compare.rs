@@ -51,7 +51,7 @@ pub fn compare(request: &Request, reference: &Outcome, subject: &Outcome) -> Ver
     }
     match (request, reference, subject) {
         (
-            Request::Range(request),
+            Request::Range(request) | Request::RangeStream(request),
             Outcome::Reply(Reply::Range(reference)),
             Outcome::Reply(Reply::Range(subject)),
         ) => compare_ranges(request, reference, subject),
