@@ -382,6 +382,12 @@ bench-kubernetes: $(chosen_server) etcd ## the load of a Kubernetes cluster on e
 	    STELE_NOTHING_BINARY=$${STELE_NOTHING_BINARY:-$(target)/bench/nothing} \
 	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/kubernetes' $(OPTIONS)
 
+.PHONY: bench-conditions
+bench-conditions: $(chosen_server) etcd ## one slow disk, zones and regions, on etcd and stele: 15 minutes; OPTIONS=--help
+	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
+	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) unshare --net $$([[ $$EUID == 0 ]] || echo --map-root-user) \
+	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/conditions' --conditions all $(OPTIONS)
+
 .PHONY: bench-consistent-reads
 bench-consistent-reads: $(chosen_server) etcd ## gets and lists through Kubernetes' watch cache, on etcd and stele: 2 minutes; OPTIONS=--help
 	$(kubernetes_go) "$$(scripts/install-go.sh)/go" -C benches/kubernetes/cacher build -o '$(abspath $(target))/bench/cacher' .

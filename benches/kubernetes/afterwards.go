@@ -78,16 +78,7 @@ func (a *afterwards) snapshot(ctx context.Context, client *clientv3.Client) erro
 
 func (a *afterwards) join(ctx context.Context, c *cluster, client *clientv3.Client, revision int64) error {
 	joiner := c.size
-	var added *clientv3.MemberAddResponse
-	// A cluster refuses new members until its own have been connected for five seconds.
-	err := retry(ctx, callTimeout, func(ctx context.Context) (err error) {
-		added, err = client.MemberAddAsLearner(ctx, []string{c.url(c.peerAddress(joiner))})
-		return err
-	})
-	// The learner may ask any member for the list, so each must have applied the change.
-	for member := 0; member < c.size && err == nil; member++ {
-		_, err = c.awaitGet(ctx, member, 0)
-	}
+	added, err := c.addLearner(ctx, client)
 	if err != nil {
 		return err
 	}
@@ -104,6 +95,21 @@ func (a *afterwards) join(ctx context.Context, c *cluster, client *clientv3.Clie
 	}
 	_, err = client.MemberRemove(ctx, added.Member.ID)
 	return err
+}
+
+// addLearner announces one more member, but does not start it.
+func (c *cluster) addLearner(ctx context.Context, client *clientv3.Client) (*clientv3.MemberAddResponse, error) {
+	var added *clientv3.MemberAddResponse
+	// A cluster refuses new members until its own have been connected for five seconds.
+	err := retry(ctx, callTimeout, func(ctx context.Context) (err error) {
+		added, err = client.MemberAddAsLearner(ctx, []string{c.url(c.peerAddress(c.size))})
+		return err
+	})
+	// The learner may ask any member for the list, so each must have applied the change.
+	for member := 0; member < c.size && err == nil; member++ {
+		_, err = c.awaitGet(ctx, member, 0)
+	}
+	return added, err
 }
 
 func (a *afterwards) compact(ctx context.Context, c *cluster) error {

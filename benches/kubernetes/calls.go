@@ -23,6 +23,8 @@ type mix struct {
 	hasCache bool
 	eventTTL time.Duration
 	watchers []*watcher
+	// Each of these is also one of the recorder's failures.
+	endedWatches atomic.Int64
 	// The revision of a recent write, and the revision that the next compaction will use.
 	latest, compactable atomic.Int64
 
@@ -32,6 +34,10 @@ type mix struct {
 		granted time.Time
 		events  int
 	}
+}
+
+func newMix(o options, t target) *mix {
+	return &mix{recorder: newRecorder(), stores: t.stores(), hasCache: o.kubernetes == currentKubernetes, eventTTL: o.eventTTL}
 }
 
 func (m *mix) activities(p profile) []activity {

@@ -1,4 +1,5 @@
-// Starts and stops the servers of one run. They listen on loopback, and end with this program.
+// Starts and stops the servers of one run. They listen on loopback or on the simulated link, and end
+// with this program.
 
 package main
 
@@ -41,6 +42,9 @@ type cluster struct {
 	// Ends the run, if a member exits by itself.
 	abort   context.CancelCauseFunc
 	running []*process
+	// Both are nil without --conditions. Each member has its own disk.
+	link  *link
+	disks []disk
 }
 
 type process struct {
@@ -72,9 +76,23 @@ func environment() []string {
 func memberName(member int) string { return fmt.Sprint("member-", member) }
 
 func (c *cluster) clientAddress(member int) string { return fmt.Sprint("127.0.0.1:", c.port+2*member) }
-func (c *cluster) peerAddress(member int) string   { return fmt.Sprint("127.0.0.1:", c.peerPort(member)) }
 func (c *cluster) peerPort(member int) int         { return c.port + 2*member + 1 }
 func (c *cluster) dataDir(member int) string       { return filepath.Join(c.dir, memberName(member)) }
+
+// peerAddress is the address that the other members dial.
+func (c *cluster) peerAddress(member int) string {
+	if c.link != nil {
+		return fmt.Sprint(farHost, ":", c.peerPort(member))
+	}
+	return c.peerListenAddress(member)
+}
+
+func (c *cluster) peerListenAddress(member int) string {
+	if c.link != nil {
+		return fmt.Sprint(nearHost, ":", c.peerPort(member))
+	}
+	return fmt.Sprint("127.0.0.1:", c.peerPort(member))
+}
 
 func (c *cluster) url(address string) string {
 	if c.tls != nil {
@@ -100,7 +118,7 @@ func (c *cluster) start(ctx context.Context) error {
 
 func (c *cluster) spawn(member, size int, state string) error {
 	// Otherwise the load could reach a server that this program did not start.
-	for _, address := range []string{c.clientAddress(member), c.peerAddress(member)} {
+	for _, address := range []string{c.clientAddress(member), c.peerListenAddress(member)} {
 		listener, err := net.Listen("tcp", address)
 		if err != nil {
 			return fmt.Errorf("%w; choose other ports with --port", err)
@@ -121,7 +139,7 @@ func (c *cluster) spawn(member, size int, state string) error {
 		"--data-dir=" + c.dataDir(member),
 		"--listen-client-urls=" + c.url(c.clientAddress(member)),
 		"--advertise-client-urls=" + c.url(c.clientAddress(member)),
-		"--listen-peer-urls=" + c.url(c.peerAddress(member)),
+		"--listen-peer-urls=" + c.url(c.peerListenAddress(member)),
 		"--initial-advertise-peer-urls=" + c.url(c.peerAddress(member)),
 		"--initial-cluster=" + strings.Join(everyone, ","),
 		"--initial-cluster-state=" + state,
@@ -129,10 +147,16 @@ func (c *cluster) spawn(member, size int, state string) error {
 	command.Env, command.Stdout, command.Stderr = environment(), log, log
 	// In its own process group, the server does not get the terminal's Ctrl-C.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	if err := command.Start(); err != nil {
+	exited := make(chan struct{})
+	if c.disks != nil {
+		err = c.disks[member].start(command, exited, c.abort)
+	} else {
+		err = command.Start()
+	}
+	if err != nil {
 		return err
 	}
-	p := &process{Process: command.Process, exited: make(chan struct{})}
+	p := &process{Process: command.Process, exited: exited}
 	c.running = append(c.running, p)
 	go func() {
 		if err := command.Wait(); !p.isStopping.Load() {
@@ -163,9 +187,13 @@ func (c *cluster) stop(first int, signal syscall.Signal) error {
 	return failure
 }
 
-// connect opens a connection to one member. Its calls end with the context.
-func (c *cluster) connect(ctx context.Context, member int) (*clientv3.Client, error) {
-	return clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{c.url(c.clientAddress(member))}, TLS: c.tls, Logger: zap.NewNop()})
+// connect opens a connection to each of the members. The client's calls end with the context.
+func (c *cluster) connect(ctx context.Context, members ...int) (*clientv3.Client, error) {
+	var endpoints []string
+	for _, member := range members {
+		endpoints = append(endpoints, c.url(c.clientAddress(member)))
+	}
+	return clientv3.New(clientv3.Config{Context: ctx, Endpoints: endpoints, TLS: c.tls, Logger: zap.NewNop()})
 }
 
 // awaitGet waits until the member answers a get with at least this revision, and returns the revision.

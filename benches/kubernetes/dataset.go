@@ -70,6 +70,14 @@ func newDataset(p profile) (*dataset, error) {
 
 func (d *dataset) all() []*resource { return []*resource{d.leases, d.nodes, d.pods, d.events} }
 
+func (d *dataset) disconnect() {
+	for _, r := range d.all() {
+		for _, client := range r.clients {
+			client.Close()
+		}
+	}
+}
+
 // key is unique because it ends with the number. Thirty pods in a row belong to one Deployment.
 func (r *resource) key(number int) string {
 	if !r.hasNamespaces {

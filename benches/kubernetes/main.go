@@ -7,6 +7,9 @@
 //	                ├─ counts               system calls, peer traffic and syncs
 //	                └─ afterwards           restart, snapshot, join, compacted size
 //	    figures, costs, tables, chart       the report
+//	    conditions ─┬─ link, disk           instead of run: delayed packets and syncs
+//	                ├─ slow_disk, distance  the measurements under these conditions
+//	                └─ findings             their report
 //
 // In the mix, calls start on a schedule, and latency counts from the planned start. A server
 // that pauses therefore cannot hide the pause by slowing the client down.
@@ -56,6 +59,9 @@ func main() {
 func runAll(ctx context.Context, o options) error {
 	if err := errors.Join(os.MkdirAll(o.out, 0o755), os.MkdirAll(o.data, 0o755)); err != nil {
 		return err
+	}
+	if o.conditions != nil {
+		return runConditions(ctx, o)
 	}
 	var results []*result
 	var failures []error

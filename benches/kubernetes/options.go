@@ -49,11 +49,23 @@ Without options: 1,500 nodes, on three members with client and peer TLS.
   --port N               the first of 8 ports on 127.0.0.1 (default 12700)
   --data DIR             for the servers' temporary data, on a real disk (default: TMPDIR)
   --out DIR              for the results and the servers' logs (default kubernetes-results)
+
+make bench-conditions delays the packets and syncs of three members without TLS. Its defaults are
+--profile 500, --kubernetes 1.37 and --duration 10s, with two compactions or more in that time.
+
+  --conditions LIST      all, or some of these. Round trips and syncs take 2 ms unless stated.
+      slow-follower      the load with healthy disks for --duration, but at most 1m, and then for
+      slow-leader        --duration with syncs of 200 ms on that member
+      stall              the load, while a follower's disk stalls for --duration
+      zones-2, zones-20        500 gets and 500 puts a second, at a round trip of so many ms
+      regions-30, regions-140  150 puts of 100 KB in flight
+      join-30, join-140        a new member copies the profile's objects, with random values
 `
 
 type options struct {
 	targets                        map[string][]target
 	profiles                       []profile
+	conditions                     []condition
 	kubernetes                     string
 	members, runs, port            int
 	duration, window, eventTTL     time.Duration
@@ -103,6 +115,10 @@ func readOptions(arguments []string) (options, error) {
 	set.StringVar(&o.keep, "keep", "", "")
 	set.StringVar(&o.data, "data", os.TempDir(), "")
 	set.StringVar(&o.out, "out", "kubernetes-results", "")
+	set.Func("conditions", "", func(text string) (err error) {
+		o.conditions, err = findConditions(text)
+		return err
+	})
 	set.Func("stele-flag", "", func(text string) error {
 		o.steleFlags = append(o.steleFlags, text)
 		return nil
@@ -115,6 +131,11 @@ func readOptions(arguments []string) (options, error) {
 	}
 	given := map[string]bool{}
 	set.Visit(func(f *flag.Flag) { given[f.Name] = true })
+	if o.conditions != nil {
+		if err := o.adaptToConditions(set, given); err != nil {
+			return o, err
+		}
+	}
 	o.hasNeighbour = o.hasNeighbour || o.neighbourRate != ""
 	o.window = min(o.window, o.duration)
 	o.hasTLS, o.hasTracepoints = !*noTLS, !*noTracepoints
@@ -138,6 +159,8 @@ func readOptions(arguments []string) (options, error) {
 		p.nodes, p.pods = int(float64(p.nodes)**scale), int(float64(p.pods)**scale)
 		if given["compaction"] {
 			p.compaction = *compaction
+		} else if o.conditions != nil {
+			p.compaction = min(p.compaction, o.duration/2)
 		}
 		if given["list"] {
 			p.list = *list
@@ -186,6 +209,31 @@ func (o *options) adapt(given map[string]bool, hasNothing bool) error {
 	o.window = o.duration
 	o.kubernetes = ""
 	return nil
+}
+
+// adaptToConditions sets the defaults of --conditions, and refuses the options that it would ignore.
+func (o *options) adaptToConditions(set *flag.FlagSet, given map[string]bool) error {
+	for name := range strings.FieldsSeq("members sequential window cold threads neighbour neighbour-rate afterwards") {
+		if given[name] {
+			return fmt.Errorf("--%s has no effect with --conditions: leave it out", name)
+		}
+	}
+	if strings.Contains(set.Lookup("target").Value.String(), "nothing") {
+		return errors.New("--conditions needs three members: leave out the target nothing")
+	}
+	if names := set.Lookup("profile").Value.String(); strings.Contains(names, ",") {
+		return fmt.Errorf("--profile %s: choose one profile with --conditions", names)
+	}
+	// With 1.38, one ended watch would fail all later reads, because the load does not watch again.
+	for name, value := range map[string]string{"profile": "500", "kubernetes": olderKubernetes, "duration": "10s"} {
+		if !given[name] {
+			if err := set.Set(name, value); err != nil {
+				return err
+			}
+		}
+	}
+	o.window = o.duration
+	return set.Set("no-tls", "true")
 }
 
 func (o options) check() error {

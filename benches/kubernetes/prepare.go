@@ -31,6 +31,9 @@ func prepare(ctx context.Context, o options, p profile, c *cluster, d *dataset) 
 	if o.hasTLS {
 		kept += "-tls"
 	}
+	if c.link != nil {
+		kept += "-link"
+	}
 	if p.isIncompressible {
 		kept += "-incompressible"
 	}

@@ -33,22 +33,33 @@ type result struct {
 func (r *result) name() string { return fmt.Sprintf("%s-%s-run%d", r.Target, r.Profile, r.Run) }
 
 // run leaves in the result what it has measured, also after a failure.
-func run(ctx context.Context, o options, p profile, t target, out *result) (err error) {
+func run(ctx context.Context, o options, p profile, t target, out *result) error {
+	m := newMix(o, t)
+	err := withCluster(ctx, o, p, t, out.name(), func(ctx context.Context, c *cluster) error {
+		if o.isSequential {
+			return runSequential(ctx, o, c, out)
+		}
+		return runMix(ctx, o, p, c, m, out)
+	})
+	return errors.Join(err, m.recorder.err())
+}
+
+// withCluster provides a cluster that has not started, and afterwards removes its servers and data.
+func withCluster(ctx context.Context, o options, p profile, t target, name string, use func(context.Context, *cluster) error) (err error) {
 	ctx, abort := context.WithCancelCause(ctx)
 	c := &cluster{target: t, size: o.members, port: o.port, flags: serverFlags(o, p, t), abort: abort}
-	c.logStem = filepath.Join(o.out, out.name())
+	c.logStem = filepath.Join(o.out, name)
 	dir, err := os.MkdirTemp(o.data, "kubeload-")
 	if err != nil {
 		abort(nil)
 		return err
 	}
-	m := &mix{recorder: newRecorder(), stores: t.stores(), hasCache: o.kubernetes == currentKubernetes, eventTTL: o.eventTTL}
 	defer func() {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 		abort(nil)
-		err = errors.Join(err, m.recorder.err(), c.stop(0, syscall.SIGKILL), os.RemoveAll(dir))
+		err = errors.Join(err, c.stop(0, syscall.SIGKILL), os.RemoveAll(dir))
 	}()
 	// --keep copies this folder, so the certificates are outside of it.
 	c.dir = filepath.Join(dir, "members")
@@ -60,9 +71,11 @@ func run(ctx context.Context, o options, p profile, t target, out *result) (err 
 			return err
 		}
 	}
-	if o.isSequential {
-		return runSequential(ctx, o, c, out)
-	}
+	return use(ctx, c)
+}
+
+func runMix(ctx context.Context, o options, p profile, c *cluster, m *mix, out *result) (err error) {
+	t := c.target
 	if m.dataset, err = newDataset(p); err != nil {
 		return err
 	}
@@ -100,11 +113,7 @@ func applyLoad(ctx context.Context, o options, p profile, c *cluster, m *mix, ou
 	defer func() {
 		cancel()
 		background.Wait()
-		for _, r := range m.all() {
-			for _, client := range r.clients {
-				client.Close()
-			}
-		}
+		m.disconnect()
 	}()
 	if err := getReady(ctx, c, m); err != nil {
 		return err

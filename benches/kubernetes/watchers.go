@@ -62,6 +62,7 @@ func (m *mix) startWatcher(ctx context.Context, r *resource, client *clientv3.Cl
 	go func() {
 		if err := w.follow(m, responses); ctx.Err() == nil {
 			m.recorder.fail(fmt.Errorf("the watch of %s: %w", r.prefix, err))
+			m.endedWatches.Add(1)
 		}
 	}()
 	return nil

@@ -116,6 +116,22 @@ func (r *recorder) fail(err error) {
 	}
 }
 
+// latency covers the current window. Its times are NaN if no such call has ended.
+func (r *recorder) latency(kind string) latency {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if len(r.times[kind]) == 0 {
+		return latency{0, math.NaN(), math.NaN(), math.NaN(), math.NaN()}
+	}
+	return latencyOf(r.times[kind])
+}
+
+func (r *recorder) failureCount() int {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return r.allFailures
+}
+
 func (r *recorder) err() error {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
