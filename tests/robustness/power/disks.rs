@@ -1,4 +1,4 @@
-//! One real file system for each member, on the disks of `volatile_disks.c`.
+//! One real file system on each disk of `volatile_disks.c`. A member has the disk of its number.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -19,6 +19,8 @@ pub struct Disks {
     root: TempDir,
     child: Child,
     count: usize,
+    /// The disks that a cut hits.
+    victims: Vec<usize>,
 }
 
 impl Disks {
@@ -36,7 +38,12 @@ impl Disks {
             .without_reaper()
             .spawn()
             .unwrap();
-        let mut disks = Disks { root, child, count };
+        let mut disks = Disks {
+            root,
+            child,
+            count,
+            victims: Vec::from_iter(0..count),
+        };
         assert!(disks.have_power());
         disks.on_each(&format!("mkdir $disk; mkfs.{file_system} -q devices/$disk"));
         disks.mount();
@@ -45,6 +52,22 @@ impl Disks {
 
     pub fn flag(&self, member: usize) -> String {
         format!("--data-dir={}/{member}/data", self.root.path().display())
+    }
+
+    pub fn log_flag(&self, disk: usize) -> String {
+        format!("--wal-dir={}/{disk}/log", self.root.path().display())
+    }
+
+    /// Slows one disk down until the next cut. The delay also applies to a flush that has begun.
+    pub fn delay_flushes(&mut self, disk: usize, milliseconds: u64) {
+        self.command(&format!("slow {disk} {milliseconds}"));
+    }
+
+    /// Lets later cuts hit only these disks.
+    pub fn limit_cuts_to(&mut self, disks: &[usize]) {
+        let mask: u32 = disks.iter().map(|disk| 1 << disk).sum();
+        self.command(&format!("only {mask}"));
+        self.victims = disks.to_vec();
     }
 
     /// Makes everything durable that was written so far.
@@ -78,10 +101,11 @@ impl Disks {
         self.command("reject");
     }
 
-    /// Drops the kernel's caches, and lets the file systems recover from a cut. No member may run.
+    /// Drops the kernel's caches, and lets the file systems recover from a cut. No member may run
+    /// on the disks that were cut.
     pub async fn reboot(&mut self) {
         assert!(!self.have_power(), "unmounting would save the caches");
-        self.on_each("umount $disk");
+        self.on(&self.victims, "umount $disk");
         let wait = Wait::until("the loop devices are detached");
         while !self.command("restore") {
             wait.again(()).await;
@@ -90,7 +114,7 @@ impl Disks {
     }
 
     fn mount(&self) {
-        self.on_each("mount -o loop devices/$disk $disk");
+        self.on(&self.victims, "mount -o loop devices/$disk $disk");
     }
 
     /// Returns whether the power is on.
@@ -105,7 +129,11 @@ impl Disks {
     }
 
     fn on_each(&self, script: &str) {
-        for disk in 0..self.count {
+        self.on(&Vec::from_iter(0..self.count), script);
+    }
+
+    fn on(&self, disks: &[usize], script: &str) {
+        for disk in disks {
             let output = Command::new("sh")
                 .args(["-ec", script])
                 .env("disk", disk.to_string())

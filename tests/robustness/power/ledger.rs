@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anyhow::{Error, Result, ensure};
 use bytes::Bytes;
@@ -52,7 +53,14 @@ impl Ledger {
     }
 
     /// Writes and compacts until it is cancelled. Each value is below one of the `limits`, in bytes.
-    pub async fn load(self: Arc<Self>, client: Client, limits: &[usize], mut random: StdRng) {
+    /// The `pause` follows each write.
+    pub async fn load(
+        self: Arc<Self>,
+        client: Client,
+        limits: &[usize],
+        pause: Duration,
+        mut random: StdRng,
+    ) {
         loop {
             let limit = pick(&mut random, limits);
             let outcome = match self.write(&client, random.random_range(0..limit)).await {
@@ -66,6 +74,8 @@ impl Ledger {
             // Calls fail during an election and after a cut.
             if outcome.is_err() {
                 tokio::time::sleep(PAUSE).await;
+            } else if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
             }
         }
     }

@@ -2,18 +2,21 @@
 //!
 //! A kill leaves the page cache intact, so only a cut shows a missing sync. After each cut, every
 //! member must start and have all acknowledged writes ([`ledger`]). A cut is no damage: no member
-//! may report any or repair itself, even after a scrub of all its files.
+//! may report any or repair itself, even after a scrub of all its files. [`slow_log`] adds cuts
+//! while a store is ahead of its log.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_POWER_ROUNDS | cuts under load, for each size of cluster | 30 |
+//! | STELE_POWER_ROUNDS | cuts under load, for each size of cluster and for the slow log | 30 |
 //! | STELE_POWER_FILE_SYSTEM | `ext4`, `xfs` or `btrfs` | `ext4` |
 //! | STELE_ROBUSTNESS_SEED | repeats the random choices, but not the timing | from the clock |
 
 mod disks;
 mod ledger;
+mod slow_log;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use rand::Rng as _;
@@ -113,7 +116,7 @@ async fn cut_repeatedly(members: usize) -> Result<()> {
     Ok(())
 }
 
-/// A cluster with one power supply.
+/// A cluster and its disks.
 struct Site {
     // This field is first, so that the members end before their disks.
     cluster: Cluster,
@@ -125,14 +128,28 @@ struct Site {
 
 impl Site {
     async fn start(members: usize, seed: u64, flags: &[&str]) -> Site {
+        Site::start_with(members, members, seed, flags, |_, _| {}).await
+    }
+
+    /// `prepare` may change the settings of the first member.
+    async fn start_with(
+        members: usize,
+        disks: usize,
+        seed: u64,
+        flags: &[&str],
+        prepare: impl Fn(&Disks, &mut Settings),
+    ) -> Site {
         let file_system = setting("STELE_POWER_FILE_SYSTEM", "ext4".to_owned());
         println!("seed {seed}: a cluster of {members} on {file_system}, {flags:?}");
-        let disks = Disks::new(members, &file_system, seed);
+        let disks = Disks::new(disks, &file_system, seed);
         let settings = Settings::new(Program::Stele).log_level("info");
         let settings = flags.iter().copied().fold(settings, Settings::argument);
         let programs = vec![Program::Stele; members];
         let cluster = Cluster::start_with(&programs, settings, |member, server| {
             server.settings_mut().arguments.push(disks.flag(member));
+            if member == 0 {
+                prepare(&disks, server.settings_mut());
+            }
         });
         let mut random = random(seed);
         Site {
@@ -177,7 +194,8 @@ impl Site {
         let mut writers = JoinSet::new();
         for server in self.cluster.servers.iter().cycle().take(WRITERS) {
             let random = random(self.random.random());
-            writers.spawn(self.ledger.clone().load(server.client(), limits, random));
+            let ledger = self.ledger.clone();
+            writers.spawn(ledger.load(server.client(), limits, Duration::ZERO, random));
         }
         let wait = Wait::until("the clients have written");
         while self.ledger.writes() < goal {
@@ -223,6 +241,10 @@ impl Site {
     /// Starts all members, and checks the data of each.
     async fn recover(&mut self) -> Result<()> {
         self.cluster.restart_all().await;
+        self.check_data().await
+    }
+
+    async fn check_data(&self) -> Result<()> {
         for (member, server) in self.cluster.servers.iter().enumerate() {
             let checked = self.ledger.check(&server.client().timeout(PATIENCE)).await;
             checked.with_context(|| format!("member {member} after cut {}", self.cuts))?;
