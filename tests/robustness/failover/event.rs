@@ -42,6 +42,8 @@ pub enum Promise {
     OthersGoOn,
     /// A client of all members turns to the healthy ones.
     ClientsMove,
+    /// Every client is served throughout, even that of the victim.
+    AllGoOn,
 }
 
 #[derive(Clone, Copy)]
@@ -83,7 +85,7 @@ pub const EVENTS: [Event; 20] = [
     event("idle-leader-stalled", LEADER, Fault::StallWhileIdle).with(Promise::OthersGoOn),
     event("leader-stalled-link-cut", LEADER, Fault::StallWithoutLink).with(Promise::OthersGoOn),
     event("leader-stalled-catch-up", LEADER, Fault::StallDuringCatchUp),
-    event("follower-disk-stalled", FOLLOWER, Fault::Syncs(STALLED_MS)).with(Promise::ClientsMove),
+    event("follower-disk-stalled", FOLLOWER, Fault::Syncs(STALLED_MS)).with(Promise::AllGoOn),
     event("all-disks-slow", LEADER, Fault::AllSlow),
     event("all-disks-stalled-3s", LEADER, Fault::AllStallBriefly),
     event("all-slow-leader-killed", LEADER, Fault::AllSlowAndKill),

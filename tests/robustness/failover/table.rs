@@ -10,6 +10,10 @@ use crate::stage::median;
 /// stele is *clearly worse* if a figure exceeds etcd's times this factor, plus the figure's margin.
 const FACTOR: f64 = 1.5;
 
+/// etcd ends the watches of a member 3 to 5 s after it is cut off. The client gets one more second
+/// to watch on another member.
+const MOVED_WATCH_SECONDS: f64 = 6.0;
+
 /// A number that describes what a client has felt. Lower is better.
 struct Figure {
     name: &'static str,
@@ -27,7 +31,12 @@ const LEASE: Figure = Figure {
     margin: 0.0,
     ..calls("lease lost", |felt| felt.is_lease_lost.into())
 };
-const FIGURES: [Figure; 6] = [PAUSE, SLOWEST, FAILED, FAILED_PUTS, SILENCE, LEASE];
+/// etcd's Go client treats the end of a watch as final, so stele may end one only where etcd does.
+const ENDED: Figure = Figure {
+    margin: 0.0,
+    ..calls("watch ended", |felt| (felt.watch_ends > 0).into())
+};
+const FIGURES: [Figure; 7] = [PAUSE, SLOWEST, FAILED, FAILED_PUTS, SILENCE, ENDED, LEASE];
 
 /// The margin is the random part of an election timeout.
 const fn seconds(name: &'static str, read: fn(&Felt) -> f64) -> Figure {
@@ -106,7 +115,27 @@ impl Row {
                         stele <= etcd / 2.0,
                         "all had over half of etcd's failed puts",
                     ),
-                    (silence < 4.0, "all had a silent watch for 4 s or more"),
+                    (
+                        silence < MOVED_WATCH_SECONDS,
+                        "all had a silent watch for longer than etcd's timing allows",
+                    ),
+                ]
+            }
+            Some(Promise::AllGoOn) => {
+                let clients = || runs.iter().flat_map(|run| &run.clients);
+                let failed_calls: u32 = clients().map(Felt::failed_calls).sum();
+                let watch_ends: u32 = clients().map(|felt| felt.watch_ends).sum();
+                let has_events = |client| {
+                    let [_, silence] = self.medians(client, &SILENCE);
+                    silence < 2.5
+                };
+                vec![
+                    (failed_calls == 0, "a client got an error"),
+                    (watch_ends == 0, "a watch ended"),
+                    (
+                        (0..CLIENTS.len()).all(has_events),
+                        "a watch was silent for 2.5 s or more",
+                    ),
                 ]
             }
         };
@@ -199,5 +228,11 @@ fn an_event_fails_if_stele_is_clearly_worse_or_breaks_a_promise() {
     assert!(fails(cut, 1, |it| it.clients[ALL].gets.failed = 1));
     assert!(!fails(cut, 3, |it| it.clients[ALL].puts.failed = 12));
     assert!(fails(cut, 2, |it| it.clients[ALL].puts.failed = 13));
-    assert!(fails(cut, 2, |it| it.clients[ALL].silence_seconds = 4.1));
+    assert!(!fails(cut, 3, |it| it.clients[ALL].silence_seconds = 5.2));
+    assert!(fails(cut, 2, |it| it.clients[ALL].silence_seconds = 6.1));
+    assert!(fails("nothing", 2, |it| it.clients[ALL].watch_ends = 1));
+    let stalled = "follower-disk-stalled";
+    assert!(fails(stalled, 1, |it| it.clients[2].puts.failed = 1));
+    assert!(fails(stalled, 1, |it| it.clients[2].watch_ends = 1));
+    assert!(fails(stalled, 2, |it| it.clients[2].silence_seconds = 2.6));
 }

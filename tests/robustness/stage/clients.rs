@@ -39,6 +39,9 @@ pub struct Felt {
     pub lateness_seconds: f64,
     /// The lease's key is gone, or the client has given the lease up.
     pub is_lease_lost: bool,
+    /// How often the watch has ended or was refused. A stream that etcd's library resumes by itself
+    /// does not count.
+    pub watch_ends: u32,
     /// How often each error occurred.
     pub errors: BTreeMap<String, u32>,
 }

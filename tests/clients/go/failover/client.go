@@ -25,6 +25,7 @@ type felt struct {
 	Silence     float64        `json:"silence_seconds"`
 	Lateness    float64        `json:"lateness_seconds"`
 	IsLeaseLost bool           `json:"is_lease_lost"`
+	WatchEnds   int            `json:"watch_ends"`
 	Errors      map[string]int `json:"errors"`
 }
 
@@ -177,6 +178,9 @@ func (c *client) follow(responses clientv3.WatchChan) {
 			for _, event := range response.Events {
 				c.update(func() { c.see(event.Kv.ModRevision) })
 			}
+		}
+		if c.running.Err() == nil {
+			c.update(func() { c.WatchEnds++ })
 		}
 		time.Sleep(retryPause)
 	}
