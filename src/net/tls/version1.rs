@@ -24,6 +24,7 @@ use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::{Decode, Encode, SliceReader};
 use x509_cert::{Certificate, Version};
 
+use super::policies::{self, Policies};
 use super::purpose::Purpose;
 use super::rejection::Rejection;
 use super::terms::Terms;
@@ -59,6 +60,8 @@ pub(super) fn verify(
         may_issue.then_some((issuer, der, is_listed))
     }));
     let mut error = CertificateError::UnknownIssuer.into();
+    // The leaf has no extensions, and so no policy.
+    let mut chain_policies = vec![Policies::default()];
     'chain: for below in 0..=MAX_INTERMEDIATES {
         for (position, (issuer, der, is_listed)) in candidates.iter().enumerate() {
             if issuer.tbs_certificate.subject != certificate.tbs_certificate.issuer {
@@ -75,11 +78,16 @@ pub(super) fn verify(
                 let problem = "has a signature that does not match its CA, or that uses an \
                                unsupported algorithm";
                 Rejection::of(&certificate, problem)
-            } else if *is_listed {
-                return Ok(());
-            } else {
+            } else if !is_listed {
+                chain_policies.push(terms.policies);
                 (certificate, _, _) = candidates.remove(position);
                 continue 'chain;
+            } else if policies::are_met(&Vec::from_iter(&chain_policies)) {
+                return Ok(());
+            } else {
+                terms.rejection(
+                    "has an intermediate that requires a policy, which X.509 version 1 lacks",
+                )
             };
             error = rejection.into();
         }

@@ -106,6 +106,7 @@ fn policies() -> Vec<Case> {
         ("required policy, any", having(ANY_POLICY), strict()),
         ("required policy, other", having(OTHER_POLICY), strict()),
         ("required policy, missing", leaf(), strict()),
+        ("required policy, version 1", Draft { version: 1, ..leaf().without_extensions() }, strict()),
         ("required policy, mapped", having(OTHER_POLICY), strict().with(mapping(OTHER_POLICY))),
         ("policy required by the leaf, missing", leaf().with(required()), ca()),
         ("policy mapped to any", having(POLICY), ca().with(mapping(ANY_POLICY))),
