@@ -25,13 +25,10 @@ use tracing::debug;
 
 use super::Url;
 use super::connection::ByteStream;
+use super::h2::{CONNECTION_WINDOW_BYTES, PEER_WINDOW_BYTES};
 use super::lookup::ADDRESSES;
 use super::socket::{limit_unread_time, tcp_socket, tune};
 use super::tls::{ClientTls, TlsError};
-
-/// The receive window of each stream and of the connection. It can be small, because the bulk data
-/// (snapshots and appends) travels in requests and not in responses.
-const WINDOW_BYTES: u32 = 1 << 20;
 
 #[derive(Debug, Clone)]
 pub struct DialSettings {
@@ -204,8 +201,8 @@ impl Dialer {
     ) -> Result<(Link<B>, LinkDriver), DialError> {
         let handshake = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
+            .initial_stream_window_size(PEER_WINDOW_BYTES as u32)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES as u32)
             .keep_alive_interval(self.settings.ping_interval)
             .keep_alive_timeout(self.settings.ping_timeout)
             .handshake(TokioIo::new(stream))

@@ -25,9 +25,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// either raft messages or a client request that is forwarded to the leader.
 const PEER_STREAMS: u32 = 4096;
 
-/// Peers get a larger flow-control window than clients, to stream entries and snapshots quickly.
-const PEER_WINDOW_BYTES: usize = 1 << 20;
-
 /// The minimum ping timeout for peers, equal to etcd's default `--raft-read-timeout`. On a slow
 /// link, a ping can wait for seconds behind entries that are already queued in the socket.
 const MIN_PEER_PING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,7 +58,7 @@ impl PortSettings {
         h2::Limits {
             max_concurrent_streams: self.max_concurrent_streams,
             stream_window_bytes: match self.from {
-                PEER => PEER_WINDOW_BYTES,
+                PEER => h2::PEER_WINDOW_BYTES,
                 _ => h2::Limits::default().stream_window_bytes,
             },
             ping_interval: self.ping_interval,

@@ -21,8 +21,9 @@ const BACKLOG: u32 = 4096;
 /// Linux gives up after nine probes.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// The most unsent data in an accepted socket. By default Linux queues megabytes, and reports room
-/// only when a third of them are sent. A slow client would then look like one that reads nothing.
+/// The most unsent data in a socket. By default Linux queues megabytes, and reports room only when a
+/// third of them are sent. A slow client would then look like one that reads nothing, and on a slow
+/// link, heartbeats would wait behind entries.
 const MAX_UNSENT_BYTES: u32 = 256 << 10;
 
 /// See [`limit_unread_time`].
@@ -66,10 +67,6 @@ impl Accepted {
         // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
         remote.set_ip(remote.ip().to_canonical());
         tune(&stream);
-        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)
-        {
-            debug!(%error, "failed to set the socket options of a connection");
-        }
         Accepted::Tcp(stream, remote)
     }
 }
@@ -188,7 +185,8 @@ pub(super) fn tune(stream: &TcpStream) {
     // A failure is not fatal, because the connection works without these options.
     let tuned = stream
         .set_nodelay(true)
-        .and_then(|()| socket.set_tcp_keepalive(&keepalive));
+        .and_then(|()| socket.set_tcp_keepalive(&keepalive))
+        .and_then(|()| socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES));
     if let Err(error) = tuned {
         debug!(%error, "failed to set the socket options of a connection");
     }

@@ -39,6 +39,10 @@ pub(super) const REQUEST_RESERVE_BYTES: usize = 64 << 20;
 /// data yet, so that one stream's unread data cannot block the other streams.
 pub(in crate::net) const CONNECTION_WINDOW_BYTES: usize = 32 << 20;
 
+/// The stream window between members. It is refilled at half, which must exceed TCP's own window:
+/// 6 MB by Linux's default. Otherwise it would slow down replication between regions.
+pub(in crate::net) const PEER_WINDOW_BYTES: usize = 16 << 20;
+
 /// The backlog is the data of finished responses that still waits to be sent. New calls are
 /// postponed while the backlog is at least this large.
 pub(super) const MAX_BACKLOG_BYTES: usize = 32 << 20;

@@ -2,13 +2,13 @@
 //!
 //! A transfer competes with replication for disk, network and CPU, and no fixed rate suits every
 //! machine. So while the store is being written to, the sender pauses after each chunk for as long
-//! as it took to read and send the chunk. With an idle store it does not pause.
+//! as it took to read and send the chunk, up to a limit. With an idle store it does not pause.
 
 use std::time::Duration;
 
 /// Limit on one pause. If a chunk took longer than this, most of the time was spent waiting for the
-/// receiver, which uses no local resources.
-const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// receiver or for a round trip, which uses no local resources.
+const MAX_PAUSE: Duration = Duration::from_millis(5);
 
 /// The throttle of one transfer.
 #[derive(Default)]

@@ -137,7 +137,8 @@ impl PeerTransport {
         let dialer = Dialer::new(dial::DialSettings {
             tls: settings.tls.clone(),
             local_address: settings.local_address,
-            connect_limit: settings.election_timeout,
+            // As in etcd. With TLS, a connection takes up to three round trips.
+            connect_limit: settings.election_timeout + Duration::from_secs(1),
             ping_interval: settings.election_timeout / 2,
             // Use the listener's ping timeout, so that both ends of a connection wait equally long.
             ping_timeout: listener::PortSettings::for_peers(settings.election_timeout).ping_timeout,
