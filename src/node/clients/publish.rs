@@ -12,8 +12,8 @@ use crate::proto::etcdserverpb::Member;
 use crate::state::machine::version::Version;
 use crate::state::machine::{Published, command};
 
-/// The timeout of one attempt to publish. It is short because a proposal can be lost while the
-/// members are still connecting, and publishing twice is harmless.
+/// The timeout of one proposal. It is short because a proposal can be lost while the members are
+/// still connecting, and publishing twice is harmless. A slower proposal still takes effect.
 const PUBLISH_LIMIT: Duration = Duration::from_secs(1);
 
 /// The pause between attempts to publish, and between checks of whether an attempt took effect.
@@ -56,12 +56,12 @@ pub(super) async fn at_start(
                 // Catch up first. We need the members' versions to choose the entry's format,
                 // because an entry in an unknown format would stop a member.
                 consensus.read_barrier().await?;
-                propose(consensus, member).await
+                let proposal = tokio::time::timeout(PUBLISH_LIMIT, propose(consensus, member));
+                proposal.await.unwrap_or(Err(ProposeError::Timeout))
             };
-            let proposing = tokio::time::timeout(PUBLISH_LIMIT, proposing);
             let began = Instant::now();
             let outcome = tokio::select! {
-                outcome = proposing => outcome.unwrap_or(Err(ProposeError::Timeout)),
+                outcome = proposing => outcome,
                 // If the proposal's effect arrives inside a snapshot, no reply comes. So also watch
                 // the member list.
                 () = seen => Ok(()),
