@@ -83,7 +83,7 @@ impl LocalHistory {
         Ok((captured.state, captured.moment))
     }
 
-    /// Records the current moment. Returns false if the log does not have the last applied entry yet.
+    /// Records the current moment. Returns false if the log has no moment of the current term yet.
     pub(super) fn observe(&self) -> Result<bool, ArchiveError> {
         self.log.keep_segments(kept_log_segments(&self.wal_dir));
         let CapturedState {
@@ -98,15 +98,31 @@ impl LocalHistory {
         let began = Instant::now();
         while !self.log.contains(applied) && applied.index >= self.oldest_index() {
             if began.elapsed() > MAX_LOG_WAIT {
-                return Ok(false);
+                return Ok(self.observe_earlier(applied.term));
             }
             thread::sleep(MAX_LOG_WAIT / 100);
         }
 
+        self.publish(moment);
+        Ok(true)
+    }
+
+    /// Publishes the newest moment that the log has in `term`, if there is one. A slow log may never
+    /// catch up with the store.
+    fn observe_earlier(&self, term: u64) -> bool {
+        let mut moments = self.moments(self.observed.borrow().index, u64::MAX);
+        moments.retain(|moment| self.log.term(moment.index) == Some(term));
+        let Some(newest) = moments.pop() else {
+            return false;
+        };
+        self.publish(newest);
+        true
+    }
+
+    fn publish(&self, moment: Moment) {
         self.observed.send_modify(|observed| {
             *observed = max_by_key(*observed, moment, |moment| moment.index);
         });
-        Ok(true)
     }
 
     /// Takes a view of the store, and records its moment. A clock that has gone back does not make a
@@ -249,10 +265,8 @@ mod tests {
     use crate::formats::wal::{Entry, HardState, Metadata, WalSettings};
     use crate::state::storage::{Engine, Settings};
 
-    /// A deposed leader can still archive the empty entry of its successor.
-    #[test]
-    fn a_segment_of_empty_entries_begins_with_the_last_proposal() {
-        let dir = tempfile::tempdir().unwrap();
+    /// An empty store, and a log with five entries of term 1. Entries 2 and 5 are proposals.
+    fn history_in(dir: &tempfile::TempDir) -> LocalHistory {
         let engine = Engine::open(&dir.path().join("state"), &Settings::default()).unwrap();
         let (store, _writer) = Store::open(engine.into()).unwrap();
         let entries = (1..)
@@ -272,7 +286,35 @@ mod tests {
             is_stele: true,
         };
         let log = Wal::create(&settings, owner, (0, 0), &HardState::default(), &entries).unwrap();
-        let history = LocalHistory::new(log.into(), wal_dir, store);
+        LocalHistory::new(log.into(), wal_dir, store)
+    }
+
+    #[test]
+    fn a_log_that_stays_behind_the_store_is_archived_as_far_as_it_goes() {
+        let dir = tempfile::tempdir().unwrap();
+        let history = history_in(&dir);
+        for index in [2, 4, 6] {
+            let moment = Moment {
+                index,
+                ..Moment::default()
+            };
+            let latest_time = moment.time();
+            history.moments.lock().push_back(RecordedMoment {
+                moment,
+                latest_time,
+            });
+        }
+
+        assert!(!history.observe_earlier(2));
+        assert!(history.observe_earlier(1));
+        assert_eq!(history.observed.borrow().index, 4);
+    }
+
+    /// A deposed leader can still archive the empty entry of its successor.
+    #[test]
+    fn a_segment_of_empty_entries_begins_with_the_last_proposal() {
+        let dir = tempfile::tempdir().unwrap();
+        let history = history_in(&dir);
         for (range, expected) in [((4, 4), (2, 3)), ((3, 5), (3, 3)), ((1, 1), (1, 1))] {
             let found = history.anchored_entries(range.0, range.1, 1000).unwrap();
             let (first, entries) = found.unwrap();
