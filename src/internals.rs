@@ -12,6 +12,7 @@ use prost_reflect::MessageDescriptor;
 use tower::BoxError;
 
 use crate::api::web::gateway::{json, writer};
+use crate::cluster::consensus::stepped::{MemberParts, Stepped};
 use crate::cluster::consensus::{
     self, Consensus, ConsensusSettings, ConsensusStartError, ProposalBatch,
 };
@@ -31,6 +32,36 @@ pub fn hub_without_thread(store: Store) -> Hub {
 /// Runs a round of eager progress, as a stream's task does.
 pub fn send_new_progress(stream: &StreamHandle) {
     stream.send_new_progress();
+}
+
+/// Starts a member that applies entries before its own sync, as the server does.
+pub fn start_applying_early(
+    settings: &ConsensusSettings,
+    parts: MemberParts,
+    engine: &Engine,
+    configure: impl FnOnce(&mut raft::Config),
+) -> Result<(Consensus, Stepped), ConsensusStartError> {
+    Stepped::start_with(
+        settings,
+        parts,
+        Some(engine.flush_gate().clone()),
+        configure,
+    )
+}
+
+/// Whether a flush would wait for the raft log.
+pub fn is_ahead_of_log(engine: &Engine) -> bool {
+    engine.flush_gate().missing_entries() > 0
+}
+
+/// Plants a fault: until the log's next sync, flushes do not wait for it.
+pub fn open_flush_gate(engine: &Engine) {
+    engine.flush_gate().set_durable(u64::MAX);
+}
+
+/// Whether the apply queue has a snapshot. Installing it flushes the new store.
+pub fn is_installing(member: &Stepped) -> bool {
+    member.is_installing()
 }
 
 /// Reports that a peer's port refuses connections, as the transport does.

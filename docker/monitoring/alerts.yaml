@@ -33,6 +33,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the disk of {{ $labels.instance }} is nearly full: free or add space"
+      - alert: SteleSlowDisk
+        expr: quantile_over_time(0.5, stele_disk_sync_seconds[2m]) > 0.1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}: the cluster may have no member to spare"
       - alert: SteleWritesStopped
         expr: min_over_time(stele_storage_writes_stopped[2m]) == 1
         labels: {severity: critical}

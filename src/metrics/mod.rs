@@ -8,18 +8,19 @@
 //! `etcd_server_has_leader`. The statics are global, so members in one test process share them.
 
 mod budgets;
+mod extensive;
 mod process;
 mod scrape;
 mod spec;
 
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use prometheus::{
     Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
 };
 
 pub(crate) use budgets::{budget_of_permits, register_budget};
+pub use extensive::{is_extensive, set_extensive};
 pub use scrape::render;
 use spec::{Spec, metric, metrics, register};
 
@@ -27,9 +28,6 @@ use spec::{Spec, metric, metrics, register};
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
-
-/// See [`set_extensive`].
-static IS_EXTENSIVE: AtomicBool = AtomicBool::new(false);
 
 metrics! {
     // Consensus
@@ -508,6 +506,14 @@ metrics! {
         "stele_archive_failing_tasks",
         "The archive's tasks, such as a base or a deletion, whose last attempt has failed.",
     );
+    STELE_DISK_SYNC_SECONDS: Gauge = metric(
+        "stele_disk_sync_seconds",
+        "The fastest of the raft log's last three syncs, or the running one if that takes longer. 0 after an idle minute.",
+    );
+    STELE_APPLIED_UNSYNCED_ENTRIES: IntGauge = metric(
+        "stele_applied_unsynced_entries",
+        "Entries that a majority has synced and this member applies, but that its own disk lacks.",
+    );
     STELE_PEER_DIAL_FAILING: IntGaugeVec = metric(
         "stele_peer_dial_failing",
         "1 until this member has succeeded in dialing a peer, even if the peer's own connection works.",
@@ -587,17 +593,6 @@ pub fn set_identity(server_version: &str, member_id: u64) {
     NETWORK_KNOWN_PEERS
         .with_label_values(&[id.as_str(), &id])
         .set(1);
-}
-
-/// Enables the metrics of `--metrics=extensive`. They cost a histogram observation for each call
-/// and a dozen series for each method.
-pub fn set_extensive(is_extensive: bool) {
-    IS_EXTENSIVE.store(is_extensive, Ordering::Relaxed);
-}
-
-/// Whether to record `grpc_server_handling_seconds`.
-pub fn is_extensive() -> bool {
-    IS_EXTENSIVE.load(Ordering::Relaxed)
 }
 
 #[cfg(test)]

@@ -120,6 +120,7 @@ impl RunningMember {
             Some(runtime),
             log,
             raft,
+            config.private().applies_before_sync,
             machine,
             engine.clone(),
             events,

@@ -20,8 +20,17 @@ pub fn start(
     on_effects: Box<dyn FnMut(&Effects) + Send>,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
     let log = open_log(&settings, &settings.wal(), &machine, &engine)?;
+    let applies_before_sync = false;
     start_on(
-        None, log, settings, machine, engine, events, links, on_effects,
+        None,
+        log,
+        settings,
+        applies_before_sync,
+        machine,
+        engine,
+        events,
+        links,
+        on_effects,
     )
 }
 

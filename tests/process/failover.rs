@@ -15,6 +15,7 @@ use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::run_stele;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
+use crate::support::web;
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -194,13 +195,82 @@ async fn detours_leave_streams_a_way_to_another_member() {
     }
     assert_eq!(watch().await.unwrap_err().message(), NO_LEADER);
 
+    // The probe returns once the member counts as cut off.
+    let probe = web::fetch(&cluster.servers[0].address(), "GET", "/readyz").await;
+    assert_eq!(probe.unwrap().0, 503);
+
     let began = Instant::now();
     let refused = go.lease().lease_keep_alive(silent_stream()).await;
-    assert_eq!(refused.unwrap_err().message(), NO_LEADER);
+    assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
     let sent_away = go.kv().range(with_version(get(false))).await;
     assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
     assert!(
         began.elapsed() > Duration::from_millis(500),
         "the detour did not wait for the next keep-alive stream"
     );
+}
+
+/// Member 2 follows, and its log hangs from its hundredth write on.
+#[cfg(feature = "failpoints")]
+async fn with_a_log_that_will_hang(settings: Settings) -> Cluster {
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    let victim = &mut cluster.servers[2];
+    victim.stop().await;
+    let settings = victim.settings_mut();
+    *settings = settings
+        .clone()
+        .variable("FAILPOINTS", "raft_before_save=100*off->pause");
+    victim.restart().await;
+    cluster
+}
+
+#[cfg(feature = "failpoints")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_whose_log_hangs_keeps_serving() {
+    // An election would end the early apply.
+    let settings = Settings::new(Program::Stele).argument("--election-timeout=5000");
+    let cluster = with_a_log_that_will_hang(settings).await;
+    let victim = &cluster.servers[2];
+    let client = victim.client();
+    let wait = Wait::until("the store is far ahead of the log").every_ms(1);
+    while web::metric(&victim.address(), "stele_applied_unsynced_entries")
+        .await
+        .unwrap()
+        < 100.0
+    {
+        for _ in 0..20 {
+            let revision = client.put("a/", "").await;
+            assert_eq!(client.must(get(false)).await.kvs[0].mod_revision, revision);
+        }
+        wait.again(()).await;
+    }
+}
+
+#[cfg(feature = "failpoints")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_waits_for_a_hung_log_moves_its_watches() {
+    let settings = Settings::new(Program::Stele).argument("--stele-apply-before-sync=false");
+    let cluster = with_a_log_that_will_hang(settings).await;
+    let mut go = go_client(&cluster.servers[2]).watch();
+    let mut responses = go.watch(silent_stream()).await.unwrap().into_inner();
+
+    let writing = async {
+        let client = cluster.servers[0].client();
+        let wait = Wait::until("the watch moves").every_ms(20);
+        loop {
+            client.insist(put("a/")).await.unwrap();
+            wait.again(()).await;
+        }
+    };
+    let ended = tokio::select! {
+        ended = responses.message() => ended.unwrap_err(),
+        never = writing => never,
+    };
+    assert_eq!(ended.message(), "etcdserver: server stopped");
+    let unsynced = web::metric(
+        &cluster.servers[2].address(),
+        "stele_applied_unsynced_entries",
+    )
+    .await;
+    assert_eq!(unsynced.unwrap(), 0.0);
 }

@@ -98,6 +98,7 @@ impl World {
             machine.applied().0 >= first_index.max(1) && members.iter().any(|it| it.id == id)
         };
         let peers = self.hosts.iter().filter_map(|host| host.life.as_ref());
+        let peers = peers.filter(|peer| !peer.is_ahead_of_log());
         let Some(peer) = peers.filter(fits).choose(&mut self.rng) else {
             return;
         };

@@ -53,6 +53,8 @@ pub struct Host {
     pub max_sync: u64,
     /// No sync ends.
     pub is_disk_hung: bool,
+    /// The member applies committed entries before its own sync.
+    pub applies_early: bool,
     pub max_apply: u64,
     /// The apply thread is busy with one slow entry until this time.
     pub applies_from: u64,
@@ -134,6 +136,7 @@ impl Host {
             paused_until: 0,
             max_sync: 2 * MILLISECOND,
             is_disk_hung: false,
+            applies_early: true,
             max_apply: MILLISECOND,
             applies_from: 0,
             entries_per_flush: 100,
@@ -236,7 +239,10 @@ impl Host {
         }));
         let outgoing = Arc::new(Mutex::new(Vec::new()));
         let links = Links {
-            transport: Box::new(Outgoing(outgoing.clone())),
+            transport: Box::new(Outgoing {
+                messages: outgoing.clone(),
+                oracle: around.oracle.clone(),
+            }),
             source: Box::new(Source {
                 engine: engine.clone(),
                 summary: summary.clone(),
@@ -288,7 +294,10 @@ impl Host {
                 config.read_only_option = raft::ReadOnlyOption::LeaseBased;
             }
         };
-        let (consensus, stepped) = Stepped::start(&settings, parts, configure)?;
+        let (consensus, stepped) = match self.applies_early {
+            true => internals::start_applying_early(&settings, parts, &engine, configure)?,
+            false => Stepped::start(&settings, parts, configure)?,
+        };
         let authorizer = Authorizer::new(published, tokens, consensus.clone());
         self.life = Some(Life {
             authorizer: Arc::new(authorizer),
@@ -334,6 +343,11 @@ impl Life {
         let committed = self.consensus.status().committed_index;
         let progress = self.stepped.progress(learner);
         progress.is_some_and(|it| it.is_recent_active && it.matched * 10 >= committed * 9)
+    }
+
+    /// Whether a flush would wait for the log. This thread cannot wait, so it must try again later.
+    pub fn is_ahead_of_log(&self) -> bool {
+        internals::is_ahead_of_log(&self.engine)
     }
 
     /// Runs one step of the apply loop.
@@ -385,11 +399,15 @@ impl Followers {
     }
 }
 
-struct Outgoing(Arc<Mutex<Vec<Message>>>);
+struct Outgoing {
+    messages: Arc<Mutex<Vec<Message>>>,
+    oracle: Arc<Mutex<Oracle>>,
+}
 
 impl Transport for Outgoing {
     fn send(&mut self, messages: Vec<Message>) {
-        self.0.lock().extend(messages);
+        self.oracle.lock().sent(&messages);
+        self.messages.lock().extend(messages);
     }
 
     fn set_peers(&mut self, _peers: &[Peer], _removed: &[u64]) {}
@@ -405,6 +423,9 @@ struct Source {
 
 impl SnapshotSource for Source {
     fn offer(&self, _to: u64, current: &SnapshotMetadata, truncated: u64) -> Option<Snapshot> {
+        if internals::is_ahead_of_log(&self.engine) {
+            return None;
+        }
         let summary = self.summary.lock();
         let mut count = self.around.transfer_count.lock();
         *count += 1;

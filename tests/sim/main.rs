@@ -89,6 +89,8 @@ pub enum Fault {
     WithdrawAtDeadline,
     /// Heartbeat responses do not tell the leader of a late disk.
     HideLateDisk,
+    /// A store is flushed although its log lacks applied entries.
+    FlushBeforeLog,
 }
 
 fn seeds() -> Range<u64> {
@@ -166,6 +168,7 @@ fn no_seed_violates_anything() {
         total.replaced_stores,
         total.refused_logs,
         total.stopped_wipes,
+        total.crashes_ahead,
     ];
     assert!(
         seeds().count() < 200 || !damages.contains(&0),
@@ -270,6 +273,15 @@ fn a_withdrawn_write_that_is_applied_is_found() {
 #[test]
 fn a_leader_that_cannot_commit_is_found() {
     find(Fault::HideLateDisk, "takes no write", 201);
+}
+
+#[test]
+fn a_flush_before_the_log_is_found() {
+    find(
+        Fault::FlushBeforeLog,
+        "lacks entries that the store has applied",
+        0,
+    );
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use prost::Message as _;
+use raft::eraftpb::{Entry, Message, MessageType};
 
 use stele::formats::entries::{EntryDecoder, proposal_id};
 use stele::formats::wal::Wal;
@@ -46,6 +47,8 @@ pub struct Oracle {
     pub last_member_entry: u64,
     /// The highest log index that any member has applied.
     entry: u64,
+    /// The entries that leaders have sent, by the term of the leader and their index.
+    sent: HashMap<(u64, u64), Entry>,
     /// The log index of each proposal, by its id. No proposal is committed twice.
     proposals: HashMap<u64, u64>,
     pub counts: Counts,
@@ -63,6 +66,8 @@ pub struct Counts {
     pub watched: u64,
     pub progress: u64,
     pub crashes: u64,
+    /// Crashes of a member whose store was ahead of its log.
+    pub crashes_ahead: u64,
     pub replaced_stores: u64,
     pub refused_logs: u64,
     pub stopped_wipes: u64,
@@ -92,6 +97,7 @@ impl Counts {
             (&mut self.watched, other.watched),
             (&mut self.progress, other.progress),
             (&mut self.crashes, other.crashes),
+            (&mut self.crashes_ahead, other.crashes_ahead),
             (&mut self.replaced_stores, other.replaced_stores),
             (&mut self.refused_logs, other.refused_logs),
             (&mut self.stopped_wipes, other.stopped_wipes),
@@ -125,6 +131,24 @@ impl Oracle {
         self.violation.get_or_insert(what);
     }
 
+    pub fn sent(&mut self, messages: &[Message]) {
+        let is_append = |message: &&Message| message.msg_type == MessageType::MsgAppend;
+        for append in messages.iter().filter(is_append) {
+            for entry in &append.entries {
+                self.sent.insert((append.term, entry.index), entry.clone());
+            }
+        }
+    }
+
+    /// An applied entry. If it was applied early, the leader of the log's last term has sent it.
+    fn entry_of(&self, log: &Wal, index: u64) -> Entry {
+        if index <= log.last_index() {
+            return log.read(index, index + 1, 0).unwrap().remove(0);
+        }
+        let term = log.term(log.last_index()).unwrap();
+        self.sent[&(term, index)].clone()
+    }
+
     /// Updates the expected members and accounts from newly applied entries. Each entry is read
     /// from the log of the first member that applies it.
     pub fn applied(&mut self, log: &Wal, applied_index: u64) {
@@ -133,8 +157,8 @@ impl Oracle {
         }
         let first = self.entry.max(FIRST_APPLIED.0) + 1;
         self.entry = applied_index;
-        let entries = log.read(first, applied_index + 1, u64::MAX);
-        for entry in entries.expect("it was applied from there") {
+        for index in first..=applied_index {
+            let entry = self.entry_of(log, index);
             let command = EntryDecoder::default()
                 .command(&entry)
                 .expect("it was applied");

@@ -7,6 +7,7 @@ use raft::eraftpb::{Message, MessageType};
 use rand::Rng as _;
 use stele::cluster::chores::expire_leases::counting_term;
 use stele::formats::entries::EntryDecoder;
+use stele::internals;
 use stele::proto::etcdserverpb::{LeaseRevokeRequest, Member};
 use stele::state::machine::command::{AuthChangeKind, Body, LeaseExpiry, Origin, Publish};
 use stele::state::machine::version::Version;
@@ -46,12 +47,23 @@ impl World {
             Event::Apply(..) if host.applies_from > self.around.clock.now() => {
                 self.plan(50 * MILLISECOND, event);
             }
+            Event::Apply(..)
+                if internals::is_installing(&life.stepped) && life.is_ahead_of_log() =>
+            {
+                self.plan(5 * MILLISECOND, event);
+            }
             Event::Apply(..) => {
                 life.is_apply_planned = false;
                 life.apply();
                 let applied = life.stepped.machine().applied();
                 self.mix(applied.0);
                 self.note(|| format!("member {number} has applied up to {applied:?}"));
+            }
+            Event::Flushed(..) if life.is_ahead_of_log() => {
+                if self.around.fault == Some(Fault::FlushBeforeLog) {
+                    internals::open_flush_gate(&life.engine);
+                }
+                self.plan(5 * MILLISECOND, event);
             }
             Event::Flushed(..) => {
                 if let Some(applied) = life.flushing.take() {
@@ -63,7 +75,7 @@ impl World {
             Event::Leave(..) => self.leave(at),
             Event::Chore(..) => self.chore(at),
             Event::Unreachable(_, _, peer) => life.inbox.unreachable(peer),
-            Event::Gone(_, _, peer) => stele::internals::peer_gone(&life.inbox, peer),
+            Event::Gone(_, _, peer) => internals::peer_gone(&life.inbox, peer),
             Event::SnapshotSent { peer, is_ok, .. } => {
                 life.inbox.snapshot_sent(peer, is_ok);
                 self.note(|| format!("the state of {number} has come to {peer}: {is_ok}"));

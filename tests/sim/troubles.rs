@@ -72,8 +72,10 @@ impl Troubles {
         }
     }
 
-    pub fn crashes_now(&self, rng: &mut StdRng) -> bool {
-        !self.is_steady && self.crash_one_in > 0 && rng.random_ratio(1, self.crash_one_in)
+    /// A store is rarely ahead of its log, so a crash is made more likely then.
+    pub fn crashes_now(&self, is_ahead_of_log: bool, rng: &mut StdRng) -> bool {
+        let weight = if is_ahead_of_log { 30 } else { 1 };
+        !self.is_steady && self.crash_one_in > 0 && rng.random_ratio(weight, self.crash_one_in)
     }
 }
 
@@ -200,6 +202,10 @@ impl World {
                 self.hosts[at].max_sync = self.rng.random_range(10 * MILLISECOND..3 * election);
                 self.note(|| format!("the disk of member {} is slow", at + 1));
                 let after = self.rng.random_range(500 * MILLISECOND..4 * SECOND);
+                if self.rng.random() {
+                    // By then, the store is probably ahead of the log.
+                    self.plan(after, Event::Trouble(Trouble::Crash(at)));
+                }
                 self.plan(after, Event::Trouble(Trouble::FastDisk(at)));
             }
             78..84 => {

@@ -22,9 +22,9 @@ use super::clients::{Answer, Client, Traffic};
 use super::clock::{Clock, MILLISECOND, SECOND};
 use super::ending::Ending;
 use super::holder::Holder;
-use super::host::{Host, Surroundings};
+use super::host::{Host, Life, Surroundings};
 use super::lasting::{Lasting, Step};
-use super::mixed::MemberList;
+use super::mixed::{MemberList, is_like_etcd};
 use super::network::Network;
 use super::oracle::{Counts, Oracle};
 use super::troubles::{Trouble, Troubles};
@@ -292,6 +292,7 @@ impl World {
         host.tick = self.rng.random_range(93..=107) * MILLISECOND;
         // Vary the election timeouts, because equal ones would split the vote forever.
         host.election_ticks = 10 + (self.rng.random_range(0..3) * 3 + id as usize) % 9;
+        host.applies_early = !is_like_etcd(self.seed, id);
         host.entries_per_flush = self.troubles.entries_per_flush;
         host.catch_up_entries = self.troubles.catch_up_entries;
         host.bootstrap();
@@ -315,9 +316,10 @@ impl World {
     }
 
     pub fn crash_host(&mut self, at: usize) {
-        if self.hosts[at].life.is_none() {
+        let Some(life) = &self.hosts[at].life else {
             return;
-        }
+        };
+        self.around.oracle.lock().counts.crashes_ahead += u64::from(life.is_ahead_of_log());
         for client in &mut self.clients {
             let asked = client.in_flight.take_if(|asked| asked.host == at);
             if let Some(asked) = asked {
@@ -431,7 +433,8 @@ impl World {
         if self.waits_for_hung_disk(&event) {
             return self.plan(100 * MILLISECOND, event);
         }
-        if self.troubles.crashes_now(&mut self.rng) && self.is_troubled() {
+        let is_ahead = member.life.as_ref().is_some_and(Life::is_ahead_of_log);
+        if self.troubles.crashes_now(is_ahead, &mut self.rng) && self.is_troubled() {
             if let Event::Deliver(_, message) = &event {
                 self.lose(host, message);
             }

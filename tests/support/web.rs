@@ -99,3 +99,13 @@ pub async fn fetch(address: &str, method: &str, path: &str) -> io::Result<(u16, 
     let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
     Ok((head.status.as_u16(), String::from_utf8_lossy(&body).into()))
 }
+
+/// The value of one series, which is named with its labels.
+pub async fn metric(address: &str, name: &str) -> io::Result<f64> {
+    let (_, page) = fetch(address, "GET", "/metrics").await?;
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let value = value.ok_or_else(|| io::Error::other(format!("there is no metric {name}")))?;
+    value.parse().map_err(io::Error::other)
+}

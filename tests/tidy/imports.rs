@@ -287,7 +287,12 @@ const CRATES: &[(&str, &[&str])] = &[
     ("librocksdb_sys", &["state/storage"]),
     (
         "raft",
-        &["cluster/consensus", "cluster/peers", "formats/wal"],
+        &[
+            "cluster/consensus",
+            "cluster/peers",
+            "formats/wal",
+            "internals",
+        ],
     ),
     (
         "protobuf",

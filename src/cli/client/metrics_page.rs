@@ -36,6 +36,10 @@ impl MetricsPage {
         self.0.lines().find_map(|line| line.strip_prefix(start))
     }
 
+    pub(super) fn sync_seconds(&self) -> Option<f64> {
+        self.after("stele_disk_sync_seconds ")?.parse().ok()
+    }
+
     pub(super) fn cannot_dial(&self, peer: u64) -> bool {
         self.after(&format!("stele_peer_dial_failing{{To=\"{peer:x}\"}} ")) == Some("1")
     }

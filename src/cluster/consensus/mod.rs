@@ -1,9 +1,9 @@
 //! Orders commands, makes them durable, and applies them.
 //!
 //! All members apply the commands in the same order. A command's reply is sent only after the
-//! change is durable and applied. After a failed write, no further write is accepted. The state
-//! machine (`machine`) defines what a command means, and `node` passes the command's effects on to
-//! the other modules.
+//! change is durable on a majority, and applied here. After a failed write, no further write is
+//! accepted. The state machine (`machine`) defines what a command means, and `node` passes the
+//! command's effects on to the other modules.
 //!
 //! | module | job |
 //! |---|---|

@@ -18,10 +18,9 @@ const COMMITTED_BYTES_PER_READY: u64 = 4 << 20;
 /// Limit on the size of the entries in one message to a follower, as in etcd.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
-/// Limit on unacknowledged messages per follower. When a follower reconnects, raft reads the
-/// entries for this many messages from disk at once. That is 32 MB, and delays heartbeats by some
-/// tens of milliseconds. Under load each message carries the proposals of one disk sync, so even
-/// with this limit the leader can be many syncs ahead of a follower.
+/// Limit on the unacknowledged entries per follower, in full messages: 32 MB. Smaller messages count
+/// by their size (`replica::in_flight`). When a follower reconnects, raft reads this much from disk
+/// at once, which delays heartbeats by some tens of milliseconds.
 const MAX_INFLIGHT_MESSAGES: usize = 32;
 
 // The messages in flight must fit in a peer's send queue. Otherwise the transport would drop some,

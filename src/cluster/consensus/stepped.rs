@@ -4,6 +4,7 @@
 //! disk and the ticks. It also flushes the store, which the trim thread does in production.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use super::error::ConsensusStartError;
 use super::proposer::Consensus;
@@ -14,6 +15,7 @@ use super::settings::ConsensusSettings;
 pub use super::threads::assembly::MemberParts;
 use super::threads::assembly::{Assembled, assemble};
 use crate::state::machine::Machine;
+use crate::state::storage::FlushGate;
 
 /// A member whose loops the caller runs step by step. See the [module documentation](self).
 pub struct Stepped {
@@ -30,9 +32,20 @@ impl Stepped {
         parts: MemberParts,
         configure: impl FnOnce(&mut raft::Config),
     ) -> Result<(Consensus, Stepped), ConsensusStartError> {
+        Stepped::start_with(settings, parts, None, configure)
+    }
+
+    /// With the store's `flush_gate`, the member applies entries early. The caller must then start no
+    /// flush while the gate is missing entries, because no other thread would open it.
+    pub(crate) fn start_with(
+        settings: &ConsensusSettings,
+        parts: MemberParts,
+        flush_gate: Option<Arc<FlushGate>>,
+        configure: impl FnOnce(&mut raft::Config),
+    ) -> Result<(Consensus, Stepped), ConsensusStartError> {
         let mut config = settings.raft_config(parts.machine.last_applied().index);
         configure(&mut config);
-        let mut member = assemble(settings, config, parts)?;
+        let mut member = assemble(settings, config, parts, flush_gate)?;
         member.drive.begin();
         let unreported = None;
         Ok((member.consensus.clone(), Stepped { member, unreported }))
@@ -71,12 +84,18 @@ impl Stepped {
     /// Tells the drive loop that the last write is durable.
     pub fn report_persisted(&mut self) {
         if let Some(persisted) = self.unreported.take() {
+            self.member.log_writer.release_flushes();
             self.send(DriveEvent::Persisted(persisted));
         }
     }
 
     pub fn has_apply_work(&self) -> bool {
         self.member.apply_loop.has_work()
+    }
+
+    #[cfg(feature = "internals")]
+    pub(crate) fn is_installing(&self) -> bool {
+        self.member.drive.is_installing()
     }
 
     /// Applies the queued entries.

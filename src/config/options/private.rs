@@ -22,6 +22,7 @@ pub(crate) struct PrivateOptions {
     pub(crate) restores_archive: bool,
     /// Empty without `--stele-archive-adopt-line`.
     pub(crate) adopted_line: String,
+    pub(crate) applies_before_sync: bool,
     pub(crate) has_eager_progress: bool,
     pub(crate) http2_server: Http2Server,
     pub(crate) fault_plan: FaultPlan,
@@ -42,6 +43,7 @@ impl PrivateOptions {
             max_repairs: values.get(flags::STELE_MAX_REPAIRS),
             restores_archive: values.get(flags::STELE_ARCHIVE_RESTORE),
             adopted_line: values.get(flags::STELE_ARCHIVE_ADOPT_LINE),
+            applies_before_sync: values.get(flags::STELE_APPLY_BEFORE_SYNC),
             has_eager_progress: values.get(flags::STELE_EAGER_PROGRESS),
             http2_server: http2_server(values)?,
             fault_plan: FaultPlan {

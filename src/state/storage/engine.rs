@@ -19,7 +19,7 @@ use super::generation::Generation;
 use super::options::{FLUSH_OVERHEAD_BYTES, Memory};
 use super::rewrite::{Rewrite, RewriteError, RewriteScope};
 use super::sizes::{EngineStats, Sizes};
-use super::{Batch, Column, OpenError, Settings, StorageError, workers};
+use super::{Batch, Column, FlushGate, OpenError, Settings, StorageError, workers};
 
 /// The state of a member. Any thread may read it, and the apply thread writes it.
 ///
@@ -160,6 +160,7 @@ impl Engine {
     /// files are on disk. Other threads can keep writing meanwhile.
     pub fn flush(&self) -> Result<(), StorageError> {
         self.check_not_failed()?;
+        self.flush_gate().check()?;
         let generation = self.generation();
         if self.unflushed_bytes.swap(0, Ordering::Relaxed) > 0 {
             // A removed member's directory is often deleted before the member has stopped. RocksDB
@@ -173,6 +174,10 @@ impl Engine {
             .map_err(|error| self.fail(error.into()))?;
         self.sizes.flushed(buffered_bytes);
         Ok(())
+    }
+
+    pub(crate) fn flush_gate(&self) -> &Arc<FlushGate> {
+        &self.memory.flush_gate
     }
 
     /// Bytes written since the last [`Engine::flush`] began. RocksDB may have

@@ -7,6 +7,7 @@
 //! when [`Engine::write`] returns and *durable* after the next [`Engine::flush`]. Flushes are
 //! atomic across columns, so a crash loses only whole batches from the end. Replaying the raft log
 //! restores those batches, because an entry is not trimmed until its changes have been flushed.
+//! A flush in turn waits until the log has its entries ([`FlushGate`]).
 
 mod batch;
 mod cached;
@@ -16,6 +17,7 @@ pub mod data_dir;
 mod disk;
 mod engine;
 mod error;
+mod flush_gate;
 mod garbage;
 mod generation;
 pub mod keys;
@@ -45,6 +47,7 @@ pub use engine::Engine;
 pub(crate) use engine::NextState;
 pub(crate) use error::is_io_error;
 pub use error::{OpenError, StorageError};
+pub(crate) use flush_gate::FlushGate;
 pub(crate) use garbage::Collection;
 pub(crate) use generation::Generation;
 pub(crate) use loading::bulk::Bulk;

@@ -11,6 +11,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Column;
 use super::disk::SpaceReserve;
+use super::flush_gate::FlushGate;
 use crate::limits::threads;
 
 /// The columns with most of the bytes. Their files often reach the last level without a rewrite.
@@ -88,6 +89,7 @@ pub(super) struct Memory {
     /// Bytes written since the last completed call of `Engine::flush`.
     pub(super) buffered_bytes: Arc<AtomicU64>,
     pub(super) reserve: Arc<SpaceReserve>,
+    pub(super) flush_gate: Arc<FlushGate>,
 }
 
 impl Memory {
@@ -108,6 +110,7 @@ impl Memory {
             write_buffers,
             buffered_bytes: Arc::default(),
             reserve: Arc::default(),
+            flush_gate: Arc::default(),
         }
     }
 

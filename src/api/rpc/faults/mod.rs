@@ -40,7 +40,7 @@ use tonic::{Result, Status};
 use super::access::{Call, Caller, Right};
 use super::grpc::BoxFuture;
 use super::services::{KvService, LeaseService};
-use super::status;
+use super::status::{self, Refusal};
 use crate::proto::faults as proto;
 use calls::InterceptedCall;
 pub(crate) use holders::MAX_LOST_TTL_SECONDS;
@@ -139,13 +139,14 @@ impl Faults {
     }
 
     /// Resolves with `leader_lost`, or when this member begins to pretend that it has no leader.
-    pub(super) fn or_outage(&self, leader_lost: BoxFuture<()>) -> BoxFuture<()> {
-        match self.injector() {
-            None => leader_lost,
-            Some(injector) => select(leader_lost, injector.next_outage())
-                .map(drop)
-                .boxed(),
-        }
+    pub(super) fn or_outage(&self, leader_lost: BoxFuture<Refusal>) -> BoxFuture<Refusal> {
+        let Some(injector) = self.injector() else {
+            return leader_lost;
+        };
+        let outage = injector.next_outage().map(|()| status::NO_LEADER);
+        select(leader_lost, outage)
+            .map(|first| first.factor_first().0)
+            .boxed()
     }
 
     pub(crate) async fn add_rule(&self, call: Call<proto::Rule>) -> Result<proto::RuleStatus> {

@@ -8,18 +8,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
-use futures_util::future::select;
 use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::{Code, Result, Status};
 
 use super::decoding::DecodingBudget;
 use super::io::CallIo;
+use super::leadership::StreamKind;
 use super::message::{self, MessageReader};
 use super::metadata::CallMetadata;
 use super::record::{CallRecord, Tally};
-use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming, leadership};
+use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming};
 use crate::api::rpc::access::Caller;
 use crate::api::rpc::api::{Api, RunMethod};
 use crate::api::rpc::status::{self, Refusal};
@@ -32,8 +31,8 @@ pub struct ActiveCall {
     reader: MessageReader,
     content_type: Cow<'static, [u8]>,
     deadline: Option<Instant>,
-    /// Resolves when the leader is lost. Set only for streams that require a leader (GEN-19).
-    leader_lost: Option<BoxFuture<()>>,
+    /// Resolves when the stream must end. Set only for streams that require a leader (GEN-19).
+    leader_lost: Option<BoxFuture<Refusal>>,
     /// The request, for as long as the call may be sent to another member.
     pub(super) detour: Option<Bytes>,
 }
@@ -91,17 +90,12 @@ impl ActiveCall {
             deadline: metadata
                 .timeout
                 .and_then(|timeout| now.checked_add(timeout)),
-            leader_lost: follows_leader
-                .then(|| api.faults.or_outage(leadership::lost(&api.consensus))),
+            leader_lost: follows_leader.then(|| {
+                api.faults
+                    .or_outage(StreamKind::of(method, metadata).ended(&api.consensus))
+            }),
             detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
         })
-    }
-
-    /// Makes `event` end the stream too, as the loss of the leader does.
-    pub(super) fn also_end_on(&mut self, event: BoxFuture<()>) {
-        if let Some(leader_lost) = self.leader_lost.take() {
-            self.leader_lost = Some(Box::pin(select(leader_lost, event).map(drop)));
-        }
     }
 
     /// The call has no timer, so its owner must poll it when this deadline passes.
@@ -221,14 +215,14 @@ impl ActiveCall {
     }
 
     fn interruption(&mut self, cx: &mut Context<'_>) -> Option<Refusal> {
-        if self.leader_lost.as_mut()?.as_mut().poll(cx).is_pending() {
+        let Poll::Ready(refusal) = self.leader_lost.as_mut()?.as_mut().poll(cx) else {
             return None;
-        }
+        };
         self.leader_lost = None;
         let Some(streaming) = self.unfinished_message() else {
-            return Some(status::NO_LEADER);
+            return Some(refusal);
         };
-        streaming.fail(status::NO_LEADER.into());
+        streaming.fail(refusal.into());
         None
     }
 
@@ -253,11 +247,15 @@ fn admit(
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     tally.client_version(record.method, metadata.client_api_version)?;
-    let lacks_leader = metadata.requires_leader
-        && (group.leader == 0
-            || leadership::is_lost(&api.consensus, record.method)
-            || api.faults.has_outage());
-    status::refuse_if(lacks_leader, status::NO_LEADER)
+    if !metadata.requires_leader {
+        return Ok(());
+    }
+
+    status::refuse_if(api.faults.has_outage(), status::NO_LEADER)?;
+    if record.method.is_unary() {
+        return status::refuse_if(group.leader == 0, status::NO_LEADER);
+    }
+    StreamKind::of(record.method, metadata).admit(api.consensus.serving_state())
 }
 
 fn refuse(transport: &mut impl CallIo, http_status: u16, content_type: &[u8], status: &Status) {

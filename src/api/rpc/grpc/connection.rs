@@ -15,7 +15,7 @@ use super::call::ActiveCall;
 use super::decoding::DecodingBudget;
 use super::detour::{CHECK_PERIOD, Detours};
 use super::io::{CallIo, Headers};
-use super::leadership::{Alternative, KEEP_ALIVE, WATCH};
+use super::leadership::{KEEP_ALIVE, WATCH};
 use super::metadata::CallMetadata;
 use super::record::Tally;
 use crate::api::rpc::api::Api;
@@ -33,7 +33,6 @@ pub struct GrpcConnection {
     tally: Tally,
     /// Set while the member sends calls away.
     detours: Option<Detours>,
-    alternative: Alternative,
 }
 
 /// All gRPC services. Cheap to clone.
@@ -71,7 +70,6 @@ impl GrpcServices {
             batch: ProposalBatch::new(self.api.consensus.clone()),
             tally: Tally::default(),
             detours: None,
-            alternative: Alternative::default(),
         }
     }
 }
@@ -82,9 +80,7 @@ impl GrpcConnection {
         let consensus = &self.services.api.consensus;
         let cannot_serve = consensus.redirects_clients();
         if !cannot_serve && !consensus.prefers_others() {
-            if self.detours.take().is_some() {
-                self.alternative.set_known(false);
-            }
+            self.detours = None;
             return false;
         }
         let detours = self.detours.get_or_insert_with(|| Detours::new(now));
@@ -94,9 +90,7 @@ impl GrpcConnection {
         let Some(request) = call.detour.take() else {
             return false;
         };
-        let is_granted = detours.grant(&request, call.deadline(), now);
-        self.alternative.set_known(detours.have_succeeded(now));
-        is_granted
+        detours.grant(&request, call.deadline(), now)
     }
 }
 
@@ -109,7 +103,6 @@ impl Service for GrpcConnection {
         let connection = Some(Arc::clone(&self.connection));
         let api = &self.services.api;
         let is_go_stream = metadata.requires_leader && metadata.is_of_go_client();
-        let is_go_watch = is_go_stream && head.path() == WATCH.as_bytes();
         if is_go_stream && api.consensus.redirects_clients() {
             let serving_state = api.consensus.serving_state();
             let now = stream.now();
@@ -117,20 +110,14 @@ impl Service for GrpcConnection {
             if serving_state.is_cut_off && head.path() == KEEP_ALIVE.as_bytes() {
                 detours.pause(now);
             }
-            let ends_watches =
-                serving_state.is_cut_off || self.alternative.is_better(serving_state);
-            if is_go_watch && ends_watches && detours.grant_watch() {
+            if head.path() == WATCH.as_bytes() && detours.grant_watch() {
                 stream.reset(ErrorCode::RefusedStream);
                 return None;
             }
         }
         let decoding = self.services.decoding;
         let tally = &mut self.tally;
-        let mut call = ActiveCall::open(api, decoding, &metadata, connection, stream, tally)?;
-        if is_go_watch {
-            call.also_end_on(self.alternative.when_better(&api.consensus));
-        }
-        Some(call)
+        ActiveCall::open(api, decoding, &metadata, connection, stream, tally)
     }
 
     fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>) {

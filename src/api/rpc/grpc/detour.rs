@@ -31,9 +31,6 @@ const DEADLINE_MILLIS: u128 = 100;
 /// A call that has not come back within this time has found another member.
 const FORGET_AFTER: Duration = Duration::from_secs(1);
 
-/// So many such calls show that the client has another member. One may just have been cancelled.
-const MIN_DEPARTED: usize = 3;
-
 /// The Go client reopens a failed keep-alive stream after 500 ms.
 const PAUSE: Duration = Duration::from_millis(750);
 
@@ -47,17 +44,11 @@ pub(super) struct Detours {
     calls: HashMap<u64, Detour>,
     pause_ends: Instant,
     has_reset_watch: bool,
-    /// The calls that were sent away once, had time to come back, and did not.
-    departed: usize,
-    /// When `departed` reached [`MIN_DEPARTED`].
-    convinced_at: Option<Instant>,
     /// Whether some call has found no other member.
     pub(super) has_failed: bool,
 }
 
 enum Detour {
-    /// The call was sent away once, and its deadline leaves it time to come back.
-    Once(Instant),
     Since(Instant),
     Failed,
 }
@@ -70,14 +61,12 @@ impl Detours {
             calls: HashMap::new(),
             pause_ends: now,
             has_reset_watch: false,
-            departed: 0,
-            convinced_at: None,
             has_failed: false,
         }
     }
 
-    /// Whether to reset a new watch stream. Every second one gets "no leader" instead, so that a
-    /// client without a better member learns the reason.
+    /// Whether to reset a new watch stream. Every second one is treated as usual, because the
+    /// client may know no better member.
     pub(super) fn grant_watch(&mut self) -> bool {
         self.has_reset_watch = !self.has_reset_watch;
         self.has_reset_watch
@@ -90,13 +79,6 @@ impl Detours {
 
     pub(super) fn is_paused(&self, now: Instant) -> bool {
         now < self.pause_ends
-    }
-
-    /// Whether the calls so far show that the client has a member that serves it. The calls that
-    /// are still searching get the time to disprove that.
-    pub(super) fn have_succeeded(&self, now: Instant) -> bool {
-        let has_lasted = |since: Instant| now >= since + SEARCH_TIME;
-        self.convinced_at.is_some_and(has_lasted) && !self.has_failed
     }
 
     /// Whether to send this call away.
@@ -112,17 +94,11 @@ impl Detours {
         if self.calls.len() >= MAX_CALLS {
             return false;
         }
-        let new = match deadline.is_none_or(|time| time > now + SEARCH_TIME) {
-            true => Detour::Once(now),
-            false => Detour::Since(now),
-        };
         let deadline = deadline.map(|time| (time - self.began).as_millis() / DEADLINE_MILLIS);
         let key = self.calls.hasher().hash_one((request, deadline));
         let detour = match self.calls.get(&key) {
-            None => new,
-            Some(&(Detour::Once(first) | Detour::Since(first))) if now < first + SEARCH_TIME => {
-                Detour::Since(first)
-            }
+            None => Detour::Since(now),
+            Some(&Detour::Since(first)) if now < first + SEARCH_TIME => Detour::Since(first),
             Some(_) => Detour::Failed,
         };
         let is_searching = !matches!(detour, Detour::Failed);
@@ -134,16 +110,9 @@ impl Detours {
     fn forget_old_calls(&mut self, now: Instant) {
         self.last_cleanup = now;
         self.calls.retain(|_, detour| match *detour {
-            Detour::Once(first) if now >= first + FORGET_AFTER => {
-                self.departed += 1;
-                false
-            }
-            Detour::Once(_) | Detour::Failed => true,
+            Detour::Failed => true,
             Detour::Since(first) => now < first + FORGET_AFTER,
         });
-        if self.departed >= MIN_DEPARTED {
-            self.convinced_at.get_or_insert(now);
-        }
     }
 }
 
@@ -163,7 +132,7 @@ mod tests {
             assert_eq!(granted.count(), 12);
             assert!(detours.grant(b"b", deadline, began + 1000 * BACKOFF));
             assert!(detours.grant(b"c", deadline, began + 2000 * BACKOFF));
-            assert!(!detours.have_succeeded(began + 3000 * BACKOFF));
+            assert!(detours.has_failed);
         }
     }
 
@@ -175,24 +144,5 @@ mod tests {
             assert!(detours.grant(b"a", Some(now + Duration::from_secs(5)), now));
         }
         assert!(detours.calls.len() <= 21);
-    }
-
-    #[test]
-    fn only_calls_that_could_have_come_back_show_another_member() {
-        let second = Duration::from_secs(1);
-        // The timeout of each call, and how often it arrives before it ends.
-        for (timeout, attempts, expected) in
-            [(second, 1, true), (second, 4, false), (BACKOFF, 1, false)]
-        {
-            let began = Instant::now();
-            let mut detours = Detours::new(began);
-            for first in (0..10).map(|number| began + number * second) {
-                for attempt in 0..attempts {
-                    assert!(detours.grant(b"a", Some(first + timeout), first + attempt * BACKOFF));
-                }
-            }
-            let found = detours.have_succeeded(began + 10 * second);
-            assert_eq!(found, expected, "{timeout:?} {attempts}");
-        }
     }
 }

@@ -1,60 +1,67 @@
-//! Refuses and ends `require-leader` streams on a member that is cut off (GEN-19).
+//! Refuses and ends streams with `require-leader` on a member that cannot serve them (GEN-19).
 //!
-//! A stalled disk only delays a watch, as on etcd. Ending the watch would make a client without
-//! another member list everything again. So that needs evidence of an [`Alternative`].
+//! etcd's Go client takes "no leader" as final. So a stream gets that error only where it would on
+//! etcd: not for a stalled disk, a short cut or an early election. A stream that should only move to
+//! another member ends as it does at an orderly stop, after which that client opens it again.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use super::detour::CHECK_PERIOD;
+use super::metadata::CallMetadata;
 use super::{BoxFuture, Method};
+use crate::api::rpc::status::{self, Refusal};
 use crate::cluster::consensus::{Consensus, ServingState};
 
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// Resolves when the streams must end.
-pub(super) fn lost(consensus: &Consensus) -> BoxFuture<()> {
-    let consensus = consensus.clone();
-    Box::pin(async move {
-        consensus
-            .wait_for_serving_state(|serving_state| serving_state.is_cut_off)
-            .await;
-    })
+/// A stream that requires a leader.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum StreamKind {
+    GoKeepAlive,
+    GoWatch,
+    Other,
 }
 
-pub(super) fn is_lost(consensus: &Consensus, method: &Method) -> bool {
-    !method.is_unary() && consensus.serving_state().is_cut_off
-}
-
-/// Another member that serves the client of one connection. It is known once the calls that were
-/// sent away have stayed away.
-#[derive(Clone, Default)]
-pub(super) struct Alternative {
-    is_known: Arc<AtomicBool>,
-}
-
-impl Alternative {
-    pub(super) fn set_known(&self, is_known: bool) {
-        self.is_known.store(is_known, Ordering::Relaxed);
+impl StreamKind {
+    pub(super) fn of(method: &Method, metadata: &CallMetadata<'_>) -> StreamKind {
+        match method.path {
+            KEEP_ALIVE if metadata.is_of_go_client() => StreamKind::GoKeepAlive,
+            WATCH if metadata.is_of_go_client() => StreamKind::GoWatch,
+            _ => StreamKind::Other,
+        }
     }
 
-    /// Whether the client's watches should move there.
-    pub(super) fn is_better(&self, serving_state: ServingState) -> bool {
-        serving_state.is_unready() && self.is_known.load(Ordering::Relaxed)
+    /// A watch that comes back to a stalled disk is admitted: its client knows no better member.
+    pub(super) fn admit(self, state: ServingState) -> Result<(), Refusal> {
+        status::refuse_if(state.ends_streams, status::NO_LEADER)?;
+        status::refuse_if(
+            self == StreamKind::GoKeepAlive && self.should_move(state),
+            status::STOPPED,
+        )?;
+        status::refuse_if(state.refuses_streams, status::NO_LEADER)
     }
 
-    /// Resolves when [`Alternative::is_better`] holds.
-    pub(super) fn when_better(&self, consensus: &Consensus) -> BoxFuture<()> {
-        let alternative = self.clone();
+    /// Resolves with the error that ends the stream.
+    pub(super) fn ended(self, consensus: &Consensus) -> BoxFuture<Refusal> {
         let consensus = consensus.clone();
+        // A watch that was admitted during a stall stays until the next one.
+        let mut may_move = !self.should_move(consensus.serving_state());
+        let must_end = move |state: ServingState| {
+            may_move |= !self.should_move(state);
+            state.ends_streams || (may_move && self.should_move(state))
+        };
         Box::pin(async move {
-            while !alternative.is_better(consensus.serving_state()) {
-                consensus
-                    .wait_for_serving_state(ServingState::is_unready)
-                    .await;
-                tokio::time::sleep(CHECK_PERIOD).await;
+            consensus.wait_for_serving_state(must_end).await;
+            match consensus.serving_state().ends_streams {
+                true => status::NO_LEADER,
+                false => status::STOPPED,
             }
         })
+    }
+
+    fn should_move(self, state: ServingState) -> bool {
+        match self {
+            StreamKind::GoKeepAlive => state.is_cut_off,
+            StreamKind::GoWatch => state.is_stalled && state.redirects_clients,
+            StreamKind::Other => false,
+        }
     }
 }

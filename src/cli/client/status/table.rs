@@ -14,6 +14,9 @@ const MAX_COLUMNS: usize = 100;
 /// Fits an id, and `999 MB of 2.1 GB`. A name may take what the other cells leave.
 const MAX_CELL_COLUMNS: usize = 16;
 
+/// The threshold of the alert `SteleSlowDisk`: ten times what a good disk needs at worst.
+const SLOW_SYNC_SECONDS: f64 = 0.1;
+
 const GAP: &str = "  ";
 
 const HEADERS: [&str; 7] = ["NAME", "ID", "ROLE", "SERVER", "LAG", "SPACE", "TROUBLE"];
@@ -44,6 +47,7 @@ pub(super) fn render(sightings: &[Sighting]) -> String {
             continue;
         }
         let mut troubles = troubles(sighting);
+        troubles.extend(slow_disk(sighting));
         troubles.extend(dial_failure(sighting, sightings));
         let (words, explained): (IndexSet<_>, Vec<_>) = troubles.into_iter().unzip();
         notes.extend(explained);
@@ -128,6 +132,16 @@ fn troubles(sighting: &Sighting) -> Vec<(&'static str, String)> {
         Reading::Failed(error) => vec![("no status", note(&error.to_string()))],
         Reading::NotStarted => vec![("not started", note("it was added, but has not joined yet"))],
     }
+}
+
+fn slow_disk(sighting: &Sighting) -> Option<(&'static str, String)> {
+    let seconds = sighting.vitals()?.page.sync_seconds()?;
+    let note = format!(
+        "{}: a sync takes {seconds:.1} s. Writes wait for this disk whenever the other members are \
+         no majority.",
+        name(sighting)
+    );
+    (seconds > SLOW_SYNC_SECONDS).then_some(("slow disk", note))
 }
 
 /// The trouble of a member that cannot dial peers which are known to run.
@@ -335,6 +349,21 @@ c\\x1b[J: timeout
             table.contains("a: it cannot dial answers, calls;"),
             "{table}"
         );
+    }
+
+    #[test]
+    fn a_slow_disk_is_a_trouble() {
+        for (seconds, is_slow) in [("0.004", false), ("0.2013", true)] {
+            let mut sighting = answering(1, "a", "stele", 1, &[]);
+            let Reading::Answered(vitals) = &mut sighting.reading else {
+                unreachable!()
+            };
+            vitals.page = MetricsPage(format!("stele_disk_sync_seconds {seconds}"));
+
+            let table = render(&[sighting]);
+            assert_eq!(table.contains("slow disk"), is_slow, "{table}");
+            assert_eq!(table.contains("a: a sync takes 0.2 s"), is_slow, "{table}");
+        }
     }
 
     #[test]

@@ -414,7 +414,7 @@ impl Consensus {
         self.inner.shared.serving_state.redirects_clients()
     }
 
-    pub(crate) async fn wait_for_serving_state(&self, is_wanted: fn(ServingState) -> bool) {
+    pub(crate) async fn wait_for_serving_state(&self, is_wanted: impl FnMut(ServingState) -> bool) {
         self.inner.shared.serving_state.wait_for(is_wanted).await;
     }
 

@@ -1,6 +1,6 @@
 //! Proposals and readers that the drive loop (the loop that runs raft) has not taken yet.
 //!
-//! Only the first item in a queue wakes the loop. While the log is being synced, the proposal queue
+//! Only the first item in a queue wakes the loop. While a sole voter syncs, the proposal queue
 //! is *muted*: new proposals do not wake the loop, because the loop checks the queue after the sync
 //! anyway.
 

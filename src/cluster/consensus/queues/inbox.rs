@@ -15,9 +15,9 @@ use super::channel::{Receiver, Sender, bounded};
 use crate::cluster::consensus::replica::Progress;
 use crate::state::machine::Conf;
 
-/// Limit on queued messages from peers. Raft keeps some tens of appends in flight per peer, plus
-/// heartbeats and responses.
-pub(in crate::cluster::consensus) const MAX_MESSAGES: usize = 4096;
+/// Limit on queued messages from peers. After a pause of the network, a whole window of tiny appends
+/// can arrive at once.
+pub(in crate::cluster::consensus) const MAX_MESSAGES: usize = 1 << 17;
 
 /// Limit on the total size of the entries in queued messages: a few dozen full appends. A longer
 /// queue would not help a drive loop that is this far behind.

@@ -4,8 +4,8 @@
 //! ```text
 //!  log   ─────────────┬──────────────┬───────────────┬──────────────┬─────────┐
 //!                  trimmed        applied           sent        committed    last
-//!                                    │ in the apply  │ held, or not │
-//!                                    │ queue         │ durable yet  │
+//!                                    │ in the apply  │ held back    │
+//!                                    │ queue         │              │
 //! ```
 
 use std::collections::VecDeque;
@@ -63,7 +63,11 @@ impl Applying {
 
     /// Whether a membership change may be among the entries that were not passed on yet.
     pub(super) fn may_have_unsent_conf(&self) -> bool {
-        self.last_conf_index > self.sent
+        self.may_have_conf_after(self.sent)
+    }
+
+    pub(super) fn may_have_conf_after(&self, index: u64) -> bool {
+        self.last_conf_index > index
     }
 
     /// The index of the first change that was passed on, but is not in effect in raft.

@@ -74,6 +74,10 @@ impl Backlog {
         }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= MAX_BYTES
     }

@@ -1,7 +1,7 @@
 //! When a member starts an election. These rules change only the timing, never who may win.
 //!
-//! - A member whose leader's process is gone asks for pre-votes at once. The other voters ignore
-//!   the request unless they have seen the same, so one member's mistake deposes no leader.
+//! - A member whose leader has crashed or was removed asks for pre-votes at once. The other voters
+//!   ignore the request unless they have seen the same, so one member's mistake deposes no leader.
 //! - A member that has voted gives the other voters time to write their votes.
 //! - A member retries early if that discards no vote which could still elect it.
 
@@ -44,7 +44,7 @@ impl Election {
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    /// Reports that a peer's connections have closed and that its port refuses new ones.
+    /// Reports that a peer was removed, or that its connections have closed and its port refuses.
     pub(in crate::cluster::consensus) fn peer_gone(&mut self, id: u64) {
         if !self.has_pre_vote || self.is_leader() || self.node.raft.leader_id != id {
             return;

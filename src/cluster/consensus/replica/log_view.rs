@@ -1,7 +1,7 @@
 //! Raft's view of the log: the stored entries, followed by recent ones in memory.
 //!
 //! An entry stays in memory until it is durable and committed. The total size of those entries is
-//! bounded by the limit on proposals in flight and by raft's limit on messages in flight.
+//! bounded by the limits on the proposals in flight and on the unfinished writes (`backlog`).
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -263,7 +263,7 @@ impl<L: StoredLog> Storage for LogView<L> {
 }
 
 /// An upper bound on the entry's encoded size. It is cheaper to compute than the exact size.
-fn entry_bytes(entry: &Entry) -> u64 {
+pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     const MAX_OTHER_FIELDS_BYTES: usize = 32;
     (entry.data.len() + entry.context.len() + MAX_OTHER_FIELDS_BYTES) as u64
 }

@@ -33,7 +33,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// If this member leads, starts a transfer to the responsive voter with the longest log.
     pub fn step_aside(&mut self) {
-        if let Some(to) = self.best_successor() {
+        if let Some(&to) = self.successors().first() {
             self.transfer_leadership(to);
         }
     }
@@ -52,9 +52,23 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Passes the membership changes that are due to raft.
     pub(super) fn apply_confs(&mut self) {
         while let Some((index, conf)) = self.applying.take_due_conf(self.writes.persisted()) {
+            let followed = self.followed_voter();
             self.set_members(&conf);
             self.applied(index);
+
+            if let Some(leader) = followed.filter(|leader| !conf.voters.contains(leader)) {
+                // The leader's last heartbeats would end the election.
+                self.removed_leader = Some(leader);
+                self.peer_gone(leader);
+            }
         }
+    }
+
+    /// This follower's leader, unless raft's member list is too old to have it as a voter.
+    fn followed_voter(&self) -> Option<u64> {
+        let raft = &self.node.raft;
+        let is_voter = raft.prs().conf().voters().contains(raft.leader_id);
+        (is_voter && !self.is_leader()).then_some(raft.leader_id)
     }
 
     /// Updates raft's member list to match the machine's. The two differ by at most one change.
@@ -68,12 +82,6 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let is_removed =
             change.node_id == self.id && change.get_change_type() == ConfChangeType::RemoveNode;
         if is_removed && self.is_leader() {
-            if let Some(successor) = self.best_successor() {
-                // The successor must first learn that the removal is committed. Otherwise, in a
-                // group of two, the successor would still need this member's vote.
-                self.node.raft.bcast_append();
-                self.node.raft.send_timeout_now(successor);
-            }
             // Raft forgets what each voter has matched when it steps down.
             self.farewell = Some(self.farewell_to(&conf.voters));
             // Raft panics if its leader is not a member.
@@ -121,10 +129,6 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         {
             self.urgent.extend_from_slice(&farewell.heartbeats);
         }
-    }
-
-    fn best_successor(&self) -> Option<u64> {
-        self.successors().first().copied()
     }
 
     /// The other voters that respond, the one with the longest matching log first.

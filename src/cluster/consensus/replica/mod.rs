@@ -27,9 +27,11 @@
 //! - A command that was lost with its leader is proposed again, and a read is repeated.
 //! - Elections start earlier when the leader's process is gone, and later on slow disks.
 //! - A leader resigns if it is not part of a sound majority, and the other voters may be one.
-//! - Messages that promise nothing do not wait for the disk.
+//! - Messages that promise nothing do not wait for the disk. Nor do committed entries, if the caller
+//!   allows that (`early_apply`).
 //! - Some messages that tell nothing new are left out (`shortcuts`).
-//! - A removed leader repeats its commit index for an election timeout.
+//! - A removed leader repeats its commit index for an election timeout. Its followers elect a
+//!   successor at once.
 //! - Committed entries can be held back while the machine is busy. Heartbeats, votes and appends
 //!   go on meanwhile.
 //! - A read index request that a peer repeats counts as a new request.
@@ -53,12 +55,15 @@
 //! | `serving_state` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
 //! | `log_view` | the log as raft sees it |
+//! | `in_flight` | the size of the appends that each follower has not acknowledged |
 //! | `trimming`, `transfers` | which applied entries the peers still need |
 
 mod applying;
 mod backlog;
+mod early_apply;
 mod elections;
 mod held;
+mod in_flight;
 mod log_loss;
 mod log_view;
 mod members;
@@ -90,6 +95,7 @@ use backlog::Backlog;
 pub(super) use backlog::MAX_WRITES;
 use elections::Election;
 use held::HeldMessages;
+use in_flight::Windows;
 pub(super) use log_loss::LogLoss;
 use log_loss::StartedPeers;
 pub(super) use log_view::LogView;
@@ -102,7 +108,7 @@ pub use proposals::{Cancellable, Proposal};
 use reads::{ForwardedReads, ReadRounds};
 use resigning::Resigning;
 pub(crate) use serving_state::ServingState;
-use serving_state::{Contact, StuckTimer};
+use serving_state::{ApplyLag, Contact, StuckTimer};
 use transfers::Transfers;
 use trimming::Trimming;
 pub use writes::LogWrite;
@@ -144,11 +150,13 @@ pub struct Replica<L: StoredLog, W, R> {
     id: u64,
     election_ticks: u64,
     has_pre_vote: bool,
+    has_early_apply: bool,
     tick: u64,
     election: Election,
     resigning: Resigning,
     contact: Contact,
     stuck_timer: StuckTimer,
+    apply_lag: ApplyLag,
     started_peers: StartedPeers,
 
     // Input that waits for raft.
@@ -166,11 +174,14 @@ pub struct Replica<L: StoredLog, W, R> {
     /// A heartbeat response that waits for the next tick.
     late_response: Option<Message>,
     farewell: Option<Farewell>,
+    /// The last leader whose removal this member has applied. Its messages are ignored.
+    removed_leader: Option<u64>,
     last_role: Role,
 
     // What the peers need.
     /// The tick of each peer's last message.
     last_message_ticks: FxHashMap<u64, u64>,
+    windows: Windows,
     transfers: Transfers,
     trimming: Trimming,
 }
@@ -207,11 +218,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             id,
             election_ticks: config.election_tick as u64,
             has_pre_vote: config.pre_vote,
+            has_early_apply: false,
             tick: 0,
             election: Election::default(),
             resigning: Resigning::default(),
             contact: Contact::default(),
             stuck_timer: StuckTimer::default(),
+            apply_lag: ApplyLag::default(),
             started_peers,
             proposals: Proposals::new(),
             reads: ReadRounds::new(id, start.run, start.read_retry_ticks),
@@ -223,8 +236,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             urgent: Vec::new(),
             late_response: None,
             farewell: None,
+            removed_leader: None,
             last_role,
             last_message_ticks: FxHashMap::default(),
+            windows: Windows::default(),
             transfers: Transfers::default(),
             trimming: Trimming::new(start.catch_up_entries),
         })
@@ -250,6 +265,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Queues linearizable reads for the next read index request.
     pub fn read(&mut self, readers: Vec<R>) {
         self.reads.add(readers);
+    }
+
+    /// Whether readers wait for the end of an earlier round, although another round could begin.
+    pub(super) fn has_delayed_readers(&self) -> bool {
+        self.reads.can_overlap() && self.can_request_read_index()
+    }
+
+    /// The number of the last read index request.
+    pub(super) fn last_read_request(&self) -> u64 {
+        self.reads.last_request()
     }
 
     /// Records that the machine has applied all entries up to `index`.
@@ -306,6 +331,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
         self.backlog.tick();
         self.tick_stuck_timer();
+        self.tick_apply_lag(applied);
         self.tick_raft();
         self.tick_contact();
         if let Some(response) = self.late_response.take() {

@@ -87,6 +87,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         for message in output.messages.iter_mut().chain(after_write) {
             ForwardedReads::restore_context(message);
             self.started_peers.mark_if_started(message);
+            self.count_in_flight(message);
         }
         Some(output)
     }
@@ -100,15 +101,17 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             return (!messages.is_empty()).then(|| ReadyOutput::sending(messages));
         }
 
-        let log = &mut self.node.raft.raft_log;
-        let persisted = log.persisted;
-        let committed = log.committed;
-        if self.applying.is_held() {
-            // Raft 0.7 cannot be told to keep committed entries, but it hands out only persisted
-            // ones. So hide the held entries' persistence while raft builds its `Ready`.
-            log.persisted = persisted.min(self.applying.sent());
-            self.node.mut_store().forget_to(committed.min(persisted));
-        }
+        // Durable entries leave memory once the machine has them, or cannot take them.
+        let persisted = self.durable_index();
+        let unneeded = match self.applying.is_held() {
+            true => self.node.raft.raft_log.committed,
+            false => self.applying.sent(),
+        };
+        self.node.mut_store().forget_to(unneeded.min(persisted));
+
+        // Raft 0.7 hands out exactly the committed entries up to `persisted`. It uses that field for
+        // nothing else while it builds a `Ready`.
+        self.node.raft.raft_log.persisted = self.apply_limit();
         let ready = self.has_output().then(|| self.node.ready());
         self.node.raft.raft_log.persisted = persisted;
         Some(self.take_ready(ready?))
@@ -248,6 +251,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.last_role = role;
             if role.role != StateRole::Leader {
                 self.transfers.clear();
+                self.windows.clear();
             }
             output.role = Some(role);
             self.reads.leader_changed(role.leader, role.term);
@@ -263,7 +267,6 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             return Vec::new();
         };
         self.applying.send(&committed, self.writes.issued());
-        self.node.mut_store().forget_to(last.index);
         let term = last.term;
         let with_waiter = |entry| {
             let waiter = self.proposals.take_waiter(&entry);

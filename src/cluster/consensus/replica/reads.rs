@@ -2,12 +2,19 @@
 //!
 //! The leader responds with its commit index once a majority has confirmed its leadership.
 //! The readers continue when that index is applied here. Readers that arrive during a round
-//! wait for the next one (GEN-14).
+//! need the next one (GEN-14). That begins when no round runs, or earlier if the caller lets rounds
+//! overlap. A response ends every round that began before its request was sent.
 //!
 //! Each request has a unique context, even across retries and restarts. Otherwise raft could treat
 //! the confirmation of an earlier request as confirming a later request (etcd-io/raft #397).
 
+use std::collections::VecDeque;
+
 use raft::eraftpb::{Message, MessageType};
+
+/// Bounds the requests to a leader that does not respond. At about one round a millisecond, only
+/// members in different regions reach it.
+const MAX_ROUNDS: usize = 64;
 
 /// Makes the contexts of the peers' requests unique, because etcd before its pull request 21399
 /// repeats a context when it retries. The leader appends a counter to each context, and removes the
@@ -47,7 +54,8 @@ pub(super) struct ReadRounds<R> {
     last_request: u64,
     /// The readers that wait for the next round to begin.
     waiting: Vec<R>,
-    round: Option<Round<R>>,
+    /// The running rounds, oldest first.
+    rounds: VecDeque<Round<R>>,
     /// The number of ticks that readers have waited for a round to begin.
     stalled_ticks: u64,
 }
@@ -55,8 +63,8 @@ pub(super) struct ReadRounds<R> {
 /// The readers for which a read index request has been sent.
 struct Round<R> {
     readers: Vec<R>,
-    /// The number of the round's first request. A response to that request or to any retry ends the
-    /// round, because all these requests were sent after the readers arrived.
+    /// The number of the round's first request. A response to that request or to any later one ends
+    /// the round, because all these requests were sent after the readers arrived.
     first_request: u64,
     began_at_tick: u64,
     asked_at_tick: u64,
@@ -74,7 +82,7 @@ impl<R> ReadRounds<R> {
             retry_ticks: retry_ticks.max(1),
             last_request: 0,
             waiting: Vec::new(),
-            round: None,
+            rounds: VecDeque::new(),
             stalled_ticks: 0,
         }
     }
@@ -89,19 +97,28 @@ impl<R> ReadRounds<R> {
 
     /// Whether a round can begin: readers are waiting, and no round is running.
     pub(super) fn is_due(&self) -> bool {
-        self.round.is_none() && !self.waiting.is_empty()
+        self.rounds.is_empty() && !self.waiting.is_empty()
+    }
+
+    /// Whether readers are waiting, and could get a round beside the running ones.
+    pub(super) fn can_overlap(&self) -> bool {
+        !self.waiting.is_empty() && (1..MAX_ROUNDS).contains(&self.rounds.len())
+    }
+
+    pub(super) fn last_request(&self) -> u64 {
+        self.last_request
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.round.is_none() && self.waiting.is_empty()
+        self.rounds.is_empty() && self.waiting.is_empty()
     }
 
     /// Begins a round, and returns the context for its first read index request.
     pub(super) fn begin(&mut self, leader: u64, term: u64, tick: u64) -> Vec<u8> {
-        debug_assert!(self.round.is_none(), "only one round runs at a time");
+        debug_assert!(self.rounds.len() < MAX_ROUNDS);
         let context = self.next_context();
         self.stalled_ticks = 0;
-        self.round = Some(Round {
+        self.rounds.push_back(Round {
             readers: std::mem::take(&mut self.waiting),
             first_request: self.last_request,
             began_at_tick: tick,
@@ -112,25 +129,24 @@ impl<R> ReadRounds<R> {
         context
     }
 
-    /// Drops readers that have given up. Returns the context for a new request if the round
-    /// has waited for `retry_ticks`.
+    /// Drops readers that have given up. Returns the context for a new request if the oldest
+    /// round has waited for `retry_ticks`.
     pub(super) fn retry(
         &mut self,
         tick: u64,
         has_given_up: impl Fn(&R) -> bool,
     ) -> Option<Vec<u8>> {
         self.waiting.retain(|reader| !has_given_up(reader));
-        let round = self.round.as_mut()?;
-        if tick < round.asked_at_tick + self.retry_ticks {
+        if tick < self.rounds.front()?.asked_at_tick + self.retry_ticks {
             return None;
         }
-        round.readers.retain(|reader| !has_given_up(reader));
-        if round.readers.is_empty() {
-            self.round = None;
-            return None;
-        }
-        round.asked_at_tick = tick;
-        Some(self.next_context())
+
+        self.rounds.retain_mut(|round| {
+            round.asked_at_tick = tick;
+            round.readers.retain(|reader| !has_given_up(reader));
+            !round.readers.is_empty()
+        });
+        (!self.rounds.is_empty()).then(|| self.next_context())
     }
 
     /// Counts a tick. Returns true every `retry_ticks` while readers wait for a round to begin.
@@ -143,28 +159,31 @@ impl<R> ReadRounds<R> {
         self.stalled_ticks.is_multiple_of(self.retry_ticks)
     }
 
-    /// Ends the round if this context belongs to it, and returns its readers.
+    /// Ends the rounds that the response with this context answers, and returns their readers.
     pub(super) fn answered(&mut self, context: &[u8]) -> Option<Vec<R>> {
         let request = self.request_of(context)?;
-        self.round
-            .take_if(|round| request >= round.first_request)
-            .map(|round| round.readers)
+        let count = self
+            .rounds
+            .partition_point(|round| round.first_request <= request);
+        let mut ended = self.rounds.drain(..count);
+        let mut readers = ended.next()?.readers;
+        readers.extend(ended.flat_map(|round| round.readers));
+        Some(readers)
     }
 
-    /// The age of the running round, or 0.
+    /// The age of the oldest running round, or 0.
     pub(super) fn round_ticks(&self, tick: u64) -> u64 {
-        self.round
-            .as_ref()
+        self.rounds
+            .front()
             .map_or(0, |round| tick - round.began_at_tick)
     }
 
-    /// If the round began under another leader, its readers join the next round.
+    /// If a round began under another leader, all readers join the next round.
     pub(super) fn leader_changed(&mut self, leader: u64, term: u64) {
-        let ended = self
-            .round
-            .take_if(|round| leader != 0 && (round.leader != leader || round.term != term));
-        if let Some(round) = ended {
-            self.waiting.extend(round.readers);
+        let is_outdated = |round: &Round<R>| round.leader != leader || round.term != term;
+        if leader != 0 && self.rounds.iter().any(is_outdated) {
+            let readers = self.rounds.drain(..).flat_map(|round| round.readers);
+            self.waiting.extend(readers);
         }
     }
 

@@ -36,13 +36,16 @@ enum Voter {
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Raft ignores `reject` in a heartbeat response. Here it means that the sender's disk is late.
-    pub(super) fn step_heartbeat_response(&mut self, message: Message) {
+    pub(super) fn step_heartbeat_response(&mut self, mut message: Message) {
         let response = Response {
             tick: self.tick,
             is_disk_late: message.reject,
         };
         self.resigning.responses.insert(message.from, response);
-        self.step_raft(message);
+        if message.reject {
+            self.confirm_earlier_reads(&mut message);
+        }
+        self.step_with_small_retry(message);
     }
 
     /// Transfers the leadership if there is a reason to resign, and steps down if that fails. The

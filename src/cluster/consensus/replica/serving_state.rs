@@ -10,13 +10,17 @@
 //!
 //! | the member | out of touch | overdue | stuck |
 //! |---|---|---|---|
-//! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 | 4 |
-//! | sends clients to other members | 2 | 1 (a) | |
-//! | ends streams that require a leader | 3 (b) | | |
-//! | is not ready | 3 | 3 (a) | 4 |
+//! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 (a) | 4 |
+//! | sends clients to other members | 2 | 1 (a, b) | |
+//! | moves keep-alive streams to other members | 3 (c) | | |
+//! | moves watches to other members | | 3 (a, b) | |
+//! | is not ready | 3 (c) | 3 (b) | 4 |
 //!
-//! (a) Only if the others have committed an entry that this disk lacks.
-//! (b) Time with a late disk does not count. The election may only be waiting for this member's vote.
+//! (a) Not while the member keeps up by [applying early](super::early_apply).
+//! (b) Only if the others have committed an entry that this disk lacks.
+//! (c) Time with a late disk does not count. The election may only be waiting for this member's vote.
+//!
+//! Streams that require a leader get the error "no leader" no earlier than on etcd.
 //!
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
 //! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
@@ -38,7 +42,13 @@ pub(crate) struct ServingState {
     pub(crate) redirects_clients: bool,
     /// The member can do nothing that needs a leader.
     pub(crate) is_cut_off: bool,
-    /// The member waits for its disk and applies nothing. It can still renew leases.
+    /// The member knows no leader, and has had no contact with one for an election timeout. Before
+    /// that, etcd would still trust its leader.
+    pub(crate) refuses_streams: bool,
+    /// The member has known no leader for three election timeouts.
+    pub(crate) ends_streams: bool,
+    /// The member's disk hangs while the others write. The member may still serve, but the cluster
+    /// cannot count on it, so it is not ready.
     pub(crate) is_stalled: bool,
     /// No write finishes here, and perhaps on no other member either.
     pub(crate) is_stuck: bool,
@@ -60,13 +70,27 @@ pub(super) struct StuckTimer {
     ticks: u64,
 }
 
+/// Measures for how long a committed entry has been waiting to be applied here.
+#[derive(Default)]
+pub(super) struct ApplyLag {
+    /// The leader's commit index in its last response to a read. A follower whose window is full gets
+    /// no appends, and learns only from these responses that it is behind.
+    pub(super) read_index: u64,
+    /// The entry whose wait is measured.
+    index: u64,
+    ticks: u64,
+}
+
 /// Tracks a follower's contact with its leader, or a leader's with its majority.
 #[derive(Default)]
 pub(super) struct Contact {
+    has_known_leader: bool,
     /// The last tick at which this member was in touch.
     last_tick: u64,
     /// The ticks since then at which this member's disk was not late.
     timely_ticks: u64,
+    /// Those of `timely_ticks` at which this member knew no leader.
+    leaderless_ticks: u64,
     /// Messages to the leader may be getting lost, even if the leader's messages arrive. The
     /// response to a read index request confirms that they arrive.
     pub(super) is_unconfirmed: bool,
@@ -75,17 +99,21 @@ pub(super) struct Contact {
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(in crate::cluster::consensus) fn serving_state(&self) -> ServingState {
         let out_of_touch_timeouts = (self.tick - self.contact.last_tick) / self.election_ticks;
-        let log = &self.node.raft.raft_log;
-        let stalled_timeouts = if log.persisted < log.committed {
-            self.backlog.overdue_ticks(self.election_ticks) / self.election_ticks
+        let was_just_in_touch = self.contact.has_known_leader && out_of_touch_timeouts == 0;
+        let unready_ticks = TIMEOUTS_UNTIL_UNREADY * self.election_ticks;
+        let stalled_ticks = if self.durable_index() < self.known_commit() {
+            self.backlog.overdue_ticks(self.election_ticks)
         } else {
             0
         };
+
         ServingState {
             redirects_clients: out_of_touch_timeouts >= self.election.longest_timeouts()
-                || stalled_timeouts >= 1,
-            is_cut_off: self.contact.timely_ticks >= TIMEOUTS_UNTIL_UNREADY * self.election_ticks,
-            is_stalled: stalled_timeouts >= TIMEOUTS_UNTIL_UNREADY,
+                || stalled_ticks.min(self.apply_lag.ticks) >= self.election_ticks,
+            is_cut_off: self.contact.timely_ticks >= unready_ticks,
+            refuses_streams: self.node.raft.leader_id == 0 && !was_just_in_touch,
+            ends_streams: self.contact.leaderless_ticks >= unready_ticks,
+            is_stalled: stalled_ticks >= unready_ticks,
             is_stuck: self.is_stuck(),
         }
     }
@@ -95,8 +123,30 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         // A new leader counts only after `record_leader`.
         self.node.raft.leader_id == self.last_role.leader
             && self.is_in_touch()
-            && !self.is_disk_late()
+            && (!self.is_disk_late() || self.keeps_up_without_disk())
             && self.has_room_for_entries()
+    }
+
+    fn keeps_up_without_disk(&self) -> bool {
+        self.may_apply_early() && self.apply_lag.ticks <= self.pause_ticks()
+    }
+
+    fn known_commit(&self) -> u64 {
+        self.node
+            .raft
+            .raft_log
+            .committed
+            .max(self.apply_lag.read_index)
+    }
+
+    pub(super) fn tick_apply_lag(&mut self, applied: u64) {
+        if applied >= self.apply_lag.index {
+            self.apply_lag.index = self.known_commit();
+            self.apply_lag.ticks = 0;
+        }
+        if applied < self.apply_lag.index {
+            self.apply_lag.ticks += 1;
+        }
     }
 
     /// Entries stay in memory until they are committed and durable.
@@ -136,8 +186,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// returning from a partition, and its own connection may still be broken.
     pub(super) fn record_leader(&mut self, has_voted: bool) {
         self.contact = Contact {
+            has_known_leader: true,
             last_tick: self.tick,
             timely_ticks: 0,
+            leaderless_ticks: 0,
             is_unconfirmed: !has_voted,
         };
         self.probe_leader();
@@ -149,6 +201,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.contact.timely_ticks = 0;
         } else if !self.is_disk_late() {
             self.contact.timely_ticks += 1;
+            self.contact.leaderless_ticks += u64::from(self.node.raft.leader_id == 0);
         }
 
         if self.reads.round_ticks(self.tick) >= self.election_ticks {
@@ -157,9 +210,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.probe_leader();
     }
 
-    /// Sends a read index request without readers, to confirm that messages reach the leader.
+    /// Sends a read index request without readers, to confirm that messages reach the leader, or to
+    /// learn how far a late disk has left this member behind.
     fn probe_leader(&mut self) {
-        if self.needs_probe() && self.has_heard(self.node.raft.leader_id, self.pause_ticks()) {
+        let has_reason = self.contact.is_unconfirmed || self.is_disk_late();
+        let leader = self.node.raft.leader_id;
+        if has_reason && !self.is_leader() && self.has_heard(leader, self.pause_ticks()) {
             let context = Entry {
                 data: self.reads.next_context().into(),
                 ..Entry::default()
@@ -168,13 +224,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    fn needs_probe(&self) -> bool {
-        self.contact.is_unconfirmed && !self.is_leader()
-    }
-
     fn is_in_touch(&self) -> bool {
         self.node.raft.leader_id != 0
-            && !self.needs_probe()
+            && (self.is_leader() || !self.contact.is_unconfirmed)
             && self.is_in_contact(self.pause_ticks())
     }
 }

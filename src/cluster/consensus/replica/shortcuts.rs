@@ -46,6 +46,28 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         raft.msgs.push(response);
     }
 
+    /// Counts a heartbeat response for all reads that began before its heartbeat. A member with a late
+    /// disk skips responses, so a majority might never answer one and the same heartbeat.
+    pub(super) fn confirm_earlier_reads(&mut self, response: &mut Message) {
+        let raft = &mut self.node.raft;
+        let pending = &raft.read_only.read_index_queue;
+        let position = pending
+            .iter()
+            .position(|context| *context == response.context);
+        let Some(position) = position.filter(|_| response.term == raft.term) else {
+            return;
+        };
+
+        let confirmed: Vec<_> = pending.range(..=position).cloned().collect();
+        for context in confirmed {
+            let voters = raft.read_only.recv_ack(response.from, &context).cloned();
+            if voters.is_some_and(|voters| raft.prs().has_quorum(&voters)) {
+                // Raft ends the reads up to the one that the response names.
+                response.context = context.into();
+            }
+        }
+    }
+
     /// Handles an append without entries. A leader that misses an acknowledgement sends one after
     /// each heartbeat. Once the commit index stops rising, that append is answered.
     pub(super) fn step_empty_append(&mut self, append: Message) {

@@ -15,7 +15,8 @@ const MAX_FORWARD_BYTES: usize = 1 << 20;
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Handles a message from a peer.
     pub fn step(&mut self, message: Message) {
-        if message.to != self.id || self.detect_log_loss(&message) {
+        let is_from_removed_leader = self.removed_leader == Some(message.from);
+        if message.to != self.id || is_from_removed_leader || self.detect_log_loss(&message) {
             return;
         }
         self.last_message_ticks.insert(message.from, self.tick);
@@ -47,6 +48,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             }
             MessageType::MsgReadIndexResp if message.term == self.node.raft.term => {
                 self.contact.is_unconfirmed = false;
+                self.apply_lag.read_index = message.index;
                 self.step_raft(message);
             }
             _ => self.step_raft(message),
@@ -59,6 +61,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.release_held();
             self.propose_queued();
             self.propose_as_leader();
+        }
+        if self.reads.is_due() && self.can_request_read_index() {
+            self.begin_read_round();
+        }
+    }
+
+    /// Begins a round for the [delayed readers](Replica::has_delayed_readers), if there are any.
+    pub(in crate::cluster::consensus) fn overlap_read_rounds(&mut self) {
+        if self.has_delayed_readers() {
             self.begin_read_round();
         }
     }
@@ -278,15 +289,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
+    pub(super) fn can_request_read_index(&self) -> bool {
+        let raft = &self.node.raft;
+        let awaits_first_commit = self.is_leader() && !raft.commit_to_current_term();
+        raft.leader_id != 0 && !awaits_first_commit && !self.writes.is_installing()
+    }
+
     fn begin_read_round(&mut self) {
         let raft = &self.node.raft;
-        if !self.reads.is_due() || raft.leader_id == 0 {
-            return;
-        }
-        if self.is_leader() && !raft.commit_to_current_term() {
-            return;
-        }
-
         let context = self.reads.begin(raft.leader_id, raft.term, self.tick);
         self.request_read_index(context);
     }

@@ -1,7 +1,7 @@
 //! Writes to the raft log, and which of them are durable.
 
 use raft::Ready;
-use raft::eraftpb::{Entry, HardState, Message};
+use raft::eraftpb::{Entry, HardState, Message, MessageType};
 
 /// The data that raft needs to persist in one atomic write.
 pub struct LogWrite {
@@ -26,9 +26,24 @@ impl LogWrite {
         self.number = next.number;
         self.entries.append(&mut next.entries);
         self.hard_state = next.hard_state.or(self.hard_state);
-        self.messages.append(&mut next.messages);
+        for message in next.messages {
+            // After a slow sync, thousands of acknowledgements would overflow the leader's queue.
+            self.messages
+                .pop_if(|earlier| acknowledges_as_much(&message, earlier));
+            self.messages.push(message);
+        }
         self
     }
+}
+
+fn acknowledges_as_much(later: &Message, earlier: &Message) -> bool {
+    let is_acknowledgement =
+        |message: &Message| message.msg_type == MessageType::MsgAppendResponse && !message.reject;
+    is_acknowledgement(later)
+        && is_acknowledgement(earlier)
+        && later.to == earlier.to
+        && later.term == earlier.term
+        && later.index >= earlier.index
 }
 
 /// A member's term, and the candidate that it has voted for in that term.

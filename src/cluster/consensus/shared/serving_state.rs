@@ -44,7 +44,7 @@ impl SharedServingState {
 
     pub(in crate::cluster::consensus) async fn wait_for(
         &self,
-        is_wanted: fn(ServingState) -> bool,
+        mut is_wanted: impl FnMut(ServingState) -> bool,
     ) {
         let mut receiver = self.current.subscribe();
         // Waiting cannot fail, because `self` owns the sender.

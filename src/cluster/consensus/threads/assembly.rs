@@ -23,7 +23,7 @@ use crate::formats::wal::{
 };
 use crate::state::machine::members::Identity;
 use crate::state::machine::{Conf, Effects, Machine, is_just_installed};
-use crate::state::storage::Engine;
+use crate::state::storage::{Engine, FlushGate};
 
 /// How consensus reaches the other members.
 pub struct Links {
@@ -100,11 +100,13 @@ pub(crate) fn open_log_checked(
     Ok(Arc::new(log))
 }
 
-/// Connects the parts of a member. Nothing runs yet.
+/// Connects the parts of a member. Nothing runs yet. With the store's `flush_gate`, the member
+/// applies committed entries before its own sync.
 pub(in crate::cluster::consensus) fn assemble(
     settings: &ConsensusSettings,
     config: raft::Config,
     parts: MemberParts,
+    flush_gate: Option<Arc<FlushGate>>,
 ) -> Result<Assembled, ConsensusStartError> {
     let MemberParts {
         mut machine,
@@ -130,7 +132,7 @@ pub(in crate::cluster::consensus) fn assemble(
     if machine.published().is_removed(settings.member_id) {
         shared.membership.set_removed();
     }
-    let replica = Replica::new(ReplicaStart {
+    let mut replica = Replica::new(ReplicaStart {
         config,
         log: log.clone(),
         recovered,
@@ -142,12 +144,21 @@ pub(in crate::cluster::consensus) fn assemble(
         advance_election: settings.initial_election_tick_advance,
         catch_up_entries: settings.catch_up_entries,
     })?;
+    if flush_gate.is_some() {
+        replica.enable_early_apply();
+    }
+    shared.serving_state.set(replica.serving_state());
 
     let published = machine.published();
     let drive_inbox = events.sender;
     let (log_queue, writes) = bounded(MAX_WRITES);
     let (flusher, flushes) = bounded(1);
-    let log_writer = LogWriter::new(settings, log, shared.clone());
+    let log_writer = LogWriter::new(
+        settings,
+        log,
+        flush_gate.unwrap_or_default(),
+        shared.clone(),
+    );
     let applier = Applier::new(
         settings,
         machine,

@@ -13,7 +13,7 @@
 //! writes the log itself. That saves two thread switches per group commit. The thread also applies
 //! a small group of entries itself if waking the apply thread would gain nothing.
 //!
-//! While a leader syncs its log, new proposals stay queued and wake no thread. They form the next
+//! While a sole voter syncs its log, new proposals stay queued and wake no thread. They form the next
 //! group commit. A tick takes them all the same, so that they do not wait for a disk that hangs.
 //!
 //! The loop never waits for the log writer or the apply thread, because they may be waiting for it.
@@ -42,8 +42,7 @@ use crate::formats::wal::Wal;
 use crate::metrics;
 use crate::state::machine::{CommandError, Published, Reply};
 
-/// Limit on the events handled before raft's output is taken. The limit is higher than the inbox's
-/// capacity.
+/// Limit on the events handled before raft's output is taken. They take a few milliseconds.
 const EVENTS_PER_ROUND: usize = 8192;
 
 /// Size limit on a group of entries that the drive thread applies itself. Larger groups go to the
@@ -61,6 +60,10 @@ const FEW_PROCESSORS: usize = 2;
 
 /// How often the loop checks whether a full apply queue has room again.
 const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
+
+/// A read round may begin beside a running one that is this old. Nearby members respond sooner, so
+/// their readers keep sharing rounds.
+const READ_ROUND_SPACING: Duration = Duration::from_millis(1);
 
 /// How long shutdown waits for the work in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,6 +108,8 @@ pub(in crate::cluster::consensus) struct Drive {
     /// The write that waits for [`DriveEvent::SnapshotInstalled`].
     snapshot_write: Option<LogWrite>,
     last_sync: Duration,
+    /// When another read round may begin beside the running ones.
+    next_read_round: Instant,
     last_tick: Instant,
     next_tick: Instant,
     stop_deadline: Option<Instant>,
@@ -115,6 +120,7 @@ impl Drive {
         let now = Instant::now();
         Drive {
             last_sync: Duration::ZERO,
+            next_read_round: now,
             last_tick: now,
             next_tick: now + parts.tick_interval,
             parts,
@@ -136,7 +142,8 @@ impl Drive {
                 tokio::task::yield_now().await;
                 continue;
             };
-            if timer.deadline().into_std() != deadline {
+            // Waking up too early is harmless, and cheaper than moving the timer for each read round.
+            if timer.is_elapsed() || deadline < timer.deadline().into_std() {
                 timer.as_mut().reset(deadline.into());
             }
             let events = &self.parts.inbox.events;
@@ -169,14 +176,31 @@ impl Drive {
     /// Does one round. Returns until when the loop may sleep, or `None` if it must go on at once.
     fn work(&mut self) -> Option<Instant> {
         self.handle_queued();
-        self.tick_if_due();
+        let now = Instant::now();
+        self.tick_if_due(now);
         // After a failure, raft's output must not leave this member.
-        let has_room = self.is_running().then(|| self.advance())?;
-        let is_idle = !self.take_waiting() && !self.has_events();
-        is_idle.then(|| match has_room {
-            true => self.next_tick,
-            false => Instant::now() + FULL_QUEUE_RETRY,
-        })
+        if !self.is_running() {
+            return None;
+        }
+
+        let last_read_request = self.parts.replica.last_read_request();
+        if now >= self.next_read_round {
+            self.parts.replica.overlap_read_rounds();
+        }
+        let has_room = self.advance();
+        if self.parts.replica.last_read_request() != last_read_request {
+            self.next_read_round = now + READ_ROUND_SPACING;
+        }
+
+        if self.take_waiting() || self.has_events() {
+            None
+        } else if !has_room {
+            Some(Instant::now() + FULL_QUEUE_RETRY)
+        } else if self.parts.replica.has_delayed_readers() {
+            Some(self.next_read_round.min(self.next_tick))
+        } else {
+            Some(self.next_tick)
+        }
     }
 
     pub(in crate::cluster::consensus) fn begin(&mut self) {
@@ -193,6 +217,7 @@ impl Drive {
     pub(in crate::cluster::consensus) fn round(&mut self) {
         self.advance();
         self.handle_queued();
+        self.parts.replica.overlap_read_rounds();
         self.advance();
         if self.take_waiting() {
             self.advance();
@@ -205,6 +230,11 @@ impl Drive {
 
     pub(in crate::cluster::consensus) fn has_events(&self) -> bool {
         !self.parts.inbox.events.is_empty()
+    }
+
+    #[cfg(feature = "internals")]
+    pub(in crate::cluster::consensus) fn is_installing(&self) -> bool {
+        self.snapshot_write.is_some()
     }
 
     fn handle_queued(&mut self) {
@@ -286,13 +316,13 @@ impl Drive {
     }
 
     /// Takes the queued readers and proposals, and returns whether there were any. During
-    /// a leader's sync the proposals stay queued, to form the next group.
+    /// a sole voter's sync the proposals stay queued, to form the next group.
     fn take_waiting(&mut self) -> bool {
         let replica = &mut self.parts.replica;
         let readers = self.parts.shared.waiting.readers.take();
         let has_readers = !readers.is_empty();
         replica.read(readers);
-        if replica.is_leader() && !replica.is_persisted() {
+        if !replica.is_persisted() && replica.is_sole_voter() {
             self.parts.shared.waiting.proposals.mute();
             return has_readers;
         }
@@ -393,6 +423,12 @@ impl Drive {
 
     fn apply(&self, mut batch: ApplyBatch, is_inline: bool) {
         let DriveParts { apply, shared, .. } = &self.parts;
+        if let Some((last, _)) = batch.entries.last()
+            && last.index > self.parts.replica.durable_index()
+        {
+            self.parts.log_writer.flush_gate.require(last.index);
+        }
+
         for (index, readers) in batch.reads.drain(..) {
             let applied = || shared.raft.applied_index();
             self.parts.readers.add(index, readers, applied);
@@ -411,8 +447,7 @@ impl Drive {
         }
     }
 
-    fn tick_if_due(&mut self) {
-        let now = Instant::now();
+    fn tick_if_due(&mut self, now: Instant) {
         if now < self.next_tick {
             return;
         }
@@ -427,6 +462,7 @@ impl Drive {
 
     pub(in crate::cluster::consensus) fn tick(&mut self, is_late: bool) {
         self.parts.readers.drop_abandoned();
+        self.parts.log_writer.publish_metrics();
         self.take_proposals();
         let DriveParts {
             replica, shared, ..

@@ -63,6 +63,7 @@ pub(crate) fn start_on(
     runtime: Option<DriveRuntime>,
     log: Arc<Wal>,
     settings: ConsensusSettings,
+    applies_before_sync: bool,
     machine: Machine,
     engine: Arc<Engine>,
     events: Events,
@@ -81,7 +82,8 @@ pub(crate) fn start_on(
         // together.
         first_id: rand::random(),
     };
-    let assembled = assemble(&settings, config, parts)?;
+    let flush_gate = applies_before_sync.then(|| engine.flush_gate().clone());
+    let assembled = assemble(&settings, config, parts, flush_gate)?;
     let consensus = assembled.consensus.clone();
     let threads = Threads {
         drive_inbox: assembled.drive_inbox.clone(),
@@ -147,6 +149,7 @@ impl Threads {
 
     /// Flushes the store, so that the next startup has no entries to apply again. Does so even
     /// after a failure: if the log's disk is broken, the store has the only copy of recent writes.
+    /// A store that is ahead of a failed log refuses the flush, but then a majority has those writes.
     fn flush(&self, applied: Option<u64>) -> Result<(), Box<dyn std::error::Error>> {
         // The attempt would give away the reserve, which the next start needs.
         if !self.engine.has_room_to_flush() {

@@ -1,4 +1,4 @@
-//! Queues of outgoing messages for one peer, bounded in count and bytes.
+//! Queues of outgoing messages for one peer, bounded in bytes.
 //!
 //! Each peer has two *lanes*. The fast lane carries time-critical messages: heartbeats, votes,
 //! responses and reads. The bulk lane carries appends and proposals, which may be megabytes. Each
@@ -22,10 +22,6 @@ use super::wire::to_wire;
 use crate::cluster::consensus::MAX_WAITING_BYTES;
 use crate::proto::peer::{RaftFrame, RaftMessage};
 
-/// Limit on queued messages per lane. Raft has only tens of appends in flight to one member, and
-/// the other messages are small.
-const MAX_MESSAGES: usize = 4096;
-
 /// Messages are added to a frame until it reaches this size.
 const FRAME_BYTES: usize = 1 << 20;
 
@@ -40,7 +36,8 @@ pub(super) const MAX_FRAME_BYTES: usize = FRAME_BYTES + WHOLE_BYTES + (1 << 20);
 /// usable `--max-request-bytes`. etcd has the same limit.
 pub(super) const MAX_MESSAGE_BYTES: usize = 512 << 20;
 
-/// Approximate size of an entry without its data.
+/// Approximate size of a message without its entries, and of an entry without its data.
+const MESSAGE_OVERHEAD: usize = 256;
 const ENTRY_OVERHEAD: usize = 64;
 
 pub(super) struct LaneSender {
@@ -54,7 +51,7 @@ pub(super) struct LaneReceiver {
 }
 
 pub(super) fn lane() -> (LaneSender, LaneReceiver) {
-    let (sender, receiver) = mpsc::channel(MAX_MESSAGES);
+    let (sender, receiver) = mpsc::channel(MAX_WAITING_BYTES / MESSAGE_OVERHEAD);
     let bytes = Arc::new(AtomicUsize::new(0));
     let sender = LaneSender {
         messages: sender,
@@ -87,7 +84,7 @@ impl LaneKind {
 fn weight(message: &Message) -> usize {
     let entries = message.entries.iter();
     let entries = entries.map(|entry| entry.data.len() + entry.context.len() + ENTRY_OVERHEAD);
-    entries.sum::<usize>() + message.context.len() + ENTRY_OVERHEAD
+    entries.sum::<usize>() + message.context.len() + MESSAGE_OVERHEAD
 }
 
 impl LaneSender {
@@ -238,6 +235,13 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    /// Each append of a full window is followed by one that raises the commit index.
+    #[test]
+    fn a_full_window_of_tiny_appends_fits() {
+        let (sender, _queue) = lane();
+        assert!((0..2 * 60_000).all(|_| sender.push(Message::default())));
+    }
 
     #[test]
     fn after_a_loan_its_stream_ends_and_the_owner_gets_the_queued_messages() {

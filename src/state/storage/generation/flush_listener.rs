@@ -1,4 +1,5 @@
-//! Claims disk space for each flush, including those that RocksDB starts by itself.
+//! Makes each flush wait for the raft log and claim its disk space, including the flushes that
+//! RocksDB starts by itself.
 //!
 //! The `rocksdb` crate does not wrap event listeners, so we call the C API.
 
@@ -12,24 +13,24 @@ use parking_lot::Mutex;
 use rocksdb::{AsRawPtr as _, Options};
 
 use crate::state::storage::disk::{SpaceClaim, SpaceReserve};
+use crate::state::storage::flush_gate::FlushGate;
+use crate::state::storage::options::Memory;
 
 struct FlushListener {
+    gate: Arc<FlushGate>,
     reserve: Arc<SpaceReserve>,
+    /// Returns the most that a flush could write now.
     flush_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The running flush's job id and claim. RocksDB reports a flush once for each column. If a flush
     /// fails, its claim stays until the member has stopped.
     running: Mutex<Option<(c_int, SpaceClaim)>>,
 }
 
-/// `flush_bytes` returns the most that a flush could write now.
-pub(super) fn claim_for_flushes(
-    options: &mut Options,
-    reserve: Arc<SpaceReserve>,
-    flush_bytes: impl Fn() -> u64 + Send + Sync + 'static,
-) {
+pub(super) fn add_to(options: &mut Options, memory: &Memory) {
     let listener = Box::new(FlushListener {
-        reserve,
-        flush_bytes: Box::new(flush_bytes),
+        gate: memory.flush_gate.clone(),
+        reserve: memory.reserve.clone(),
+        flush_bytes: Box::new(memory.flush_bytes()),
         running: Mutex::default(),
     });
     // SAFETY: `options` is alive, and takes ownership of the C listener. That passes the box to the
@@ -53,19 +54,32 @@ pub(super) fn claim_for_flushes(
     }
 }
 
-/// Runs on the flush's thread, before it writes, and without RocksDB's lock.
+/// Runs on the flush's thread, before it writes, and without RocksDB's lock. An atomic flush has
+/// chosen its memtables by now, so later writes are not part of it.
 unsafe extern "C" fn on_flush_begin(
     listener: *mut c_void,
-    _: *mut ffi::rocksdb_t,
+    db: *mut ffi::rocksdb_t,
     flush: *const ffi::rocksdb_flushjobinfo_t,
 ) {
-    // SAFETY: this is the box of `claim_for_flushes`, and `destroy` has not run.
+    // SAFETY: this is the box of `add_to`, and `destroy` has not run.
     let listener = unsafe { &*listener.cast::<FlushListener>() };
     // SAFETY: `flush` is valid during this call.
     let job = unsafe { ffi::rocksdb_flushjobinfo_job_id(flush) };
     let mut running = listener.running.lock();
     running.take_if(|(running_job, _)| *running_job != job);
-    running.get_or_insert_with(|| (job, listener.reserve.claim((listener.flush_bytes)())));
+    if running.is_some() {
+        return;
+    }
+
+    if listener.gate.wait() {
+        let claim = listener.reserve.claim((listener.flush_bytes)());
+        *running = Some((job, claim));
+    } else {
+        // A listener cannot return an error. But a database that is shutting down adds no flush to
+        // its manifest, and fails the threads that wait for one.
+        // SAFETY: `db` is valid during this call. With 0, RocksDB does not wait for this thread.
+        unsafe { ffi::rocksdb_cancel_all_background_work(db, 0) };
+    }
 }
 
 unsafe extern "C" fn on_flush_completed(

@@ -6,7 +6,7 @@
 
 pub(super) mod blob_files;
 pub(super) mod damage;
-mod flush_room;
+mod flush_listener;
 pub(super) mod gaps;
 mod merges;
 mod soundness;
@@ -104,7 +104,7 @@ impl Generation {
     pub(super) fn open(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
         let mut database = options::database(memory)?;
         let trash = Trash::of(&mut database)?;
-        flush_room::claim_for_flushes(&mut database, memory.reserve.clone(), memory.flush_bytes());
+        flush_listener::add_to(&mut database, memory);
         // RocksDB starts merges while it opens, so they must be paused from the start. The
         // directory of a new store cannot be measured yet, and has nothing to merge.
         let scarce_bytes = free_bytes(dir).ok();

@@ -1,6 +1,8 @@
 //! Replicas without threads, disk or clock. Each test decides when messages arrive and when
 //! writes become durable.
 
+mod distance;
+mod early_apply;
 mod elections;
 mod lost_commands;
 mod resigning;
@@ -642,7 +644,7 @@ fn a_refused_membership_change_does_not_block_the_next() {
 }
 
 #[test]
-fn a_leader_that_is_removed_hands_over() {
+fn the_followers_of_a_removed_leader_elect_another_at_once() {
     let mut group = Group::led(3);
     group.at(1).propose_conf(7, RemoveNode, 1);
     group.settle();
@@ -655,13 +657,26 @@ fn a_leader_that_is_removed_hands_over() {
 /// The removed leader stops, so the other member must become the leader without its vote.
 #[test]
 fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
-    remove_the_leader_of_two([0, 1]);
+    remove_the_leader_of_two(&[]);
+}
+
+/// Earlier releases send this request when they are removed.
+#[test]
+fn a_request_to_campaign_waits_for_the_commit_of_the_leaders_removal() {
+    remove_the_leader_of_two(&[message(MsgTimeoutNow, 1, 2, 2)]);
 }
 
 #[test]
-fn a_request_to_campaign_waits_for_the_commit_of_the_leaders_removal() {
-    remove_the_leader_of_two([1, 0]);
-    remove_the_leader_of_two([1, 2]);
+fn a_removed_leaders_last_heartbeats_do_not_end_the_election() {
+    let mut group = Group::led(3);
+    let farewell = remove_the_leader(&mut group);
+    group.cut = vec![1];
+    for heartbeat in farewell.iter().chain(&farewell) {
+        group.at(heartbeat.to).replica.step(heartbeat.clone());
+        group.collect();
+    }
+    group.settle();
+    assert_eq!(group.leader_at(2), (3, 3));
 }
 
 #[test]
@@ -689,8 +704,7 @@ fn a_removed_leader_repeats_its_commit_index_to_every_voter() {
     let _lost = remove_the_leader(&mut group);
     group.cut = vec![4];
     group.tick(1);
-    group.cut = vec![1, 4];
-    group.elect(2);
+    assert_eq!(group.leader_at(2), (3, 3));
 }
 
 /// Removes member 1 and returns its last messages. The other members do not know yet that the
@@ -704,8 +718,10 @@ fn remove_the_leader(group: &mut Group) -> Vec<Message> {
         group.at(message.to).replica.step(message);
         group.collect();
     }
-    // All messages with the new commit index are lost.
-    group.messages.clear();
+    // The other acknowledgements arrive, but all messages with the new commit index are lost.
+    group.lost = Some(MsgAppend);
+    group.settle();
+    group.lost = None;
     let index = group.at(1).applied;
     group.at(1).decide(true);
     let last = group.at(1).carry_out();
@@ -713,15 +729,13 @@ fn remove_the_leader(group: &mut Group) -> Vec<Message> {
     last
 }
 
-/// Two of the leader's last messages arrive, in the given order.
-fn remove_the_leader_of_two(order: [usize; 2]) {
+/// The messages in `first` arrive before the leader's farewell.
+fn remove_the_leader_of_two(first: &[Message]) {
     let mut group = Group::led(2);
-    let last = remove_the_leader(&mut group);
-    let kinds: Vec<_> = last.iter().map(Message::get_msg_type).collect();
-    assert_eq!(kinds, [MsgAppend, MsgTimeoutNow, MsgHeartbeat]);
+    let farewell = remove_the_leader(&mut group);
     group.cut = vec![1];
-    for position in order {
-        group.at(2).replica.step(last[position].clone());
+    for message in first.iter().chain(&farewell) {
+        group.at(2).replica.step(message.clone());
     }
     group.settle();
     assert_eq!(group.at(2).voters(), [2]);

@@ -10,10 +10,7 @@ fn a_member_that_is_cut_off_keeps_commands_and_then_gives_up() {
         group.tick_all(3);
         let ticket = group.at(id).propose(7, "kept");
         group.tick_all(ELECTION_TICKS);
-        assert_eq!(
-            group.at(id).replica.serving_state(),
-            ServingState::default()
-        );
+        assert!(!group.at(id).replica.serving_state().redirects_clients);
         group.tick_all(ELECTION_TICKS);
         let serving_state = group.at(id).replica.serving_state();
         assert!(serving_state.redirects_clients && !serving_state.is_unready());
@@ -137,4 +134,32 @@ fn a_slow_election_sends_no_client_to_the_failed_leader() {
             .serving_state()
             .redirects_clients
     );
+}
+
+#[test]
+fn streams_end_three_election_timeouts_after_the_leader_is_given_up() {
+    for id in [1, 3] {
+        let mut group = Group::led(3);
+        group.cut = vec![id];
+        while group.leader_at(id).0 != 0 {
+            group.tick_all(1);
+        }
+        group.tick_all(3 * ELECTION_TICKS - 2);
+        let serving_state = group.at(id).replica.serving_state();
+        assert!(serving_state.refuses_streams && !serving_state.ends_streams);
+        group.tick_all(2);
+        assert!(group.at(id).replica.serving_state().ends_streams);
+    }
+}
+
+#[test]
+fn an_early_election_refuses_no_stream() {
+    let mut group = Group::led(3);
+    group.cut = vec![1, 2];
+    group.at(3).replica.peer_gone(1);
+    group.tick_all(ELECTION_TICKS - 1);
+    assert_eq!(group.leader_at(3).0, 0);
+    assert!(!group.at(3).replica.serving_state().refuses_streams);
+    group.tick_all(1);
+    assert!(group.at(3).replica.serving_state().refuses_streams);
 }

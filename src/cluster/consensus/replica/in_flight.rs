@@ -1,0 +1,84 @@
+//! Limits the unacknowledged appends to each follower by their bytes.
+//!
+//! Raft 0.7 gives each append one slot of a follower's window, whatever its size. Small appends
+//! would fill the window long before a slow or distant follower acknowledges the first. So after
+//! raft has sent appends, the leader counts the slots again: one for each full message's worth of
+//! bytes.
+
+use std::collections::VecDeque;
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{Progress, ProgressState};
+use rustc_hash::FxHashMap;
+
+use super::log_view::entry_bytes;
+use super::{Cancellable, Replica, StoredLog};
+
+/// About the memory of an append without its entries. It bounds the number of tiny appends.
+const MESSAGE_BYTES: u64 = 512;
+
+/// Each follower's window, by its member id.
+pub(super) type Windows = FxHashMap<u64, Window>;
+
+#[derive(Default)]
+pub(super) struct Window {
+    /// For each used slot, the index whose acknowledgement frees it, in ascending order.
+    slots: VecDeque<u64>,
+    /// The bytes that were sent after the last slot became full.
+    rest_bytes: u64,
+}
+
+impl Window {
+    fn add(&mut self, append: &Message, slot_bytes: u64, max_slots: usize) {
+        // After a loss, raft goes back and sends entries again.
+        self.slots.retain(|index| *index <= append.index);
+
+        let entries = append.entries.iter();
+        self.rest_bytes += MESSAGE_BYTES + entries.map(entry_bytes).sum::<u64>();
+        let last_index = append.index + append.entries.len() as u64;
+        while self.rest_bytes >= slot_bytes {
+            self.rest_bytes -= slot_bytes;
+            if self.slots.len() == max_slots {
+                self.slots.pop_front();
+            }
+            self.slots.push_back(last_index);
+        }
+    }
+}
+
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
+    /// After each heartbeat response, raft sends an append even beyond the window, in case the others
+    /// were lost. One entry is enough to find that out. Each read causes a heartbeat, so full
+    /// messages would flood a slow link, or the memory of a follower whose disk hangs.
+    pub(super) fn step_with_small_retry(&mut self, heartbeat_response: Message) {
+        let raft = &mut self.node.raft;
+        let max_bytes = raft.max_msg_size;
+        let progress = raft.prs().get(heartbeat_response.from);
+        if progress.is_some_and(Progress::is_paused) {
+            raft.max_msg_size = 0;
+        }
+        self.step_raft(heartbeat_response);
+        self.node.raft.max_msg_size = max_bytes;
+    }
+
+    /// Call this for every outgoing message.
+    pub(super) fn count_in_flight(&mut self, message: &Message) {
+        if message.msg_type != MessageType::MsgAppend || message.entries.is_empty() {
+            return;
+        }
+        let raft = &mut self.node.raft;
+        let slot_bytes = raft.max_msg_size.max(MESSAGE_BYTES);
+        let window = self.windows.entry(message.to).or_default();
+        window.add(message, slot_bytes, raft.max_inflight);
+
+        if let Some(progress) = raft.mut_prs().get_mut(message.to)
+            && progress.state == ProgressState::Replicate
+        {
+            window.slots.retain(|index| *index > progress.matched);
+            progress.ins.free_to(u64::MAX);
+            for index in &window.slots {
+                progress.ins.add(*index);
+            }
+        }
+    }
+}
