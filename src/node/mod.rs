@@ -29,6 +29,9 @@ mod root_user;
 mod running_member;
 mod settings;
 mod side_runtime;
+#[cfg(test)]
+#[path = "repair/tests/simulation/mod.rs"]
+mod simulation;
 mod size_metrics;
 #[cfg(test)]
 mod tests;

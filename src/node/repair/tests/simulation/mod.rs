@@ -1,0 +1,118 @@
+//! Simulates three members with `auto`, whose disks fill, fail, come late and recover.
+//!
+//! A seed determines a run. The server's own state machines make the decisions, and `start`, `space`,
+//! `repair` and `moving` mirror the loops around them: change those together. `disk`, `raft` and
+//! `inquiry` model files, consensus and replies. `troubles` causes faults, and `oracle` has the checks.
+//!
+//! | variable | meaning | default |
+//! |---|---|---|
+//! | STELE_SIM_SEEDS | the number of runs | 2000 |
+//! | STELE_SIM_FIRST_SEED, or else STELE_SEED | the first run's seed | 0 |
+//! | STELE_SIM_SEED | run only this seed, and print its steps | |
+//!
+//! Partitions, quotas, leases, `--wal-dir`, the archive and the limit on repairs are not simulated.
+
+mod disk;
+mod inquiry;
+mod journal;
+mod moving;
+mod oracle;
+mod raft;
+mod repair;
+mod run;
+#[path = "../../../../../tests/support/settings.rs"]
+#[allow(dead_code, unreachable_pub, reason = "other tests share the file")]
+mod settings;
+mod space;
+mod start;
+mod troubles;
+mod world;
+
+use std::collections::BTreeMap;
+
+use journal::Event;
+use run::run;
+use settings::{seed_or, setting};
+use world::Fault;
+
+/// Enough to reach each event, and to find each planted fault, several times.
+const DEFAULT_SEEDS: u64 = 2000;
+
+#[test]
+fn no_seed_violates_anything() {
+    if std::env::var_os("STELE_SIM_SEED").is_some() {
+        let journal = run(setting("STELE_SIM_SEED", 0), None);
+        println!("{journal}");
+        assert_eq!(journal.violation, None);
+        return;
+    }
+
+    let first = seed_or("STELE_SIM_FIRST_SEED", 0);
+    let count = setting("STELE_SIM_SEEDS", DEFAULT_SEEDS);
+    let mut failed = Vec::new();
+    let mut totals = BTreeMap::<Event, u64>::new();
+    for seed in first..first + count {
+        let journal = run(seed, None);
+        for step in &journal.steps {
+            *totals.entry(step.event).or_default() += 1;
+        }
+        if let Some(violation) = journal.violation {
+            println!("seed {seed}: {violation}");
+            failed.push(seed);
+        }
+    }
+    println!("{count} seeds from {first} on: {totals:?}");
+    assert!(
+        failed.is_empty(),
+        "violations in seeds {failed:?}; STELE_SIM_SEED=<seed> shows the steps"
+    );
+
+    if count >= DEFAULT_SEEDS {
+        assert_eq!(totals.len(), Event::KINDS, "a kind of event never occurs");
+        assert!(
+            totals[&Event::NeedsPerson] < count / 5,
+            "too few runs recover"
+        );
+    }
+}
+
+#[test]
+fn a_seed_repeats_exactly() {
+    for seed in 0..10 {
+        assert_eq!(run(seed, None).steps, run(seed, None).steps, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_rollback_is_found() {
+    find(Fault::MoveOntoAnyVolume, "gives up acknowledged writes");
+}
+
+#[test]
+fn an_alarm_that_the_log_keeps_up_is_found() {
+    find(Fault::NoTrimWhenFull, "the alarm stays");
+}
+
+#[test]
+fn a_refusal_in_a_rolling_restart_is_found() {
+    find(Fault::FullWhenShort, "2 of 2 running voters");
+}
+
+#[test]
+fn a_move_without_an_announcement_is_found() {
+    find(Fault::NoAnnouncement, "takes the quorum away");
+}
+
+/// Looks for a seed that fails with the planted fault, and passes without it.
+fn find(fault: Fault, expected: &str) {
+    for seed in 0..DEFAULT_SEEDS {
+        if let Some(violation) = run(seed, Some(fault)).violation
+            && violation.contains(expected)
+            && run(seed, None).violation.is_none()
+        {
+            println!("{fault:?} is found by seed {seed}: {violation}");
+            return;
+        }
+    }
+    panic!("{fault:?} is not found by {DEFAULT_SEEDS} seeds");
+}

@@ -1,0 +1,180 @@
+//! The checks. They judge by the modelled disks and clusters, and use none of the server's rules.
+
+use super::disk::{Defect, RESERVE_MIB, SEGMENT_MIB, read_failure};
+use super::inquiry::MAX_REPLY_TIME;
+use super::world::{GRACE, HOSTS, MAX_STOP_TIME, SECOND, World};
+use crate::cluster::space::gauge::DiskLevel;
+use crate::node::opening::decision::DiskState;
+
+/// How long the alarm may lag behind the disks.
+const ALARM_DELAY: u64 = 8 * SECOND;
+
+/// Checks when the newest cluster refuses puts. Each counter has the ticks for which its state has lasted.
+#[derive(Default)]
+pub(super) struct SpaceOracle {
+    /// Whether the member has had less than half of its reserve at any time since its start.
+    was_low: [bool; 3],
+    /// The member votes, and was never low.
+    untouched: [u64; 3],
+    /// Puts are refused, although a majority has room for the keys, the reserve and a short log.
+    refusing: u64,
+    /// Puts are accepted, although no majority has half of its reserve.
+    accepting: u64,
+}
+
+impl SpaceOracle {
+    /// Call this after a member's writes, and before it frees space.
+    pub(super) fn measure(&mut self, world: &World, host: usize) {
+        self.was_low[host] |= is_low(world, host);
+    }
+
+    pub(super) fn forget(&mut self, host: usize) {
+        self.was_low[host] = false;
+        self.untouched[host] = 0;
+    }
+
+    pub(super) fn check(&mut self, world: &mut World) {
+        let cluster = &world.clusters[world.clusters.len() - 1];
+        let serves = cluster.leader.is_some() && cluster.count_voters(|_| true) > 1;
+        let is_up = |host| world.is_up(cluster, host);
+        let needed_mib = cluster.keys_mib + RESERVE_MIB + 2 * SEGMENT_MIB;
+        let has_room = |host| is_up(host) && world.disk(host).share_mib() >= needed_mib;
+        let has_half = |host| is_up(host) && !is_low(world, host);
+
+        let count = |ticks: u64, holds: bool| if serves && holds { ticks + 1 } else { 0 };
+        for host in HOSTS {
+            let votes = is_up(host) && cluster.is_voter[host];
+            self.untouched[host] = count(self.untouched[host], votes && !self.was_low[host]);
+        }
+        self.refusing = count(
+            self.refusing,
+            cluster.has_alarm && cluster.has_majority(has_room),
+        );
+        self.accepting = count(
+            self.accepting,
+            !cluster.has_alarm && !cluster.has_majority(has_half),
+        );
+
+        let is_untouched = |host: usize| self.untouched[host] > ALARM_DELAY;
+        if cluster.has_alarm && cluster.has_majority(is_untouched) {
+            let untouched = cluster.count_voters(is_untouched);
+            let running = cluster.count_voters(is_up);
+            world.violate(&format!(
+                "puts are refused, but {untouched} of {running} running voters have room"
+            ));
+        } else if self.refusing > ALARM_DELAY {
+            world.violate("the alarm stays, but a majority has room for its keys");
+        } else if self.accepting > ALARM_DELAY {
+            world.violate("there is no alarm, but no majority has room");
+        }
+    }
+}
+
+fn is_low(world: &World, host: usize) -> bool {
+    2 * world.disk(host).left_mib() < RESERVE_MIB
+}
+
+/// Checks a member that goes down to move onto its volume.
+pub(super) fn check_move(world: &mut World, host: usize) {
+    let cluster = world.cluster_of(host);
+    let keeps_quorum = cluster.has_majority(|peer| peer != host && world.is_up(cluster, peer));
+    // The member cannot know of a fault that came after its peers' last replies.
+    let is_surprised = world.now <= world.disturbed_at + MAX_REPLY_TIME + MAX_STOP_TIME;
+
+    if cluster.acknowledged > 0 && !has_own_late_volume(world, host) {
+        world.violate(&format!(
+            "host {host} gives up acknowledged writes for another history"
+        ));
+    } else if !keeps_quorum && !is_surprised {
+        world.violate(&format!("the move of host {host} takes the quorum away"));
+    }
+}
+
+/// A join sets the directory's data aside, and removes the host's former id.
+pub(super) fn check_join(world: &mut World, host: usize, cluster_id: usize, state: DiskState) {
+    let cluster = &world.clusters[cluster_id];
+    let disk = world.disk(host);
+    let has_all =
+        |peer| world.is_up(cluster, peer) && world.disk(peer).last == cluster.acknowledged;
+    let is_foreign = disk
+        .owner
+        .is_some_and(|owner| owner.cluster_id != cluster_id as u64);
+
+    if is_foreign || cluster.count_voters(has_all) == 0 {
+        world.violate(&format!("host {host} gives up acknowledged writes to join"));
+    } else if disk
+        .owner
+        .is_some_and(|owner| owner.member_id == cluster.ids[host])
+    {
+        let defect = disk
+            .log_defect
+            .filter(|_| matches!(state, DiskState::BadLog(_)));
+        check_repair(world, host, "id", defect);
+    }
+}
+
+/// An error is transient if it lasts for less than half the grace period. The other half allows for
+/// the pause between two verifications.
+pub(super) fn check_repair(world: &mut World, host: usize, part: &str, defect: Option<Defect>) {
+    if defect.is_none_or(|defect| defect.until - defect.since < GRACE / 2) {
+        world.violate(&format!(
+            "host {host} replaces its {part} after a transient error"
+        ));
+    }
+}
+
+/// Names an alarm, a mark or a repair that has not ended on this host.
+pub(super) fn unfinished(world: &World, host: usize) -> Option<&'static str> {
+    let Some(member) = &world.hosts[host].member else {
+        return Some("does not run");
+    };
+    let cluster = world.cluster_of(host);
+    let disk = world.disk(host);
+    let fails = |defect| read_failure(defect, world.now).is_some();
+
+    if !world.is_up(cluster, host) || !cluster.is_voter[host] || member.stop.is_some() {
+        Some("does not vote")
+    } else if cluster.leader.is_none() || disk.last < cluster.acknowledged {
+        Some("does not serve all acknowledged writes")
+    } else if cluster.has_alarm || member.level != DiskLevel::Roomy {
+        Some("reports a lack of space")
+    } else if fails(disk.store_defect) || disk.mark.last_failure().is_some() {
+        Some("has a damaged or marked store")
+    } else if fails(disk.log_defect) || member.log_damage.is_some() {
+        Some("has a damaged or marked log")
+    } else if member.is_leaving || has_own_late_volume(world, host) {
+        Some("has not moved onto its volume")
+    } else {
+        None
+    }
+}
+
+/// The cases that docs/operate/repair.md leaves to a person: the members use two histories, a majority
+/// has lost its ids or logs, or no sound store is left.
+pub(super) fn needs_person(world: &World) -> bool {
+    let disk = |host: usize| match world.hosts[host].member {
+        Some(_) => world.disk(host),
+        None => &world.hosts[host].disks[world.hosts[host].visible],
+    };
+    let owner = |host| disk(host).owner.expect("all volumes are mounted");
+    let cluster_id = owner(0).cluster_id;
+    let cluster = &world.clusters[cluster_id as usize];
+    let is_lost = |defect: Option<Defect>| defect.is_some_and(|defect| defect.until == u64::MAX);
+    let can_vote = |host: usize| {
+        world.is_up(cluster, host)
+            || owner(host).member_id == cluster.ids[host] && !is_lost(disk(host).log_defect)
+    };
+
+    HOSTS
+        .into_iter()
+        .any(|host| owner(host).cluster_id != cluster_id)
+        || !cluster.has_majority(can_vote)
+        || cluster.count_voters(|host| can_vote(host) && !is_lost(disk(host).store_defect)) == 0
+}
+
+fn has_own_late_volume(world: &World, host: usize) -> bool {
+    let cluster_id = world.member(host).cluster as u64;
+    world
+        .late_owner(host)
+        .is_some_and(|owner| owner.cluster_id == cluster_id)
+}
