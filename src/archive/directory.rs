@@ -103,10 +103,13 @@ impl ArchiveDirectory {
         if !self.shares_space_with_member() {
             return Ok(());
         }
-        let disk = rustix::fs::statvfs(&self.path)?;
+        // A volume that cannot be measured counts as unlimited.
+        let Ok(disk) = rustix::fs::statvfs(&self.path) else {
+            return Ok(());
+        };
         let bytes = MIN_FREE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 2);
         let inodes = MIN_FREE_INODES.min(disk.f_files / 2);
-        if free_bytes(&self.path)? >= bytes && disk.f_favail >= inodes {
+        if free_bytes(&self.path) >= bytes && disk.f_favail >= inodes {
             return Ok(());
         }
         Err(io::Error::other(format!(

@@ -188,7 +188,7 @@ impl Holder {
         }
 
         let files_dir = self.engine.files_dir();
-        let free_bytes = free_bytes(&self.wal_dir)?.min(free_bytes(&files_dir)?);
+        let free_bytes = free_bytes(&self.wal_dir).min(free_bytes(&files_dir));
         // A copy must never make the disk count as full.
         let has_room = DiskUse::Optional.room_in(free_bytes, 0) > 0;
         let spares = self.listed_at.is_some() && has_room;

@@ -6,6 +6,7 @@
 //! The parent module starts the listeners and chores.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use tokio::runtime::Handle;
@@ -39,6 +40,7 @@ pub(super) struct RunningMember {
     pub(super) identity: Identity,
     pub(super) data_dir: Arc<DataDir>,
     pub(super) location: DirLocation,
+    is_leaving: Arc<AtomicBool>,
     pub(super) engine: Arc<Engine>,
     pub(super) store: Store,
     pub(super) limit: Arc<StoreLimit>,
@@ -139,6 +141,7 @@ impl RunningMember {
         Ok(RunningMember {
             limit,
             location,
+            is_leaving: Arc::default(),
             identity,
             data_dir,
             engine,
@@ -204,6 +207,7 @@ impl RunningMember {
             log: self.threads.log(),
             markers: self.data_dir.markers(),
             inquiry: settings::inquiry(config),
+            is_leaving: self.is_leaving.clone(),
         }
     }
 

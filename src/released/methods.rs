@@ -1,13 +1,11 @@
 //! Methods of earlier releases, which forward to their successors.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::cluster::consensus::replica::{Cancellable, ReadyOutput, Replica, StoredLog};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::peers::Peers;
-use crate::cluster::space::{CompactWhenFull, Disks, SpaceKeeper, StoreLimit};
 use crate::config::{ConfigError, Discovery, Initial};
 use crate::logging::AuditClass;
 use crate::net::Url;
@@ -171,19 +169,6 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     pub fn take(&mut self) -> Option<ReadyOutput<W, R>> {
         self.take_output()
-    }
-}
-
-#[doc(hidden)]
-impl SpaceKeeper {
-    /// The keeper uses the engine of the store in `limit`.
-    pub fn new(
-        limit: Arc<StoreLimit>,
-        _engine: Arc<Engine>,
-        disks: Disks,
-        mode: CompactWhenFull,
-    ) -> Self {
-        Self::of(limit, disks, None, mode).stepping_aside()
     }
 }
 

@@ -262,7 +262,7 @@ impl Replay {
         let has_garbage = self.store.compacted_revision() > self.clean_revision;
         let grown_bytes = self.engine.total_bytes().saturating_sub(self.clean_bytes);
         // This never rewrites on a large disk, and leaves working space on a small one.
-        if has_garbage && grown_bytes > self.engine.free_bytes()? / 4 {
+        if has_garbage && grown_bytes > self.engine.free_bytes() / 4 {
             self.rewrite()?;
         }
         Ok(())

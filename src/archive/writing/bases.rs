@@ -72,7 +72,7 @@ async fn write_base(run: &OpenRun<'_>, last: Moment) -> Result<BaseName, Archive
     let mut initial_free_bytes = None;
     while let Some(part) = queue.recv().await {
         // The state that is being read keeps deleted data on disk, and a slow bucket prolongs that.
-        let free_bytes = run.history.free_bytes()?;
+        let free_bytes = run.history.free_bytes();
         let min_free_bytes = *initial_free_bytes.get_or_insert(free_bytes) / 2;
         if free_bytes < min_free_bytes {
             let reason = "gave up a base, because the free disk space has halved meanwhile";

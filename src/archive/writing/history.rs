@@ -39,7 +39,7 @@ const MAX_EMPTY_ENTRIES: u64 = 1000;
 /// How many of its files the raft log in `dir` keeps after the store no longer needs them.
 pub(crate) fn kept_log_segments(dir: &Path) -> usize {
     // A directory that cannot be measured does not exist yet, or is measured at the next tick.
-    let kept_bytes = free_bytes(dir).unwrap_or(u64::MAX) / FREE_BYTES_PER_KEPT_BYTE;
+    let kept_bytes = free_bytes(dir) / FREE_BYTES_PER_KEPT_BYTE;
     (kept_bytes.min(MAX_KEPT_BYTES) / SEGMENT_BYTES) as usize
 }
 
@@ -173,7 +173,7 @@ impl LocalHistory {
     }
 
     /// The free space on the store's disk.
-    pub(super) fn free_bytes(&self) -> std::io::Result<u64> {
+    pub(super) fn free_bytes(&self) -> u64 {
         self.store.engine().free_bytes()
     }
 

@@ -103,5 +103,5 @@ fn available_bytes([store_dir, wal_dir]: &[PathBuf; 2]) -> io::Result<u64> {
     if wal_dir.metadata()?.dev() == store_dir.metadata()?.dev() {
         own_bytes += used_bytes(wal_dir)?;
     }
-    Ok(free_bytes(store_dir)?.saturating_add(own_bytes))
+    Ok(free_bytes(store_dir).saturating_add(own_bytes))
 }

@@ -40,6 +40,10 @@ impl MetricsPage {
         self.after("stele_disk_sync_seconds ")?.parse().ok()
     }
 
+    pub(super) fn has_late_volume(&self) -> bool {
+        self.after("stele_data_dir_replaced ") == Some("1")
+    }
+
     pub(super) fn cannot_dial(&self, peer: u64) -> bool {
         self.after(&format!("stele_peer_dial_failing{{To=\"{peer:x}\"}} ")) == Some("1")
     }

@@ -318,7 +318,8 @@ async fn report_readiness(node: &Node) {
         // The node is stopping, and `run_node` logs why.
         Ok(Err(_)) => {}
         Err(_) => {
-            warn!("not serving clients yet; waiting for a quorum of the cluster");
+            // This is usual at a first start. If it lasts, the node warns that it cannot publish itself.
+            info!("not serving clients yet; waiting for a quorum of the cluster");
             systemd::notify("READY=1");
             systemd::notify("STATUS=waiting for a majority of the cluster");
             if node.ready().await.is_ok() {

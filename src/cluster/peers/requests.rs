@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tonic::Status;
 use tonic::body::Body;
 use tower::ServiceExt as _;
 
@@ -111,7 +112,7 @@ pub(crate) enum PeerState {
 pub(crate) struct MemberReport {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// The leader's id, or 0 if the member has no contact with a leader.
+    /// The leader's id, or 0 if the member has no contact with a leader, or cannot write.
     pub(crate) leader: u64,
     #[serde(rename = "seats")]
     pub(crate) members: Vec<MemberInfo>,
@@ -120,6 +121,9 @@ pub(crate) struct MemberReport {
     pub(crate) state_bytes: u64,
     /// Earlier releases do not send this field.
     pub(crate) space: Option<SpaceReport>,
+    /// The member is about to move onto a late volume, so its peers must not count on it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_leaving: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -236,7 +240,12 @@ pub(crate) fn waiting_service(
         if let Some(urls) = caller_urls(request.headers()) {
             on_caller(urls);
         }
-        ready(Ok::<_, Infallible>(refusal(NO_MEMBER.to_owned())))
+        let content_type = request.headers().get(CONTENT_TYPE);
+        let response = match content_type.is_some_and(|value| value == "application/grpc") {
+            true => Status::unavailable(NO_MEMBER).into_http(),
+            false => refusal(NO_MEMBER.to_owned()),
+        };
+        ready(Ok::<_, Infallible>(response))
     };
     service(answer, GrpcChannel::new(tower::service_fn(refuse)))
 }
@@ -336,6 +345,7 @@ mod tests {
             applied_index: 4,
             state_bytes: 5,
             space: None,
+            is_leaving: false,
         };
         let mut expected = json!({"Member": {
             "cluster_id": 1,

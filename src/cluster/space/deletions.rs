@@ -5,7 +5,6 @@
 //! If root (or anybody, without auth) deletes much during an alarm, the member compacts afterwards.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use thiserror::Error;
@@ -94,7 +93,7 @@ impl StoreLimit {
         let began = Instant::now();
         loop {
             let budget = self.disk_budget().await;
-            let majority_bytes = self.majority_room_bytes.load(Relaxed);
+            let majority_bytes = self.majority_room.load().deletion_bytes;
             let fits_majority = bytes <= majority_bytes.saturating_sub(budget.deletion_bytes());
             if fits_majority && let Some(room) = budget.reserve(DiskUse::Deletion, bytes) {
                 return Ok(room);

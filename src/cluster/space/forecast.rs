@@ -12,10 +12,10 @@ use crate::limits::LogLimit;
 use crate::metrics;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-/// A forecast needs half a minute of samples and uses at most an hour. A warning needs ten minutes
+/// A forecast needs half a minute of samples and uses at most an hour. A log line needs ten minutes
 /// of samples, so that a short burst of writes does not trigger one.
 const MIN_SAMPLES: usize = 4;
-const MIN_SAMPLES_TO_WARN: usize = 60;
+const MIN_SAMPLES_TO_LOG: usize = 60;
 const MAX_SAMPLES: usize = 360;
 
 const HOUR_SECONDS: f64 = 3600.0;
@@ -47,8 +47,11 @@ impl Forecast {
         metrics::STELE_SPACE_UNTIL_LIMIT_SECONDS.set(until_limit);
         metrics::STELE_SPACE_UNTIL_DISK_FULL_SECONDS.set(until_disk_full);
 
+        if self.store_room.0.len() < MIN_SAMPLES_TO_LOG {
+            return None;
+        }
         let hours = until_limit.min(until_disk_full) / HOUR_SECONDS;
-        let is_urgent = hours < WARN_BELOW_HOURS && self.store_room.0.len() >= MIN_SAMPLES_TO_WARN;
+        let is_urgent = hours < WARN_BELOW_HOURS;
         let level = if is_urgent { Level::WARN } else { Level::INFO };
         if hours >= LOG_BELOW_HOURS || self.hourly.admit(level.as_str(), now).is_none() {
             return None;
@@ -136,6 +139,6 @@ mod tests {
                 forecast.record(9000 - second, 1 << 30, start + Duration::from_secs(second));
             lines.extend(level.map(|level| (second, level == Level::WARN)));
         }
-        assert_eq!(lines, [(30, false), (590, true), (4190, true)]);
+        assert_eq!(lines, [(590, true), (4190, true)]);
     }
 }

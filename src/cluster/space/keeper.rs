@@ -1,5 +1,5 @@
-//! The loop that measures the store and the disk, and carries out the decision of `rules`. Every
-//! member runs it, because replication fills a follower even if no client talks to that follower.
+//! The loop that measures the store and the disk, and carries out the decisions of `gauge` and
+//! `rules`. Every member runs it, because replication fills a follower even if it has no clients.
 
 use std::fmt::Display;
 use std::mem::replace;
@@ -14,37 +14,38 @@ use super::cleanup;
 use super::deletions::MAX_ENDED;
 use super::disk::{DiskReserve, DiskSpace, Disks};
 use super::forecast::Forecast;
-use super::limit::{AnyError, SpaceOutlook, StoreLimit};
+use super::gauge::{DiskGauge, DiskLevel, LogAction, Unflushed};
+use super::limit::{SpaceOutlook, StoreLimit};
 use super::rules::{
     CompactWhenFull, Fill, Measured, SpaceDecision, WORTHWHILE_PERCENT, decide, percent,
 };
+use crate::limits::LogLimit;
 use crate::metrics;
-use crate::state::storage::{DiskUse, SpaceReserve};
+use crate::state::storage::{DiskUse, RewriteError, SpaceReserve};
 use crate::state::watch::Hub;
 
-/// The loop uses the short interval within [`NEAR_BYTES`] of the limit or of a full disk. Even the
-/// fastest clients write only a few tens of MB in one short interval.
+/// The loop uses the short interval within [`NEAR_BYTES`] of a full disk, or half as near to the limit.
+/// Even the fastest clients write only a few tens of MB in one short interval.
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 const LONG_INTERVAL: Duration = Duration::from_secs(1);
 const NEAR_BYTES: u64 = 1 << 30;
 
-/// Each trim needs a flush, which makes new files.
-const TRIM_INTERVAL: Duration = Duration::from_secs(5);
-
 pub struct SpaceKeeper {
-    limit: Arc<StoreLimit>,
+    pub(super) limit: Arc<StoreLimit>,
     disks: Disks,
     log_reserve: Option<Arc<SpaceReserve>>,
     /// `None` without a node.
     hub: Option<Arc<Hub>>,
     last: Measured,
     outlook: SpaceOutlook,
-    /// The room of the store's disk at the last measurement.
+    /// The last result of [`Disks::room_bytes`].
     room_bytes: u64,
     has_warned: bool,
-    /// `None` inside a node, which hands over to a voter with room instead.
-    has_stepped_aside: Option<bool>,
-    trimmed_at: Instant,
+    gauge: DiskGauge,
+    /// Each flush changes the level of a disk that is about to be short.
+    level_log: LogLimit<60>,
+    /// The applied index at the last flush that the gauge has asked for.
+    flushed_index: u64,
     are_merges_paused: bool,
     forecast: Forecast,
     /// Last logged error; repeats are not logged.
@@ -55,6 +56,16 @@ pub struct SpaceKeeper {
     discarded_revision: i64,
     /// The compacted revision, the size of the files and the exact size after the last rewrite.
     rewritten: (i64, u64, u64),
+}
+
+/// What one round has read from the disks.
+struct DiskReadings {
+    /// The store's disk comes first.
+    disks: Vec<DiskSpace>,
+    /// The most that the end of all leases would write.
+    expiry_bytes: u64,
+    unflushed: Unflushed,
+    fitted_merges: Result<(), RewriteError>,
 }
 
 impl SpaceKeeper {
@@ -82,8 +93,9 @@ impl SpaceKeeper {
             hub: None,
             room_bytes: 0,
             has_warned: false,
-            has_stepped_aside: None,
-            trimmed_at: Instant::now(),
+            gauge: DiskGauge::default(),
+            level_log: LogLimit::new(),
+            flushed_index: 0,
             are_merges_paused: false,
             forecast: Forecast::default(),
             last_error: String::new(),
@@ -100,14 +112,8 @@ impl SpaceKeeper {
         self
     }
 
-    /// For a keeper that runs without a node: it hands over the leadership of a full member itself.
-    pub(crate) fn stepping_aside(mut self) -> SpaceKeeper {
-        self.has_stepped_aside = Some(false);
-        self
-    }
-
     /// Runs until consensus stops.
-    pub async fn run(mut self) {
+    pub(crate) async fn keep_until_stopped(mut self) {
         let (limit, (ended, deletions)) = (self.limit.clone(), mpsc::channel(MAX_ENDED));
         self.outlook.ended = Some(ended);
         limit.outlook.store(Arc::new(self.outlook.clone()));
@@ -121,12 +127,14 @@ impl SpaceKeeper {
         let mut given_up = limit.given_up.subscribe();
         loop {
             let compacted_revision = limit.store.compacted_revision();
-            let measured = self.measure().await;
+            let (disk, log_action) = self.read_disks().await;
+            let measured = self.measure(&disk).await;
             let decision = decide(&measured);
             if let Some(hub) = &self.hub {
                 hub.limit_compacted_history(decision.watcher_bytes, compacted_revision);
             }
             self.act(&measured, decision).await;
+            self.free_log(log_action).await;
             self.last = measured;
 
             let (left_bytes, free_bytes) = (decision.fill.left_bytes(), measured.free_bytes);
@@ -134,7 +142,8 @@ impl SpaceKeeper {
             metrics::STELE_SPACE_USED_BYTES.set(decision.fill.used_bytes as f64);
             metrics::STELE_SPACE_LIMIT_BYTES.set(decision.fill.limit_bytes as f64);
             metrics::STELE_SPACE_DISK_FREE_BYTES.set(free_bytes as f64);
-            let is_near = left_bytes.min(free_bytes) < NEAR_BYTES || self.outlook.paces_puts;
+            let is_near =
+                left_bytes < NEAR_BYTES / 2 || free_bytes < NEAR_BYTES || self.outlook.paces_puts;
             tokio::select! {
                 () = tokio::time::sleep(if is_near { SHORT_INTERVAL } else { LONG_INTERVAL }) => {}
                 _ = given_up.changed() => {}
@@ -152,68 +161,67 @@ impl SpaceKeeper {
         }
     }
 
-    /// A disk that cannot be measured is treated as unlimited.
-    ///
-    /// Returns the store's disk, its [`Measured::spare_bytes`], and whether any disk is full.
-    async fn refill(&mut self) -> (DiskSpace, u64, bool) {
+    /// Refills the reserves, and asks the gauge. Returns the store's disk.
+    async fn read_disks(&mut self) -> (DiskSpace, LogAction) {
         let disks = self.disks.clone();
-        let store = self.limit.store.clone();
+        let limit = self.limit.clone();
         let log_reserve = self.log_reserve.clone();
-        let leased_keys = self.limit.published.leased_keys();
-        let refill = move || {
-            let refilled = disks.refill(store.engine(), log_reserve);
-            let fitted = store.engine().fit_merges();
-            (refilled, fitted, store.deletion_bytes_of_any(leased_keys))
+        let read = move || {
+            let engine = limit.store.engine();
+            let expiry_bytes = limit
+                .store
+                .deletion_bytes_of_any(limit.published.leased_keys());
+            DiskReadings {
+                disks: disks.refill(engine, log_reserve, expiry_bytes),
+                expiry_bytes,
+                unflushed: Unflushed {
+                    bytes: engine.unflushed_bytes(),
+                    fits: engine.has_room_to_flush(),
+                },
+                fitted_merges: engine.fit_merges(),
+            }
         };
-        let (refilled, fitted, expiry_bytes) = spawn_blocking(refill)
+        let mut read = spawn_blocking(read)
             .await
             .expect("measuring does not panic");
-        self.logged(fitted);
-        let disks = self
-            .logged(refilled)
-            .unwrap_or_else(|| vec![DiskSpace::unlimited()]);
+        let failed_refill = read.disks.iter_mut().find_map(|disk| disk.error.take());
+        self.logged(failed_refill.map_or(read.fitted_merges, |error| Err(error.into())));
 
-        // A disk that was full needs more room, so that the answer does not flap. A rewrite may
-        // borrow half of the reserve.
-        let was_full = self.last.is_disk_full || self.limit.is_nospace();
-        let percent = match (was_full, self.rewriting.is_empty()) {
-            (true, _) => 125,
-            (false, true) => 100,
-            (false, false) => 50,
-        };
-        let is_checked = self.disks.reserve != DiskReserve::Off;
-        // The end of a lease cannot be refused, so its deletions count as pending writes.
-        let full_store = disks
-            .first()
-            .filter(|disk| is_checked && disk.is_full(percent, expiry_bytes));
-        let full_log = disks
-            .get(1)
-            .filter(|disk| is_checked && disk.is_full(percent, 0));
-        if full_log.is_some() {
-            self.trim_log().await;
-        }
-        let full = full_store.or(full_log);
-        self.report(&disks, full, expiry_bytes);
-        self.pace_puts(&disks);
-        let spare_bytes = disks[0].spare_bytes(percent.max(100), expiry_bytes);
-        (disks[0].clone(), spare_bytes.unwrap_or(0), full.is_some())
+        let earlier_level = self.gauge.level();
+        let readings: Vec<_> = read.disks.iter().map(|disk| disk.reading).collect();
+        let log_action = self.gauge.decide(&readings, read.unflushed);
+        self.report(&read.disks, earlier_level, read.expiry_bytes);
+        self.pace_puts(&read.disks);
+        (read.disks.swap_remove(0), log_action)
     }
 
-    fn report(&self, disks: &[DiskSpace], full: Option<&DiskSpace>, expiry_bytes: u64) {
+    fn report(&self, disks: &[DiskSpace], earlier_level: DiskLevel, expiry_bytes: u64) {
+        let level = self.gauge.level();
         let ballast_bytes: u64 = disks.iter().map(|disk| disk.ballast_bytes).sum();
         metrics::STELE_SPACE_RESERVE_BYTES.set(ballast_bytes as i64);
-        metrics::STELE_SPACE_DISK_FULL.set(full.is_some().into());
-        match (self.last.is_disk_full, full) {
-            (false, Some(disk)) => warn!(
+        metrics::STELE_SPACE_DISK_FULL.set((level != DiskLevel::Roomy).into());
+
+        let text = match level {
+            DiskLevel::Roomy => "the disk has room again",
+            DiskLevel::Short => "the disk is nearly full",
+            DiskLevel::Full => "the disk is nearly full, and half of the reserve is spent",
+        };
+        if level == earlier_level || !self.level_log.is_due_for(text) {
+            return;
+        }
+        match disks
+            .iter()
+            .find(|disk| disk.reading.level() != DiskLevel::Roomy)
+        {
+            Some(disk) => warn!(
                 dir = %disk.dir.display(),
                 free_bytes = disk.free_bytes.saturating_sub(disk.ballast_bytes),
                 reserve_bytes = disk.ballast_bytes,
                 needed_for_leases_bytes = expiry_bytes,
                 advice = "make room, and check the inodes and any quota; this member stops if it uses up its reserve",
-                "the disk is nearly full"
+                "{text}"
             ),
-            (true, None) => info!("the disk has room again"),
-            _ => {}
+            None => info!("{text}"),
         }
     }
 
@@ -221,37 +229,37 @@ impl SpaceKeeper {
     fn pace_puts(&mut self, disks: &[DiskSpace]) {
         let mut free_bytes = u64::MAX;
         if self.disks.reserve == DiskReserve::Automatic && !self.limit.is_nospace() {
-            free_bytes = disks
-                .iter()
-                .map(|disk| disk.budget.lasting_bytes())
-                .fold(free_bytes, u64::min);
+            let own_bytes = disks.iter().map(|disk| disk.budget.lasting_bytes());
+            // Pacing does not save a member whose peers take puts without it.
+            free_bytes = own_bytes
+                .fold(free_bytes, u64::min)
+                .max(self.limit.others_room_bytes());
         }
         self.outlook.paces_puts = free_bytes < NEAR_BYTES;
         self.limit.small_puts.renew(free_bytes);
         self.limit.large_puts.renew(free_bytes);
     }
 
-    /// Frees the log's own disk. The next regular trim needs writes, which an alarm may refuse.
-    async fn trim_log(&mut self) {
-        if self.trimmed_at.elapsed() < TRIM_INTERVAL {
-            return;
-        }
-        self.trimmed_at = Instant::now();
-        let limit = self.limit.clone();
-        let trim = move || -> Result<(), AnyError> {
-            let applied = limit.consensus.status().applied_index;
-            if limit.store.engine().has_spare_room_to_flush() {
-                limit.store.engine().flush()?;
-                limit.consensus.flushed(applied)?;
+    async fn free_log(&mut self, action: LogAction) {
+        if action == LogAction::FlushAndTrim {
+            let applied = self.limit.consensus.status().applied_index;
+            let store = self.limit.store.clone();
+            let flushed = spawn_blocking(move || store.engine().flush()).await;
+            if self
+                .logged(flushed.expect("a flush does not panic"))
+                .is_some()
+            {
+                self.flushed_index = applied;
             }
-            Ok(())
-        };
-        let trimmed = spawn_blocking(trim).await.expect("a flush does not panic");
-        self.logged(trimmed);
+        }
+        if action != LogAction::Keep {
+            self.limit.consensus.trim_for_space(self.flushed_index);
+        }
     }
 
-    async fn measure(&mut self) -> Measured {
-        let (disk, spare_bytes, is_disk_full) = self.refill().await;
+    async fn measure(&mut self, disk: &DiskSpace) -> Measured {
+        let is_disk_full = self.gauge.level() == DiskLevel::Full;
+        self.warn_of_small_disk(disk);
         self.log_paused_merges(disk.free_bytes);
         self.outlook.free_bytes = disk.budget.lasting_bytes();
         self.outlook.deletion_room_bytes = disk.budget.room_for(DiskUse::Deletion);
@@ -272,9 +280,12 @@ impl SpaceKeeper {
             exact_bytes,
             history_bytes,
             has_grown: exact_bytes > self.last.exact_bytes,
-            reserve: self.measure_reserve(&disk, compacted),
+            reserve: self.measure_reserve(compacted).await,
             free_bytes: disk.free_bytes,
-            spare_bytes,
+            spare_bytes: disk
+                .reading
+                .left_bytes
+                .saturating_sub(disk.reading.whole_bytes),
             is_disk_full,
             is_sole_voter: limit.is_sole_voter(),
             alarm,
@@ -300,17 +311,27 @@ impl SpaceKeeper {
         }
     }
 
-    fn measure_reserve(&mut self, disk: &DiskSpace, compacted_revision: i64) -> Option<Fill> {
-        // Just after a file is deleted, its bytes may count neither as a file nor as free space.
-        let room_bytes = replace(&mut self.room_bytes, disk.room_bytes).max(disk.room_bytes);
+    fn warn_of_small_disk(&mut self, disk: &DiskSpace) {
+        let room_bytes = disk
+            .free_bytes
+            .saturating_add(self.limit.store.total_bytes());
         let is_small = |quota_bytes| room_bytes / 2 < quota_bytes;
         if self.limit.quota_bytes.is_some_and(is_small) && !replace(&mut self.has_warned, true) {
             let advice = "enlarge the disk, or lower --quota-backend-bytes";
             warn!(room_bytes, advice, "the disk cannot hold twice the quota");
         }
+    }
+
+    async fn measure_reserve(&mut self, compacted_revision: i64) -> Option<Fill> {
         let DiskReserve::Bytes(reserve_bytes) = self.disks.reserve else {
             return None;
         };
+        let disks = self.disks.clone();
+        let measured = spawn_blocking(move || disks.room_bytes()).await;
+        let room_bytes = self.logged(measured.expect("measuring does not panic"))?;
+
+        // Just after a file is deleted, its bytes may count neither as a file nor as free space.
+        let room_bytes = replace(&mut self.room_bytes, room_bytes).max(room_bytes);
         Some(Fill {
             // The events of the compacted revision must not count. Only a later revision frees
             // them, and the alarm would prevent that revision.
@@ -337,16 +358,7 @@ impl SpaceKeeper {
         }
         limit
             .is_short
-            .send_replace(measured.is_disk_full || limit.is_nospace());
-        if let Some(has_stepped_aside) = &mut self.has_stepped_aside {
-            // Only once, or members with equal disks would pass the leadership around forever.
-            let is_due = measured.is_disk_full && !measured.is_sole_voter;
-            *has_stepped_aside &= is_due;
-            if is_due && !*has_stepped_aside && limit.consensus.status().is_leader {
-                *has_stepped_aside = true;
-                limit.consensus.step_aside();
-            }
-        }
+            .send_replace(self.gauge.level() != DiskLevel::Roomy || limit.is_nospace());
         match (decision.has_alarm, measured.alarm) {
             (true, None) => limit.raise(0).await,
             (false, Some(_)) => limit.clear().await,

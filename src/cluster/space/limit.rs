@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -58,16 +58,33 @@ pub struct StoreLimit {
     exact_offset_bytes: AtomicI64,
     /// Asks the keeper to compact the history up to this revision (rule 5).
     pub(super) given_up: watch::Sender<i64>,
-    /// Whether this member's disk is full, or any member has a NOSPACE alarm.
+    /// Whether this member's reserve cannot be refilled, or any member has a NOSPACE alarm.
     pub(super) is_short: watch::Sender<bool>,
-    /// The most that a deletion may write without stopping a majority. Known only while `is_short`.
-    pub(super) majority_room_bytes: AtomicU64,
+    /// Known only while `is_short`.
+    pub(super) majority_room: ArcSwap<MajorityRoom>,
     /// Two pacers, so that one client's large values do not delay the others' small ones.
     pub(super) small_puts: Arc<WritePacer>,
     pub(super) large_puts: Arc<WritePacer>,
     alarm: AlarmMember,
     /// This mutex is held during a proposal to raise or clear the alarm.
     claim: Mutex<AlarmClaim>,
+}
+
+/// The room on the other voters' disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MajorityRoom {
+    /// The most that a deletion may write without stopping a majority.
+    pub(crate) deletion_bytes: u64,
+    /// What a majority without this member is known to have.
+    pub(crate) others_bytes: u64,
+}
+
+impl MajorityRoom {
+    /// This member's own disk then decides.
+    pub(crate) const UNKNOWN: MajorityRoom = MajorityRoom {
+        deletion_bytes: u64::MAX,
+        others_bytes: 0,
+    };
 }
 
 /// What the keeper has last found and decided. Nothing else changes it.
@@ -124,7 +141,7 @@ impl StoreLimit {
             exact_offset_bytes: (i64::MAX / 2).into(),
             given_up: watch::Sender::default(),
             is_short: watch::Sender::default(),
-            majority_room_bytes: u64::MAX.into(),
+            majority_room: ArcSwap::from_pointee(MajorityRoom::UNKNOWN),
             small_puts: Arc::default(),
             large_puts: Arc::default(),
             alarm: AlarmMember {
@@ -205,13 +222,11 @@ impl StoreLimit {
         Ok((bytes as u64, usage.history_bytes as u64))
     }
 
-    /// The keeper logs a failure to measure.
     pub(super) async fn disk_budget(&self) -> DiskBudget {
         let store = self.store.clone();
-        match tokio::task::spawn_blocking(move || store.engine().disk_budget()).await {
-            Ok(Ok(budget)) => budget,
-            _ => DiskBudget::unlimited(),
-        }
+        let measured = tokio::task::spawn_blocking(move || store.engine().disk_budget()).await;
+        // The task fails only at shutdown.
+        measured.unwrap_or_else(|_| self.store.engine().disk_budget())
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
@@ -234,8 +249,12 @@ impl StoreLimit {
             .expect("`self` has the sender");
     }
 
-    pub(crate) fn set_majority_room(&self, deletion_bytes: u64) {
-        self.majority_room_bytes.store(deletion_bytes, Relaxed);
+    pub(crate) fn set_majority_room(&self, room: MajorityRoom) {
+        self.majority_room.store(Arc::new(room));
+    }
+
+    pub(super) fn others_room_bytes(&self) -> u64 {
+        self.majority_room.load().others_bytes
     }
 
     /// Raises or clears the cluster's alarm, unless it is in that state already.

@@ -6,6 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | `rules` | the decision, as a pure function of measurements |
+//! | `gauge` | whether the member is full, by its reserve; also without I/O |
 //! | `keeper` | the loop that measures, asks `rules`, and acts; it alone changes the outlook |
 //! | `limit` | admits writes; raises and clears this member's alarm |
 //! | `deletions`, `tally` | reserve the room of deletions; count those that may cost history |
@@ -19,9 +20,12 @@ mod deletions;
 mod disk;
 mod forecast;
 mod garbage;
+pub(crate) mod gauge;
 mod keeper;
 mod limit;
 mod pacing;
+#[path = "../../released/space.rs"]
+mod released;
 mod rules;
 mod tally;
 
@@ -29,6 +33,7 @@ pub use deletions::{Deleter, Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};
 pub(crate) use garbage::collect_garbage;
 pub use keeper::SpaceKeeper;
+pub(crate) use limit::MajorityRoom;
 pub use limit::{NoSpace, StoreLimit};
 pub(crate) use pacing::PacedWrite;
 pub use rules::{CompactWhenFull, Fill};

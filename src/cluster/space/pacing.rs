@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 /// puts, and the alarm needs a few measurements.
 const FREE_BYTES_PER_ALLOWED_BYTE: u64 = 64;
 
-/// A full member keeps serving its clients while the majority has room.
+/// Puts never stop for this, because refusing them is the alarm's job.
 const MIN_ALLOWED_BYTES: u64 = 256 << 10;
 
 #[derive(Default)]

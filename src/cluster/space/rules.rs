@@ -51,7 +51,7 @@ pub(super) struct Measured {
     /// The files without their garbage, and what the reserve allows. `None` without a reserve.
     pub(super) reserve: Option<Fill>,
     pub(super) free_bytes: u64,
-    /// How much may still be written before the store's disk is full.
+    /// How much may still be written before the store's disk needs its reserve.
     pub(super) spare_bytes: u64,
     pub(super) is_disk_full: bool,
     pub(super) is_sole_voter: bool,

@@ -177,7 +177,7 @@ pub fn load(
 /// as large as the snapshot.
 pub(crate) fn is_short_of_room(snapshot_bytes: u64, dir: &Path) -> bool {
     fail::fail_point!("restore_short_of_room", |_| true);
-    crate::state::storage::free_bytes(dir).is_ok_and(|bytes| bytes / 4 < snapshot_bytes)
+    crate::state::storage::free_bytes(dir) / 4 < snapshot_bytes
 }
 
 /// Visits each change with its predecessor. Returns a map from each key to its last change.

@@ -111,7 +111,7 @@ impl Directory for DiskDirectory {
     /// A second link to the file may belong to a backup.
     fn is_reusable(&self, name: &str) -> io::Result<bool> {
         let links = fs::metadata(self.0.join(name))?.nlink();
-        Ok(links == 1 && free_bytes(&self.0)? >= ROOMY_BYTES)
+        Ok(links == 1 && free_bytes(&self.0) >= ROOMY_BYTES)
     }
 
     fn sync(&self) -> io::Result<()> {

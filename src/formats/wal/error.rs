@@ -3,10 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
-use rustix::io::Errno;
 use thiserror::Error;
 
 use crate::state::storage::data_dir::pinned::with_real_paths;
+use crate::state::storage::{DiskFailure, FailureKind};
 
 const WAY_OUT: &str =
     "remove this member and add it again with empty directories, or restore a snapshot";
@@ -47,20 +47,26 @@ pub enum WalError {
 }
 
 impl WalError {
-    /// Whether a file has lost its content, as opposed to being out of reach.
-    pub(crate) fn is_damage(&self) -> bool {
-        use io::ErrorKind::{NotFound, UnexpectedEof};
+    /// Only a failed read can show damage.
+    pub(crate) fn kind(&self) -> FailureKind {
         match self {
-            WalError::Damaged { .. } | WalError::NoLog(_) => true,
+            WalError::Damaged { .. } => FailureKind::Corrupt,
+            // Its volume may not be mounted yet.
+            WalError::NoLog(_) => FailureKind::Unreadable,
             WalError::Io {
                 action: "open" | "read",
                 source,
                 ..
-            } => {
-                matches!(source.kind(), NotFound | UnexpectedEof)
-                    || Errno::from_io_error(source) == Some(Errno::IO)
-            }
-            _ => false,
+            } => FailureKind::of(source),
+            _ => FailureKind::Other,
+        }
+    }
+
+    pub(super) fn failure(&self) -> DiskFailure {
+        DiskFailure {
+            kind: self.kind(),
+            file: None,
+            text: self.finding(),
         }
     }
 

@@ -21,7 +21,7 @@ use super::spares::{self, Spares};
 use super::writer::{SegmentWriter, WalSettings};
 use crate::proto::peer::RaftSnapshotMetadata;
 use crate::state::log_id::LogId;
-use crate::state::storage::is_io_error;
+use crate::state::storage::{DiskFailure, FailureKind};
 
 /// The index of this many entries takes 20 MB of memory.
 pub(crate) const MAX_KEPT_ENTRIES: u64 = 400_000;
@@ -85,7 +85,7 @@ struct Durable {
     /// Where the last write ends in `last`.
     end: u64,
     /// What is wrong, and the sequence number of the last segment that may be affected.
-    damage: Option<(String, u64)>,
+    damage: Option<(DiskFailure, u64)>,
     /// The highest index that was passed to [`Wal::trim`].
     trimmable: u64,
     /// See [`Wal::keep_segments`].
@@ -291,7 +291,7 @@ impl Wal {
 
     /// What a read or [`Wal::verify`] has found. The next write then starts a new segment, and the
     /// log is sound again once all earlier ones are purged.
-    pub(crate) fn damage(&self) -> Option<String> {
+    pub(crate) fn damage(&self) -> Option<DiskFailure> {
         let durable = self.durable.lock();
         durable.damage_of(durable.ids[0]).cloned()
     }
@@ -322,7 +322,7 @@ impl Wal {
             crc = match verified {
                 // A segment that is purged meanwhile may end in zeros too early.
                 Ok(crc) => crc.filter(|_| self.durable.lock().ids[0] <= id),
-                Err(error) if error.is_damage() => {
+                Err(error) if error.kind().is_damage() => {
                     self.note_damage(id.sequence, &error);
                     is_sound = false;
                     None
@@ -332,7 +332,9 @@ impl Wal {
         }
         if is_sound {
             let mut durable = self.durable.lock();
-            durable.damage.take_if(|(finding, _)| is_io_error(finding));
+            durable
+                .damage
+                .take_if(|(failure, _)| failure.kind == FailureKind::Unreadable);
         }
         Ok(())
     }
@@ -341,8 +343,11 @@ impl Wal {
     fn note_damage(&self, sequence: u64, error: &WalError) {
         let mut durable = self.durable.lock();
         let first = durable.ids[0];
-        if error.is_damage() && first.sequence <= sequence && durable.damage_of(first).is_none() {
-            durable.damage = Some((error.finding(), durable.last.id.sequence));
+        if error.kind().is_damage()
+            && first.sequence <= sequence
+            && durable.damage_of(first).is_none()
+        {
+            durable.damage = Some((error.failure(), durable.last.id.sequence));
         }
     }
 
@@ -445,7 +450,7 @@ impl Wal {
 }
 
 impl Durable {
-    fn damage_of(&self, id: SegmentId) -> Option<&String> {
+    fn damage_of(&self, id: SegmentId) -> Option<&DiskFailure> {
         let (finding, last) = self.damage.as_ref()?;
         (id.sequence <= *last).then_some(finding)
     }
@@ -497,7 +502,7 @@ impl Durable {
 /// An I/O error shows damage only if it repeats.
 fn retry_io_error<T>(read: impl Fn() -> Result<T, WalError>) -> Result<T, WalError> {
     match read() {
-        Err(error) if is_io_error(&error.to_string()) => read(),
+        Err(error) if error.kind() == FailureKind::Unreadable => read(),
         outcome => outcome,
     }
 }

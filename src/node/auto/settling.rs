@@ -4,7 +4,7 @@
 //! has added stays a learner. The id tells them apart, because it outlasts every disk: its lower
 //! half is the checksum of its upper half.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -24,7 +24,7 @@ pub(super) fn voter_id() -> u64 {
     with_checksum(rand::random_range(1..=u32::MAX))
 }
 
-pub(super) fn is_voter_id(id: u64) -> bool {
+pub(in crate::node) fn is_voter_id(id: u64) -> bool {
     id == with_checksum((id >> 32) as u32)
 }
 
@@ -52,6 +52,8 @@ pub(in crate::node) async fn settle(
 /// Asks the leader to promote this member until it is a voter.
 async fn become_voter(member: &MemberData, peers: &Peers, log_limit: &WaitLogLimit) {
     let id = member.identity.member_id;
+    // The leader refuses until it has been connected to all members for some seconds.
+    let warns_from = Instant::now() + PROMOTION_TIMEOUT;
     while member.consensus.status().is_learner {
         let promoting = peers.member_promote(member.consensus.status().leader, id, None);
         let reason = match timeout(PROMOTION_TIMEOUT, promoting).await {
@@ -60,6 +62,7 @@ async fn become_voter(member: &MemberData, peers: &Peers, log_limit: &WaitLogLim
             Err(_) => Some("the leader does not answer".to_owned()),
         };
         if let Some(reason) = reason
+            && Instant::now() >= warns_from
             && log_limit.is_due_for(&reason)
         {
             warn!(reason, "waiting to become a voter");

@@ -143,7 +143,7 @@ fn spawn_disk_chores(running: &mut JoinSet<()>, config: &Config, member: &Runnin
     let limit = member.limit.clone();
     let log_reserve = member.data_dir.reserves().separate_log.clone();
     let keeper = SpaceKeeper::of(limit.clone(), disks, log_reserve, config.compact_when_full);
-    running.spawn(keeper.limiting(member.hub.clone()).run());
+    running.spawn(keeper.limiting(member.hub.clone()).keep_until_stopped());
     running.spawn(full_disks::run(
         member.data(config),
         member.peers.clone(),
@@ -179,10 +179,10 @@ fn spawn_repair_chores(
     running.spawn(late_volume::watch(
         config.clone(),
         data.clone(),
-        location,
+        location.clone(),
         restart,
     ));
-    running.spawn(Repairer::new(config, &member.data_dir, data, fetched).run());
+    running.spawn(Repairer::new(config, &member.data_dir, location, data, fetched).run());
     volume_mounted
 }
 

@@ -19,6 +19,9 @@ const PUBLISH_LIMIT: Duration = Duration::from_secs(1);
 /// The pause between attempts to publish, and between checks of whether an attempt took effect.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 
+/// Members never start at the same moment, so failures cause no warning for this long.
+const QUIET_TIME: Duration = Duration::from_secs(10);
+
 /// How often the members' versions are checked. Upgrading a member takes longer than this, so no
 /// upgrade is missed.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +44,7 @@ pub(super) async fn at_start(
     member: &Member,
     published: &Published,
 ) -> Result<(), ProposeError> {
+    let warns_from = Instant::now() + QUIET_TIME;
     loop {
         let outcome = if is_published(member, published) {
             // An earlier run has published this member, so a read barrier is enough. Avoid a
@@ -77,6 +81,7 @@ pub(super) async fn at_start(
             // The command had no effect, because this member had not been added yet. Retry.
             Ok(()) => {}
             Err(ProposeError::Stopped) => return Err(ProposeError::Stopped),
+            Err(error) if Instant::now() < warns_from => debug!(%error, "will retry to publish"),
             Err(error) => {
                 warn!(%error, "cannot publish this member to the cluster yet; will retry");
             }

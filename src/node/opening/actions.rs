@@ -14,8 +14,8 @@ use super::restoring::{self, NotRestored, RestoredStore};
 use super::{FromArchive, NotStarted, Pass, Startup, advice, bootstrap};
 use crate::metrics;
 use crate::node::repair::fetching::Fetcher;
-use crate::node::repair::late_volume;
 use crate::node::repair::records::{self, Repaired};
+use crate::node::repair::{grace_period, late_volume, usual_start_time};
 use crate::node::{StartError, auto};
 use crate::state::machine::members::Start;
 use crate::state::storage::data_dir::pinned;
@@ -131,7 +131,11 @@ impl Startup {
                 self.create(destination, member, None).await
             }
             Err(refusals) => {
-                self.report_waiting(&refusals.join("; "));
+                let refusals = refusals.join("; ");
+                if self.refusal_log.is_due_for(&refusals) {
+                    info!(refusals, "the cluster has not added this member yet");
+                }
+                self.report_waiting(pass.finding.disk, &refusals);
                 sleep(pass.pause).await;
                 Ok(None)
             }
@@ -183,7 +187,10 @@ impl Startup {
     /// Holds the directory's lock during the pause, so that a second server is still refused.
     async fn wait(&mut self, pass: Pass) -> PassResult {
         if pass.evidence >= Evidence::Twice {
-            self.report_waiting(&advice::reasons_to_wait(pass.finding, &pass.view.reasons));
+            self.report_waiting(
+                pass.finding.disk,
+                &advice::reasons_to_wait(pass.finding, &pass.view.reasons),
+            );
         }
         sleep(pass.pause).await;
         Ok(None)
@@ -226,8 +233,15 @@ impl Startup {
         }
     }
 
-    fn report_waiting(&mut self, reasons: &str) {
-        if self.wait_log.is_due_for(reasons) {
+    fn report_waiting(&mut self, disk: DiskState, reasons: &str) {
+        if disk == DiskState::Empty && self.began.elapsed() < usual_start_time(&self.config) {
+            if self.wait_log.is_due() {
+                let at_most = grace_period(&self.config);
+                info!(
+                    "the data directory is empty: waiting for the other members, and up to {at_most:?} for late volumes"
+                );
+            }
+        } else if self.wait_log.is_due_for(reasons) {
             warn!(reasons, "waiting to enter the cluster");
         }
     }

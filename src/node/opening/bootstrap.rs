@@ -10,6 +10,7 @@ use crate::cluster::peers;
 use crate::config::{Bootstrap, Config, ConfigError, FirstStart, Joining, SEVERAL_FOUNDERS};
 use crate::node::StartError;
 use crate::node::admission::Admission;
+use crate::node::auto::settling::is_voter_id;
 use crate::node::discovery::first_start;
 use crate::proto::etcdserverpb::Member;
 use crate::state::machine::members::{Identity, Start};
@@ -51,6 +52,10 @@ async fn check_initial_members(config: &Config, new: &Bootstrap) -> Result<(), S
         .ask(new.other_urls(), INITIAL_MEMBERS_TIMEOUT)
         .await;
     let own = new.identity.cluster_id;
+    for peer in peers.iter().filter(|peer| peer.cluster_id != own) {
+        check_not_auto(peer.cluster_id, &peer.members)?;
+    }
+
     // Another cluster runs at the peers' URLs. This is not an error, because the operator may be
     // replacing it one member at a time.
     if let Some(foreign) = peers.iter().find(|peer| peer.cluster_id != own) {
@@ -65,6 +70,19 @@ async fn check_initial_members(config: &Config, new: &Bootstrap) -> Result<(), S
         new.check_not_started(&peer.members)?;
     }
     Ok(admission.check_releases(&peers)?)
+}
+
+/// `auto` chooses random ids, so its cluster looks foreign even with the same options. Members that
+/// start with `new` beside it would found a second, empty cluster.
+fn check_not_auto(cluster_id: u64, members: &[Member]) -> Result<(), ConfigError> {
+    if !members.iter().any(|member| is_voter_id(member.id)) {
+        return Ok(());
+    }
+    Err(ConfigError::Invalid(format!(
+        "cluster {cluster_id:x} has already been bootstrapped with --initial-cluster-state auto, and \
+         this member has no data; start it with auto too, so that it joins; to create a new \
+         cluster instead, stop all old members first"
+    )))
 }
 
 /// Asks the cluster for its member list, and finds the id that `member add` gave this member.

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 /// What one pass has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct PassFinding {
-    pub(super) disk: DiskState,
-    pub(super) cluster: ClusterState,
+pub(in crate::node) struct PassFinding {
+    pub(in crate::node) disk: DiskState,
+    pub(in crate::node) cluster: ClusterState,
     /// `--initial-cluster-state auto`
-    pub(super) is_auto: bool,
+    pub(in crate::node) is_auto: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum DiskState {
+pub(in crate::node) enum DiskState {
     /// The store and the log are open and usable.
     Sound,
     /// The directory has no data. It is new or wiped, or its volume is not mounted yet.
@@ -28,7 +28,7 @@ pub(super) enum DiskState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum FaultKind {
+pub(in crate::node) enum FaultKind {
     /// An I/O error, or data that may be on a volume that is not mounted yet.
     Unreadable,
     /// Wrong content, or a file that is missing among its siblings.
@@ -36,7 +36,7 @@ pub(super) enum FaultKind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum ClusterState {
+pub(in crate::node) enum ClusterState {
     /// No repair is possible: the member knows no peers, leaves them with `--force-new-cluster`, has
     /// used up its repairs, or has no id under which to fetch a store.
     CannotHelp,
@@ -54,7 +54,7 @@ pub(super) enum ClusterState {
 
 /// How certain a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Evidence {
+pub(in crate::node) enum Evidence {
     /// Only this pass has made the finding.
     Once,
     /// The previous pass has made the same finding.
@@ -64,7 +64,7 @@ pub(super) enum Evidence {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(in crate::node) enum Decision {
     /// Run on the existing data.
     Start,
     /// Create the member as etcd does, with the id that the options or `member add` give.
@@ -80,7 +80,7 @@ pub(super) enum Decision {
 }
 
 /// Each finding has one decision, and the evidence that it needs. With less, the member waits.
-pub(super) fn decide(finding: PassFinding, evidence: Evidence) -> Decision {
+pub(in crate::node) fn decide(finding: PassFinding, evidence: Evidence) -> Decision {
     use ClusterState::{AllEmpty, CannotHelp, ListsId, ListsNeither, ListsUrl};
     use Decision::{Bootstrap, CreateCluster, Exit, FetchStore, Join, Start, Wait};
     use DiskState::{BadLog, BadStore, Empty, Removed, Sound};
@@ -120,7 +120,7 @@ impl FaultKind {
 
 /// What the earlier passes have found in the same folders.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct PassHistory {
+pub(in crate::node) struct PassHistory {
     last: Option<PassFinding>,
     /// The rest of the grace period, which restarts whenever the disk's state changes.
     grace_left: Duration,
@@ -129,7 +129,7 @@ pub(super) struct PassHistory {
 impl PassHistory {
     /// Records a pass's finding, and returns how certain it is.
     /// `elapsed` is the time since the previous pass read the disk.
-    pub(super) fn add(
+    pub(in crate::node) fn add(
         &mut self,
         finding: PassFinding,
         elapsed: Duration,
@@ -152,7 +152,7 @@ impl PassHistory {
     }
 
     /// The disk's state, once it has not changed for the grace period.
-    pub(super) fn lasting_disk(&self) -> Option<DiskState> {
+    pub(in crate::node) fn lasting_disk(&self) -> Option<DiskState> {
         let last = self.last?;
         self.grace_left.is_zero().then_some(last.disk)
     }

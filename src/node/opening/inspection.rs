@@ -86,11 +86,11 @@ pub(super) fn inspect(
 
 fn read(config: &Config, mode: &StartMode, dir: Arc<DataDir>) -> Result<MemberFiles, StartError> {
     let read_error = match mode {
-        StartMode::AfterFailedRead(error) => Some(error.as_str()),
+        StartMode::AfterFailedRead(error) => Some(error),
         _ => None,
     };
     let (state, problem) = match loading::load(config, dir.clone(), read_error) {
-        Ok(opened) if *mode == StartMode::AfterRemoval(opened.identity.member_id) => {
+        Ok(opened) if mode.knows_as_removed(opened.identity.member_id) => {
             let problem = format!("member {:x} was removed", opened.identity.member_id);
             (DiskState::Removed, problem)
         }

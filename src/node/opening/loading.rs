@@ -21,7 +21,7 @@ use crate::state::machine::members::{FIRST_ENTRY, Identity};
 use crate::state::mvcc::{self, Store};
 use crate::state::storage::data_dir::{DataDir, MarkerFile};
 use crate::state::storage::{
-    Engine, IncompleteState, OpenError, Settings, StorageError, check_lack_of_space, is_io_error,
+    DiskFailure, Engine, FailureKind, IncompleteState, OpenError, Settings, StorageError,
 };
 
 /// A member's open data.
@@ -64,7 +64,7 @@ impl Unusable {
 pub(super) fn load(
     config: &Config,
     dir: Arc<DataDir>,
-    read_error: Option<&str>,
+    read_error: Option<&DiskFailure>,
 ) -> Result<Opened, Unusable> {
     examine(config, &dir, read_error)?;
     let engine = open_engine(config, &dir)?;
@@ -83,7 +83,7 @@ pub(super) fn open_engine(config: &Config, dir: &DataDir) -> Result<Engine, Open
         attempts += 1;
         let _reservation = reserve.claim(START_BYTES);
         match Engine::open_with_reserve(&dir.state_dir(), &settings, reserve.clone()) {
-            Err(error) if check_lack_of_space(&error) && attempts < MAX_ATTEMPTS => {}
+            Err(error) if error.lacks_space() && attempts < MAX_ATTEMPTS => {}
             opened => return opened,
         }
     }
@@ -142,7 +142,11 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
 
 /// Checks that the log and the store exist and belong together, before they are opened for writing.
 /// Also installs a store that was fetched from a peer.
-fn examine(config: &Config, dir: &DataDir, mut read_error: Option<&str>) -> Result<(), Unusable> {
+fn examine(
+    config: &Config,
+    dir: &DataDir,
+    mut read_error: Option<&DiskFailure>,
+) -> Result<(), Unusable> {
     let markers = dir.markers();
     if markers.exists(MarkerFile::Forgot)? && !config.cluster.is_forced_new {
         let proof = markers.read(MarkerFile::Forgot).unwrap_or_default();
@@ -191,7 +195,7 @@ fn examine_store(
     config: &Config,
     dir: &DataDir,
     owner: Option<Metadata>,
-    read_error: Option<&str>,
+    read_error: Option<&DiskFailure>,
 ) -> Result<(), Unusable> {
     let wal_dir = &dir.wal_dir(config.wal_dir.as_deref());
     let path = dir.state_dir();
@@ -205,8 +209,8 @@ fn examine_store(
     }
 
     let state = Engine::open_read_only(&path, &Settings::default())?;
-    if let Some(error) = read_error {
-        state.verify_unchanging_after(error)?;
+    if read_error.is_some() {
+        state.verify_unchanging_after(read_error)?;
     }
     let Some((owner, first)) = owner.zip(first) else {
         return Ok(());
@@ -297,46 +301,41 @@ pub(super) fn refused(path: &Path, problem: String) -> OpenError {
 
 impl From<StorageError> for Unusable {
     fn from(error: StorageError) -> Unusable {
-        if shows_damage(&error) {
-            Unusable::Store(fault_kind(&error), error.into())
-        } else {
-            Unusable::Other(error.into())
+        match fault_of(error.failure().kind) {
+            Some(fault) => Unusable::Store(fault, error.into()),
+            None => Unusable::Other(error.into()),
         }
     }
 }
 
 impl From<OpenError> for Unusable {
     fn from(error: OpenError) -> Unusable {
-        match &error {
-            OpenError::Refused { .. } => Unusable::Store(fault_kind(&error), error.into()),
-            OpenError::Storage(cause) if shows_damage(cause) => {
-                Unusable::Store(fault_kind(&error), error.into())
-            }
-            _ => Unusable::Other(error.into()),
+        let fault = match &error {
+            OpenError::Refused { .. } => Some(FaultKind::Corrupt),
+            OpenError::Storage(cause) => fault_of(cause.failure().kind),
+            OpenError::Io { .. } => None,
+        };
+        match fault {
+            Some(fault) => Unusable::Store(fault, error.into()),
+            None => Unusable::Other(error.into()),
         }
     }
 }
 
 impl From<WalError> for Unusable {
     fn from(error: WalError) -> Unusable {
-        let fault = match &error {
-            WalError::NoLog(_) => FaultKind::Unreadable,
-            _ => fault_kind(&error),
-        };
+        let fault = fault_of(error.kind());
         let has_gap = matches!(
             error,
             WalError::MissingSegment(_) | WalError::MissingEntry { .. }
         );
-        let is_damage = error.is_damage();
 
         let error = ConsensusStartError::Log(error).into();
-        if has_gap {
+        match fault {
             // A peer's newer store does not need the log's beginning.
-            Unusable::Store(fault, error)
-        } else if is_damage {
-            Unusable::Log(fault, error)
-        } else {
-            Unusable::Other(error)
+            _ if has_gap => Unusable::Store(FaultKind::Corrupt, error),
+            Some(fault) => Unusable::Log(fault, error),
+            None => Unusable::Other(error),
         }
     }
 }
@@ -351,15 +350,10 @@ impl From<ConsensusStartError> for Unusable {
     }
 }
 
-/// A manifest that was cut near its beginning lacks whole columns.
-fn shows_damage(error: &StorageError) -> bool {
-    error.is_damage() || error.to_string().contains("Column family not found")
-}
-
-fn fault_kind(error: &impl ToString) -> FaultKind {
-    if is_io_error(&error.to_string()) {
-        FaultKind::Unreadable
-    } else {
-        FaultKind::Corrupt
+fn fault_of(kind: FailureKind) -> Option<FaultKind> {
+    match kind {
+        FailureKind::Corrupt => Some(FaultKind::Corrupt),
+        FailureKind::Unreadable => Some(FaultKind::Unreadable),
+        FailureKind::Full | FailureKind::Other => None,
     }
 }

@@ -23,12 +23,12 @@ mod advice;
 mod asking;
 mod bootstrap;
 pub(super) mod creation;
-mod decision;
+pub(super) mod decision;
 pub(super) mod directory;
 mod inspection;
 pub(super) mod loading;
 pub(super) mod restoring;
-mod survey;
+pub(super) mod survey;
 #[cfg(test)]
 mod tests;
 
@@ -74,6 +74,7 @@ impl<E: Into<StartError>> From<E> for NotStarted {
 struct Startup {
     config: Arc<Config>,
     mode: StartMode,
+    began: Instant,
     /// Cancelling this aborts nothing. It signals that the start now waits for peers or the archive.
     waiting: CancellationToken,
     history: PassHistory,
@@ -91,6 +92,7 @@ struct Startup {
     has_asked_to_replace: bool,
     fetch_retries: FetchRetries,
     damage_log: WaitLogLimit,
+    refusal_log: WaitLogLimit,
     wait_log: WaitLogLimit,
 }
 
@@ -125,6 +127,7 @@ pub(super) async fn open(
     let mut startup = Startup {
         config: Arc::new(config.clone()),
         mode: mode.clone(),
+        began: Instant::now(),
         waiting: waiting.clone(),
         history: PassHistory::default(),
         last_read: None,
@@ -134,6 +137,7 @@ pub(super) async fn open(
         has_asked_to_replace: false,
         fetch_retries: FetchRetries::default(),
         damage_log: WaitLogLimit::default(),
+        refusal_log: WaitLogLimit::default(),
         wait_log: WaitLogLimit::default(),
     };
     let opened = startup.run(dir).await;
@@ -195,14 +199,18 @@ impl Startup {
             cluster,
             is_auto: self.config.private().is_auto,
         };
-        let evidence = self
-            .history
-            .add(finding, elapsed, grace_period(&self.config));
+        // After a move, the listed member was this process, and no other volume is expected.
+        let grace = match (&self.mode, finding.disk) {
+            (StartMode::AfterMove(_), DiskState::Removed) => Duration::ZERO,
+            _ => grace_period(&self.config),
+        };
+        let evidence = self.history.add(finding, elapsed, grace);
         if let Some(contact) = &self.contact {
             contact.update_reply(&self.history);
         }
 
         let pause = match self.history.lasting_disk() {
+            _ if evidence == Evidence::Once => POLL_INTERVAL,
             None | Some(DiskState::Empty) => POLL_INTERVAL,
             Some(_) => LONG_PAUSE,
         };

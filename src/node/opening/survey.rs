@@ -11,7 +11,7 @@ const MAX_PEERS: usize = 64;
 
 /// The servers that a starting member asks.
 #[derive(Clone)]
-pub(super) struct PeerSurvey {
+pub(in crate::node) struct PeerSurvey {
     own_urls: Vec<String>,
     /// The URLs of the listed members, and of all others that this member has heard of.
     peers: Vec<Vec<String>>,
@@ -22,16 +22,19 @@ pub(super) struct PeerSurvey {
 }
 
 /// The state of the cluster, according to the peers' replies in one pass.
-pub(super) struct ClusterView {
-    pub(super) state: ClusterState,
+pub(in crate::node) struct ClusterView {
+    pub(in crate::node) state: ClusterState,
     /// The URL and the report of each member that has a leader. The leader is the first.
-    pub(super) serving: Vec<(String, MemberReport)>,
+    pub(in crate::node) serving: Vec<(String, MemberReport)>,
     /// Why the state is unknown, or why the cluster cannot help.
-    pub(super) reasons: Vec<String>,
+    pub(in crate::node) reasons: Vec<String>,
 }
 
 impl ClusterView {
-    pub(super) fn without_leader(state: ClusterState, reasons: Vec<String>) -> ClusterView {
+    pub(in crate::node) fn without_leader(
+        state: ClusterState,
+        reasons: Vec<String>,
+    ) -> ClusterView {
         ClusterView {
             state,
             serving: Vec::new(),
@@ -41,7 +44,11 @@ impl ClusterView {
 }
 
 impl PeerSurvey {
-    pub(super) fn new(own_urls: Vec<String>, peers: Vec<Vec<String>>, token: &str) -> PeerSurvey {
+    pub(in crate::node) fn new(
+        own_urls: Vec<String>,
+        peers: Vec<Vec<String>>,
+        token: &str,
+    ) -> PeerSurvey {
         // Names do not count, because SRV records have none.
         let all: BTreeSet<_> = peers.iter().chain([&own_urls]).collect();
         let mut text = token.to_owned();
@@ -57,11 +64,11 @@ impl PeerSurvey {
         }
     }
 
-    pub(super) fn peers(&self) -> &[Vec<String>] {
+    pub(in crate::node) fn peers(&self) -> &[Vec<String>] {
         &self.peers
     }
 
-    pub(super) fn add_peer(&mut self, urls: &[String]) {
+    pub(in crate::node) fn add_peer(&mut self, urls: &[String]) {
         let mut known = self.peers.iter().flatten().chain(&self.own_urls);
         if self.peers.len() < MAX_PEERS && !known.any(|url| urls.contains(url)) {
             self.peers.push(urls.to_vec());
@@ -69,7 +76,7 @@ impl PeerSurvey {
     }
 
     /// What this member tells its peers. It makes no claim while its volume may only be late.
-    pub(super) fn own_reply(&self, history: &PassHistory) -> Option<PeerState> {
+    pub(in crate::node) fn own_reply(&self, history: &PassHistory) -> Option<PeerState> {
         match history.lasting_disk()? {
             DiskState::Empty => Some(PeerState::Empty {
                 config_digest: self.digest,
@@ -80,7 +87,11 @@ impl PeerSurvey {
 
     /// Derives the cluster's state from `replies`, which are in the order of [`Self::peers`], and
     /// adds the peers that they name. `own` has the ids that are in this member's directory.
-    pub(super) fn evaluate(&mut self, own: Option<Identity>, replies: &[PeerReply]) -> ClusterView {
+    pub(in crate::node) fn evaluate(
+        &mut self,
+        own: Option<Identity>,
+        replies: &[PeerReply],
+    ) -> ClusterView {
         let mut cluster_ids: BTreeSet<_> = own.iter().map(|own| own.cluster_id).collect();
         let mut serving = Vec::new();
         for (url, reply) in replies.iter().flatten() {

@@ -1,6 +1,7 @@
 //! A running member's answers to a peer that is damaged or empty.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use super::MemberData;
 use crate::cluster::peers::Peers;
@@ -95,10 +96,11 @@ fn has_corrupt_alarm(member: &MemberData, member_id: u64) -> bool {
 
 fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
     let status = member.consensus.status();
+    let serving_state = member.consensus.serving_state();
     MemberReport {
         cluster_id: member.identity.cluster_id,
         member_id: member.identity.member_id,
-        leader: if member.consensus.redirects_clients() {
+        leader: if serving_state.redirects_clients || serving_state.is_unready() {
             0
         } else {
             status.leader
@@ -108,5 +110,6 @@ fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
         applied_index: status.applied_index,
         state_bytes: member.engine.total_bytes(),
         space: Some(space),
+        is_leaving: member.is_leaving.load(SeqCst),
     }
 }

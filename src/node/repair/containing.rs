@@ -7,7 +7,6 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::{MemberData, POLL_INTERVAL};
-use crate::cluster::peers::requests::PeerState;
 use crate::metrics;
 
 /// A handover that fails holds up writes for an election timeout, so it is not repeated at once.
@@ -59,19 +58,8 @@ async fn defer_to_sound_voter(member: &MemberData) {
 
 /// A voter that is sound, serves, and has applied the entry at `index`.
 async fn sound_voter(member: &MemberData, index: u64) -> Option<u64> {
-    let mut voters = member.peers();
-    voters.retain(|member| !member.is_learner);
-    let urls: Vec<_> = voters.iter().map(|voter| voter.urls.clone()).collect();
-    let replies = member.inquiry.peer_states(&urls).await;
-
-    for (voter, reply) in voters.iter().zip(replies) {
-        let Ok((_, PeerState::Member(report))) = reply else {
-            continue;
-        };
-        let serves = report.leader != 0 && report.applied_index >= index;
-        if report.member_id == voter.id && serves && !report.is_damaged {
-            return Some(voter.id);
-        }
-    }
-    None
+    let mut reports = member.ask_voters().await.into_iter().flatten();
+    let sound = reports
+        .find(|report| report.leader != 0 && report.applied_index >= index && !report.is_damaged);
+    sound.map(|report| report.member_id)
 }

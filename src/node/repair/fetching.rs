@@ -182,8 +182,7 @@ impl Fetcher {
     }
 
     fn reserve(&self, url: &str, bytes: u64) -> Result<DiskReservation, String> {
-        let budget =
-            DiskBudget::of(&self.snap_dir, &self.reserve).map_err(|error| error.to_string())?;
+        let budget = DiskBudget::of(&self.snap_dir, &self.reserve);
         budget.reserve(DiskUse::Optional, bytes).ok_or_else(|| {
             let needed = ByteSize(bytes + 2 * MIN_FREE_BYTES);
             format!(

@@ -31,11 +31,14 @@ pub(super) mod scrub;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+
+use futures_util::future::join_all;
 
 use crate::cluster::consensus::Consensus;
 use crate::cluster::peers::PeerInquiry;
-use crate::cluster::peers::requests::MemberInfo;
+use crate::cluster::peers::requests::{MemberInfo, MemberReport, PeerState};
 use crate::config::Config;
 use crate::formats::wal::Wal;
 use crate::limits::LogLimit;
@@ -62,6 +65,11 @@ pub(super) fn grace_period(config: &Config) -> Duration {
     MIN.max(10 * config.election_timeout)
 }
 
+/// A first start waits for volumes and for the other members. Only a longer wait deserves a warning.
+pub(super) fn usual_start_time(config: &Config) -> Duration {
+    3 * grace_period(config)
+}
+
 pub(super) fn salvage_advice(data_dir: &Path) -> String {
     format!(
         "check that all volumes are mounted; then save what is sound with `stele snapshot restore \
@@ -80,11 +88,14 @@ pub(super) struct MemberData {
     pub(super) log: Arc<Wal>,
     pub(super) markers: MarkerFiles,
     pub(super) inquiry: PeerInquiry,
+    /// See [`MemberReport::is_leaving`].
+    pub(super) is_leaving: Arc<AtomicBool>,
 }
 
 impl MemberData {
     pub(super) fn damage(&self) -> Option<String> {
-        self.engine.damage().or_else(|| self.log.damage())
+        let failure = self.engine.damage().or_else(|| self.log.damage());
+        failure.map(|failure| failure.text)
     }
 
     pub(super) fn members(&self) -> Vec<MemberInfo> {
@@ -99,6 +110,20 @@ impl MemberData {
         let mut members = self.members();
         members.retain(|member| member.id != self.identity.member_id);
         members
+    }
+
+    /// Asks each other voter for its report. `None` if it does not reply under its id.
+    async fn ask_voters(&self) -> Vec<Option<MemberReport>> {
+        let mut voters = self.peers();
+        voters.retain(|peer| !peer.is_learner);
+        join_all(voters.iter().map(|voter| self.ask(voter))).await
+    }
+
+    pub(super) async fn ask(&self, peer: &MemberInfo) -> Option<MemberReport> {
+        match self.inquiry.peer_state(&peer.urls).await {
+            Ok((_, PeerState::Member(report))) if report.member_id == peer.id => Some(report),
+            _ => None,
+        }
     }
 
     /// Runs `work` on a thread that may block.

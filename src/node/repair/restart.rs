@@ -6,7 +6,7 @@ use super::{CHECK_DISK, salvage_advice};
 use crate::config::Config;
 use crate::node::{Ending, Node};
 use crate::state::storage::data_dir::MarkerFile;
-use crate::state::storage::is_io_error;
+use crate::state::storage::{DiskFailure, FailureKind};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StartMode {
@@ -16,12 +16,24 @@ pub(crate) enum StartMode {
     /// folders open until it exits ([`crate::state::storage::data_dir::pinned`]).
     Process,
     /// Like `Process`, after this error has stopped the previous node. The whole store is verified.
-    AfterFailedRead(String),
+    AfterFailedRead(DiskFailure),
     /// Like `Process`, after the cluster has refused the member with this id.
     AfterRemoval(u64),
+    /// Like `Process`, after the member with this id has stopped to move onto a late volume. That
+    /// volume has the data of a removed member.
+    AfterMove(u64),
 }
 
 impl StartMode {
+    /// Whether the previous node has shown that the cluster no longer has this member.
+    pub(in crate::node) fn knows_as_removed(&self, member_id: u64) -> bool {
+        match *self {
+            StartMode::AfterRemoval(refused_id) => member_id == refused_id,
+            StartMode::AfterMove(stopped_id) => member_id != stopped_id,
+            _ => false,
+        }
+    }
+
     pub(in crate::node) fn owns_process(&self) -> bool {
         *self != StartMode::Embedded
     }
@@ -42,7 +54,7 @@ impl Node {
     /// after [`Node::wants_restart`].
     pub(crate) fn next_start(&self, config: &Config, ending: Option<Ending>) -> Option<StartMode> {
         if self.chores.volume_mounted.is_cancelled() {
-            return Some(StartMode::Process);
+            return Some(StartMode::AfterMove(self.member_id));
         }
         let is_auto = config.private().is_auto;
         if ending == Some(Ending::Removed) {
@@ -81,7 +93,7 @@ impl Node {
             return Some(StartMode::Process);
         }
         self.engine
-            .last_read_error()
+            .last_failed_read()
             .map(StartMode::AfterFailedRead)
     }
 
@@ -90,12 +102,12 @@ impl Node {
         if self.published.members().len() > 1 {
             return None;
         }
-        let finding = self.engine.last_read_error()?;
-        let advice = if is_io_error(&finding) {
+        let failure = self.engine.last_failed_read()?;
+        let advice = if failure.kind == FailureKind::Unreadable {
             CHECK_DISK.to_owned()
         } else {
             salvage_advice(self.data_dir.path())
         };
-        Some(format!("{finding}; {advice}"))
+        Some(format!("{}; {advice}", failure.text))
     }
 }

@@ -1,12 +1,12 @@
 //! The engine writes to the current generation, flushes it, and replaces it when a raft snapshot is
 //! installed. A *generation* is one open RocksDB instance.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
-use std::{fs, io};
 
 use arc_swap::{ArcSwap, Guard};
 use fail::fail_point;
@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use rocksdb::WriteOptions;
 
 use super::data_dir::{StateDirs, remove_dir};
-use super::disk::{DiskBudget, SPARE_BYTES, SpaceReserve, check_lack_of_space, free_bytes};
+use super::disk::{DiskBudget, SPARE_BYTES, SpaceReserve};
 use super::generation::Generation;
 use super::options::{FLUSH_OVERHEAD_BYTES, Memory};
 use super::rewrite::{Rewrite, RewriteError, RewriteScope};
 use super::sizes::{EngineStats, Sizes};
-use super::{Batch, Column, FlushGate, OpenError, Settings, StorageError, workers};
+use super::{Batch, Column, FailureKind, FlushGate, OpenError, Settings, StorageError, workers};
 
 /// The state of a member. Any thread may read it, and the apply thread writes it.
 ///
@@ -202,8 +202,8 @@ impl Engine {
     }
 
     /// The space that this process may still use on the disk of the state.
-    pub(crate) fn free_bytes(&self) -> io::Result<u64> {
-        free_bytes(self.present().db.path())
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.reserve().free_bytes_in(self.present().db.path())
     }
 
     pub(crate) fn reserve(&self) -> &Arc<SpaceReserve> {
@@ -211,14 +211,13 @@ impl Engine {
     }
 
     /// The budget of the store's disk, after the next flush and RocksDB's running merges.
-    pub(crate) fn disk_budget(&self) -> io::Result<DiskBudget> {
-        Ok(self
-            .budget_for_merges()?
-            .after(self.present().merging_bytes()))
+    pub(crate) fn disk_budget(&self) -> DiskBudget {
+        self.budget_for_merges()
+            .after(self.present().merging_bytes())
     }
 
-    fn budget_for_merges(&self) -> io::Result<DiskBudget> {
-        Ok(DiskBudget::of(self.present().db.path(), self.reserve())?.after(self.memtable_bytes()))
+    fn budget_for_merges(&self) -> DiskBudget {
+        DiskBudget::of(self.present().db.path(), self.reserve()).after(self.memtable_bytes())
     }
 
     fn memtable_bytes(&self) -> u64 {
@@ -226,16 +225,15 @@ impl Engine {
     }
 
     /// Whether a flush would find room, if need be in the reserve. A failed flush stops the member.
-    /// If the disk cannot be measured, the flush may try.
     pub(crate) fn has_room_to_flush(&self) -> bool {
-        let free_bytes = self.free_bytes().unwrap_or(u64::MAX);
-        free_bytes.saturating_add(self.reserve().flush_ballast_bytes()) > self.flush_bytes()
+        self.free_bytes()
+            .saturating_add(self.reserve().flush_ballast_bytes())
+            > self.flush_bytes()
     }
 
     /// Whether a flush would leave the reserve alone. One that frees no space should ask this.
     pub(crate) fn has_spare_room_to_flush(&self) -> bool {
-        let free_bytes = self.free_bytes().unwrap_or(u64::MAX);
-        free_bytes > self.flush_bytes() && !self.reserve().is_refill_refused()
+        self.free_bytes() > self.flush_bytes()
     }
 
     fn flush_bytes(&self) -> u64 {
@@ -244,11 +242,9 @@ impl Engine {
 
     /// Adapts RocksDB's own compactions, and its deletion of files, to the free space.
     pub(crate) fn fit_merges(&self) -> Result<(), RewriteError> {
-        let (generation, budget) = (self.generation(), self.budget_for_merges()?);
-        let free_bytes = match self.reserve().is_refill_refused() {
-            true => 0,
-            false => budget.spare_bytes(),
-        };
+        let generation = self.generation();
+        let budget = self.budget_for_merges();
+        let free_bytes = budget.spare_bytes();
         // RocksDB cannot pause the deletion of trash, so get it over with before a copy retries.
         generation
             .trash
@@ -346,7 +342,7 @@ impl Engine {
         if !self.has_room_to_flush() {
             return Err(RewriteError::NoRoom {
                 needed_bytes: self.flush_bytes(),
-                room_bytes: self.free_bytes()?,
+                room_bytes: self.free_bytes(),
             });
         }
         self.flush()?;
@@ -406,7 +402,9 @@ impl Engine {
 
     /// Whether a write or a flush has failed on a full disk.
     pub(crate) fn has_failed_for_space(&self) -> bool {
-        self.failure.get().is_some_and(check_lack_of_space)
+        self.failure
+            .get()
+            .is_some_and(|error| error.failure().kind == FailureKind::Full)
     }
 
     fn check_not_failed(&self) -> Result<(), StorageError> {
@@ -417,20 +415,14 @@ impl Engine {
 
     fn fail(&self, error: StorageError) -> StorageError {
         let is_first = self.failure.set(error.clone()).is_ok();
-        if is_first && check_lack_of_space(&error) {
+        let failure = error.failure();
+        if is_first && failure.kind == FailureKind::Full {
             SpaceReserve::record_failed_flush();
         }
-        // A merge that reads a damaged file makes the next write fail.
-        match &error {
-            StorageError::Engine(text)
-                if text.starts_with("Corruption")
-                    || text.contains("random read")
-                    || text.contains("While pread") =>
-            {
-                self.present().damage.note(error)
-            }
-            _ => error,
+        if failure.is_of_a_read() {
+            return self.present().damage.note(error);
         }
+        error
     }
 }
 

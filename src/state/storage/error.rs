@@ -6,14 +6,8 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use super::Column;
+use super::failure::{DiskFailure, FailureKind};
 use crate::state::storage::data_dir::pinned::with_real_paths;
-
-const IO_ERROR: &str = "Input/output error";
-
-/// Whether this is the text of an error with EIO. Unlike wrong content, that may pass.
-pub(crate) fn is_io_error(text: &str) -> bool {
-    text.contains(IO_ERROR)
-}
 
 /// An I/O failure or corrupt data. These errors are local to one member, so they must never become
 /// a command's reply. During apply they stop the member.
@@ -45,14 +39,22 @@ impl StorageError {
         }
     }
 
-    /// Whether a read has failed because a file has lost its content. RocksDB's C API tells the kind
-    /// of an error only in its text.
+    pub(crate) fn failure(&self) -> DiskFailure {
+        let text = self.to_string();
+        match self {
+            StorageError::Engine(_) | StorageError::Files { .. } => DiskFailure::parse(&text),
+            // Such a row has passed its checksum, so every member may have it.
+            StorageError::Corrupt { .. } | StorageError::Newer(_) => DiskFailure {
+                kind: FailureKind::Other,
+                file: None,
+                text,
+            },
+        }
+    }
+
+    /// Whether a read has failed because a file has lost its content.
     pub(crate) fn is_damage(&self) -> bool {
-        const SIGNS: [&str; 3] = ["Corruption: ", "No such file or directory", IO_ERROR];
-        let (StorageError::Engine(text) | StorageError::Files { problem: text, .. }) = self else {
-            return false;
-        };
-        SIGNS.iter().any(|sign| text.contains(sign))
+        self.failure().kind.is_damage()
     }
 
     /// A file with a wrong content, in RocksDB's words.
@@ -83,4 +85,15 @@ pub enum OpenError {
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Storage(#[from] StorageError),
+}
+
+impl OpenError {
+    /// Whether the disk is full.
+    pub(crate) fn lacks_space(&self) -> bool {
+        match self {
+            OpenError::Io { source, .. } => FailureKind::of(source) == FailureKind::Full,
+            OpenError::Storage(error) => error.failure().kind == FailureKind::Full,
+            OpenError::Refused { .. } => false,
+        }
+    }
 }

@@ -17,6 +17,7 @@ pub mod data_dir;
 mod disk;
 mod engine;
 mod error;
+mod failure;
 mod flush_gate;
 mod garbage;
 mod generation;
@@ -40,13 +41,13 @@ pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
 pub(crate) use data_dir::remove_dir;
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
 pub(crate) use disk::{
-    DiskBudget, DiskReservation, DiskUse, MIN_FREE_BYTES, ROOMY_BYTES, SpaceReserve,
-    check_lack_of_space, free_bytes, may_share_space, total_inodes, used_bytes,
+    DiskBudget, DiskReservation, DiskUse, MIN_FREE_BYTES, ROOMY_BYTES, SpaceReserve, free_bytes,
+    is_same_volume, may_share_space, used_bytes, volume_size,
 };
 pub use engine::Engine;
 pub(crate) use engine::NextState;
-pub(crate) use error::is_io_error;
 pub use error::{OpenError, StorageError};
+pub(crate) use failure::{DiskFailure, FailureKind};
 pub(crate) use flush_gate::FlushGate;
 pub(crate) use garbage::Collection;
 pub(crate) use generation::Generation;
@@ -59,6 +60,7 @@ pub use rewrite::{RewriteError, RewriteScope};
 pub use sizes::EngineStats;
 #[cfg(test)]
 pub(crate) use {
+    generation::damage::DamageMark,
     tests::{MemoryRows, copy_dir},
     work::rows_touched,
 };

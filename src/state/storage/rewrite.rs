@@ -74,7 +74,7 @@ pub(super) struct Rewrite<'a> {
     /// An upper bound on the size of the live rows of `Current`. It lets the rewrite go ahead on a
     /// full disk after most keys were deleted.
     pub(super) current_bytes: u64,
-    pub(super) budget: &'a dyn Fn() -> io::Result<DiskBudget>,
+    pub(super) budget: &'a dyn Fn() -> DiskBudget,
 }
 
 /// A table file.
@@ -95,7 +95,7 @@ impl Rewrite<'_> {
         // those files when the read ends. The option stays on until the next compaction of the
         // history. It needs spare room, because RocksDB then rewrites every file of the last level
         // without a look at the disk.
-        let has_room = (self.budget)()?.spare_bytes() >= SPARE_BYTES;
+        let has_room = (self.budget)().spare_bytes() >= SPARE_BYTES;
         self.generation.set_rewrites_after_reads(has_room)?;
         let mut outcome = Ok(());
         for column in ORDER {
@@ -125,7 +125,7 @@ impl Rewrite<'_> {
         let (from, to) = (firsts[0], firsts[firsts.len() - 1]);
         let bytes = output_bytes(&tables, from, to, u64::MAX);
         if bytes <= MAX_CROWDED_BYTES
-            && let Some(_room) = (self.budget)()?.reserve(DiskUse::Optional, bytes)
+            && let Some(_room) = (self.budget)().reserve(DiskUse::Optional, bytes)
         {
             self.compact(column, Some((from, to)))?;
         }
@@ -145,7 +145,7 @@ impl Rewrite<'_> {
         if tables.len() > 1
             && is_spread
             && bytes <= MAX_SPREAD_BYTES.min(4 * new_bytes)
-            && let Some(_room) = (self.budget)()?.reserve(DiskUse::Optional, bytes)
+            && let Some(_room) = (self.budget)().reserve(DiskUse::Optional, bytes)
         {
             let (handle, all) = (self.generation.handle(Column::Current), None::<&[u8]>);
             self.generation.db.compact_range_cf(handle, all, all);
@@ -171,7 +171,7 @@ impl Rewrite<'_> {
     ) -> Result<(), RewriteError> {
         let mut outcome = Ok(());
         while *from <= *end {
-            let (tables, budget) = (self.list(column)?, (self.budget)()?);
+            let (tables, budget) = (self.list(column)?, (self.budget)());
             let room_bytes = budget.room_for(DiskUse::Rewrite);
             let live_bytes = match column {
                 Column::Current => self.current_bytes,
@@ -215,7 +215,7 @@ impl Rewrite<'_> {
             && left > 0
             && blobs.garbage_bytes > tolerated_bytes
         {
-            let budget = (self.budget)()?;
+            let budget = (self.budget)();
             let room_bytes = budget.room_for(DiskUse::Rewrite);
             let live_bytes = blobs.bytes.saturating_sub(blobs.garbage_bytes);
             let (mut files, mut bytes) = (0, 0);
@@ -373,15 +373,12 @@ mod tests {
         engine.flush().unwrap();
     }
 
-    fn rewrite(
-        engine: &Engine,
-        free_bytes: &dyn Fn() -> io::Result<u64>,
-    ) -> Result<(), RewriteError> {
+    fn rewrite(engine: &Engine, free_bytes: &dyn Fn() -> u64) -> Result<(), RewriteError> {
         let rewrite = Rewrite {
             generation: &engine.generation(),
             scope: RewriteScope::All,
             current_bytes: u64::MAX,
-            budget: &|| free_bytes().map(DiskBudget::with_free),
+            budget: &|| DiskBudget::with_free(free_bytes()),
         };
         rewrite.run()
     }
@@ -396,7 +393,7 @@ mod tests {
             let mut seen = garbage.take();
             seen.push(engine.generation().blobs().garbage_bytes * 2 / MIB);
             garbage.set(seen);
-            Ok(20 * MIB)
+            20 * MIB
         };
         rewrite(&engine, &free_bytes).unwrap();
         // A slice may take 2.5 MiB, so each has two files.
@@ -416,7 +413,7 @@ mod tests {
         }
         wait_for_compactions(&engine);
         let files = files_of(&engine, Column::Log);
-        rewrite(&engine, &|| Ok(0)).unwrap_err();
+        rewrite(&engine, &|| 0).unwrap_err();
         put(&engine, Column::Meta, b"later", b"");
         drop(engine.generation().snapshot());
         wait_for_compactions(&engine);
@@ -428,7 +425,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
         half_dead(&engine);
-        let error = rewrite(&engine, &|| Ok(MIB)).unwrap_err();
+        let error = rewrite(&engine, &|| MIB).unwrap_err();
         assert!(matches!(error, RewriteError::NoRoom { .. }), "{error}");
         assert_eq!(engine.generation().blobs().bytes / MIB, 12);
     }

@@ -186,6 +186,6 @@ fn measure(database: &Path) -> Result<DiskFacts, String> {
     let failed = |error: io::Error| format!("{}: {error}", database.display());
     Ok(DiskFacts {
         database_bytes: fs::metadata(database).map_err(failed)?.len(),
-        free_bytes: free_bytes(database).map_err(failed)?,
+        free_bytes: free_bytes(database),
     })
 }

@@ -100,7 +100,7 @@ async fn try_import(link: Link) -> Result<TrialImport, TrialFault> {
         .unsigned_abs()
         .saturating_mul(4)
         .saturating_add(MIN_FREE_BYTES);
-    if free_bytes(dir.path()).map_err(not_tried)? < needed_bytes {
+    if free_bytes(dir.path()) < needed_bytes {
         let needed = rounded_bytes(needed_bytes);
         return Err(not_tried(format!("TMPDIR has less than {needed} free")));
     }

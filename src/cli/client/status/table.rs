@@ -47,6 +47,7 @@ pub(super) fn render(sightings: &[Sighting]) -> String {
             continue;
         }
         let mut troubles = troubles(sighting);
+        troubles.extend(late_volume(sighting));
         troubles.extend(slow_disk(sighting));
         troubles.extend(dial_failure(sighting, sightings));
         let (words, explained): (IndexSet<_>, Vec<_>) = troubles.into_iter().unzip();
@@ -132,6 +133,19 @@ fn troubles(sighting: &Sighting) -> Vec<(&'static str, String)> {
         Reading::Failed(error) => vec![("no status", note(&error.to_string()))],
         Reading::NotStarted => vec![("not started", note("it was added, but has not joined yet"))],
     }
+}
+
+fn late_volume(sighting: &Sighting) -> Option<(&'static str, String)> {
+    let note = format!(
+        "{}: a volume hides its data directory, so its next start will see other data. Read \"A late \
+         volume\" in the manual's repair.md before you restart any member.",
+        name(sighting)
+    );
+    sighting
+        .vitals()?
+        .page
+        .has_late_volume()
+        .then_some(("late volume", note))
 }
 
 fn slow_disk(sighting: &Sighting) -> Option<(&'static str, String)> {

@@ -1,5 +1,5 @@
-//! The calls of [`Consensus`] about damaged files. The node finds and repairs the damage, and the
-//! services report it.
+//! The calls of [`Consensus`] about damaged files and full disks. The node finds and repairs the
+//! damage, and the services report it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -44,6 +44,15 @@ impl Consensus {
             LogLoss::Wiped(id) => Some(format!("member {id:x} has already been bootstrapped")),
             shortened @ LogLoss::Shortened { .. } => Some(shortened.to_string()),
         }
+    }
+
+    /// Like [`Consensus::flushed`], but keeps no entries in case a peer falls behind later.
+    pub(crate) fn trim_for_space(&self, applied: u64) {
+        // If the inbox is full, the caller's next round asks again.
+        let _ = self
+            .inner
+            .drive
+            .try_send(DriveEvent::TrimForSpace { applied });
     }
 
     /// Lets the log be trimmed. The store must be durable up to the index `applied`.

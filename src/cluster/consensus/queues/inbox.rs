@@ -47,6 +47,10 @@ pub(in crate::cluster) enum DriveEvent {
         /// Dropped once the log has been trimmed.
         pending: oneshot::Sender<()>,
     },
+    /// Like `Flushed`, on a full disk.
+    TrimForSpace {
+        applied: u64,
+    },
     TransferLeadership(u64),
     /// Transfers the leadership, if this member has it, to the best successor.
     StepAside,

@@ -93,6 +93,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.trim_to(applied.min(self.node.raft.raft_log.applied))
     }
 
+    /// Like [`Replica::trim_log`], but keeps only what responsive peers lack. They may be full too, and
+    /// have no room for a snapshot.
+    pub(in crate::cluster::consensus) fn trim_for_space(&mut self, applied: u64) -> Option<LogId> {
+        let needed = self.needed_by_peers().min(self.needed_by_receivers());
+        // The caller may have found no room for a flush of its own.
+        let flushed = applied.max(self.trimming.last_flushed);
+        self.trim_fully(flushed.min(needed))
+    }
+
     fn trim_to(&mut self, index: u64) -> Option<LogId> {
         let view = self.node.mut_store();
         let term = raft::Storage::term(view, index).ok()?;

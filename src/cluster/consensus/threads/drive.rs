@@ -276,6 +276,11 @@ impl Drive {
                 }
                 drop(pending);
             }
+            DriveEvent::TrimForSpace { applied } => {
+                if let Some(trimmed) = replica.trim_for_space(applied) {
+                    self.parts.log_writer.log.trim(trimmed.index);
+                }
+            }
             DriveEvent::TransferLeadership(to) => {
                 // No reply is needed, because the caller watches for the new leader.
                 replica.transfer_leadership(to);

@@ -125,7 +125,7 @@ impl IncomingSnapshots {
             .map(|file| file.bytes)
             .fold(0, u64::saturating_add);
         let reserve = self.reserve.clone();
-        let _room = blocking(move || Ok(reserve.claim_if_fitting(bytes)?)).await?;
+        let _room = blocking(move || Ok(reserve.claim_if_fitting(bytes))).await?;
         let parent = self.dir.clone();
         let mut state =
             blocking(move || Ok(PartialSnapshot::begin(&parent, header.files)?)).await?;

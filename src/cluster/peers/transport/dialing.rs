@@ -29,6 +29,7 @@ use super::etcd::{self, EtcdSession};
 use super::remote::{OwnLink, PeerLink, Remote};
 use super::reverse::ReverseStreams;
 use super::{LocalMember, handshake};
+use crate::limits::LogLimit;
 use crate::net::Url;
 use crate::net::dial::LinkDriver;
 use crate::proto::peer::PingRequest;
@@ -45,6 +46,10 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// The longest pause between attempts to replace a working connection. Each attempt may add a line
 /// to the log of the peer or of a proxy.
 const LAST_UPGRADE_PAUSE: Duration = Duration::from_secs(10);
+
+/// Members never start at the same moment. For this long, a peer that has not answered yet causes no
+/// warning.
+const START_TIME: Duration = Duration::from_secs(10);
 
 /// How often the round trip is measured.
 const PING_PERIOD: Duration = Duration::from_secs(3);
@@ -68,7 +73,9 @@ pub(super) struct Dialing {
     delay: Duration,
     /// The current backoff. The next `delay` is a random value between 50% and 100% of it.
     pause: Duration,
-    /// The last logged error. Repeats are not logged.
+    began: Instant,
+    start_log: LogLimit<{ START_TIME.as_secs() }>,
+    /// The last error that was logged as a warning. Repeats are not logged.
     last_error: String,
     /// Whether the last connection used etcd's protocol.
     was_http1: bool,
@@ -85,6 +92,8 @@ impl Dialing {
             remote,
             delay: Duration::ZERO,
             pause: FIRST_PAUSE,
+            began: Instant::now(),
+            start_log: LogLimit::new(),
             last_error: String::new(),
             was_http1: etcd::is_forced(),
             lost: None,
@@ -276,8 +285,14 @@ impl Dialing {
     /// Logs why a peer cannot be reached, once for each reason.
     fn note(&mut self, url: &Url, ended: Disconnect) {
         let member = format!("{:x}", self.remote.id);
+        let may_be_starting = self.lost.is_none() && self.began.elapsed() < START_TIME;
         match ended {
             Disconnect::TooOld => self.delay = REFUSED_PAUSE,
+            Disconnect::Failed(reason) | Disconnect::Refused(reason) if may_be_starting => {
+                if self.start_log.is_due_for(&reason) {
+                    info!(member, %url, error = reason, "failed to connect to a member");
+                }
+            }
             Disconnect::Failed(reason) | Disconnect::Refused(reason)
                 if self.last_error == reason => {}
             Disconnect::Failed(reason) | Disconnect::Refused(reason) => {

@@ -42,6 +42,7 @@ fn running(cluster_id: u64, has_leader: bool, listed: &[usize]) -> PeerState {
         applied_index: 9,
         state_bytes: 0,
         space: None,
+        is_leaving: false,
     })
 }
 

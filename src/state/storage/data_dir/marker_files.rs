@@ -57,13 +57,6 @@ impl MarkerFiles {
         self.dir.canonicalize().is_err()
     }
 
-    /// Whether this member is known to have first run before the other.
-    pub(crate) fn is_older_than(&self, other: &MarkerFiles) -> bool {
-        let first_run =
-            |markers: &MarkerFiles| fs::metadata(markers.path(MarkerFile::Origin))?.modified();
-        matches!((first_run(self), first_run(other)), (Ok(own), Ok(other)) if own < other)
-    }
-
     pub(crate) fn exists(&self, marker: MarkerFile) -> Result<bool, OpenError> {
         exists(&self.path(marker))
     }

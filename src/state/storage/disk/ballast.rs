@@ -81,6 +81,12 @@ impl Ballast {
         let Some(piece) = self.pieces.lock().pop() else {
             return Ok(false);
         };
+        // A backup's hard link would keep the space. Deleting usually frees it too, so that is
+        // tried even if this fails.
+        let opened = File::options().write(true).open(&piece);
+        if let Err(error) = opened.and_then(|file| file.set_len(0)) {
+            tracing::debug!(%error, "cannot truncate a piece of the disk reserve");
+        }
         unless_missing(fs::remove_file(piece))?;
         Ok(true)
     }
@@ -137,8 +143,11 @@ mod tests {
         ballast.grow().unwrap();
         ballast.grow().unwrap();
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 4);
+        let backup = dir.path().join("backup");
+        fs::hard_link(folder.join("2"), &backup).unwrap();
         let shrunk = [(); 5].map(|()| ballast.shrink().unwrap());
         assert_eq!(shrunk, [true, true, true, true, false]);
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+        assert!(!has_space(&backup.metadata().unwrap()));
     }
 }

@@ -13,14 +13,13 @@ mod ballast;
 mod reserve;
 mod volume;
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 pub(super) use ballast::FOLDER as BALLAST_FOLDER;
-use reserve::SpaceAccounts;
-pub(crate) use reserve::{SpaceClaim, SpaceReserve, check_lack_of_space};
-pub(crate) use volume::{free_bytes, is_same_volume, may_share_space, total_inodes, used_bytes};
+use reserve::{SpaceAccounts, StatfsCheck};
+pub(crate) use reserve::{SpaceClaim, SpaceReserve};
+pub(crate) use volume::{free_bytes, is_same_volume, may_share_space, used_bytes, volume_size};
 
 /// Optional files of an unknown size are written only while this much is spare.
 pub(super) const SPARE_BYTES: u64 = if cfg!(test) { 1 } else { 512 << 20 };
@@ -74,8 +73,10 @@ impl DiskUse {
 #[derive(Debug, Clone)]
 pub(crate) struct DiskBudget {
     reserve: Arc<SpaceReserve>,
-    /// The free space and the ballast.
+    /// The free space and the ballast, less `unasked_bytes`.
     bytes: u64,
+    /// What RocksDB will write without asking.
+    unasked_bytes: u64,
     ballast_bytes: u64,
 }
 
@@ -90,34 +91,33 @@ pub(crate) struct DiskReservation {
 }
 
 impl DiskBudget {
-    /// For a disk that cannot be measured.
-    pub(crate) fn unlimited() -> DiskBudget {
-        DiskBudget {
-            reserve: Arc::default(),
-            bytes: u64::MAX,
-            ballast_bytes: 0,
-        }
-    }
-
     /// Measures the volume of `dir`. `Engine::disk_budget` also counts RocksDB's pending writes.
-    pub(crate) fn of(dir: &Path, reserve: &Arc<SpaceReserve>) -> io::Result<DiskBudget> {
+    pub(crate) fn of(dir: &Path, reserve: &Arc<SpaceReserve>) -> DiskBudget {
         let ballast_bytes = reserve.ballast_bytes();
-        let free_bytes = if reserve.is_at_quota() {
-            0
-        } else {
-            free_bytes(dir)?
-        };
-        Ok(DiskBudget {
+        DiskBudget {
             reserve: reserve.clone(),
-            bytes: free_bytes.saturating_add(ballast_bytes),
+            bytes: reserve.free_bytes_in(dir).saturating_add(ballast_bytes),
+            unasked_bytes: 0,
             ballast_bytes,
-        })
+        }
     }
 
     /// The budget that is left after a write that does not ask.
     pub(super) fn after(mut self, bytes: u64) -> DiskBudget {
         self.bytes = self.bytes.saturating_sub(bytes);
+        self.unasked_bytes += bytes;
         self
+    }
+
+    /// The writes that are under way or have reserved their space.
+    pub(crate) fn pending_bytes(&self) -> u64 {
+        let accounts = self.accounts();
+        self.unasked_bytes + accounts.deletion_bytes + accounts.work_bytes
+    }
+
+    /// Whether allocations succeed although the volume reports no free space.
+    pub(crate) fn has_unreported_space(&self) -> bool {
+        self.accounts().statfs == StatfsCheck::TooLow
     }
 
     /// For a rewrite, this blocks while it gives back ballast. A deletion gets that with its flush.
@@ -190,7 +190,9 @@ mod tests {
         pub(crate) fn with_free(bytes: u64) -> DiskBudget {
             let budget = DiskBudget {
                 bytes,
-                ..DiskBudget::unlimited()
+                reserve: Arc::default(),
+                unasked_bytes: 0,
+                ballast_bytes: 0,
             };
             budget.reserve.refill(MIN_FREE_BYTES, 0).unwrap();
             budget

@@ -1,19 +1,20 @@
 //! A member's reserve on one volume: when its ballast is given back, and when it is refilled.
 //!
 //! Ballast is given back just before a write that would fail without it, because another program
-//! may take any free space. All calls block.
+//! may take any free space. Where an allocation and `statfs` disagree, the allocation is right. All
+//! calls block.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::ballast::{Ballast, PIECE_BYTES, allocate};
-use super::volume::{delete_and_wait, free_bytes, update_free_bytes};
+use super::volume::{delete_and_wait, free_bytes};
+use crate::state::storage::failure::FailureKind;
 
 /// A flush writes a table for each of five columns, and a start about as many files. The log and
 /// RocksDB's options may take a few more meanwhile.
@@ -25,12 +26,8 @@ const BYTES_PER_FILE: u64 = 8 << 20;
 /// Enough for a start.
 const SMALL_TRIAL_BYTES: u64 = 2 << 20;
 
-/// The free space does not show a user's quota. Once this process has hit one, it tries out the whole
-/// size of each claim. That is too costly otherwise. The flag outlasts the restart after a failed flush.
-static HAS_QUOTA: AtomicBool = AtomicBool::new(false);
-
 /// The time of this process's last flush that lacked space, and the pause after it. A program that has
-/// taken the space of one flush may take the next one's too. This also outlasts the restart.
+/// taken the space of one flush may take the next one's too. This outlasts the restart that follows.
 static FAILED_FLUSH: Mutex<Option<(Instant, Duration)>> = Mutex::new(None);
 
 /// The pause grows fourfold with each failure.
@@ -55,10 +52,20 @@ pub(super) struct SpaceAccounts {
     pub(super) work_bytes: u64,
     /// The sum of all [`SpaceClaim`]s.
     claimed_bytes: u64,
-    /// Whether a claim has ended since the last refill.
-    has_written: bool,
-    is_refill_refused: bool,
+    pub(super) statfs: StatfsCheck,
+    was_statfs_too_high: bool,
     is_unsupported: bool,
+}
+
+/// How the free space that `statfs` reports compares with the last refill.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StatfsCheck {
+    #[default]
+    Agrees,
+    /// A piece was refused, as it is without inodes or at a user's quota.
+    TooHigh,
+    /// A piece was granted, as it is from ext4's blocks for root.
+    TooLow,
 }
 
 /// Free space that RocksDB is about to use. Until this is dropped, the member leaves it free.
@@ -99,18 +106,16 @@ impl SpaceReserve {
         *failed = Some((Instant::now(), pause));
     }
 
-    /// Whether a user's quota makes the volume's free space unusable.
-    pub(super) fn is_at_quota(&self) -> bool {
-        self.is_refill_refused() && HAS_QUOTA.load(Relaxed)
+    /// The free space in `dir`, which must be on this reserve's volume.
+    pub(crate) fn free_bytes_in(&self, dir: &Path) -> u64 {
+        match self.statfs_check() {
+            StatfsCheck::TooHigh => 0,
+            StatfsCheck::Agrees | StatfsCheck::TooLow => free_bytes(dir),
+        }
     }
 
-    /// Whether the file system has refused the last refill. Only this shows a lack of inodes or quota.
-    pub(crate) fn is_refill_refused(&self) -> bool {
-        self.accounts.lock().is_refill_refused
-    }
-
-    /// Grows the ballast towards `target_bytes`, by at most `spare_bytes`. A target of 0 deletes it.
-    pub(crate) fn refill(&self, target_bytes: u64, spare_bytes: u64) -> io::Result<()> {
+    /// Grows the ballast towards `target_bytes`, but leaves `pending_bytes` free. A target of 0 deletes it.
+    pub(crate) fn refill(&self, target_bytes: u64, pending_bytes: u64) -> io::Result<()> {
         self.accounts.lock().target_bytes = target_bytes;
         let Some(ballast) = &self.ballast else {
             return Ok(());
@@ -119,46 +124,80 @@ impl SpaceReserve {
         if target_bytes == 0 {
             return self.release(u64::MAX).map(drop);
         }
-        let has_written = std::mem::take(&mut self.accounts.lock().has_written);
-        if has_written {
-            update_free_bytes(&self.dir)?;
-        }
 
-        let mut bytes = target_bytes.saturating_sub(ballast.bytes());
-        // At a quota, only an attempt shows whether there is room again.
-        if !self.is_at_quota() {
-            bytes = bytes.min(spare_bytes);
-        }
-        for _ in 0..bytes / PIECE_BYTES {
-            let accounts = *self.accounts.lock();
-            if accounts.is_unsupported || accounts.claimed_bytes > 0 {
+        while ballast.bytes() + PIECE_BYTES <= target_bytes {
+            if !self.try_piece(ballast, pending_bytes)? {
                 return Ok(());
             }
-            match ballast.grow() {
-                Err(error) if check_lack_of_space(&error) => {
-                    self.accounts.lock().is_refill_refused = true;
-                    return Ok(());
-                }
-                Err(error) if error.kind() == ErrorKind::Unsupported => {
-                    info!(
-                        "the file system cannot allocate space ahead, so other programs can take the disk reserve"
-                    );
-                    self.accounts.lock().is_unsupported = true;
-                    break;
-                }
-                grown => grown?,
-            }
         }
-        self.accounts.lock().is_refill_refused = false;
+
+        // Only an attempt shows whether there is room beyond a whole ballast.
+        let is_in_doubt =
+            self.statfs_check() != StatfsCheck::Agrees || free_bytes(&self.dir) < PIECE_BYTES;
+        if is_in_doubt && self.try_piece(ballast, pending_bytes)? {
+            ballast.shrink()?;
+        }
         Ok(())
+    }
+
+    /// Adds a piece, unless writes need its space or the file system refuses.
+    fn try_piece(&self, ballast: &Ballast, pending_bytes: u64) -> io::Result<bool> {
+        let accounts = *self.accounts.lock();
+        if accounts.is_unsupported || accounts.claimed_bytes > 0 {
+            return Ok(false);
+        }
+        let reported_bytes = free_bytes(&self.dir);
+        if (PIECE_BYTES..pending_bytes).contains(&reported_bytes) {
+            self.set_statfs_check(StatfsCheck::Agrees);
+            return Ok(false);
+        }
+
+        let is_granted = match ballast.grow() {
+            Ok(()) => true,
+            Err(error) if FailureKind::of(&error) == FailureKind::Full => false,
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                info!(
+                    "the file system cannot allocate space ahead, so other programs can take the disk reserve"
+                );
+                self.accounts.lock().is_unsupported = true;
+                self.set_statfs_check(StatfsCheck::Agrees);
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        };
+
+        // Other writes and deletions go on, so `statfs` must disagree before and after the attempt.
+        let later_bytes = free_bytes(&self.dir);
+        self.set_statfs_check(match is_granted {
+            true if reported_bytes.max(later_bytes) < PIECE_BYTES => StatfsCheck::TooLow,
+            false if reported_bytes.min(later_bytes) > 2 * PIECE_BYTES => StatfsCheck::TooHigh,
+            _ => StatfsCheck::Agrees,
+        });
+        Ok(is_granted)
+    }
+
+    fn set_statfs_check(&self, check: StatfsCheck) {
+        let mut accounts = self.accounts.lock();
+        accounts.statfs = check;
+        accounts.was_statfs_too_high |= check == StatfsCheck::TooHigh;
+    }
+
+    fn statfs_check(&self) -> StatfsCheck {
+        self.accounts.lock().statfs
     }
 
     /// Repeats `write` with less and less ballast, until the disk has room for it.
     pub(crate) fn with_room<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
-            match write() {
-                Err(error) if check_lack_of_space(&error) && self.release(PIECE_BYTES)? => {}
+            let error = match write() {
+                Err(error) if FailureKind::of(&error) == FailureKind::Full => error,
                 outcome => return outcome,
+            };
+            if self.statfs_check() == StatfsCheck::TooLow {
+                self.set_statfs_check(StatfsCheck::Agrees);
+            }
+            if !self.release(PIECE_BYTES)? {
+                return Err(error);
             }
         }
     }
@@ -173,13 +212,12 @@ impl SpaceReserve {
     }
 
     /// Makes room for a snapshot, but only if it then fits. Its arrival frees the old store.
-    pub(crate) fn claim_if_fitting(self: &Arc<Self>, bytes: u64) -> io::Result<Option<SpaceClaim>> {
+    pub(crate) fn claim_if_fitting(self: &Arc<Self>, bytes: u64) -> Option<SpaceClaim> {
         // Opening it takes some space too.
         let bytes = bytes.saturating_add(SMALL_TRIAL_BYTES);
         let ballast_bytes = self.ballast_bytes();
-        let fits =
-            ballast_bytes > 0 && bytes < free_bytes(&self.dir)?.saturating_add(ballast_bytes);
-        Ok(fits.then(|| self.claim(bytes)))
+        let fits = ballast_bytes > 0 && bytes < free_bytes(&self.dir).saturating_add(ballast_bytes);
+        fits.then(|| self.claim(bytes))
     }
 
     /// Makes room for a write of RocksDB, which cannot be repeated. The write should be tried even if
@@ -207,13 +245,12 @@ impl SpaceReserve {
         if self.ballast_bytes() == 0 {
             return Ok(());
         }
-        update_free_bytes(&self.dir)?;
         self.release_for(bytes, claimed_bytes)?;
         self.try_out(bytes)
     }
 
     fn release_for(&self, bytes: u64, claimed_bytes: u64) -> io::Result<()> {
-        let unclaimed_bytes = free_bytes(&self.dir)?.saturating_sub(claimed_bytes);
+        let unclaimed_bytes = free_bytes(&self.dir).saturating_sub(claimed_bytes);
         self.release(bytes.saturating_sub(unclaimed_bytes))
             .map(drop)
     }
@@ -244,7 +281,8 @@ impl SpaceReserve {
         for _ in 0..FILES_PER_WRITE + bytes / BYTES_PER_FILE {
             files.push(self.with_room(|| tempfile::tempfile_in(&self.dir))?);
         }
-        if !HAS_QUOTA.load(Relaxed) {
+        // The whole size is costly, and is tried only once the reported free space has proved unusable.
+        if !self.accounts.lock().was_statfs_too_high && FAILED_FLUSH.lock().is_none() {
             bytes = bytes.min(SMALL_TRIAL_BYTES);
         }
         self.with_room(|| allocate(&files[0], bytes))?;
@@ -259,18 +297,8 @@ impl SpaceReserve {
 
 impl Drop for SpaceClaim {
     fn drop(&mut self) {
-        let mut accounts = self.reserve.accounts.lock();
-        accounts.claimed_bytes -= self.bytes;
-        accounts.has_written = true;
+        self.reserve.accounts.lock().claimed_bytes -= self.bytes;
     }
-}
-
-/// Whether the disk or a quota is full. Remembers a quota. RocksDB gives an error's kind only in its text.
-pub(crate) fn check_lack_of_space(error: &impl ToString) -> bool {
-    let text = error.to_string();
-    let is_quota = text.contains("Disk quota exceeded");
-    HAS_QUOTA.fetch_or(is_quota, Relaxed);
-    is_quota || text.contains("No space left on device")
 }
 
 #[cfg(test)]
@@ -283,7 +311,7 @@ mod tests {
     fn ballast_goes_only_for_a_lack_of_space_and_returns_after_the_write() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = Arc::new(SpaceReserve::open(dir.path()).unwrap());
-        let refill = || reserve.refill(3 * PIECE_BYTES, u64::MAX).unwrap();
+        let refill = || reserve.refill(3 * PIECE_BYTES, 0).unwrap();
         refill();
         let pieces = if reserve.accounts.lock().is_unsupported {
             0

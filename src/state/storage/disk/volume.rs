@@ -1,57 +1,46 @@
 //! Asks the file system for used and free space.
+//!
+//! `statfs` is only advice, so its failure stops nothing: the volume then counts as unlimited.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use rustix::fs::StatVfs;
 
-/// The types of ext4 and overlayfs, as `statfs` reports them. On these, root may use the reserved
-/// blocks. On others, such as btrfs, the difference between free and available blocks is unusable.
-const RESERVES_FOR_ROOT: [u64; 2] = [0xef53, 0x794c_7630];
+/// Each is `u64::MAX` if it is unknown or not fixed.
+pub(crate) struct VolumeSize {
+    pub(crate) bytes: u64,
+    pub(crate) inodes: u64,
+}
 
-/// ext4 keeps up to this much of its reserve for its own use.
-const EXT4_INTERNAL_BYTES: u64 = 16 << 20;
-
-/// Root in a user namespace is another user to the file system.
-static IS_ROOT: LazyLock<bool> = LazyLock::new(|| {
-    let is_mapped_to_root = |map: String| map.split_whitespace().take(2).eq(["0", "0"]);
-    // A kernel without user namespaces has no such file.
-    let is_real = fs::read_to_string("/proc/self/uid_map").map_or(true, is_mapped_to_root);
-    rustix::process::geteuid().is_root() && is_real
-});
-
-/// The space that this process may still use on the volume of `dir`. It is unlimited if the file
-/// system reports no sizes.
-pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
-    let volume = rustix::fs::statvfs(dir)?;
-    if volume.f_blocks == 0 {
-        return Ok(u64::MAX);
-    }
-    let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
-    let for_anybody = bytes(volume.f_bavail);
-    let for_root = bytes(volume.f_bfree).saturating_sub(EXT4_INTERNAL_BYTES);
-    let may_use_reserve = for_root > for_anybody
-        && *IS_ROOT
-        && RESERVES_FOR_ROOT.contains(&(rustix::fs::statfs(dir)?.f_type as u64));
-    Ok(if may_use_reserve {
-        for_root
-    } else {
-        for_anybody
+/// The space that any user may still take on the volume of `dir`.
+pub(crate) fn free_bytes(dir: &Path) -> u64 {
+    measure(dir).map_or(u64::MAX, |volume| {
+        volume.f_bavail.saturating_mul(volume.f_frsize)
     })
 }
 
-/// Makes [`free_bytes`] exact where that matters. btrfs updates it only when it commits a transaction,
-/// which a file's sync does not do. It can thus be too high by a whole chunk, of up to 1 GiB.
-pub(super) fn update_free_bytes(dir: &Path) -> io::Result<()> {
-    const BTRFS: u64 = 0x9123_683e;
-    if rustix::fs::statfs(dir)?.f_type as u64 == BTRFS && free_bytes(dir)? < super::ROOMY_BYTES {
-        rustix::fs::syncfs(fs::File::open(dir)?)?;
+pub(crate) fn volume_size(dir: &Path) -> VolumeSize {
+    let volume = measure(dir);
+    let bytes = volume
+        .as_ref()
+        .map(|volume| volume.f_blocks.saturating_mul(volume.f_frsize));
+    let inodes = volume
+        .map(|volume| volume.f_files)
+        .filter(|inodes| *inodes > 0);
+    VolumeSize {
+        bytes: bytes.unwrap_or(u64::MAX),
+        inodes: inodes.unwrap_or(u64::MAX),
     }
-    Ok(())
+}
+
+fn measure(dir: &Path) -> Option<StatVfs> {
+    rustix::fs::statvfs(dir)
+        .ok()
+        .filter(|volume| volume.f_blocks > 0)
 }
 
 /// Calls `delete`, which returns how many files it has deleted. If inodes are scarce, it then waits
@@ -65,38 +54,30 @@ pub(super) fn delete_and_wait(
     const MAX_WAIT: Duration = Duration::from_millis(300);
     let used = |volume: &StatVfs| volume.f_files.saturating_sub(volume.f_ffree);
 
-    let before = rustix::fs::statvfs(dir)?;
+    let before = measure(dir).filter(|volume| volume.f_files > 0 && volume.f_ffree < SCARCE_INODES);
     let deleted = delete()?;
-    let is_scarce = before.f_files > 0 && before.f_ffree < SCARCE_INODES;
     let began = Instant::now();
-    while is_scarce
+    while let Some(before) = &before
         && began.elapsed() < MAX_WAIT
-        && used(&rustix::fs::statvfs(dir)?) + deleted > used(&before)
+        && measure(dir).is_some_and(|now| used(&now) + deleted > used(before))
     {
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(deleted)
 }
 
-/// `None` if the file system has no fixed number.
-pub(crate) fn total_inodes(dir: &Path) -> io::Result<Option<u64>> {
-    let inodes = rustix::fs::statvfs(dir)?.f_files;
-    Ok((inodes > 0).then_some(inodes))
-}
-
 /// Whether space that is freed in one folder is sure to be usable in the other. A project quota
 /// shows as another size of the same device.
 pub(crate) fn is_same_volume(a: &Path, b: &Path) -> io::Result<bool> {
-    let size = |dir| rustix::fs::statvfs(dir).map(|volume| volume.f_blocks);
-    Ok(a.metadata()?.dev() == b.metadata()?.dev() && size(a)? == size(b)?)
+    Ok(a.metadata()?.dev() == b.metadata()?.dev() && volume_size(a).bytes == volume_size(b).bytes)
 }
 
 /// Whether a write in one folder seems to take space from the other. Subvolumes, datasets and
 /// overlays have device numbers of their own, but report the same free space.
 pub(crate) fn may_share_space(a: &Path, b: &Path) -> io::Result<bool> {
-    let before = free_bytes(a)?;
-    let other = free_bytes(b)?;
-    let after = free_bytes(a)?;
+    let before = free_bytes(a);
+    let other = free_bytes(b);
+    let after = free_bytes(a);
     let is_alike = other < u64::MAX && (before.min(after)..=before.max(after)).contains(&other);
     Ok(is_alike || a.metadata()?.dev() == b.metadata()?.dev())
 }

@@ -62,9 +62,7 @@ impl Collection {
         }
         let waiting = choose(generation.blob_files()?);
         let moved_bytes = waiting.iter().map(BlobFile::live_bytes).sum();
-        let room = engine
-            .disk_budget()?
-            .reserve(DiskUse::Optional, moved_bytes);
+        let room = engine.disk_budget().reserve(DiskUse::Optional, moved_bytes);
         let room = room.filter(|_| !waiting.is_empty());
         Ok(room.map(|room| Collection {
             generation,
@@ -79,7 +77,7 @@ impl Collection {
     /// Opens the next file, or moves a few values. Returns the moved bytes, or `None` at the end.
     /// The collection is abandoned if the disk has filled up since it began.
     pub(crate) fn step(&mut self, engine: &Engine) -> Result<Option<u64>, RewriteError> {
-        self.step_within(engine, engine.disk_budget()?)
+        self.step_within(engine, engine.disk_budget())
     }
 
     fn step_within(

@@ -9,29 +9,36 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use crate::state::storage::{StorageError, is_io_error};
+use crate::state::storage::{DiskFailure, FailureKind, StorageError};
 
 const FILE: &str = "DAMAGED";
 
 /// The default is for a state that is opened read-only: it writes no file.
 #[derive(Default)]
-pub(in crate::state::storage) struct DamageMark {
+pub(crate) struct DamageMark {
     file: Option<PathBuf>,
     last: Mutex<Option<FailedRead>>,
 }
 
 #[derive(Clone)]
 struct FailedRead {
-    error: String,
+    failure: DiskFailure,
     is_damage: bool,
 }
 
 impl DamageMark {
     pub(super) fn of(dir: &Path) -> DamageMark {
         let file = dir.join(FILE);
-        let last = fs::read(&file).ok().map(|text| FailedRead {
-            error: String::from_utf8_lossy(&text).into_owned(),
-            is_damage: true,
+        let last = fs::read(&file).ok().map(|text| {
+            let mut failure = DiskFailure::parse(&String::from_utf8_lossy(&text));
+            if !failure.kind.is_damage() {
+                // A crash or a full disk has cut the text.
+                failure.kind = FailureKind::Corrupt;
+            }
+            FailedRead {
+                failure,
+                is_damage: true,
+            }
         });
         DamageMark {
             file: Some(file),
@@ -39,41 +46,47 @@ impl DamageMark {
         }
     }
 
-    pub(in crate::state::storage) fn get(&self) -> Option<String> {
+    pub(crate) fn get(&self) -> Option<DiskFailure> {
         let last = self.last.lock().clone()?;
-        last.is_damage.then_some(last.error)
+        last.is_damage.then_some(last.failure)
     }
 
-    /// The last error, even if it has not set the mark.
-    pub(super) fn last_error(&self) -> Option<String> {
-        self.last.lock().clone().map(|last| last.error)
+    /// The last failure, even if it has not set the mark.
+    pub(crate) fn last_failure(&self) -> Option<DiskFailure> {
+        self.last.lock().clone().map(|last| last.failure)
     }
 
     /// Records the error if it may show damage. Returns the error.
-    pub(in crate::state::storage) fn note(&self, error: StorageError) -> StorageError {
-        if !error.is_damage() {
+    pub(crate) fn note(&self, error: StorageError) -> StorageError {
+        let failure = error.failure();
+        if !failure.kind.is_damage() {
             return error;
         }
-        let text = error.to_string();
+
         let mut last = self.last.lock();
         let was_marked = last.as_ref().is_some_and(|last| last.is_damage);
-        let is_damage = last.is_some() || !is_io_error(&text);
+        let is_damage = last.is_some() || failure.kind == FailureKind::Corrupt;
         *last = Some(FailedRead {
-            error: text.clone(),
+            failure: failure.clone(),
             is_damage,
         });
         drop(last);
         if is_damage
             && !was_marked
             && let Some(file) = &self.file
-            && let Err(error) = fs::write(file, text)
+            && let Err(error) = fs::write(file, failure.text)
         {
             tracing::warn!(%error, "cannot record that the store is damaged; a restart forgets it");
         }
         error
     }
 
-    pub(in crate::state::storage) fn clear(&self) -> Result<(), StorageError> {
+    /// Unlike [`DamageMark::clear`], this keeps a mark that a further error has set meanwhile.
+    pub(crate) fn forget_single_error(&self) {
+        self.last.lock().take_if(|last| !last.is_damage);
+    }
+
+    pub(crate) fn clear(&self) -> Result<(), StorageError> {
         if let Some(file) = &self.file
             && let Err(error) = fs::remove_file(file)
             && error.kind() != io::ErrorKind::NotFound
@@ -99,7 +112,7 @@ mod tests {
             assert_eq!(mark.get(), None);
             assert_eq!(DamageMark::of(dir.path()).get(), None);
             mark.note(failure.clone());
-            assert_eq!(mark.get(), Some(failure.to_string()));
+            assert_eq!(mark.get(), Some(failure.failure()));
             assert_eq!(DamageMark::of(dir.path()).get(), mark.get());
             mark.clear().unwrap();
         }

@@ -107,7 +107,7 @@ impl Generation {
         flush_listener::add_to(&mut database, memory);
         // RocksDB starts merges while it opens, so they must be paused from the start. The
         // directory of a new store cannot be measured yet, and has nothing to merge.
-        let scarce_bytes = free_bytes(dir).ok();
+        let scarce_bytes = Some(free_bytes(dir));
         let scarce_bytes =
             scarce_bytes.filter(|free| *free < AMPLE_BYTES && !memory.settings.is_stepped);
         let paused = scarce_bytes.map_or(&[][..], |_| &PAUSABLE);

@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 
 use super::Generation;
 use crate::state::storage::copies::manifest::{self, Listing, StateFile};
-use crate::state::storage::{Bounds, Column, Engine, StorageError, is_io_error};
+use crate::state::storage::{Bounds, Column, DiskFailure, Engine, FailureKind, StorageError};
 
 /// The size of one read. A sync of the log waits for at most this much.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -31,13 +31,13 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Engine {
     /// What was found to be wrong with the current state.
-    pub(crate) fn damage(&self) -> Option<String> {
+    pub(crate) fn damage(&self) -> Option<DiskFailure> {
         self.present().damage.get()
     }
 
-    /// The error of the last failed read since [`Engine::verify`] passed. It need not be damage yet.
-    pub(crate) fn last_read_error(&self) -> Option<String> {
-        self.present().damage.last_error()
+    /// The last failed read since a verification passed. It need not be damage yet.
+    pub(crate) fn last_failed_read(&self) -> Option<DiskFailure> {
+        self.present().damage.last_failure()
     }
 
     /// Asks for [`Engine::verify`]: a copy of the state was damaged, perhaps only on its way.
@@ -52,12 +52,26 @@ impl Engine {
     /// Verifies the whole state, and sets or clears [`Engine::damage`].
     pub(crate) fn verify(&self) -> Result<(), StorageError> {
         let generation = self.generation();
-        let read_error = self.last_read_error().unwrap_or_default();
-        for file in failed_first(self.files()?, &read_error) {
+        let failed_read = self.last_failed_read();
+        for file in failed_first(self.files()?, failed_read.as_ref()) {
             self.verify_file(&file)?;
         }
-        generation.verify_live_blocks(&read_error)?;
+        generation.verify_live_blocks(failed_read.as_ref())?;
         generation.damage.clear()
+    }
+
+    /// Like [`Engine::verify`], but after a single I/O error it reads only the file that has failed.
+    pub(crate) fn verify_after_failed_read(&self) -> Result<(), StorageError> {
+        let single_error = self.last_failed_read().filter(|_| self.damage().is_none());
+        let name = single_error.and_then(|failure| failure.file);
+        let files = self.files()?;
+        let Some(file) = files.iter().find(|file| name.as_ref() == Some(&file.name)) else {
+            return self.verify();
+        };
+
+        self.verify_file(file)?;
+        self.generation().damage.forget_single_error();
+        Ok(())
     }
 
     /// Verifies the files that describe the state, and returns those that have a checksum. This and
@@ -83,23 +97,26 @@ impl Engine {
 
     /// Verifies the files that [`Engine::files`] leaves out.
     pub(crate) fn verify_old_files(&self) -> Result<(), StorageError> {
-        self.generation().verify_live_blocks("")
+        self.generation().verify_live_blocks(None)
     }
 
     /// Verifies a state that is opened read-only.
     pub(crate) fn verify_unchanging(&self) -> Result<(), StorageError> {
-        self.verify_unchanging_after("")
+        self.verify_unchanging_after(None)
     }
 
     /// Like [`Engine::verify_unchanging`], for a state in which a read has failed with this error.
-    pub(crate) fn verify_unchanging_after(&self, read_error: &str) -> Result<(), StorageError> {
+    pub(crate) fn verify_unchanging_after(
+        &self,
+        failed_read: Option<&DiskFailure>,
+    ) -> Result<(), StorageError> {
         let generation = self.generation();
         let dir = generation.db.path();
-        let files = failed_first(read_manifest(dir)?.files, read_error);
+        let files = failed_first(read_manifest(dir)?.files, failed_read);
         for file in files.iter().filter(|file| file.checksum.is_some()) {
             verify_file(dir, file, |path| File::open(path))?;
         }
-        generation.verify_blocks(&files, read_error)
+        generation.verify_blocks(&files, failed_read)
     }
 }
 
@@ -131,17 +148,21 @@ impl Generation {
         })
     }
 
-    fn verify_live_blocks(&self, read_error: &str) -> Result<(), StorageError> {
+    fn verify_live_blocks(&self, failed_read: Option<&DiskFailure>) -> Result<(), StorageError> {
         let verified = self
             .live_files()
-            .and_then(|files| self.verify_blocks(&files, read_error));
+            .and_then(|files| self.verify_blocks(&files, failed_read));
         verified.map_err(|error| self.damage.note(error))
     }
 
     /// Verifies the blocks of all tables if one has no checksum, and likewise all blob files. It
     /// also does so after a read has found wrong content, which a file's checksum may include.
-    fn verify_blocks(&self, files: &[StateFile], read_error: &str) -> Result<(), StorageError> {
-        let was_corrupt = !read_error.is_empty() && !is_io_error(read_error);
+    fn verify_blocks(
+        &self,
+        files: &[StateFile],
+        failed_read: Option<&DiskFailure>,
+    ) -> Result<(), StorageError> {
+        let was_corrupt = failed_read.is_some_and(|failure| failure.kind == FailureKind::Corrupt);
         let is_due = |kind| {
             was_corrupt
                 || files
@@ -185,8 +206,9 @@ impl Generation {
 }
 
 /// Puts the file that the error names first, so that damage is confirmed without reading the rest.
-fn failed_first(mut files: Vec<StateFile>, read_error: &str) -> Vec<StateFile> {
-    files.sort_by_key(|file| !read_error.contains(&file.name));
+fn failed_first(mut files: Vec<StateFile>, failed_read: Option<&DiskFailure>) -> Vec<StateFile> {
+    let name = failed_read.and_then(|failure| failure.file.as_ref());
+    files.sort_by_key(|file| name != Some(&file.name));
     files
 }
 
@@ -296,6 +318,22 @@ mod tests {
     }
 
     #[test]
+    fn one_io_error_verifies_only_the_file_that_it_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = filled(dir.path());
+        let files = engine.files().unwrap();
+        let [sound, damaged] = [0, 1].map(|number| engine.files_dir().join(&files[number].name));
+        flip(&damaged, 10);
+
+        for (named, is_found) in [(sound, false), (damaged, true)] {
+            let error = StorageError::files(&named, &rustix::io::Errno::IO.into());
+            engine.generation().damage.note(error);
+            assert_eq!(engine.verify_after_failed_read().is_err(), is_found);
+            assert_eq!(engine.last_failed_read().is_some(), is_found);
+        }
+    }
+
+    #[test]
     fn a_file_without_a_checksum_is_verified_by_its_parts() {
         for (kind, offset) in [(".sst", 5), (".blob", 200)] {
             let dir = tempfile::tempdir().unwrap();
@@ -303,12 +341,12 @@ mod tests {
             let mut files = engine.files().unwrap();
             files.retain(|file| file.name.ends_with(kind));
             files[0].checksum = None;
-            assert_eq!(engine.generation().verify_blocks(&files, ""), Ok(()));
+            assert_eq!(engine.generation().verify_blocks(&files, None), Ok(()));
             flip(&engine.files_dir().join(&files[0].name), offset);
             assert!(
                 engine
                     .generation()
-                    .verify_blocks(&files, "")
+                    .verify_blocks(&files, None)
                     .unwrap_err()
                     .is_damage()
             );

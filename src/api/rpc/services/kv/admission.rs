@@ -54,7 +54,10 @@ impl KvService {
     ) -> Result<AdmittedWrite> {
         let (store, mut admitted) = (&self.reader.store, AdmittedWrite::default());
         let cost = quota::txn_cost(write);
-        if cost > 0 && self.limit.paces_puts() {
+        if cost > 0
+            && self.limit.paces_puts()
+            && matches!(Box::pin(self.writer(caller, write)).await, Ok(Some(_)))
+        {
             let paced = Box::pin(self.limit.pace(cost)).await;
             admitted.paced = Some(paced.ok_or_else(|| refuse(Overload::DiskSpace))?);
         }

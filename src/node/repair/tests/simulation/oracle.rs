@@ -150,7 +150,7 @@ pub(super) fn unfinished(world: &World, host: usize) -> Option<&'static str> {
 }
 
 /// The cases that docs/operate/repair.md leaves to a person: the members use two histories, a majority
-/// has lost its ids or logs, or no sound store is left.
+/// has lost its ids or logs, no sound store is left, or a damaged member cannot leave a late volume.
 pub(super) fn needs_person(world: &World) -> bool {
     let disk = |host: usize| match world.hosts[host].member {
         Some(_) => world.disk(host),
@@ -164,10 +164,13 @@ pub(super) fn needs_person(world: &World) -> bool {
         world.is_up(cluster, host)
             || owner(host).member_id == cluster.ids[host] && !is_lost(disk(host).log_defect)
     };
+    let is_stuck =
+        |host: &usize| world.late_owner(*host).is_some() && is_lost(disk(*host).store_defect);
 
     HOSTS
         .into_iter()
         .any(|host| owner(host).cluster_id != cluster_id)
+        || HOSTS.filter(is_stuck).count() > usize::from(world.clusters.len() == 1)
         || !cluster.has_majority(can_vote)
         || cluster.count_voters(|host| can_vote(host) && !is_lost(disk(host).store_defect)) == 0
 }

@@ -45,6 +45,7 @@ impl Repairer {
             store,
             is_store_marked: store.is_some() && mark.get().is_some(),
             log: world.member(host).log_damage,
+            is_below_late_volume: world.late_owner(host).is_some(),
         };
         match self.rules.decide(failures, world.instant()) {
             RepairAction::Wait => {}
@@ -61,6 +62,9 @@ impl Repairer {
             RepairAction::FetchStore => {
                 if can_fetch(world, host) && !verify_store(world, host) && read_log(world, host) {
                     oracle::check_repair(world, host, "store", world.disk(host).store_defect);
+                    if world.late_owner(host).is_some() {
+                        world.violate(&format!("host {host} prepares a restart on a late volume"));
+                    }
                     self.is_fetching = true;
                     self.busy_until = world.now + world.draw(1..2 * SECOND);
                 }

@@ -124,8 +124,7 @@ fn finish_stop(world: &mut World, host: usize) -> bool {
         StopReason::Person | StopReason::Crash => world.disturbed_at = world.now,
         StopReason::Removed => world.hosts[host].refused = world.disk(host).owner,
         StopReason::Move => oracle::check_move(world, host),
-        // This stop is exempt from the checks of a move: the server does not wait for a quorum of
-        // the others. Below a late volume it exits, and the next start counts as a person's.
+        // A damaged member does not wait for a quorum of the others, because it keeps its id and log.
         StopReason::Fetched => world.disk_mut(host).replace_store(),
     }
 

@@ -11,7 +11,6 @@ use crate::node::chores::full_disks::decision::{FullDiskRules, Voter};
 #[derive(Default)]
 pub(super) struct Keeper {
     gauge: DiskGauge,
-    flushed_index: u64,
 }
 
 impl Keeper {
@@ -36,10 +35,9 @@ impl Keeper {
         let action = self.gauge.decide(&[reading], unflushed);
         if action == LogAction::FlushAndTrim {
             disk.flush(keys_mib);
-            self.flushed_index = disk.flushed;
         }
         if action != LogAction::Keep && fault != Some(Fault::NoTrimWhenFull) {
-            disk.trim(self.flushed_index);
+            disk.trim(disk.flushed);
         }
 
         let level = self.gauge.level();

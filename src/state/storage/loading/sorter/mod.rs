@@ -126,7 +126,7 @@ impl Sorter {
     fn spill(&mut self) -> io::Result<()> {
         self.wait_for_run()?;
         let Sorted { dir, file, .. } = &mut self.sorted;
-        if free_bytes(dir)? < SPARE_BYTES {
+        if free_bytes(dir) < SPARE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file = match file {

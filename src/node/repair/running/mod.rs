@@ -1,29 +1,25 @@
 //! Repairs the store or the log of a member that keeps running meanwhile.
-//!
-//! An error may be transient, so the member keeps verifying its files. It repairs them only if a
-//! verification has failed too, and after an I/O error only if that lasts for the grace period.
+//! `decision` says when, and this file does the I/O.
+
+pub(in crate::node) mod decision;
 
 use std::error::Error;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use super::fetching::{FetchRetries, Fetcher};
+use super::late_volume::replaced_path;
 use super::records::{self, Repaired};
 use super::{CHECK_DISK, MemberData, POLL_INTERVAL, WaitLogLimit, grace_period};
 use crate::config::Config;
 use crate::node::clients::publish;
 use crate::proto::etcdserverpb::Member;
-use crate::state::storage::data_dir::DataDir;
-use crate::state::storage::{HeldFiles, Hold, is_io_error};
-
-/// The pause between two verifications after an I/O error. Each begins with the file that has failed.
-const MIN_PAUSE: Duration = Duration::from_secs(1);
-
-/// Wrong content seldom goes away, so the pause then doubles up to this.
-const MAX_PAUSE: Duration = Duration::from_secs(600);
+use crate::state::storage::data_dir::{DataDir, DirLocation};
+use crate::state::storage::{Engine, FailureKind, HeldFiles, Hold, StorageError};
+use decision::{Failures, RepairAction, RepairRules};
 
 const NO_PEER: &str = "it has no peer; try `etcdctl snapshot save` while it runs, because it may \
      hold data that its files have lost; if that fails, stop it and run `stele snapshot restore` \
@@ -43,19 +39,21 @@ enum AfterRepair {
 
 pub(in crate::node) struct Repairer {
     member: MemberData,
+    location: DirLocation,
     own: Member,
     max_repairs: u64,
     fetcher: Fetcher,
     /// `None` for a node that cannot restart itself.
     fetched: Option<FetchedSender>,
     retries: FetchRetries,
-    grace_period: Duration,
+    rules: RepairRules,
 }
 
 impl Repairer {
     pub(in crate::node) fn new(
         config: &Config,
         dir: &DataDir,
+        location: DirLocation,
         member: MemberData,
         fetched: Option<FetchedSender>,
     ) -> Repairer {
@@ -64,71 +62,59 @@ impl Repairer {
             max_repairs: config.private().max_repairs,
             fetcher: Fetcher::new(config, dir, member.identity),
             member,
+            location,
             fetched,
             retries: FetchRetries::default(),
-            grace_period: grace_period(config),
+            rules: RepairRules::new(grace_period(config)),
         }
     }
 
+    /// Returns when the node is about to restart.
     pub(in crate::node) async fn run(mut self) {
+        let log_limit = WaitLogLimit::default();
         loop {
             sleep(POLL_INTERVAL).await;
             if self.member.engine.take_suspicion() {
-                self.verify_store().await;
+                self.verify_store(Engine::verify).await;
             }
-            if self.verify_or_repair().await == AfterRepair::Restart {
-                return;
-            }
-        }
-    }
 
-    /// Returns once the member is sound, or the node is about to restart.
-    async fn verify_or_repair(&mut self) -> AfterRepair {
-        let began = Instant::now();
-        let mut verify_at = began;
-        let mut pause = Duration::ZERO;
-        let log_limit = WaitLogLimit::default();
-        while let Some(error) = self.last_error() {
-            let may_be_transient = is_io_error(&error);
-            if Instant::now() >= verify_at {
-                self.verify_failed_files().await;
-                pause = if may_be_transient {
-                    MIN_PAUSE
-                } else {
-                    (2 * pause).clamp(MIN_PAUSE, MAX_PAUSE)
-                };
-                verify_at = Instant::now() + pause;
-                continue;
-            }
-            if !may_be_transient || began.elapsed() >= self.grace_period {
-                match self.repair().await.map_err(|error| error.to_string()) {
-                    Ok(AfterRepair::Restart) => return AfterRepair::Restart,
+            let failures = self.failures().await;
+            match self.rules.decide(failures, Instant::now()) {
+                RepairAction::Wait => {}
+                RepairAction::Verify => self.verify(failures).await,
+                repair => match self.repair(repair).await.map_err(|error| error.to_string()) {
+                    Ok(AfterRepair::Restart) => return,
                     Err(reason) if log_limit.is_due_for(&reason) => {
                         warn!(reason, "cannot repair this member");
                     }
                     Ok(AfterRepair::KeepRunning) | Err(_) => {}
-                }
+                },
             }
-            sleep(POLL_INTERVAL).await;
         }
-        AfterRepair::KeepRunning
     }
 
-    fn last_error(&self) -> Option<String> {
-        self.member
-            .engine
-            .last_read_error()
-            .or_else(|| self.member.log.damage())
+    async fn failures(&self) -> Failures {
+        let MemberData { engine, log, .. } = &self.member;
+        let is_store_marked = engine.damage().is_some();
+        Failures {
+            store: engine.last_failed_read().map(|failure| failure.kind),
+            is_store_marked,
+            log: log.damage().map(|failure| failure.kind),
+            is_below_late_volume: is_store_marked && replaced_path(&self.location).await.is_some(),
+        }
     }
 
     /// Makes one attempt to repair the log or the store.
-    async fn repair(&mut self) -> Result<AfterRepair, Box<dyn Error + Send + Sync>> {
+    async fn repair(
+        &mut self,
+        action: RepairAction,
+    ) -> Result<AfterRepair, Box<dyn Error + Send + Sync>> {
         let member = &self.member;
         let peers: Vec<_> = member.peers().into_iter().map(|peer| peer.urls).collect();
         if peers.is_empty()
-            && let Some(finding) = member.engine.damage()
+            && let Some(failure) = member.engine.damage()
         {
-            let advice = if is_io_error(&finding) {
+            let advice = if failure.kind == FailureKind::Unreadable {
                 CHECK_DISK
             } else {
                 NO_PEER
@@ -141,8 +127,7 @@ impl Repairer {
             .blocking(move |member| records::check_limit(&member.markers, max_repairs))
             .await?;
 
-        // The log comes first, because the restart on a new store must read it.
-        if member.log.damage().is_some() {
+        if action == RepairAction::RenewLog {
             self.renew_log().await?;
             return Ok(AfterRepair::KeepRunning);
         }
@@ -164,7 +149,7 @@ impl Repairer {
         };
 
         // If the storage is shared, the peer may be sound because the outage has just ended.
-        self.verify_store().await;
+        self.verify_store(Engine::verify).await;
         if member.engine.damage().is_none() {
             return Ok(AfterRepair::KeepRunning);
         }
@@ -217,19 +202,23 @@ impl Repairer {
         Err("the damaged segments are kept for a copy of the data directory".into())
     }
 
-    async fn verify_failed_files(&self) {
-        if self.member.engine.last_read_error().is_some() {
-            self.verify_store().await;
+    async fn verify(&self, failures: Failures) {
+        if failures.store.is_some() {
+            self.verify_store(Engine::verify_after_failed_read).await;
         }
-        if self.member.log.damage().is_some()
+        if failures.log.is_some()
             && let Err(error) = self.member.blocking(|member| member.log.verify()).await
         {
             warn!(%error, "cannot verify the raft log");
         }
     }
 
-    async fn verify_store(&self) {
-        match self.member.blocking(|member| member.engine.verify()).await {
+    async fn verify_store(&self, verify: fn(&Engine) -> Result<(), StorageError>) {
+        match self
+            .member
+            .blocking(move |member| verify(&member.engine))
+            .await
+        {
             Err(error) if !error.is_damage() => warn!(%error, "cannot verify the store"),
             outcome => debug!(?outcome, "verified the store"),
         }
