@@ -13,7 +13,7 @@ use crate::support::child::Command;
 use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
-use crate::support::web::fetch;
+use crate::support::web;
 
 pub struct Place {
     pub url: String,
@@ -180,9 +180,7 @@ pub async fn state(client: &Client) -> State {
 }
 
 pub async fn metric(server: &Server, name: &str) -> f64 {
-    let (_, text) = fetch(&server.address(), "GET", "/metrics").await.unwrap();
-    let mut values = text.lines().filter_map(|line| line.strip_prefix(name));
-    values.next().unwrap().trim().parse().unwrap()
+    web::metric(&server.address(), name).await.unwrap()
 }
 
 pub async fn wait_for_log(server: &Server, words: &str) {

@@ -1,5 +1,6 @@
 // Preloaded into a server, this kills it at any call that systemd's SystemCallFilter=~@resources
-// forbids. If ALLOW_ALL is set, the filter forbids nothing.
+// forbids. If ALLOW_ALL is set, the filter forbids nothing. If FAIL_STATFS is set, statfs fails.
+#include <errno.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <stddef.h>
@@ -12,6 +13,7 @@
     BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS)
 
 __attribute__((constructor)) static void install(void) {
+    unsigned on_statfs = getenv("FAIL_STATFS") ? SECCOMP_RET_ERRNO | ENOSYS : SECCOMP_RET_ALLOW;
     struct sock_filter rules[] = {
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
         FORBID(ioprio_set),
@@ -25,6 +27,9 @@ __attribute__((constructor)) static void install(void) {
         FORBID(set_mempolicy),
         FORBID(setpriority),
         FORBID(setrlimit),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_statfs, 1, 0),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fstatfs, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, on_statfs),
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
     };
     if (getenv("ALLOW_ALL"))

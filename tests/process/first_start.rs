@@ -1,15 +1,16 @@
 //! Tests an operator's first start: with the default directory, as the wrong user, under a
-//! supervisor.
+//! supervisor, as a cluster.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::command_line::output_of;
 use crate::support::child::Command;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
 
@@ -125,4 +126,43 @@ async fn the_log_may_be_a_file_url_in_a_missing_directory() {
         .argument(&format!("--log-outputs=file://{}", path.display()));
     Server::start(settings).await.terminate().await;
     assert!(fs::read_to_string(path).unwrap().contains("starting stele"));
+}
+
+#[tokio::test]
+async fn three_new_members_log_no_warning() {
+    assert_quiet_start("new", Duration::from_secs(5)).await;
+}
+
+#[tokio::test]
+async fn three_members_with_auto_log_no_warning() {
+    assert_quiet_start("auto", Duration::from_secs(30)).await;
+}
+
+/// Members may warn that they are waiting only if the start takes longer than `usual_time`.
+async fn assert_quiet_start(state: &str, usual_time: Duration) {
+    let mut excused = vec![
+        "slow fdatasync",
+        "slow disk",
+        "took too long",
+        "the host is overloaded",
+        "the disk cannot hold twice the quota",
+    ];
+    let option = format!("--initial-cluster-state={state}");
+    let settings = Settings::new(Program::Stele).argument(&option);
+    let began = Instant::now();
+    let cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    cluster.servers[0].client().put("key", "value").await;
+    println!("{state}: ready after {:.1?}", began.elapsed());
+    if began.elapsed() > usual_time {
+        excused.extend(["waiting to", "cannot publish", "failed to connect"]);
+    }
+
+    // At the harness's log level, every line is a warning or an error.
+    for server in &cluster.servers {
+        let log = fs::read_to_string(server.log_path()).unwrap();
+        for line in log.lines() {
+            assert!(excused.iter().any(|words| line.contains(words)), "{line}");
+            println!("excused: {line}");
+        }
+    }
 }

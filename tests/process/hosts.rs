@@ -10,6 +10,8 @@ use tokio::task::JoinSet;
 use crate::support::child::Command;
 use crate::support::process::{Membership, Program, Server, Settings};
 use crate::support::requests::{get_request, txn_request};
+use crate::support::wait::Wait;
+use crate::support::web::metric;
 
 /// Compiles `source`. The library lasts as long as the returned directory.
 fn preloading(source: &str) -> (Settings, TempDir) {
@@ -97,6 +99,29 @@ async fn a_filter_that_kills_for_changing_priorities_spares_the_server() {
         std::os::unix::process::ExitStatusExt::signal(&status),
         Some(31)
     );
+}
+
+#[tokio::test]
+async fn a_failing_statfs_stops_nothing() {
+    let (settings, _dir) = preloading("tests/process/filter.c");
+    let mut server = Server::start(settings.variable("FAIL_STATFS", "1")).await;
+    // These writes need a second segment of the log.
+    let revision = read_long_list(&server).await;
+    server.client().compact(revision).await;
+    server.client().call(DefragmentRequest {}).await.unwrap();
+
+    let wait = Wait::until("the disk counts as unlimited");
+    let address = server.address();
+    while let free_bytes @ ..1e18 = metric(&address, "stele_space_disk_free_bytes")
+        .await
+        .unwrap()
+    {
+        wait.again(free_bytes).await;
+    }
+
+    server.kill();
+    server.restart().await;
+    assert_eq!(server.client().put("key", "").await, revision + 1);
 }
 
 /// The lookups of joining, of dialing and of the peer's certificate check all take six seconds.

@@ -28,7 +28,7 @@ async fn a_member_that_takes_puts_also_takes_small_deletions() {
     assert_eq!(client.count_at(0).await.unwrap(), 0);
 }
 
-/// Stores 50 MiB and leaves 40, including the reserve.
+/// Stores 50 MiB and leaves 40, including the reserve. That is too little to end the alarm.
 /// The history gets a copy of each small value when its key is deleted.
 async fn too_full_to_delete_all(volume: &Volume) -> Server {
     let mut server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
@@ -37,10 +37,12 @@ async fn too_full_to_delete_all(volume: &Volume) -> Server {
         client.write(number, SMALL).await.unwrap();
     }
     server.stop().await;
-    std::fs::remove_dir_all(volume.path("data/member/snap/reserve.tmp")).unwrap();
-    volume.fill(40);
     server.restart().await;
+
+    volume.run("fallocate --length 14MiB disk/spare");
+    volume.exhaust().await;
     server.client().wait_for_alarm(true).await;
+    volume.run("rm disk/spare");
     server
 }
 
@@ -93,8 +95,17 @@ async fn a_deletion_that_would_fill_the_disk_is_refused() {
 async fn filled(volume: &Volume) -> Server {
     let settings = Settings::new(Program::Stele).argument(&volume.flag());
     let server = Server::start(settings.argument("--quota-backend-bytes=500000000")).await;
-    let (written, status) = server.client().fill(0.., SMALL).await;
-    assert_eq!(status.message(), NO_SPACE);
+    // An alarm may end again when the member has trimmed its log.
+    let mut written = 0;
+    loop {
+        let (more, status) = server.client().fill(written.., SMALL).await;
+        assert_eq!(status.message(), NO_SPACE);
+        if more == 0 {
+            break;
+        }
+        written += more;
+        sleep(SETTLING).await;
+    }
     assert!(written > 2000, "{written}");
     server.client().wait_for_alarm(true).await;
     server

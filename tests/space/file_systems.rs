@@ -31,6 +31,8 @@ const CLEANUP_TIME: Duration = Duration::from_millis(2500);
 enum Left {
     Mib(u64),
     NoInodes,
+    /// Nothing is free, and most of the reserve is spent, so the member is full.
+    LittleReserve,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -108,9 +110,12 @@ async fn sweep(mkfs: &str, members: usize, full: usize) -> Vec<String> {
         true => vec![Left::Mib(0)],
         false => [64, 16, 3, 1, 0].map(Left::Mib).into(),
     };
-    // btrfs has no fixed number of inodes.
+    // btrfs has no fixed number of inodes, and may refuse to rename a file when it is full.
     if trial.volumes[0].has_inode_limit() {
         levels.push(Left::NoInodes);
+        if crate::subject() == Program::Stele && !is_set("STELE_SPACE_SHORT") {
+            levels.push(Left::LittleReserve);
+        }
     }
     let mut failures = Vec::new();
     for left in levels {
@@ -184,6 +189,10 @@ impl Trial {
             block_in_place(|| match left {
                 Left::Mib(mib) => volume.fill(mib),
                 Left::NoInodes => volume.take_inodes(),
+                Left::LittleReserve => {
+                    volume.fill(0);
+                    volume.spend_reserve();
+                }
             });
         }
         match moment {

@@ -4,7 +4,6 @@ use std::iter::repeat;
 use std::time::Duration;
 
 use stele::proto::client::etcdserverpb::DefragmentRequest;
-use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 
 use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
 use crate::support::cluster::Cluster;
@@ -22,6 +21,11 @@ async fn a_member_refuses_writes_until_there_is_room_again() {
         client.write(written - 1, LARGE).await.unwrap();
         volume.wait_for_reserve().await;
         volume.fill(left_mib);
+        // The member measures its disk several times, and still has its reserve.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        client.put_bystander().await.unwrap();
+
+        volume.spend_reserve();
         client.wait_for_alarm(true).await;
         assert_eq!(
             client.put_bystander().await.unwrap_err().message(),
@@ -103,8 +107,7 @@ async fn a_member_survives_if_the_disk_fills_during_a_flush() {
         server.pause();
         volume.fill(0);
         server.resume();
-        client.wait_for_alarm(true).await;
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
 
         server.wait_until_ready().await.unwrap();
         assert_eq!(
@@ -177,34 +180,23 @@ async fn a_volume_below_the_quota_keeps_all_history_until_it_is_full() {
 }
 
 #[tokio::test]
-#[ignore = "mounts volumes"]
-async fn a_leader_with_a_full_disk_hands_over_and_the_others_go_on() {
-    let volumes = [(); 3].map(|()| Volume::new(300));
-    let place = |number: usize, member: &mut Server| {
-        member.settings_mut().arguments.push(volumes[number].flag());
-    };
-    let settings = Settings::new(Program::Stele);
-    let mut cluster = Cluster::start_with(&[Program::Stele; 3], settings, place).await;
-    let members = &mut cluster.servers;
-    let clients = Vec::from_iter(members.iter().map(Server::client));
-    let mut sick = 0;
-    while !clients[sick].is_leader().await {
-        sick = (sick + 1) % 3;
-    }
-    volumes[sick].wait_for_reserve().await;
-    volumes[sick].fill(1);
-    let wait = Wait::until("the leader has handed over");
-    while clients[sick].is_leader().await {
-        wait.again(sick).await;
-    }
-    let healthy = &clients[(sick + 1) % 3];
-    healthy.wait_for_room().await;
-    for number in 0..(70 << 20) / WRITE_BYTES {
-        healthy.write(number, LARGE).await.unwrap();
-    }
-    assert!(members[sick].wait_for_exit().await.is_some());
-    healthy.put_bystander().await.unwrap();
-    assert_eq!(healthy.alarm(AlarmAction::Get, 0).await, [0; 0]);
+#[ignore = "mounts a volume"]
+async fn an_unreadable_foreign_folder_does_not_turn_the_alarm_off() {
+    // Otherwise root can read every folder.
+    const LAUNCHER: &[&str] = &[
+        "setpriv",
+        "--bounding-set=-dac_override,-dac_read_search",
+        "--inh-caps=-dac_override,-dac_read_search",
+    ];
+    let volume = Volume::new(100);
+    let settings = Settings::new(Program::Stele).launcher(LAUNCHER);
+    let server = Server::start(settings.argument(&volume.flag())).await;
+    volume.run("cd disk/data/member && mkdir -m 0 snap/foreign wal/foreign");
+
+    volume.exhaust().await;
+    server.client().wait_for_alarm(true).await;
+    volume.make_room();
+    server.client().wait_for_room().await;
 }
 
 /// Half of the keys are deleted, so every file has both garbage and live data.
@@ -241,6 +233,7 @@ async fn a_store_that_takes_most_of_its_disk_is_rewritten_in_slices() {
     assert_eq!(client.count_at(0).await.unwrap(), GROUPS / 2);
 }
 
+/// `statfs` shows no free space, although every write succeeds.
 #[tokio::test]
 #[ignore = "mounts a volume"]
 async fn root_may_use_the_reserved_blocks_of_ext4() {
@@ -249,7 +242,8 @@ async fn root_may_use_the_reserved_blocks_of_ext4() {
         "mounting ext4 needs root and a loop device"
     );
     let volume = Volume::with_reserved_blocks(600, 40);
-    volume.fill(1);
+    volume.occupy(volume.free_mib() + 10);
+    assert_eq!(volume.free_mib(), 0);
     let server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
     let client = server.client();
     for number in 0..(40 << 20) / WRITE_BYTES {

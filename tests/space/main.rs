@@ -26,6 +26,7 @@ mod memory;
 mod random;
 mod requests;
 mod runaway;
+mod simulated;
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -14,7 +14,7 @@ use crate::support::volume::Volume;
 use crate::support::wait::Wait;
 
 /// The first members get the volumes.
-async fn start_on(volumes: &[Volume]) -> Cluster {
+pub async fn start_on(volumes: &[Volume]) -> Cluster {
     let place = |number: usize, member: &mut Server| {
         member
             .settings_mut()
@@ -82,15 +82,12 @@ async fn a_member_with_room_does_not_fill_the_full_majority() {
     for number in 0..written {
         client.write(number, SMALL).await.unwrap();
     }
-    // A restart leaves nothing to flush. Files may become obsolete until the merges are paused.
+    // A restart leaves nothing to flush.
     for server in &mut cluster.servers[..2] {
         server.stop().await;
         server.restart().await;
     }
-    for _ in 0..3 {
-        sleep(Duration::from_secs(1)).await;
-        volumes.iter().for_each(|volume| volume.fill(1));
-    }
+    join_all(volumes.iter().map(Volume::exhaust)).await;
     let wait = Wait::until("the member with room leads");
     while !client.is_leader().await {
         wait.again(()).await;
@@ -118,22 +115,6 @@ async fn a_member_with_room_does_not_fill_the_full_majority() {
         (written - 1) * WRITE_BYTES / SMALL
     );
     cluster.assert_running();
-}
-
-#[tokio::test]
-#[ignore = "mounts a volume"]
-async fn a_full_member_refuses_puts_only_while_another_is_down() {
-    let volumes = [Volume::new(300)];
-    let mut cluster = start_on(&volumes).await;
-    let client = cluster.servers[1].client();
-    volumes[0].wait_for_reserve().await;
-    cluster.servers[2].stop().await;
-    volumes[0].fill(0);
-    client.wait_for_alarm(true).await;
-    // The others must end the alarm without the member that has raised it.
-    cluster.servers[0].kill();
-    cluster.servers[2].restart().await;
-    client.wait_for_room().await;
 }
 
 #[tokio::test]

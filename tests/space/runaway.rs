@@ -100,8 +100,13 @@ async fn run(size: u64, has_quota: bool) {
         let phase = (length / 2).min(Duration::from_secs(60));
         calm.during(sleep(phase)).await;
         let overwrites = usize::from(has_quota) * mib as usize * WRITES_PER_MIB * 2 / 5;
+        // A full disk's first alarm may end when the member has trimmed its log.
+        let insistence = match size == 1 && !has_quota {
+            true => phase.max(Duration::from_secs(2)),
+            false => phase,
+        };
         let cycle = async {
-            let groups = busy.during(fill(&runaway, has_quota, phase)).await?;
+            let groups = busy.during(fill(&runaway, has_quota, insistence)).await?;
             churning
                 .during(overwrite_and_delete(&runaway, groups, overwrites))
                 .await
@@ -154,7 +159,10 @@ async fn fill(client: &Client, has_quota: bool, insistence: Duration) -> Result<
     while refusals < 300 || pace.period() * refusals < insistence {
         pace.tick().await;
         match client.write(groups, value_bytes).await {
-            Ok(()) => groups += 1,
+            Ok(()) => {
+                groups += 1;
+                refusals = 0;
+            }
             Err(status) if status.message().starts_with(expected) => refusals += 1,
             Err(status) => return Err(format!("after {} MiB: {status}", groups / WRITES_PER_MIB)),
         }

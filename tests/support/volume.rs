@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -11,6 +12,8 @@ use tempfile::TempDir;
 use super::child::Command;
 use super::settings::is_set;
 use super::wait::Wait;
+
+const RESERVE: &str = "data/member/snap/reserve.tmp";
 
 /// Unmounted when dropped.
 pub struct Volume(TempDir);
@@ -84,6 +87,30 @@ impl Volume {
         }
     }
 
+    /// Moves all but three eighths of the reserve into the filler. On a filled volume, the member
+    /// cannot replace these pieces, so it is full.
+    pub fn spend_reserve(&self) {
+        let pieces = Vec::from_iter(fs::read_dir(self.path(RESERVE)).unwrap());
+        let kept = self.whole_reserve_mib() * 3 / 8;
+        for piece in pieces.into_iter().skip(kept as usize) {
+            let name = format!("{:x}", rand::random::<u32>());
+            if let Err(error) = fs::rename(piece.unwrap().path(), self.filler().join(name)) {
+                // The member may have just given the piece back.
+                assert_eq!(error.kind(), io::ErrorKind::NotFound);
+            }
+        }
+    }
+
+    /// Makes a running member full, and also takes the space that it then frees by trimming its log.
+    pub async fn exhaust(&self) {
+        self.wait_for_reserve().await;
+        for _ in 0..3 {
+            self.fill(1);
+            self.spend_reserve();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     pub fn has_inode_limit(&self) -> bool {
         rustix::fs::statvfs(self.path("")).unwrap().f_files > 0
     }
@@ -99,19 +126,23 @@ impl Volume {
         fs::remove_dir_all(self.filler()).unwrap();
     }
 
-    /// Waits until the member has nearly all of its reserve, which it allocates after its start.
+    /// Waits until the member has its whole reserve, which it allocates after its start.
     pub async fn wait_for_reserve(&self) {
-        let disk = rustix::fs::statvfs(self.path("")).unwrap();
-        let wanted_mib = (((disk.f_blocks * disk.f_frsize) >> 20) / 5).min(60);
         let wait = Wait::until("the member has its reserve");
-        while self.reserve_mib() < wanted_mib {
+        while self.reserve_mib() < self.whole_reserve_mib() {
             wait.again(self.reserve_mib()).await;
         }
     }
 
     pub fn reserve_mib(&self) -> u64 {
-        let pieces = fs::read_dir(self.path("data/member/snap/reserve.tmp"));
+        let pieces = fs::read_dir(self.path(RESERVE));
         pieces.map_or(0, Iterator::count) as u64
+    }
+
+    /// Correct for volumes of 48 MiB to 1 GiB.
+    fn whole_reserve_mib(&self) -> u64 {
+        let disk = rustix::fs::statvfs(self.path("")).unwrap();
+        (((disk.f_blocks * disk.f_frsize) >> 20) / 4).min(64)
     }
 
     fn filler(&self) -> PathBuf {

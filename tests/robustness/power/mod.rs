@@ -32,7 +32,7 @@ use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_request};
 use crate::support::settings::{pick, random, setting};
 use crate::support::wait::{PATIENCE, PAUSE, Wait};
-use crate::support::web::fetch;
+use crate::support::web::metric;
 
 /// New disks after this many rounds limit the memory in use, and add first starts.
 const ROUNDS_PER_SITE: usize = 10;
@@ -256,9 +256,9 @@ impl Site {
         for (member, server) in self.cluster.servers.iter().enumerate() {
             let wait = Wait::until("the scrub has read all files");
             loop {
-                let passes = metric(server, "stele_scrub_passes_total").await?;
+                let passes = metric(&server.address(), "stele_scrub_passes_total").await?;
                 let errors = server.client().must(StatusRequest {}).await.errors;
-                let is_sound = metric(server, "stele_member_damaged").await? == 0.0;
+                let is_sound = metric(&server.address(), "stele_member_damaged").await? == 0.0;
                 ensure!(is_sound, "member {member} is damaged: {errors:?}");
                 // The first pass may continue one from before the cut.
                 if passes >= 2.0 {
@@ -279,11 +279,4 @@ impl Site {
         logs.map(|log| Ok(std::fs::read_to_string(log)?.matches(text).count()))
             .sum()
     }
-}
-
-async fn metric(server: &Server, name: &str) -> Result<f64> {
-    let (_, page) = fetch(&server.address(), "GET", "/metrics").await?;
-    let value = page.lines().find_map(|line| line.strip_prefix(name));
-    let value = value.with_context(|| format!("the metric {name} is missing"))?;
-    Ok(value.trim().parse()?)
 }

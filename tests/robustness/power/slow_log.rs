@@ -19,11 +19,12 @@ use rand::Rng as _;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{ROUNDS_PER_SITE, Site, metric};
+use super::{ROUNDS_PER_SITE, Site};
 use crate::plan::first_seed;
 use crate::support::process::{Server, Settings};
 use crate::support::settings::{random, setting};
 use crate::support::wait::PATIENCE;
+use crate::support::web::metric;
 
 const MEMBERS: usize = 3;
 /// The slow member, and the disk of its store.
@@ -191,8 +192,8 @@ async fn observe_stall(site: &Site, stall: Duration) -> Result<Cut> {
     let write = timeout(WRITE_TIMEOUT, site.ledger.write(&client, 100));
     let (written, ()) = tokio::join!(write, sleep(stall));
     Ok(Cut {
-        is_ahead: metric(server, "stele_applied_unsynced_entries").await? > 0.0,
-        is_leader: metric(server, "etcd_server_is_leader").await? > 0.0,
+        is_ahead: metric(&server.address(), "stele_applied_unsynced_entries").await? > 0.0,
+        is_leader: metric(&server.address(), "etcd_server_is_leader").await? > 0.0,
         has_acknowledged: matches!(written, Ok(Ok(_))),
     })
 }

@@ -8,7 +8,7 @@ use stele::proto::client::etcdserverpb::{
 use tokio::time::sleep;
 use tonic::Code;
 
-use super::files::{self, BLOB, SEGMENT};
+use super::files::{self, BLOB, CURRENT, SEGMENT};
 use super::keys::IN_TABLES;
 use super::member::{
     self, AUTO, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_metric, wait_for_voters,
@@ -117,6 +117,31 @@ async fn a_wiped_member_whose_list_is_outdated_joins_the_peers_that_call_it() {
         .unwrap();
     own.initial_cluster = format!("{}={}", own.name, own.advertised_peer_url);
     replace_first(&mut cluster, files::empty).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make repair` runs it"]
+async fn a_wiped_member_is_refused_with_new_and_then_rejoins_with_auto() {
+    let mut cluster = start_filled(3, defaults().argument(AUTO)).await;
+    wait_for_voters(&mut cluster).await;
+    let server = &mut cluster.servers[0];
+    server.stop().await;
+    files::empty(server);
+
+    server.settings_mut().arguments.retain(|flag| flag != AUTO);
+    let refusal = ["has already been bootstrapped", "start it with auto"];
+    member::spawn(server)
+        .wait_for_refusal(server, &refusal)
+        .await;
+    for kind in [CURRENT, SEGMENT] {
+        let created = files::of_kind(server, kind);
+        assert!(created.is_empty(), "{created:?}");
+    }
+
+    server.settings_mut().arguments.push(AUTO.to_owned());
+    server.spawn();
+    wait_for_voters(&mut cluster).await;
+    check_keys(&cluster).await;
 }
 
 /// Stops, damages and starts member 0. It must return with a new id.

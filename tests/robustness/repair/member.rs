@@ -12,11 +12,12 @@ use crate::support::client::ATTEMPT;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
-use crate::support::web::fetch;
+use crate::support::web::{self, fetch};
 
 /// It comes after the harness's own `--initial-cluster-state`, so it wins.
 pub const AUTO: &str = "--initial-cluster-state=auto";
 
+pub const EMPTY: &str = "the data directory is empty: waiting";
 pub const REPAIRED_STORE: &str = "repaired the store";
 pub const REPAIRED_LOG: &str = "repaired the raft log";
 pub const DAMAGED: &str = "stele_member_damaged";
@@ -60,13 +61,7 @@ pub async fn http_get(server: &Server, path: &str) -> Result<(u16, String)> {
 }
 
 pub async fn metric(server: &Server, name: &str) -> Result<u64> {
-    let (_, text) = http_get(server, "/metrics").await?;
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    Ok(value
-        .with_context(|| format!("there is no metric {name}"))?
-        .parse::<f64>()? as u64)
+    Ok(timeout(ATTEMPT, web::metric(&server.address(), name)).await?? as u64)
 }
 
 pub async fn wait_for_metric(server: &Server, name: &'static str, wanted: u64) {

@@ -13,6 +13,7 @@ use crate::support::cluster::Cluster;
 use crate::support::proxy::Mode;
 use crate::support::settings::is_set;
 
+/// An empty member warns only after three grace periods.
 const WAITING: &str = "waiting to enter the cluster";
 
 const ORDERS: [[usize; 3]; 6] = [
@@ -94,6 +95,13 @@ async fn wipe_all_but(survivor: usize) {
         assert_empty(&cluster, &wiped);
         cluster.assert_running();
     }
+    if !is_set("STELE_REPAIR_SHORT") {
+        let server = &mut cluster.servers[wiped[0]];
+        server.kill();
+        member::spawn(server).wait_for(server, WAITING).await;
+        assert_empty(&cluster, &wiped);
+    }
+
     // Only the operator can accept the loss of a majority.
     let force = "--force-new-cluster".to_owned();
     cluster.servers[survivor]
@@ -145,7 +153,7 @@ impl Case {
                 return cluster.wait_until_ready(founder).await;
             }
             let words = if wiped.contains(&number) {
-                WAITING
+                member::EMPTY
             } else {
                 "opened the store"
             };

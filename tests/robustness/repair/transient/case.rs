@@ -23,6 +23,8 @@ pub struct Case {
     /// The first victim's number, counted from the leader's.
     pub after_leader: usize,
     pub fault: Fault,
+    /// The error of a [`Fault::IoError`].
+    pub errno: i32,
     /// Without `has_wal_dir`, a late volume has both parts.
     pub parts: &'static [Part],
     pub onset: Onset,
@@ -81,6 +83,7 @@ impl Case {
             victims: random.random_range(1..=members),
             after_leader: random.random_range(0..members),
             fault: draw_fault(random),
+            errno: libc::EIO,
             parts: pick(random, &[STORE, LOG, BOTH]),
             onset: pick(random, &[Onset::AfterStop, Onset::AfterKill]),
             length: Length::Once,
@@ -99,6 +102,10 @@ impl Case {
                 if random.random() {
                     case.onset = Onset::Running;
                 }
+                case.errno = pick(
+                    random,
+                    &[libc::EIO, libc::EIO, libc::EUCLEAN, libc::EBADMSG],
+                );
             }
         }
         case
@@ -123,9 +130,14 @@ impl Case {
             && self.victims == self.members
     }
 
-    /// Whether only an operator ends an interim cluster.
-    pub fn needs_restart(&self) -> bool {
+    /// Whether members without their volumes found an interim cluster at once, with the same ids.
+    pub fn always_needs_restart(&self) -> bool {
         self.looks_like_first_start() && !self.is_auto && !self.has_archive
+    }
+
+    /// Whether a member that has rejoined its cluster below the mount points moves onto its volumes.
+    pub fn allows_move(&self) -> bool {
+        self.is_auto && self.parts == BOTH
     }
 }
 
@@ -169,7 +181,9 @@ impl fmt::Display for Case {
         write!(f, ": {:?}, {:?} ", self.onset, self.parts)?;
         match self.fault {
             Fault::LateVolume(point) => write!(f, "late on {point:?}")?,
-            Fault::IoError { calls, spared } => write!(f, "EIO after {spared} {calls:?}")?,
+            Fault::IoError { calls, spared } => {
+                write!(f, "errno {} after {spared} {calls:?}", self.errno)?
+            }
         }
         match self.length {
             Length::Seconds(seconds) => write!(f, ", {:?} s", &seconds[..self.victims]),

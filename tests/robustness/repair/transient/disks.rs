@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use super::case::{Case, Fault, Length, Part};
 use super::io_errors::IoErrors;
 use super::mount::{Mount, MountPoint};
-use crate::repair::files;
+use crate::repair::{files, member};
 use crate::support::process::Server;
 
 /// Files with the times of their last changes.
@@ -51,7 +51,8 @@ impl Disks {
                     _ => i64::MAX,
                 };
                 for &part in self.case.parts {
-                    self.errors.fail(calls, part, spared, count);
+                    self.errors
+                        .fail(calls, part, spared, count, self.case.errno);
                 }
             }
         }
@@ -74,6 +75,7 @@ impl Disks {
             Fault::LateVolume(MountPoint::Writable) => {
                 has_exited
                     || log.contains("waiting to")
+                    || log.contains(member::EMPTY)
                     || self.faulty_mounts().any(Mount::is_point_touched)
             }
             Fault::LateVolume(_) => has_exited,

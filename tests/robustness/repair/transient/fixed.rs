@@ -12,6 +12,7 @@ const LATE: Case = Case {
     victims: 1,
     after_leader: 0,
     fault: Fault::LateVolume(MountPoint::Writable),
+    errno: libc::EIO,
     parts: BOTH,
     onset: Onset::AfterKill,
     length: Length::Seconds([3; 3]),
@@ -27,7 +28,7 @@ const EIO: Case = Case {
 };
 
 pub const SHORT: &[(&str, Case)] = &[
-    // The member is replaced, leaves the volume alone, and joins again at its next start.
+    // The member is replaced, and then moves onto its volume by itself.
     (
         "replaced",
         Case {
@@ -35,11 +36,13 @@ pub const SHORT: &[(&str, Case)] = &[
             ..LATE
         },
     ),
-    // The members leave their interim cluster by themselves.
+    // The old volume must not roll back a member that has restored its archive.
     (
-        "interim-auto",
+        "interim-archive-sole",
         Case {
-            victims: 3,
+            members: 1,
+            is_auto: false,
+            has_archive: true,
             length: Length::UntilServing,
             ..LATE
         },
@@ -63,8 +66,6 @@ pub const SHORT: &[(&str, Case)] = &[
             ..LATE
         },
     ),
-    // Members that wait for a quorum must look at their directories again.
-    ("late-majority", Case { victims: 2, ..LATE }),
     // A member that cannot write must not have its former self removed, however long it tries.
     (
         "unwritable",
@@ -76,21 +77,48 @@ pub const SHORT: &[(&str, Case)] = &[
     ),
     // One error must not cost the membership.
     ("eio-log", Case { parts: LOG, ..EIO }),
-    // One error must not start an endless wait.
-    (
-        "eio-log-majority",
-        Case {
-            parts: LOG,
-            victims: 2,
-            ..EIO
-        },
-    ),
     // One error must not mark a member as damaged.
     (
         "eio-running",
         Case {
             victims: 3,
             onset: Onset::Running,
+            ..EIO
+        },
+    ),
+    // The error of a corrupt ext4 or XFS leads to a repair, as EIO does.
+    (
+        "euclean-lasting-store",
+        Case {
+            is_auto: false,
+            errno: libc::EUCLEAN,
+            parts: STORE,
+            onset: Onset::Running,
+            length: Length::UntilSetAside,
+            ..EIO
+        },
+    ),
+];
+
+/// The short run leaves these out.
+pub const LONG: &[(&str, Case)] = &[
+    // The members keep serving their interim cluster.
+    (
+        "interim-auto",
+        Case {
+            victims: 3,
+            length: Length::UntilServing,
+            ..LATE
+        },
+    ),
+    // Members that wait for a quorum must look at their directories again.
+    ("late-majority", Case { victims: 2, ..LATE }),
+    // One error must not start an endless wait.
+    (
+        "eio-log-majority",
+        Case {
+            parts: LOG,
+            victims: 2,
             ..EIO
         },
     ),
@@ -106,27 +134,12 @@ pub const SHORT: &[(&str, Case)] = &[
             ..EIO
         },
     ),
-];
-
-/// The short run leaves these out.
-pub const LONG: &[(&str, Case)] = &[
-    // The members leave a cluster that they have restored from the archive.
+    // The members keep serving a cluster that they have restored from the archive.
     (
         "interim-archive",
         Case {
             has_archive: true,
             victims: 3,
-            length: Length::UntilServing,
-            ..LATE
-        },
-    ),
-    // A sole member does that without `auto`.
-    (
-        "interim-archive-sole",
-        Case {
-            members: 1,
-            is_auto: false,
-            has_archive: true,
             length: Length::UntilServing,
             ..LATE
         },

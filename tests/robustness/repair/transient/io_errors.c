@@ -1,5 +1,5 @@
 /*
- * A preload library that fails calls on a member's store or raft log with EIO.
+ * A preload library that fails calls on a member's store or raft log.
  * The rules are in the mapped file named by STELE_TEST_IO_ERRORS, so a test can
  * change them while the member runs, and they outlast its process.
  *
@@ -22,7 +22,7 @@
 enum calls { READS, WRITES };
 enum part { STORE, LOG };
 struct rule {
-    _Atomic int64_t to_spare, to_fail, failed;
+    _Atomic int64_t to_spare, to_fail, failed, error;
 };
 
 /* Indexed by calls, then by part. */
@@ -54,7 +54,7 @@ static int fails(enum calls calls, int file) {
     struct rule *rule = rule_of(calls, file);
     if (!rule || rule->to_fail <= 0 || rule->to_spare-- > 0 || rule->to_fail-- <= 0) return 0;
     rule->failed++;
-    errno = EIO;
+    errno = (int)rule->error;
     return 1;
 }
 

@@ -1,4 +1,4 @@
-//! Fails a member's reads or writes with EIO, through the preload library `io_errors.c`.
+//! Fails a member's reads or writes, through the preload library `io_errors.c`.
 //!
 //! The errors are above the page cache, so the member sees each one. They do not reach calls that
 //! libc makes internally, such as the `fread` of RocksDB's manifest.
@@ -20,7 +20,8 @@ static LIBRARY: LazyLock<PathBuf> =
 const TO_SPARE: u64 = 0;
 const TO_FAIL: u64 = 8;
 const FAILED: u64 = 16;
-const RULE_BYTES: u64 = 24;
+const ERROR: u64 = 24;
+const RULE_BYTES: u64 = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Calls {
@@ -45,8 +46,9 @@ impl IoErrors {
         IoErrors { rules }
     }
 
-    /// Lets `spared` calls succeed, and fails the next `count`.
-    pub fn fail(&self, calls: Calls, part: Part, spared: i64, count: i64) {
+    /// Lets `spared` calls succeed, and fails the next `count` with `errno`.
+    pub fn fail(&self, calls: Calls, part: Part, spared: i64, count: i64, errno: i32) {
+        self.write(rule_offset(calls, part) + ERROR, errno.into());
         self.write(rule_offset(calls, part) + TO_SPARE, spared);
         self.write(rule_offset(calls, part) + TO_FAIL, count);
     }

@@ -6,9 +6,9 @@
 //! acknowledged write and its [`originals`].
 //!
 //! There is one exception. If all members look empty, they cannot tell that from a first start, and
-//! found an *interim cluster* on the mount points, as etcd does. The writes that it acknowledges are
-//! lost, and the table counts them. All other writes must return: without a command with `auto` or
-//! the archive, and otherwise after a restart of all members.
+//! found an *interim cluster* on the mount points, as etcd does. They keep serving it until the test
+//! restarts them all, as an operator would. That gives up the interim writes, which the table counts.
+//! All other writes must return.
 
 mod case;
 mod disks;

@@ -12,18 +12,23 @@ use super::case::{Case, Fault, Length, Onset, Part};
 use super::disks::Listing;
 use super::io_errors::Calls;
 use super::mount::MountPoint;
-use super::scene::Scene;
+use super::scene::{DIR_REPLACED, Scene};
 use super::writers::{Ledger, Writers};
 use crate::repair::member::{self, NewLog, OPPORTUNITY, REPAIRED_LOG, REPAIRED_STORE};
+use crate::support::child::Command;
 use crate::support::client::ATTEMPT;
+use crate::support::cluster::agreement::printed;
 use crate::support::process::Program;
+use crate::support::requests::{get_request, put_request};
 use crate::support::wait::Wait;
 
 /// Ten election timeouts. A shorter fault must cause no repair.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 const LOSSY_ADVICE: [&str; 2] = ["--force-new-cluster", "snapshot restore"];
-const DIR_REPLACED: &str = "stele_data_dir_replaced";
+
+/// An interim cluster acknowledges this key before the volumes appear.
+const INTERIM_KEY: &str = "interim";
 
 pub struct Outcome {
     exits: usize,
@@ -55,7 +60,9 @@ pub async fn play(name: &str, case: Case, program: Program) -> Outcome {
         round.assert_volumes_noticed().await;
     }
     let scene = &mut round.scene;
-    if case.needs_restart() {
+    if case.always_needs_restart()
+        || case.looks_like_first_start() && scene.has_interim_cluster().await
+    {
         scene.cluster.kill_all();
     }
     scene.wait_for_recovery("all serve after the fault").await;
@@ -113,6 +120,10 @@ impl Round {
         }
         self.wait_until_fired().await;
         self.wait_for_effect().await;
+        if self.case.looks_like_first_start() && self.case.length == Length::UntilServing {
+            let put = put_request(&INTERIM_KEY.into(), &"".into(), 0);
+            self.scene.cluster.root(0).await.must(put).await;
+        }
 
         let fired = Instant::now();
         let is_repairable = match self.case.fault {
@@ -175,7 +186,7 @@ impl Round {
     }
 
     /// The volumes have appeared under running members. Each must say so. Unless it restarts on its
-    /// volume, it must keep running and leave the volume alone.
+    /// volume, it must keep serving the same data and leave the volume alone.
     async fn assert_volumes_noticed(&mut self) {
         let cluster = &mut self.scene.cluster;
         for &victim in &self.victims {
@@ -184,15 +195,44 @@ impl Round {
             log.wait_for(server, "the data directory was replaced")
                 .await;
         }
-        if self.case.looks_like_first_start() && !self.case.needs_restart() {
+        if self.case.allows_move() && !self.case.looks_like_first_start() {
+            let wait = Wait::until("the member has set its volume's data aside").every_ms(250);
+            for &victim in &self.victims {
+                while !self.scene.disks[victim].has_set_aside() {
+                    cluster.assert_running();
+                    wait.again(victim).await;
+                }
+            }
             return;
         }
-        tokio::time::sleep(OPPORTUNITY).await;
+
+        // A member that moves first waits for about three seconds.
+        tokio::time::sleep(2 * OPPORTUNITY).await;
         member::wait_for_voters(cluster).await;
         for (&victim, before) in self.victims.iter().zip(&self.listings) {
             member::wait_for_metric(&cluster.servers[victim], DIR_REPLACED, 1).await;
             let after = self.scene.disks[victim].list_faulty_volumes();
             assert_eq!(after, *before, "member {victim} has changed the volume");
+            if self.case.looks_like_first_start() {
+                let found = cluster
+                    .root(victim)
+                    .await
+                    .must(get_request(INTERIM_KEY))
+                    .await;
+                assert_eq!(found.count, 1, "member {victim} has rolled back");
+            }
+        }
+
+        // The table appears only on a terminal.
+        let mut status = Command::new("script");
+        status.args(["-qec", r#""$STELE" status"#, "/dev/null"]);
+        status.env("STELE", Program::Stele.path());
+        status.env("ETCDCTL_ENDPOINTS", cluster.urls().join(","));
+        let wait = Wait::until("`stele status` shows the volume").every_ms(250);
+        while let table = printed(&status.output().unwrap())
+            && !table.contains("late volume")
+        {
+            wait.again(table).await;
         }
     }
 

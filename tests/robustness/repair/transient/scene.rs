@@ -20,6 +20,8 @@ use crate::support::cluster::agreement::printed;
 use crate::support::process::{Program, Server};
 use crate::support::wait::{PAUSE, Wait};
 
+pub const DIR_REPLACED: &str = "stele_data_dir_replaced";
+
 /// The lists are by member. The cluster comes first, so that it is dropped before its disks.
 pub struct Scene {
     pub cluster: Cluster,
@@ -27,6 +29,7 @@ pub struct Scene {
     pub supervisors: Vec<Supervisor>,
     /// Empty for etcd, which has other files.
     pub originals: Vec<Originals>,
+    case: Case,
     archive: TempDir,
     name: String,
 }
@@ -60,6 +63,7 @@ impl Scene {
             disks,
             supervisors: vec![Supervisor::default(); case.members],
             originals: Vec::new(),
+            case,
             archive,
             name: name.to_owned(),
         };
@@ -107,6 +111,23 @@ impl Scene {
         }
     }
 
+    /// Waits until the original cluster has recovered, or a member serves an interim cluster.
+    pub async fn has_interim_cluster(&mut self) -> bool {
+        let wait = Wait::until("one of the clusters serves").every_ms(250);
+        loop {
+            self.supervise();
+            for url in self.cluster.urls() {
+                if let Ok(Acknowledged::ByInterim) = writers::put(&url, &"probe".into()).await {
+                    return true;
+                }
+            }
+            match self.check_recovered().await {
+                Ok(_) => return false,
+                Err(reason) => wait.again(reason.to_string()).await,
+            }
+        }
+    }
+
     async fn check_recovered(&self) -> Result<Vec<u64>> {
         for server in &self.cluster.servers {
             let acknowledged = writers::put(&server.url(), &"probe".into()).await?;
@@ -117,6 +138,10 @@ impl Scene {
             match server.program() {
                 Program::Etcd => member::check_ready(server).await?,
                 _ => member::check_sound(server).await?,
+            }
+            if self.case.allows_move() {
+                let is_on_volume = member::metric(server, DIR_REPLACED).await? == 0;
+                ensure!(is_on_volume, "a member has not moved onto its volume");
             }
         }
         member::voter_ids(&self.cluster).await
