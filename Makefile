@@ -160,6 +160,11 @@ compat: $(chosen_server) etcd h2spec differential mixed older-etcd clients ## th
 	    --skip upgrade:: --skip a_million_keys
 	$(real_servers) $(cargo_test) --test robustness -- --ignored crash::
 
+.PHONY: compat-long
+compat-long: $(chosen_server) etcd ## the scripts against a cluster of real etcd, and an import of a million keys; needs 5 GB of disk
+	$(real_servers) $(cargo_test) --test it --test formats -- --ignored --nocapture \
+	    scripts_against_a_cluster_of_etcd a_million_keys
+
 # `timeout` leaves the process group of make, so `setpriv` stops it when make is stopped.
 .PHONY: clients
 clients: $(chosen_server) etcd ## real clients in many languages, the console and the manual's pages; clients='go java' for some
@@ -241,8 +246,9 @@ archive-alerts: $(chosen_server) etcd ## a real Prometheus watches broken and he
 	    python3 -B tests/clients/alerts/archive.py $(OPTIONS)
 
 .PHONY: sim
-sim: prerequisites ## simulated clusters; STELE_SIM_SEEDS=10000 for more
-	$(cargo_test) --test sim
+sim: prerequisites ## both simulations; STELE_SIM_SEEDS=10000 for more, and CONSENSUS_SEEDS=1000 to limit the slow one
+	$(cargo_test) --lib simulation::
+	$(CONSENSUS_SEEDS:%=STELE_SIM_SEEDS=%) $(cargo_test) --test sim
 
 .PHONY: fuzz
 fuzz: prerequisites ## coverage-guided fuzzing of four parsers, for STELE_FUZZ_SECONDS (1800) each; OPTIONS='h2 json' for some

@@ -12,7 +12,7 @@ shift
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # These make targets need failpoints, no server, or the packages.
-OWN_BUILD_STEPS=(portable lint deny test promise dist-test deb-test portable-test robustness fuzz)
+OWN_BUILD_STEPS=(portable lint deny test sim promise dist-test deb-test portable-test robustness fuzz)
 # These get the portable binary for this machine in STELE_BINARY.
 RELEASE_STEPS=(crash upgrade power-loss archive compat older-etcd clients space scale neighbours hosts
     repair conditions failover archive-alerts docker-test chart envtest kubernetes kubernetes-storage
@@ -34,7 +34,7 @@ fingerprint() {
 has_passed() { grep -qs '^passed' "$results/$1.result"; }
 
 make_step() {
-    local options=(--no-print-directory)
+    local options=(--no-print-directory) seed
     case $1 in
     # `clients` and `older-etcd` are steps of their own.
     compat) options+=(--assume-old=clients --assume-old=older-etcd) ;;
@@ -42,6 +42,12 @@ make_step() {
     control-plane) options+=(OPTIONS='--targets stele') ;;
     # The full half hour is for a changed parser.
     fuzz) options+=(STELE_FUZZ_SECONDS=120) ;;
+    # `test` has run the fixed seeds.
+    sim)
+        seed=${STELE_SEED:-$((RANDOM << 15 | RANDOM))}
+        echo "The simulations begin with seed $seed; STELE_SEED=$seed repeats them."
+        options+=("STELE_SIM_FIRST_SEED=$seed" STELE_SIM_SEEDS=10000 CONSENSUS_SEEDS=1000)
+        ;;
     esac
     if is_among "$1" "${RELEASE_STEPS[@]}"; then
         STELE_BINARY=$binary make "${options[@]}" "$1"

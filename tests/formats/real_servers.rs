@@ -98,7 +98,7 @@ async fn steles_directory_is_refused_by_etcd() {
 
 /// Prints how long a large import takes, and checks the hash and the memory use.
 #[tokio::test]
-#[ignore = "needs real etcd and 5 GB of disk"]
+#[ignore = "needs real etcd and 5 GB of disk: make compat-long"]
 async fn a_million_keys() {
     const BATCH: u64 = 1000;
     let settings = Settings::new(Program::Etcd)

@@ -62,7 +62,7 @@ fn scripts_against_etcd() {
 }
 
 #[test]
-#[ignore = "needs real etcd and is slow; run it after a change of alone.rs"]
+#[ignore = "needs real etcd and is slow; run `make compat-long` after a change of alone.rs"]
 fn scripts_against_a_cluster_of_etcd() {
     run_all(reference(), Role::Leader, &[], false);
     run_all(reference(), Role::Follower, &[], false);

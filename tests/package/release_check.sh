@@ -7,7 +7,7 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR
 cd "$scratch"
-unset STELE_BINARY
+unset STELE_BINARY STELE_SEED
 
 install -D -t scripts "$repository/scripts/release-check.sh"
 install -D /dev/null src/main.rs
@@ -39,6 +39,10 @@ rm space.fails
 check >/dev/null
 equals "the resumed steps" 'space stele' "$(<made)"
 pass "only the failed step is repeated"
+
+check sim >/dev/null
+equals "the different first seeds" 2 "$(sort -u target/release-check/*/sim*.log | grep -c STELE_SEED=)"
+pass "each run of the simulations has fresh seeds"
 
 echo changed >src/main.rs
 fails_with "an uncommitted change" "Commit them" check

@@ -11,9 +11,11 @@ mod build;
 mod child;
 mod citations;
 mod cycles;
+mod ignored;
 mod imports;
 mod manual;
 mod processes;
+mod released;
 mod source;
 #[path = "../support/statements.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]

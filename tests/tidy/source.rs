@@ -235,7 +235,7 @@ impl Source {
         types
     }
 
-    fn declared_with(&self, keywords: &[&str]) -> Vec<(usize, &str)> {
+    pub(crate) fn declared_with(&self, keywords: &[&str]) -> Vec<(usize, &str)> {
         let mut names = Vec::new();
         for keyword in keywords {
             for at in words(&self.code, keyword) {
@@ -427,7 +427,7 @@ pub(crate) fn has_camel_word(name: &str, word: &str) -> bool {
         .any(|(at, _)| !name[at + word.len()..].starts_with(|c: char| c.is_lowercase()))
 }
 
-fn is_word(c: char) -> bool {
+pub(crate) fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
