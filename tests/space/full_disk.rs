@@ -233,6 +233,23 @@ async fn a_store_that_takes_most_of_its_disk_is_rewritten_in_slices() {
     assert_eq!(client.count_at(0).await.unwrap(), GROUPS / 2);
 }
 
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn a_member_on_a_tight_shared_disk_takes_puts_and_leaves_room() {
+    let volume = Volume::new(300);
+    volume.fill(60);
+    let server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
+    let client = server.client();
+    for number in 0..(4 << 20) / WRITE_BYTES {
+        client.write(number, LARGE).await.unwrap();
+    }
+    let wait = Wait::until("the member has a reserve");
+    while volume.reserve_mib() < 12 {
+        wait.again(volume.reserve_mib()).await;
+    }
+    assert!(volume.free_mib() > 20, "{}", volume.free_mib());
+}
+
 /// `statfs` shows no free space, although every write succeeds.
 #[tokio::test]
 #[ignore = "mounts a volume"]

@@ -94,7 +94,13 @@ impl Volume {
         let kept = self.whole_reserve_mib() * 3 / 8;
         for piece in pieces.into_iter().skip(kept as usize) {
             let name = format!("{:x}", rand::random::<u32>());
-            if let Err(error) = fs::rename(piece.unwrap().path(), self.filler().join(name)) {
+            let piece = piece.unwrap().path();
+            let taken = match fs::rename(&piece, self.filler().join(name)) {
+                // The filler's folder must grow, so this piece makes room for that.
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => fs::remove_file(piece),
+                moved => moved,
+            };
+            if let Err(error) = taken {
                 // The member may have just given the piece back.
                 assert_eq!(error.kind(), io::ErrorKind::NotFound);
             }
@@ -139,10 +145,11 @@ impl Volume {
         pieces.map_or(0, Iterator::count) as u64
     }
 
-    /// Correct for volumes of 48 MiB to 1 GiB.
+    /// For a member that started on an empty volume of 64 MiB to 1 GiB. Its log takes some room, so
+    /// below 272 MiB this is a little too low.
     fn whole_reserve_mib(&self) -> u64 {
         let disk = rustix::fs::statvfs(self.path("")).unwrap();
-        (((disk.f_blocks * disk.f_frsize) >> 20) / 4).min(64)
+        (((disk.f_blocks * disk.f_frsize) >> 20) / 4 - 4).min(64)
     }
 
     fn filler(&self) -> PathBuf {

@@ -59,15 +59,20 @@ impl Disks {
         expiry_bytes: u64,
     ) -> Vec<DiskSpace> {
         let budget = || engine.disk_budget();
-        let mut disks =
-            vec![self.refill_one(&self.snap_dir, engine.reserve(), budget, expiry_bytes)];
+        let mut disks = vec![self.refill_one(
+            &self.snap_dir,
+            engine.reserve(),
+            budget,
+            engine.total_bytes(),
+            expiry_bytes,
+        )];
 
         // A member without a ballast still watches its log's disk.
         let is_separate =
             || is_same_volume(&self.snap_dir, &self.wal_dir).is_ok_and(|is_same| !is_same);
         if let Some(reserve) = log_reserve.or_else(|| is_separate().then(Arc::default)) {
             let budget = || DiskBudget::of(&self.wal_dir, &reserve);
-            disks.push(self.refill_one(&self.wal_dir, &reserve, budget, 0));
+            disks.push(self.refill_one(&self.wal_dir, &reserve, budget, 0, 0));
         }
         disks
     }
@@ -77,11 +82,12 @@ impl Disks {
         dir: &Path,
         reserve: &SpaceReserve,
         measure: impl Fn() -> DiskBudget,
+        store_bytes: u64,
         expiry_bytes: u64,
     ) -> DiskSpace {
         let whole_bytes = match self.reserve {
             DiskReserve::Off => 0,
-            _ => reserve_bytes(dir),
+            _ => reserve_bytes(dir, reserve, store_bytes),
         };
         let refilled = reserve.refill(whole_bytes, measure().pending_bytes());
 
@@ -115,12 +121,19 @@ impl Disks {
     }
 }
 
-/// A sixteenth of the volume, within bounds, in whole MiB. A tiny volume gives at most a quarter of its
-/// space, or of its inodes: each MiB takes one.
-fn reserve_bytes(dir: &Path) -> u64 {
+/// A sixteenth of the room that other programs leave to the member, within bounds, in whole MiB. A tight
+/// disk gives at most a quarter of that room, or of its inodes: each MiB takes one. The result never
+/// falls while the member runs, because the gauge measures against it.
+fn reserve_bytes(dir: &Path, reserve: &SpaceReserve, store_bytes: u64) -> u64 {
     const MIB: u64 = 1 << 20;
-    let volume = volume_size(dir);
-    let usual_bytes = (volume.bytes / 16).clamp(MIN_FREE_BYTES, MAX_RESERVE_BYTES);
-    let affordable_bytes = volume.bytes.min(volume.inodes.saturating_mul(MIB)) / 4;
-    usual_bytes.min(affordable_bytes).max(MIN_RESERVE_BYTES) / MIB * MIB
+    let room_bytes = free_bytes(dir).saturating_add(reserve.ballast_bytes() + store_bytes);
+    if room_bytes == u64::MAX && reserve.whole_bytes() > 0 {
+        // `statfs` has failed, which is no reason to grow.
+        return reserve.whole_bytes();
+    }
+
+    let usual_bytes = (room_bytes / 16).clamp(MIN_FREE_BYTES, MAX_RESERVE_BYTES);
+    let affordable_bytes = room_bytes.min(volume_size(dir).inodes.saturating_mul(MIB)) / 4;
+    let wanted_bytes = usual_bytes.min(affordable_bytes).max(MIN_RESERVE_BYTES) / MIB * MIB;
+    wanted_bytes.max(reserve.whole_bytes())
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use super::Column;
-use super::failure::{DiskFailure, FailureKind};
+use super::disk::failure::{DiskFailure, FailureKind};
 use crate::state::storage::data_dir::pinned::with_real_paths;
 
 /// An I/O failure or corrupt data. These errors are local to one member, so they must never become

@@ -17,8 +17,6 @@ pub mod data_dir;
 mod disk;
 mod engine;
 mod error;
-mod failure;
-mod flush_gate;
 mod garbage;
 mod generation;
 pub mod keys;
@@ -40,6 +38,7 @@ pub(crate) use copies::damaged::{DamagedStore, Hole, Unreadable};
 pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};
 pub(crate) use data_dir::remove_dir;
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
+pub(crate) use disk::failure::{DiskFailure, FailureKind};
 pub(crate) use disk::{
     DiskBudget, DiskReservation, DiskUse, MIN_FREE_BYTES, ROOMY_BYTES, SpaceReserve, free_bytes,
     is_same_volume, may_share_space, used_bytes, volume_size,
@@ -47,10 +46,9 @@ pub(crate) use disk::{
 pub use engine::Engine;
 pub(crate) use engine::NextState;
 pub use error::{OpenError, StorageError};
-pub(crate) use failure::{DiskFailure, FailureKind};
-pub(crate) use flush_gate::FlushGate;
 pub(crate) use garbage::Collection;
 pub(crate) use generation::Generation;
+pub(crate) use generation::flush_gate::FlushGate;
 pub(crate) use loading::bulk::Bulk;
 pub(crate) use loading::sorter::{RowHead, Sorted, Sorter};
 pub(crate) use loading::write_behind::WriteBehind;

@@ -11,7 +11,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Column;
 use super::disk::SpaceReserve;
-use super::flush_gate::FlushGate;
+use super::generation::flush_gate::FlushGate;
 use crate::limits::threads;
 
 /// The columns with most of the bytes. Their files often reach the last level without a rewrite.

@@ -448,7 +448,7 @@ fn the_current_keys_are_merged_once_they_are_listed_and_partly_new() {
         generation: &engine.generation(),
         scope: RewriteScope::Garbage,
         current_bytes: u64::MAX,
-        budget: &|| Ok(DiskBudget::with_free(0)),
+        budget: &|| DiskBudget::with_free(0),
     };
     without_room.spread_keys().unwrap();
     assert_eq!(

@@ -55,15 +55,14 @@
 //! | `serving_state` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
 //! | `log_view` | the log as raft sees it |
-//! | `in_flight` | the size of the appends that each follower has not acknowledged |
-//! | `trimming`, `transfers` | which applied entries the peers still need |
+//! | `followers` | the appends that each has not acknowledged; which applied entries they still need |
 
 mod applying;
 mod backlog;
 mod early_apply;
 mod elections;
+mod followers;
 mod held;
-mod in_flight;
 mod log_loss;
 mod log_view;
 mod members;
@@ -77,8 +76,6 @@ mod shortcuts;
 mod step;
 #[cfg(test)]
 mod tests;
-mod transfers;
-mod trimming;
 mod writes;
 
 use raft::eraftpb::{Entry, EntryType, Message};
@@ -94,8 +91,10 @@ use applying::Applying;
 use backlog::Backlog;
 pub(super) use backlog::MAX_WRITES;
 use elections::Election;
+use followers::in_flight::Windows;
+use followers::transfers::Transfers;
+use followers::trimming::Trimming;
 use held::HeldMessages;
-use in_flight::Windows;
 pub(super) use log_loss::LogLoss;
 use log_loss::StartedPeers;
 pub(super) use log_view::LogView;
@@ -109,8 +108,6 @@ use reads::{ForwardedReads, ReadRounds};
 use resigning::Resigning;
 pub(crate) use serving_state::ServingState;
 use serving_state::{ApplyLag, Contact, StuckTimer};
-use transfers::Transfers;
-use trimming::Trimming;
 pub use writes::LogWrite;
 use writes::Writes;
 

@@ -10,6 +10,7 @@
 //! leader, the end of a lease, or a deletion that another member has admitted.
 
 mod ballast;
+pub(super) mod failure;
 mod reserve;
 mod volume;
 

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::ballast::{Ballast, PIECE_BYTES, allocate};
-use super::volume::{delete_and_wait, free_bytes};
-use crate::state::storage::failure::FailureKind;
+use super::failure::FailureKind;
+use super::volume::{delete_and_wait, free_bytes, update_free_bytes};
 
 /// A flush writes a table for each of five columns, and a start about as many files. The log and
 /// RocksDB's options may take a few more meanwhile.
@@ -52,6 +52,8 @@ pub(super) struct SpaceAccounts {
     pub(super) work_bytes: u64,
     /// The sum of all [`SpaceClaim`]s.
     claimed_bytes: u64,
+    /// Whether a claim has ended since the last refill.
+    has_written: bool,
     pub(super) statfs: StatfsCheck,
     was_statfs_too_high: bool,
     is_unsupported: bool,
@@ -89,6 +91,11 @@ impl SpaceReserve {
         self.ballast.as_ref().map_or(0, Ballast::bytes)
     }
 
+    /// The last target, or the ballast from before the start if that is more.
+    pub(crate) fn whole_bytes(&self) -> u64 {
+        self.ballast_bytes().max(self.accounts.lock().target_bytes)
+    }
+
     /// The ballast that a flush may count on, if it can also be left out.
     pub(crate) fn flush_ballast_bytes(&self) -> u64 {
         match *FAILED_FLUSH.lock() {
@@ -123,6 +130,10 @@ impl SpaceReserve {
         ballast.recount()?;
         if target_bytes == 0 {
             return self.release(u64::MAX).map(drop);
+        }
+        let has_written = std::mem::take(&mut self.accounts.lock().has_written);
+        if has_written {
+            update_free_bytes(&self.dir)?;
         }
 
         while ballast.bytes() + PIECE_BYTES <= target_bytes {
@@ -245,6 +256,7 @@ impl SpaceReserve {
         if self.ballast_bytes() == 0 {
             return Ok(());
         }
+        update_free_bytes(&self.dir)?;
         self.release_for(bytes, claimed_bytes)?;
         self.try_out(bytes)
     }
@@ -297,7 +309,9 @@ impl SpaceReserve {
 
 impl Drop for SpaceClaim {
     fn drop(&mut self) {
-        self.reserve.accounts.lock().claimed_bytes -= self.bytes;
+        let mut accounts = self.reserve.accounts.lock();
+        accounts.claimed_bytes -= self.bytes;
+        accounts.has_written = true;
     }
 }
 

@@ -23,6 +23,17 @@ pub(crate) fn free_bytes(dir: &Path) -> u64 {
     })
 }
 
+/// Makes [`free_bytes`] exact where that matters. btrfs updates it only when it commits a transaction,
+/// which a file's sync does not do. It can thus be too high by a whole chunk, of up to 1 GiB.
+pub(super) fn update_free_bytes(dir: &Path) -> io::Result<()> {
+    const BTRFS: u64 = 0x9123_683e;
+    let is_btrfs = rustix::fs::statfs(dir).is_ok_and(|volume| volume.f_type as u64 == BTRFS);
+    if is_btrfs && free_bytes(dir) < super::ROOMY_BYTES {
+        rustix::fs::syncfs(fs::File::open(dir)?)?;
+    }
+    Ok(())
+}
+
 pub(crate) fn volume_size(dir: &Path) -> VolumeSize {
     let volume = measure(dir);
     let bytes = volume
@@ -105,6 +116,8 @@ fn visit(dir: &Path, bytes_by_inode: &mut HashMap<u64, u64>) -> io::Result<()> {
         match visited {
             // The server has deleted the file since the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            // The folder is another user's.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             visited => visited?,
         }
     }

@@ -12,8 +12,8 @@ use librocksdb_sys as ffi;
 use parking_lot::Mutex;
 use rocksdb::{AsRawPtr as _, Options};
 
+use super::flush_gate::FlushGate;
 use crate::state::storage::disk::{SpaceClaim, SpaceReserve};
-use crate::state::storage::flush_gate::FlushGate;
 use crate::state::storage::options::Memory;
 
 struct FlushListener {

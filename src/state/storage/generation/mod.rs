@@ -6,6 +6,7 @@
 
 pub(super) mod blob_files;
 pub(super) mod damage;
+pub(super) mod flush_gate;
 mod flush_listener;
 pub(super) mod gaps;
 mod merges;

@@ -94,7 +94,7 @@ fn a_queue_on_a_tight_disk_keeps_few_files() {
         generation: &generation,
         scope: RewriteScope::Garbage,
         current_bytes: u64::MAX,
-        budget: &|| Ok(crate::state::storage::DiskBudget::with_free(90 << 20)),
+        budget: &|| crate::state::storage::DiskBudget::with_free(90 << 20),
     };
     without_room.crowded_level_0(Column::Current).unwrap();
     assert_eq!(files(), 9);

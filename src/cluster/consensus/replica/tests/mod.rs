@@ -20,7 +20,7 @@ use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::MessageType::*;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 
-use super::trimming::MAX_POSTPONED_TRIMS;
+use super::followers::trimming::MAX_POSTPONED_TRIMS;
 use super::*;
 use crate::cluster::consensus::tests::fixture::{AppliedSnapshot, member_of, message, with_entry};
 use crate::formats::entries;
@@ -41,9 +41,10 @@ impl Cancellable for Name {
 struct MemoryLog(Rc<RefCell<Vec<Entry>>>);
 
 impl StoredLog for MemoryLog {
-    fn entries(&self, low: u64, high: u64, _max_bytes: u64) -> Result<Vec<Entry>, raft::Error> {
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, raft::Error> {
         let mut entries = self.0.borrow().clone();
         entries.retain(|entry| (low..high).contains(&entry.index));
+        raft::util::limit_size(&mut entries, Some(max_bytes));
         Ok(entries)
     }
 

@@ -80,8 +80,8 @@ pub(crate) struct DiskFailure {
 }
 
 impl DiskFailure {
-    /// RocksDB's C API gives an error only as text, and so does the released [`super::StorageError`].
-    pub(super) fn parse(text: &str) -> DiskFailure {
+    /// RocksDB's C API gives an error only as text, and so does the released `StorageError`.
+    pub(in crate::state::storage) fn parse(text: &str) -> DiskFailure {
         let mut names =
             text.rsplit(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');
         let is_data_file = |name: &&str| {
@@ -96,7 +96,7 @@ impl DiskFailure {
     }
 
     /// A write of RocksDB also fails if a merge has met a damaged file. This tells the two apart.
-    pub(super) fn is_of_a_read(&self) -> bool {
+    pub(in crate::state::storage) fn is_of_a_read(&self) -> bool {
         READING_TEXTS.iter().any(|words| self.text.contains(words))
     }
 }

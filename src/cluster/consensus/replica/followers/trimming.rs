@@ -6,16 +6,16 @@
 //! - the entries that a responsive peer lacks, but only for a while;
 //! - the entries after a snapshot in transit, for as long as it takes (see `transfers`).
 
-use super::{Cancellable, Replica, StoredLog};
+use crate::cluster::consensus::replica::{Cancellable, Replica, StoredLog};
 use crate::state::log_id::LogId;
 
 /// How many times in a row trimming may be postponed for a lagging peer. A trim is due every 32 MB
 /// or 32,768 entries.
-pub(super) const MAX_POSTPONED_TRIMS: u32 = 16;
+pub(in crate::cluster::consensus::replica) const MAX_POSTPONED_TRIMS: u32 = 16;
 
 /// Invariant: the log is never trimmed past an entry that the store has not flushed.
-pub(super) struct Trimming {
-    /// See [`ReplicaStart::catch_up_entries`](super::ReplicaStart::catch_up_entries).
+pub(in crate::cluster::consensus::replica) struct Trimming {
+    /// See [`ReplicaStart::catch_up_entries`](crate::cluster::consensus::replica::ReplicaStart::catch_up_entries).
     catch_up_entries: Option<u64>,
     /// The applied index at the last flush of the store.
     last_flushed: u64,
@@ -32,7 +32,7 @@ struct Limits {
 }
 
 impl Trimming {
-    pub(super) fn new(catch_up_entries: Option<u64>) -> Trimming {
+    pub(in crate::cluster::consensus::replica) fn new(catch_up_entries: Option<u64>) -> Trimming {
         Trimming {
             catch_up_entries,
             last_flushed: 0,
@@ -132,7 +132,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Records raft's requests for snapshots.
-    pub(super) fn record_snapshot_requests(&mut self) {
+    pub(in crate::cluster::consensus::replica) fn record_snapshot_requests(&mut self) {
         let view = self.node.mut_store();
         let applied = view.applied_index();
         for request in view.take_snapshot_requests() {

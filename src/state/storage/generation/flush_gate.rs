@@ -9,7 +9,7 @@
 
 use parking_lot::{Condvar, Mutex};
 
-use super::StorageError;
+use crate::state::storage::StorageError;
 
 /// Open until [`FlushGate::require`] is called, so a store without a log never waits.
 #[derive(Default)]
@@ -55,7 +55,7 @@ impl FlushGate {
     }
 
     /// Fails if no flush can pass any more.
-    pub(super) fn check(&self) -> Result<(), StorageError> {
+    pub(in crate::state::storage) fn check(&self) -> Result<(), StorageError> {
         let state = self.state.lock();
         if state.has_log_ended && state.durable < state.required {
             return Err(StorageError::Engine(format!(
@@ -69,7 +69,7 @@ impl FlushGate {
     /// Waits for the entries that are required now, but not for later ones, so that a disk which is
     /// always behind still gets its flushes. Returns false if the log has ended without them.
     #[must_use]
-    pub(super) fn wait(&self) -> bool {
+    pub(in crate::state::storage) fn wait(&self) -> bool {
         fail::fail_point!("flush_before_log", |_| true);
         let mut state = self.state.lock();
         let required = state.required;

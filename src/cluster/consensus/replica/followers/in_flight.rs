@@ -11,17 +11,17 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState};
 use rustc_hash::FxHashMap;
 
-use super::log_view::entry_bytes;
-use super::{Cancellable, Replica, StoredLog};
+use crate::cluster::consensus::replica::log_view::entry_bytes;
+use crate::cluster::consensus::replica::{Cancellable, Replica, StoredLog};
 
 /// About the memory of an append without its entries. It bounds the number of tiny appends.
 const MESSAGE_BYTES: u64 = 512;
 
 /// Each follower's window, by its member id.
-pub(super) type Windows = FxHashMap<u64, Window>;
+pub(in crate::cluster::consensus::replica) type Windows = FxHashMap<u64, Window>;
 
 #[derive(Default)]
-pub(super) struct Window {
+pub(in crate::cluster::consensus::replica) struct Window {
     /// For each used slot, the index whose acknowledgement frees it, in ascending order.
     slots: VecDeque<u64>,
     /// The bytes that were sent after the last slot became full.
@@ -50,7 +50,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// After each heartbeat response, raft sends an append even beyond the window, in case the others
     /// were lost. One entry is enough to find that out. Each read causes a heartbeat, so full
     /// messages would flood a slow link, or the memory of a follower whose disk hangs.
-    pub(super) fn step_with_small_retry(&mut self, heartbeat_response: Message) {
+    pub(in crate::cluster::consensus::replica) fn step_with_small_retry(
+        &mut self,
+        heartbeat_response: Message,
+    ) {
         let raft = &mut self.node.raft;
         let max_bytes = raft.max_msg_size;
         let progress = raft.prs().get(heartbeat_response.from);
@@ -62,7 +65,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Call this for every outgoing message.
-    pub(super) fn count_in_flight(&mut self, message: &Message) {
+    pub(in crate::cluster::consensus::replica) fn count_in_flight(&mut self, message: &Message) {
         if message.msg_type != MessageType::MsgAppend || message.entries.is_empty() {
             return;
         }

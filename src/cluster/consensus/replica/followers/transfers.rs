@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 const MAX_INSTALL_ELECTIONS: u64 = 60;
 
 #[derive(Debug, Default)]
-pub(super) struct Transfers {
+pub(in crate::cluster::consensus::replica) struct Transfers {
     by_receiver: BTreeMap<u64, TransferProgress>,
 }
 
@@ -40,7 +40,13 @@ enum TransferStage {
 impl Transfers {
     /// Records that raft asked for a snapshot. `offered` is the index of the snapshot being sent.
     /// If it is `None`, a snapshot will be made later, with an index of at least `applied`.
-    pub(super) fn asked(&mut self, receiver: u64, offered: Option<u64>, applied: u64, tick: u64) {
+    pub(in crate::cluster::consensus::replica) fn asked(
+        &mut self,
+        receiver: u64,
+        offered: Option<u64>,
+        applied: u64,
+        tick: u64,
+    ) {
         let stage = match offered {
             Some(_) => TransferStage::Sending,
             None => TransferStage::Wanted { since: tick },
@@ -52,7 +58,12 @@ impl Transfers {
     }
 
     /// Records the outcome of a transfer.
-    pub(super) fn sent(&mut self, receiver: u64, is_ok: bool, tick: u64) {
+    pub(in crate::cluster::consensus::replica) fn sent(
+        &mut self,
+        receiver: u64,
+        is_ok: bool,
+        tick: u64,
+    ) {
         if let Some(transfer) = self.by_receiver.get_mut(&receiver) {
             transfer.stage = if is_ok {
                 TransferStage::Installing { since: tick }
@@ -65,7 +76,7 @@ impl Transfers {
 
     /// The index after which entries must be kept. `matched` returns a member's matched index, or
     /// `None` if the member was removed.
-    pub(super) fn needed(
+    pub(in crate::cluster::consensus::replica) fn needed(
         &mut self,
         tick: u64,
         election_ticks: u64,
@@ -86,7 +97,7 @@ impl Transfers {
     }
 
     /// Forgets all transfers. Called when this member stops leading.
-    pub(super) fn clear(&mut self) {
+    pub(in crate::cluster::consensus::replica) fn clear(&mut self) {
         self.by_receiver.clear();
     }
 }
