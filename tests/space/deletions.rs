@@ -9,6 +9,7 @@ use crate::requests::{NO_SPACE, SMALL, WRITE_BYTES};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::volume::Volume;
 use crate::support::wait::Wait;
+use crate::support::web::metric;
 
 /// Time for the member to measure its disk several times.
 const SETTLING: Duration = Duration::from_secs(2);
@@ -38,6 +39,18 @@ async fn too_full_to_delete_all(volume: &Volume) -> Server {
     }
     server.stop().await;
     server.restart().await;
+
+    // A merge that loses its space to another program restarts the member, which is not the subject here.
+    sleep(SETTLING).await;
+    let wait = Wait::until("RocksDB's compactions have ended");
+    let address = server.address();
+    while metric(&address, "stele_storage_running_compactions")
+        .await
+        .unwrap()
+        > 0.0
+    {
+        wait.again("one is running").await;
+    }
 
     volume.run("fallocate --length 14MiB disk/spare");
     volume.exhaust().await;

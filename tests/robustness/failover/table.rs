@@ -217,22 +217,24 @@ fn an_event_fails_if_stele_is_clearly_worse_or_breaks_a_promise() {
         !row.faults().is_empty()
     };
     assert!(EVENTS.iter().all(|event| !fails(event.name, 0, |_| {})));
-    assert!(!fails("nothing", 3, |it| it.clients[ALL].puts.failed = 30));
-    assert!(!fails("nothing", 1, |it| it.clients[ALL].puts.failed = 58));
-    assert!(fails("nothing", 2, |it| it.clients[ALL].puts.failed = 58));
-    assert!(fails("nothing", 2, |it| it.clients[2].is_lease_lost = true));
-    assert!(fails("nothing", 1, |it| it.violations.push("lost".into())));
+    assert!(!fails("nothing", 3, |run| run.clients[ALL].puts.failed = 30));
+    assert!(!fails("nothing", 1, |run| run.clients[ALL].puts.failed = 58));
+    assert!(fails("nothing", 2, |run| run.clients[ALL].puts.failed = 58));
+    assert!(fails("nothing", 2, |run| run.clients[2].is_lease_lost = true));
+    assert!(fails("nothing", 1, |run| run
+        .violations
+        .push("lost".into())));
     let (frozen, cut) = ("leader-frozen", "follower-cut-off");
-    assert!(fails(frozen, 1, |it| it.clients[HEALTHY].puts.failed = 1));
-    assert!(fails(frozen, 2, |it| it.clients[0].slowest_seconds = 2.6));
-    assert!(fails(cut, 1, |it| it.clients[ALL].gets.failed = 1));
-    assert!(!fails(cut, 3, |it| it.clients[ALL].puts.failed = 12));
-    assert!(fails(cut, 2, |it| it.clients[ALL].puts.failed = 13));
-    assert!(!fails(cut, 3, |it| it.clients[ALL].silence_seconds = 5.2));
-    assert!(fails(cut, 2, |it| it.clients[ALL].silence_seconds = 6.1));
-    assert!(fails("nothing", 2, |it| it.clients[ALL].watch_ends = 1));
+    assert!(fails(frozen, 1, |run| run.clients[HEALTHY].puts.failed = 1));
+    assert!(fails(frozen, 2, |run| run.clients[0].slowest_seconds = 2.6));
+    assert!(fails(cut, 1, |run| run.clients[ALL].gets.failed = 1));
+    assert!(!fails(cut, 3, |run| run.clients[ALL].puts.failed = 12));
+    assert!(fails(cut, 2, |run| run.clients[ALL].puts.failed = 13));
+    assert!(!fails(cut, 3, |run| run.clients[ALL].silence_seconds = 5.2));
+    assert!(fails(cut, 2, |run| run.clients[ALL].silence_seconds = 6.1));
+    assert!(fails("nothing", 2, |run| run.clients[ALL].watch_ends = 1));
     let stalled = "follower-disk-stalled";
-    assert!(fails(stalled, 1, |it| it.clients[2].puts.failed = 1));
-    assert!(fails(stalled, 1, |it| it.clients[2].watch_ends = 1));
-    assert!(fails(stalled, 2, |it| it.clients[2].silence_seconds = 2.6));
+    assert!(fails(stalled, 1, |run| run.clients[2].puts.failed = 1));
+    assert!(fails(stalled, 1, |run| run.clients[2].watch_ends = 1));
+    assert!(fails(stalled, 2, |run| run.clients[2].silence_seconds = 2.6));
 }

@@ -167,7 +167,8 @@ async fn cut_under_load(site: &mut Site, victims: Range<usize>) -> Result<Cut> {
     site.disks.delay_flushes(LOG_DISK, delay_ms);
     let mut writers = JoinSet::new();
     for server in &site.cluster.servers {
-        let (ledger, random) = (site.ledger.clone(), random(site.random.random()));
+        let ledger = site.ledger.clone();
+        let random = random(site.random.random());
         writers.spawn(ledger.load(server.client(), VALUE_LIMITS, WRITER_PAUSE, random));
     }
     sleep(Duration::from_millis(slow_ms)).await;
