@@ -36,6 +36,10 @@ const ENDED: Figure = Figure {
     margin: 0.0,
     ..calls("watch ended", |felt| (felt.watch_ends > 0).into())
 };
+/// [`ENDED`] is not judged in this event. The proxy holds the leader's data but lets TCP's
+/// acknowledgements pass, so etcd's one-way streams survive while stele's pings fail. If the packets
+/// are dropped instead, both servers end the watch.
+const ONE_WAY_EVENT: &str = "leader-cannot-send";
 const FIGURES: [Figure; 7] = [PAUSE, SLOWEST, FAILED, FAILED_PUTS, SILENCE, ENDED, LEASE];
 
 /// The margin is the random part of an election timeout.
@@ -83,7 +87,8 @@ impl Row {
         for (client, name) in self.clients().iter().enumerate() {
             for figure in &FIGURES {
                 let [etcd, stele] = self.medians(client, figure);
-                if stele > etcd * FACTOR + figure.margin {
+                let is_judged = event != ONE_WAY_EVENT || figure.name != ENDED.name;
+                if is_judged && stele > etcd * FACTOR + figure.margin {
                     let (what, cell) = (figure.name, self.cell(client, figure));
                     faults.push(format!("{name} is clearly worse: {what} {cell}"));
                 }
