@@ -222,7 +222,7 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 fn acknowledging_before_the_sync_is_found() {
     // This fault also makes raft panic when a follower loses acknowledged entries. Skip those runs,
     // and look for a loss that clients can see.
-    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 159);
+    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 193);
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_read_without_read_index_is_found() {
 
 #[test]
 fn a_read_by_the_clock_is_found() {
-    find(Fault::LeaseReads, "had been shown", 296);
+    find(Fault::LeaseReads, "had been shown", 347);
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn a_deposed_leaders_revocation_is_found() {
 
 #[test]
 fn an_unconfirmed_renewal_is_found() {
-    find(Fault::RenewUnconfirmed, "lease", 947);
+    find(Fault::RenewUnconfirmed, "lease", 1016);
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn a_withdrawn_write_that_is_applied_is_found() {
 
 #[test]
 fn a_leader_that_cannot_commit_is_found() {
-    find(Fault::HideLateDisk, "takes no write", 201);
+    find(Fault::HideLateDisk, "takes no write", 315);
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn a_flush_before_the_log_is_found() {
     find(
         Fault::FlushBeforeLog,
         "lacks entries that the store has applied",
-        0,
+        43,
     );
 }
 

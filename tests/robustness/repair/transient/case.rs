@@ -182,7 +182,7 @@ impl fmt::Display for Case {
         match self.fault {
             Fault::LateVolume(point) => write!(f, "late on {point:?}")?,
             Fault::IoError { calls, spared } => {
-                write!(f, "errno {} after {spared} {calls:?}", self.errno)?
+                write!(f, "errno {} after {spared} {calls:?}", self.errno)?;
             }
         }
         match self.length {
