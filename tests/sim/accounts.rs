@@ -40,7 +40,7 @@ impl State {
     }
 
     /// Implements the parts of AUT-2 to AUT-20 that the simulated clients use.
-    fn change(&mut self, change: &Change, may_have_etcd: bool) {
+    fn change(&mut self, change: &Change, may_have_etcd: bool, has_etcd: bool) {
         let has_changed = match change {
             Change::Enable(_) => {
                 self.is_enabled |= self.has_role(ROOT, ROOT);
@@ -78,7 +78,7 @@ impl State {
                 let granted = request.perm.clone().expect("always given");
                 let role = self.roles.get_mut(&request.name);
                 role.is_some_and(|role| {
-                    // etcd looks only at the oldest permission that begins at this key.
+                    // etcd looks only at the first permission with this key, after an unstable sort.
                     let seen = if may_have_etcd { 1 } else { usize::MAX };
                     let mut seen = role
                         .iter_mut()
@@ -86,7 +86,11 @@ impl State {
                         .take(seen);
                     match seen.find(|each| each.range_end == granted.range_end) {
                         Some(present) => *present = granted,
-                        None => role.push(granted),
+                        None if has_etcd => crate::go_sort::insert(role, granted, |each| &each.key),
+                        None => {
+                            role.push(granted);
+                            role.sort_by(|a, b| a.key.cmp(&b.key));
+                        }
                     }
                     true
                 })
@@ -256,7 +260,8 @@ impl Accounts {
             let change = change.change.as_ref().expect("always given");
             let mut next = latest.clone();
             if !next.is_enabled || next.has_role(&header.username, ROOT) {
-                next.change(change, may_have_etcd);
+                let has_etcd = may_have_etcd && (header.is_from_etcd || header.is_beside_etcd);
+                next.change(change, may_have_etcd, has_etcd);
             }
             if next != *latest {
                 self.states.push((index, Some(change.clone()), next));

@@ -32,6 +32,8 @@ mod damage;
 mod disk;
 mod edge;
 mod ending;
+#[path = "../../src/state/auth/go_sort.rs"]
+mod go_sort;
 mod holder;
 mod host;
 mod lasting;

@@ -143,7 +143,7 @@ pub(super) mod tests {
     use super::*;
 
     /// Returns random numbers below a bound. A Go program can easily draw the same numbers.
-    pub(in crate::state::auth) fn numbers() -> impl FnMut(u64) -> u64 {
+    pub(crate) fn numbers() -> impl FnMut(u64) -> u64 {
         let mut state = 1_u64;
         move |bound| {
             state = state.wrapping_mul(6_364_136_223_846_793_005);
