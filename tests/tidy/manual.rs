@@ -80,7 +80,9 @@ fn troubleshooting_has_every_alert() {
 }
 
 #[test]
-fn the_readme_has_at_most_600_words() {
-    let words = read("README.md").split_whitespace().count();
+fn the_readme_has_at_most_600_words_of_prose() {
+    let readme = read("README.md");
+    let prose = readme.split("```").step_by(2);
+    let words = prose.flat_map(str::split_whitespace).count();
     assert!(words <= 600, "{words} words");
 }

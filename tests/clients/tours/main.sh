@@ -1,53 +1,87 @@
 #!/usr/bin/env bash
-# Tests docs/start/tour.md and docs/start/cluster.md. The sh blocks between the two marks run in one shell, and
-# each must print the text block that follows it. The server must be empty, since the output
-# includes revisions. The cluster tour starts its own members from STELE_SERVER, on other ports.
+# Tests README.md, docs/start/tour.md and docs/start/cluster.md. The blocks between a page's two marks
+# run in one shell. Each sh block must print the text block that follows it, and a console block has
+# both commands and output. The server must be empty, since the output includes revisions. So the
+# README gets a second server, and the cluster tour starts its own members.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+repository=$here/../../..
 source "$here/../check.sh"
-pages=("$here"/../../../docs/start/{tour,cluster}.md)
-endpoint=${STELE_ENDPOINT:-localhost:2379}
-export ETCDCTL_ENDPOINTS=$endpoint
-bin=$(mktemp -d)
-ln -s "$(realpath "$(command -v "$STELE_SERVER")")" "$bin/stele"
-PATH=$bin:$PATH
-# Stop the members if a tour fails.
-trap 'jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true; rm -r "$bin"' EXIT
+source "$here/../../../scripts/servers.sh"
+scratch=$(mktemp -d)
+output=$scratch/printed
+mkdir "$scratch/bin"
+ln -s "$(realpath "$(command -v "$STELE_SERVER")")" "$scratch/bin/stele"
+PATH=$scratch/bin:$PATH
+use_servers "$scratch" 0
+finish() {
+    stop_server 0
+    # Stop the members if a tour fails.
+    jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true
+    rm -r "$scratch"
+}
+trap finish EXIT
+
+# Prints each line at once, as grep does on the reader's terminal.
+grep() { command grep --line-buffered "$@"; }
+
+# run_until_printed COMMANDS TEXT: stops the commands once they have printed as many lines as the text has.
+run_until_printed() (
+    : >"$output"
+    # The job gets its own process group, so that one signal ends all of it, as Ctrl-C does.
+    set -m
+    eval "$1" >"$output" </dev/null &
+    trap 'kill -- -$!' EXIT
+    set +m
+    wait_for "$output" "$(printf %s "$2" | wc -l)"
+)
+
+# check_step COMMANDS EXPECTED
+check_step() {
+    local commands=$1 expected=$2
+    if [[ $commands == *'# until Ctrl-C'* ]]; then
+        run_until_printed "$commands" "$expected"
+    else
+        # Do not use a subshell, because later blocks use the variables that this block sets.
+        eval "$commands" >"$output" </dev/null
+    fi
+    # Append a dot, because command substitution would otherwise strip trailing newlines.
+    equals "$commands" "$expected." "$(cat "$output"; echo .)"
+    pass "${commands%%$'\n'*}"
+}
+
+# run_tour PAGE ENDPOINT
+run_tour() {
+    local kind='' block='' commands='' line passed_before=$passed
+    export ETCDCTL_ENDPOINTS=$2
+    while IFS= read -r line; do
+        case $line in
+        '```'?*) kind=${line#'```'} block='' ;;
+        '```')
+            case $kind in
+            sh) commands+=${block//localhost:2379/$2} ;;
+            text)
+                check_step "$commands" "$block"
+                commands=''
+                ;;
+            console) check_step "$(sed -n 's/^\$ //p' <<<"$block")" "$(sed '/^\$ /d' <<<"$block")"$'\n' ;;
+            esac
+            ;;
+        *) block+=$line$'\n' ;;
+        esac
+    done < <(sed -n '/^<!-- tour/,/^<!-- end of the tour/p' "$repository/$1")
+    equals "$1: commands without their output" '' "$commands"
+    ((passed > passed_before)) || { echo "$1 has no tour" >&2 && exit 1; }
+}
 
 # Simulate a background job in the reader's shell. The tours' commands must neither stop this job
 # nor wait for it.
 sleep infinity &
 other_job=$!
 
-kind='' block='' commands='' in_tour=false
-while IFS= read -r line; do
-    case $line in
-    '<!-- tour'*) in_tour=true ;;
-    '<!-- end of the tour'*) in_tour=false ;;
-    '```'?*) kind=${line#'```'} block='' ;;
-    '```')
-        if $in_tour && [[ $kind == sh ]]; then
-            commands=${block//localhost:2379/$endpoint}
-        elif $in_tour && [[ $kind == text ]]; then
-            # Do not use a subshell, because later blocks use the variables that this block sets.
-            output=$(mktemp)
-            eval "$commands" >"$output" </dev/null
-            # One second may be too short for a watch on a busy machine. A watch changes no data, so
-            # it is safe to retry with a longer timeout.
-            if [[ $commands == 'timeout 1 '* && $(cat "$output"; echo .) != "$block." ]]; then
-                echo "REPEATED with more time: $commands" >&2
-                eval "${commands/timeout 1 /timeout 60 }" >"$output" </dev/null
-            fi
-            # Append a dot, because command substitution would otherwise strip trailing newlines.
-            equals "$commands" "$block." "$(cat "$output"; echo .)"
-            rm "$output"
-            pass "${commands%%$'\n'*}"
-        fi
-        kind=''
-        ;;
-    *) [[ -z $kind ]] || block+=$line$'\n' ;;
-    esac
-done < <(cat "${pages[@]}")
+start_server 0 "$STELE_SERVER"
+run_tour README.md "127.0.0.1:$(client_port 0)"
+run_tour docs/start/tour.md "${STELE_ENDPOINT:-localhost:2379}"
+run_tour docs/start/cluster.md "${STELE_ENDPOINT:-localhost:2379}"
 kill $other_job
-((passed > 0))
 echo "the tours: $passed steps passed"
