@@ -154,7 +154,10 @@ run_client() {
     console-scale) run_console measure.js ;;
     java) run_java ;;
     javascript) run_node javascript main.js ;;
-    protoloader) STELE_PROTO=$repository/proto run_node javascript protoloader.js ;;
+    protoloader)
+        STELE_PROTO=$repository/proto run_node javascript protoloader.js &&
+            "$here/generated/node.sh" "$work/javascript"
+        ;;
     examples) build_examples && "$here/examples/main.sh" "$work/examples" ;;
     explore) run_explore ;;
     chart) run_chart ;;
@@ -162,7 +165,8 @@ run_client() {
         CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --example client \
             --manifest-path "$here/rust/Cargo.toml"
         ;;
-    etcdctl | grpcurl | generated | tours | pages | cluster | status | alerts)
+    generated) "$here/generated/main.sh" && "$here/generated/buf.sh" ;;
+    etcdctl | grpcurl | tours | pages | cluster | status | alerts)
         "$here/$client/main.sh"
         ;;
     *)

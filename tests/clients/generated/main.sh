@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Generates a Go client with the commands of docs/use/clients.md, and runs main.go with it.
+# Generates a Go client with the commands of docs/use/clients.md, and runs examples/generated-client with it.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cd "$here/../../.."
@@ -18,5 +18,4 @@ run_block 1
 mkdir "$scratch/_all"
 find proto -name '*.proto' -exec protoc -I proto --go_out="$scratch/_all" --go-grpc_out="$scratch/_all" {} +
 
-cp "$here/main.go" "$scratch/"
 run_block 2

@@ -1,4 +1,5 @@
 // Does a LeaseGrant, a compare-and-swap, a Range and a Watch with a client generated from proto/.
+// "Generate a Go client" in docs/use/clients.md has the commands that build it.
 // STELE_ENDPOINT is the server's address, by default localhost:2379.
 package main
 
