@@ -44,7 +44,7 @@ inBothSetups("read-only mode shows everything and refuses writes", { mode: "read
   ]) {
     await tab.open(address);
     await tab.sees(text);
-    assert.equal(await page.getByRole("button", { name: /New key|Edit|Delete|Restore/ }).count(), 0);
+    assert.equal(await page.getByRole("button", { name: /New key|Edit|Delete|Undo/ }).count(), 0);
     assert.deepEqual(await tab.texts(".problem:not(:empty)"), []);
   }
   await tab.sees("read-only", "header");

@@ -67,7 +67,7 @@ inBothSetups("the first view shows the limit and an alarm", { flags: quota }, as
 });
 
 const withFaults = { flags: ["--stele-faults"] };
-inBothSetups("a neutral banner lists the active fault rules", withFaults, async ({ tab, page, server }) => {
+inBothSetups("the status bar lists the active fault rules", withFaults, async ({ tab, page, server }) => {
   await tab.open();
   await tab.sees("No rule is active", "[role=status]");
   await server.call("stele/fault/add", { action: "delay", prefix: btoa("/<b>"), milliseconds: 5, count: 1 });

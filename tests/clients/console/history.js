@@ -61,9 +61,9 @@ inBothSetups("a deleted prefix is restored, except for newer keys and ended leas
   await tab.use("Show more");
   await tab.sees("At least 200 differences");
   await server.put("/a/5", "newer");
-  await tab.use(`Restore revision ${revision}`);
+  await tab.use(`Undo revision ${revision + 1}`);
   await tab.sees("puts back 1,101 keys and deletes 1 key created", "dialog");
-  await tab.use("Restore");
+  await tab.use("Undo");
   await tab.sees("Restored: 1,099 put back, 1 deleted, 1 skipped (lease ended), 1 skipped (changed again).");
   const values = await Promise.all(["/a/999", "/a/5", "/a/leased", "/created"].map((key) => server.get(key)));
   assert.deepEqual(
@@ -74,8 +74,12 @@ inBothSetups("a deleted prefix is restored, except for newer keys and ended leas
 
 scenario("the dialog counts the keys that a restore deletes", {}, async ({ tab, server }) => {
   await server.fill(3, (number) => [`/a/${number}`, "x"]);
+  await server.put("/a/0", "y");
+  await tab.open("history");
+  await tab.sees("Undo revision 3", "button:not(.primary, .bad)");
   await tab.open("history?from=1");
-  await tab.use("Restore revision 1");
+  await tab.use("Undo revisions 2 to 3");
+  await tab.sees("Undo revisions 2 to 3 for all keys?", "dialog");
   await tab.sees("puts back 0 keys and deletes 3 keys", "dialog");
 });
 

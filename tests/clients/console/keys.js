@@ -14,10 +14,10 @@ inBothSetups("the tree shows exact sizes, pages and growth, by keyboard", {}, as
   await page.getByLabel("Show deleted").focus();
   for (const [keys, selector, text] of [
     ["Tab Tab ArrowDown ArrowRight", "[role=treeitem]", "1099"],
-    ["End ArrowUp Enter", ":focus", "Previous page"],
+    ["End ArrowUp ArrowUp Enter", ":focus", "Previous page"],
     ["ArrowDown Enter", "h2", "/a/1100"],
     ["ArrowUp Enter", ":focus", "1000"],
-    ["ArrowLeft ArrowLeft ArrowDown Enter", "[aria-level='3']", "c"],
+    ["ArrowLeft ArrowLeft ArrowDown ArrowLeft Enter", "[aria-level='3']", "c"],
     ["ArrowRight", "dl", "Key quota5,000Write rate limit1.5 MB/s per member"],
     ["Space", "pre", "value of c"],
   ]) {
@@ -26,10 +26,10 @@ inBothSetups("the tree shows exact sizes, pages and growth, by keyboard", {}, as
   }
   await server.put("/b/d", "more");
   await server.call("kv/deleterange", below("/a/"));
-  await page.getByRole("treeitem", { name: /^b\/ \+.*\/s 2 keys 22 B/ }).waitFor();
+  await page.getByRole("treeitem", { name: /^b\/ 2 keys \+.*\/s 22 B/ }).waitFor();
   await tab.sees("c", "[role=treeitem]:focus");
   await tab.use("Show deleted", "checkbox");
-  await page.getByRole("treeitem", { name: /^a\/ .*0 keys deleted/ }).waitFor();
+  await page.getByRole("treeitem", { name: /^a\/ 0 keys .*deleted/ }).waitFor();
 });
 
 scenario("growth includes the history", {}, async ({ tab, server }) => {

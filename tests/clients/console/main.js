@@ -5,6 +5,6 @@ import { browser } from "./browser.js";
 
 describe("console", async () => {
   after(() => browser.close());
-  for (const part of ["keys", "history", "kubernetes", "conflicts", "cluster", "access", "tour"])
+  for (const part of ["overview", "keys", "history", "kubernetes", "conflicts", "cluster", "access", "tour"])
     await import(`./${part}.js`);
 });

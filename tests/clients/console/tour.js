@@ -68,12 +68,12 @@ scenario("a tour of all views", { size: 3, isSecure: true }, async ({ tab, page,
   await check("phone-pod");
   await screenshot("pod");
   await tab.open("keys");
-  for (const name of ["config/", "shop/", "registry/", "events/", "checkout"]) {
+  for (const name of [/^registry/, /^checkout/]) {
     await page.getByRole("treeitem", { name }).click();
   }
   await tab.sees("shop/checkout:4.2", "pre");
   await server.fill(60, (number) => [`/registry/events/shop/new-${number}`, objectsOf("event")(number)]);
-  await tab.sees("B/s", "[aria-level='4']");
+  await tab.sees(/events.*B\/s/, "[aria-level='3']");
   await check("phone");
   await screenshot("keys");
 

@@ -23,7 +23,7 @@ files! {
     "text/javascript; charset=utf-8" in "page/scripts/":
         "api.js" "bytes.js" "changes.js" "charts.js" "cluster.js" "conflicts.js" "diff.js" "dom.js"
         "editor.js" "faults.js" "format.js" "history.js" "key.js" "keys.js" "leases.js" "live.js" "login.js"
-        "main.js" "route.js" "search.js" "tree.js" "users.js" "value.js";
+        "main.js" "previews.js" "route.js" "search.js" "tree.js" "users.js" "value.js";
 }
 
 /// The JavaScript modules that the page needs for its first view, with dependencies listed first.
@@ -32,12 +32,13 @@ files! {
 ///
 /// They share one scope, so their top-level names must differ. Each of their imports must be on one
 /// line and must not rename anything.
-const FIRST_VIEW: [&str; 9] = [
+const FIRST_VIEW: [&str; 10] = [
     "api.js",
     "bytes.js",
     "dom.js",
     "format.js",
     "login.js",
+    "previews.js",
     "route.js",
     "tree.js",
     "keys.js",

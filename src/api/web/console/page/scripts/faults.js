@@ -1,4 +1,4 @@
-// Lists the active fault rules in the banner of a test server. Other servers never load this file.
+// Lists the active fault rules in the status bar of a test server. Other servers never load this file.
 
 import { call } from "./api.js";
 import { poll, setText } from "./dom.js";
@@ -9,12 +9,12 @@ const SHOWN_RULES = 5;
 
 const INTRODUCTION = "This server is for tests: it can inject faults.";
 
-/** @param {HTMLElement} banner @param {Session} session @param {AbortSignal} signal */
-export async function watchFaults(banner, session, signal) {
-  if (!session.is_unrestricted) return setText(banner, `${INTRODUCTION} Only root can see the rules.`);
+/** @param {HTMLElement} line @param {Session} session @param {AbortSignal} signal */
+export async function watchFaults(line, session, signal) {
+  if (!session.is_unrestricted) return setText(line, `${INTRODUCTION} Only root can see the rules.`);
   async function refresh() {
     const text = await activeRules(signal).catch(() => "Its rules cannot be read now.");
-    if (!signal.aborted) setText(banner, `${INTRODUCTION} ${text}`);
+    if (!signal.aborted) setText(line, `${INTRODUCTION} ${text}`);
   }
   await refresh();
   poll(signal, refresh);
@@ -29,7 +29,7 @@ async function activeRules(signal) {
   if (!active.length) return "No rule is active on this member.";
   const lines = active.slice(0, SHOWN_RULES).map(describe);
   if (active.length > SHOWN_RULES) lines.push(`and ${active.length - SHOWN_RULES} more: run "stele fault list"`);
-  return ["Active rules of this member:", ...lines].join("\n• ");
+  return `Active rules of this member: ${lines.join("; ")}`;
 }
 
 /** Leaves out the number of injected faults, because screen readers announce each change. @param {RuleStatus} status */

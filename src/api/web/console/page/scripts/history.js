@@ -92,15 +92,15 @@ async function differencesPanel(comparison, signal) {
     return request.key !== "";
   }
   const more = moreButton(list, await append(), append);
-  const undo = button(
-    `Restore revision ${count(comparison.from)}`,
-    () => restore(comparison, status, signal),
-    "primary",
-  );
+  const undo = button(undoTitle(comparison), () => restore(comparison, status, signal));
   // A single difference is what the user came to see.
   if (list.children.length === 1) list.firstElementChild?.setAttribute("open", "");
   return [el("div", "bar", title, connection.isWritable && list.hasChildNodes() && undo), status, list, more];
 }
+
+/** Names the revisions whose changes are undone. `from` is not one of them. @param {Comparison} comparison */
+const undoTitle = ({ from, to }) =>
+  to === from + 1 ? `Undo revision ${count(to)}` : `Undo revisions ${count(from + 1)} to ${count(to)}`;
 
 /** @param {Difference} difference @param {Comparison} comparison @param {AbortSignal} signal */
 function differenceRow({ key: encoded, is_created, is_deleted }, { from, to }, signal) {
@@ -136,7 +136,7 @@ async function restore(comparison, status, signal) {
     el("p", {}, `${extent} created between revisions ${from} and ${to}.`),
     note("A key is skipped if it has changed again or its lease has ended. Leaving this view stops the restore."),
   ];
-  if (!(await ask(`Restore ${scope} to revision ${from}?`, "Restore", warning))) return;
+  if (!(await ask(`${undoTitle(comparison)} for ${scope}?`, "Undo", warning))) return;
   const differences = requestFor(comparison);
   let totals = [0, 0, 0, 0];
   const report = (/** @type {string} */ state) => {

@@ -26,7 +26,7 @@ export async function keysView(visit) {
   /** @type {(key: Bytes, isPrefix?: boolean) => Promise<unknown>} */
   const showChange = (key, isPrefix) => Promise.all([select(key, isPrefix), tree?.refresh()]);
 
-  const [text, inValues] = [keyInput("", "part of a key"), el("input", { type: "checkbox" })];
+  const [text, inValues] = [keyInput("", "in keys"), el("input", { type: "checkbox" })];
   const separator = keyInput("/");
   separator.onchange = () => showList();
   /** @param {Bytes} [key] */
@@ -47,10 +47,10 @@ export async function keysView(visit) {
   signal.throwIfAborted();
   select(visit.key || prefix, !visit.key);
   const place = prefixForm("keys", prefix);
-  place.append(el("div", "separator", field("Separator", separator)));
+  place.append(el("div", {}, field("Separator", separator)));
   return [
-    el("div", "bar wide", place, form("bar grow", showList, ...search)),
-    el("div", "split", list.element, detail.element),
+    el("div", "split keys", place, form("bar compact", showList, ...search)),
+    el("div", "split keys", list.element, detail.element),
   ];
 }
 
@@ -75,7 +75,7 @@ async function treePanel(tree, key, session) {
     return tree.refresh();
   });
   Object.assign(bySize, { ariaPressed: "false", title: "Sort each page by size" });
-  const columns = [el("span", "growth", "Growth"), el("span", "count", "Count"), el("span", {}, bySize)];
+  const columns = [el("span", "count", "Value"), el("span", "growth", "Growth"), el("span", "share", bySize)];
   const head = el("div", "tree-head", el("label", "check", deleted, "Show deleted"), ...columns);
   return [poll(tree.signal, () => tree.refresh()), el("div", "tree", head, tree.element, note("No keys."))];
 }

@@ -1,11 +1,11 @@
-// The frame of the console: the header, how full the store is, and the view that the URL selects.
+// The frame of the console: the header, the view that the URL selects, and the status bar.
 //
 // A view is a function from a `Visit` to elements. The visit's signal is aborted when the user
 // leaves the view, which ends its calls and timers.
 
 import { call, connection } from "./api.js";
 import { badge, button, el, fill, poll, problem, Slot, setText } from "./dom.js";
-import { fullness, hexId, size } from "./format.js";
+import { count, fullness, hexId, size } from "./format.js";
 import { keysView } from "./keys.js";
 import { signIn } from "./login.js";
 import { address, currentRoute } from "./route.js";
@@ -25,9 +25,12 @@ const NO_LEADER = "No quorum: this member knows no leader, so reads and writes w
 
 const links = VIEWS.map(({ title }) => el("a", {}, title));
 const [account, failure, heading] = [el("div", "bar"), el("div", "toast"), el("h1", "unseen")];
-const [storeLine, quorumLine, alarmLine] = [el("p", "store"), problem(""), problem("")];
+const [storeLine, quorumLine, alarmLine] = [el("p"), problem(""), problem("")];
 const damageLine = problem("");
-const faultsLine = el("p", { className: "notice", role: "status" });
+const faultsLine = el("p", { role: "status" });
+const [memberName, revisionText] = [el("strong"), el("span", "muted")];
+/** @type {Map<Int64, string>} By member id. Behind a load balancer, several members may answer. */
+const memberNames = new Map();
 const content = new Slot(new AbortController().signal);
 
 function showView() {
@@ -43,18 +46,18 @@ function showView() {
   content.show(async (signal) => {
     // The session is a promise, so that the view's own calls need not wait for it.
     const visit = { prefix: "", ...place, session: loadSession(), signal };
-    watchCapacity(signal);
+    watchMember(signal);
     const [elements] = await Promise.all([view.load().then((build) => build(visit)), showFaults(visit)]);
     return elements;
   });
 }
 
 /**
- * Shows the limit, the alarms and a lost quorum above the view. The view itself reports a server
- * that fails.
+ * Shows the member, its revision, the limit, the alarms and a lost quorum around the view. The view
+ * itself reports a server that fails.
  * @param {AbortSignal} signal
  */
-async function watchCapacity(signal) {
+async function watchMember(signal) {
   async function refresh() {
     const [capacity, status] = await Promise.all([
       call("Space.Capacity", {}, signal),
@@ -66,10 +69,29 @@ async function watchCapacity(signal) {
     const disk = disk_free_bytes ? `; disk: ${size(disk_free_bytes)} free` : "";
     setText(storeLine, `Store: ${fullness(capacity)}${disk}`);
     setText(alarmLine, alarms.map(({ alarm, memberID }) => `Alarm: ${alarm} on member ${hexId(memberID)}.`).join(" "));
+    setText(revisionText, `revision ${count(status.header.revision)}`);
+    memberName.title = await nameOfMember(status.header.member_id, signal);
+    setText(memberName, memberName.title);
   }
-  const refreshOrClear = () => refresh().catch(() => signal.aborted || setText(storeLine, ""));
+  function clear() {
+    setText(storeLine, "");
+    setText(revisionText, "");
+  }
+  const refreshOrClear = () => refresh().catch(() => signal.aborted || clear());
   await refreshOrClear();
   poll(signal, refreshOrClear);
+}
+
+/**
+ * Asks only for a name that is not known yet, because the call probes every peer.
+ * @param {Int64} id @param {AbortSignal} signal
+ */
+async function nameOfMember(id, signal) {
+  if (!memberNames.get(id)) {
+    const { members } = await call("Console.Health", {}, signal);
+    for (const { member } of members) memberNames.set(member.ID, member.name ?? "");
+  }
+  return memberNames.get(id) || hexId(id);
 }
 
 /** @param {import("./route.js").Visit} visit */
@@ -122,7 +144,15 @@ addEventListener("unhandledrejection", (event) => {
 addEventListener("hashchange", showView);
 
 document.body.append(
-  el("header", {}, el("span", "brand", "stele"), el("nav", {}, ...links), el("div", "bar", account, theme)),
-  el("main", {}, heading, faultsLine, quorumLine, damageLine, alarmLine, storeLine, content.element, failure),
+  el(
+    "header",
+    {},
+    el("span", "brand", "stele"),
+    el("nav", {}, ...links),
+    el("div", "member", memberName, revisionText),
+    el("div", "bar", account, theme),
+  ),
+  el("main", {}, heading, quorumLine, damageLine, alarmLine, content.element, failure),
+  el("footer", {}, storeLine, faultsLine),
 );
 showView();

@@ -104,7 +104,7 @@ type Responses = {
     disk_free_bytes?: Int64;
     alarms?: { memberID?: Int64; alarm: string }[];
   };
-  "Space.Children": { children?: TreeChild[]; next?: Base64 };
+  "Space.Children": { header: { revision: Int64 }; children?: TreeChild[]; next?: Base64 };
   "Space.QuotaList": { quotas?: { quota: { prefix?: Base64; max_keys?: Int64; max_bytes?: Int64 } }[] };
   "Space.Usage": { header: { revision: Int64 }; usage?: Usage; growth?: Growth };
   "Space.WriteRateList": { rates?: { prefix?: Base64; bytes_per_second: Int64 }[] };

@@ -53,5 +53,5 @@ export function prefixForm(view, prefix) {
     const { from, to } = currentRoute().place;
     location.hash = address(view, { prefix: parseEscaped(input.value), from, to });
   };
-  return form("bar grow", open, field("Prefix", input), el("button", {}, "Open"));
+  return form("bar grow compact", open, field("Prefix", input), el("button", {}, "Open"));
 }

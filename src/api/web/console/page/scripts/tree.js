@@ -6,6 +6,7 @@
 import { call } from "./api.js";
 import { el, nextPaint, setText } from "./dom.js";
 import { label, plural, rate, size } from "./format.js";
+import { Previews } from "./previews.js";
 
 /**
  * @typedef {object} Level An open prefix.
@@ -19,6 +20,7 @@ import { label, plural, rate, size } from "./format.js";
  * @property {string} name
  * @property {Bytes} [prefix] Set if the row can be opened.
  * @property {TreeChild} [child]
+ * @property {Int64} revision The revision of the row's page.
  * @property {number} [share] The row's fraction of the total bytes on its page.
  * @property {() => unknown} activate
  */
@@ -28,6 +30,12 @@ const AUTO_OPEN_LEVELS = 3;
 
 /** Each level costs a request, and a key can have thousands. */
 const MAX_REVEALED_LEVELS = 16;
+
+/** A prefix is opened automatically if the tree's rows and the prefix's keys are at most this many. */
+const SMALL_TREE_ROWS = 40;
+
+/** No small prefix is opened once this many are open, because each costs a request per refresh. */
+const SMALL_TREE_PREFIXES = 16;
 
 export class Tree {
   element = el("div", { role: "tree", ariaLabel: "Keys", onkeydown: (event) => this.#press(event) });
@@ -42,6 +50,7 @@ export class Tree {
   /** The index of the row that the Tab key focuses. */
   #active = 0;
   #selected = "";
+  #previews;
 
   /**
    * @param {Bytes} root @param {Bytes} separator
@@ -52,15 +61,36 @@ export class Tree {
     this.separator = separator;
     this.onSelect = onSelect;
     this.signal = signal;
+    this.#previews = new Previews(signal);
   }
 
   /** @param {Bytes} [key] The key to show and select. */
   async start(key) {
-    if (key?.startsWith(this.root)) return this.#reveal(key);
+    if (key?.startsWith(this.root)) await this.#reveal(key);
+    else await this.#openSinglePrefixes();
+    await this.#openSmallPrefixes(new Set());
+  }
+
+  async #openSinglePrefixes() {
     for (let prefix = this.root, depth = 0; depth < AUTO_OPEN_LEVELS; depth++) {
       const [first, second] = (await this.#open(prefix)).children ?? [];
       if (second || !first?.is_prefix) return;
       prefix = atob(first.key);
+    }
+  }
+
+  /**
+   * Works from the top down, so that the first rows have values even if a limit is reached.
+   * @param {Set<string>} skippedIds The rows to leave as they are.
+   */
+  async #openSmallPrefixes(skippedIds) {
+    while (this.#levels.size < SMALL_TREE_PREFIXES) {
+      const freeRows = SMALL_TREE_ROWS - this.#rows.length;
+      const closed = this.#rows.filter(({ id, prefix }) => prefix && !this.#levels.has(prefix) && !skippedIds.has(id));
+      const small = closed.find(({ child }) => child?.usage?.keys && Number(child.usage.keys) <= freeRows);
+      if (!small?.prefix) return;
+      skippedIds.add(small.id);
+      await this.#open(small.prefix);
     }
   }
 
@@ -82,7 +112,10 @@ export class Tree {
 
   async refresh() {
     for (const [prefix, level] of this.#levels) level.page = await this.#fetch(prefix, level.starts);
+    // Only new prefixes are opened, because the user may have closed the others.
+    const knownIds = new Set(this.#elements.keys());
     this.#render();
+    await this.#openSmallPrefixes(knownIds);
   }
 
   /** @param {Bytes} prefix @param {Base64[]} starts @returns {Promise<Level["page"]>} */
@@ -119,13 +152,14 @@ export class Tree {
     const level = this.#levels.get(parent);
     if (!level) return;
     const { children = [], next } = level.page;
+    const { revision } = level.page.header;
     /** @param {string} name @param {Base64[]} starts */
     const step = (name, starts) => {
       const activate = async () => {
         await this.#open(parent, starts);
         this.#focus(this.#rows.findIndex((row) => row.parent === parent));
       };
-      return { id: `${name} ${parent}`, parent, depth, name, activate };
+      return { id: `${name} ${parent}`, parent, depth, name, revision, activate };
     };
     if (level.starts.length) yield step("Previous page", level.starts.slice(0, -1));
     const bytesOf = (/** @type {TreeChild} */ child) => Number(child.usage?.bytes ?? 0);
@@ -141,7 +175,7 @@ export class Tree {
         if (this.#selected === id && !this.signal.aborted) this.onSelect(key, Boolean(prefix));
       };
       const [name, share] = [label(key.slice(parent.length) || key), bytesOf(child) / total];
-      yield { id, parent, depth, name, prefix, child, share, activate };
+      yield { id, parent, depth, name, prefix, child, revision, share, activate };
       if (prefix) yield* this.#rowsBelow(prefix, depth + 1);
     }
     if (next) yield step("Next page", [...level.starts, next]);
@@ -153,7 +187,10 @@ export class Tree {
     const indexes = new Map(this.#rows.map((row, index) => [row.id, index]));
     this.#active = indexes.get(activeId) ?? Math.max(0, Math.min(this.#active, this.#rows.length - 1));
     for (const [id, element] of this.#elements) {
-      if (!indexes.has(id) && this.#elements.delete(id)) element.remove();
+      if (indexes.has(id)) continue;
+      this.#elements.delete(id);
+      this.#previews.forget(element);
+      element.remove();
     }
     let following = this.element.firstChild;
     for (const [index, row] of this.#rows.entries()) {
@@ -169,6 +206,7 @@ export class Tree {
         row.activate();
       };
       if (row.child) showFigures(element, row, row.child);
+      if (row.child && !row.prefix) this.#previews.show(element, row.child, row.revision);
     }
     if (hadFocus && !this.element.contains(document.activeElement)) this.#focus(this.#active);
   }
@@ -208,11 +246,11 @@ export class Tree {
 }
 
 /** @param {Row} row */
-function createRow({ name, depth, child }) {
+function createRow({ name, depth, child, prefix }) {
   const cells = [
     el("span", child ? "mono" : "step", name),
+    el("span", child && !prefix ? "preview" : "count"),
     el("span", "growth"),
-    el("span", "count"),
     el("span", "share"),
   ];
   const element = el("div", { role: "treeitem", ariaLevel: String(depth) }, ...cells);
@@ -222,10 +260,10 @@ function createRow({ name, depth, child }) {
 
 /** @param {HTMLElement} element @param {Row} row @param {TreeChild} child */
 function showFigures(element, { prefix, share }, { usage = {}, growth }) {
-  const [, growthCell, keysCell, sizeCell] = element.children;
+  const [, keysCell, growthCell, sizeCell] = element.children;
   const bytes = usage.keys ? size(usage.bytes) : "deleted";
   setText(growthCell, rate(growth));
-  setText(keysCell, prefix ? plural(usage.keys, "key") : "");
+  if (prefix) setText(keysCell, plural(usage.keys, "key"));
   setText(sizeCell, bytes);
   element.style.setProperty("--share", String(share || 0));
   element.classList.toggle("deleted", !usage.keys);

@@ -1,4 +1,4 @@
-// Shows a value as a tree of protobuf fields, as JSON, as text or in hex.
+// Shows a value as a tree of protobuf fields, as JSON, as text or in hex, and as a one-line preview.
 
 import { call } from "./api.js";
 import { decode, hex, hexEscapes, UNPRINTABLE } from "./bytes.js";
@@ -9,6 +9,15 @@ const FIRST_PART_CHARACTERS = 16_384;
 
 /** Caps JSON indentation. Otherwise the text would grow quadratically with the nesting depth. */
 const MAX_INDENT = 20;
+
+/** More than fits into a row of the tree on a wide screen. */
+const PREVIEW_CHARACTERS = 120;
+
+/** Each coloured token is an element, and too many would freeze the page. Longer parts stay plain. */
+const MAX_COLOURED_CHARACTERS = 65_536;
+
+/** A string, which may be cut off at the end, or a number, true, false or null. */
+const JSON_TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*"?|[\w.+-]+)/;
 
 /**
  * Whether a value is UTF-8 without control characters other than tabs and line ends. Kubernetes'
@@ -42,11 +51,11 @@ export async function valueViewer(value) {
   if (!value) return note("The value is empty.");
   const text = decode(value);
   const [json, tree] = [indentJson(text), await fieldTree(value)];
-  const provider = /^k8s:enc:(\w+:v\d+):/.exec(value)?.[1];
+  const provider = encryptionProvider(value);
   const formats = {
     ...(provider && { Kubernetes: () => el("p", "block", `Encrypted with ${provider}`) }),
     ...(tree && { Fields: () => textBlock(tree) }),
-    ...(json && { JSON: () => textBlock(json) }),
+    ...(json && { JSON: () => jsonBlock(json) }),
     Text: () => textBlock(text),
     Hex: () => textBlock(hexDump(value), "hex"),
   };
@@ -59,6 +68,47 @@ export async function valueViewer(value) {
   );
   choices[0].click();
   return el("div", "stack", el("div", { className: "choices", role: "group", ariaLabel: "Format" }, ...choices), body);
+}
+
+/**
+ * The start of a text on one line. Other values are only described, because their bytes say little.
+ * @param {Bytes} value
+ */
+export function valuePreview(value) {
+  if (!value) return [el("i", {}, "empty")];
+  if (encryptionProvider(value)) return [el("i", {}, "encrypted")];
+  if (!isText(value)) return [el("i", {}, value.startsWith("k8s\0") ? "Kubernetes object" : "binary")];
+
+  const text = decode(value);
+  const json = indentJson(text);
+  const characters = [...(json ? json.replace(/\n */g, " ") : text.replace(/\r?\n/g, "↵"))];
+  const start = characters.slice(0, PREVIEW_CHARACTERS).join("");
+  return [...(json ? colourJson(start) : markEscapes(start)), characters.length > PREVIEW_CHARACTERS && "…"];
+}
+
+/** @param {Bytes} value */
+const encryptionProvider = (value) => /^k8s:enc:(\w+:v\d+):/.exec(value)?.[1];
+
+/** @param {string} json */
+function jsonBlock(json) {
+  let isAtLineStart = true;
+  return textBlock(json, "", (part) => {
+    // A part that begins within a line may begin within a string, which would swap the colours.
+    const isColoured = isAtLineStart && part.length <= MAX_COLOURED_CHARACTERS;
+    isAtLineStart = part.endsWith("\n");
+    return isColoured ? colourJson(part) : markEscapes(part);
+  });
+}
+
+/** @param {string} json A part of the result of `indentJson` that begins outside a string. */
+function colourJson(json) {
+  return json.split(JSON_TOKEN).map((token, index, tokens) => {
+    if (index % 2 === 0) return token;
+    if (!token.startsWith('"')) return el("span", "json-literal", token);
+    const span = el("span", tokens[index + 1].startsWith(":") ? "json-name" : "json-string");
+    for (const node of markEscapes(token)) span.append(node);
+    return span;
+  });
 }
 
 /**
