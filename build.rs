@@ -55,6 +55,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=proto");
 
+    let system = env::var("CARGO_CFG_TARGET_OS")?;
+    if system != "linux" {
+        println!(
+            "cargo::error=stele runs only on Linux, not on {system}; \
+             use a container: see docs/start/containers.md"
+        );
+        return Ok(());
+    }
+
     let out_dir = PathBuf::from(env::var("OUT_DIR")?);
     let public = compile(&PUBLIC)?;
     fs::write(out_dir.join("descriptors.bin"), public.encode_to_vec())?;

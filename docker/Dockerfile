@@ -7,40 +7,59 @@
 # The base images are arguments so that a mirror or a hardened base can stand in
 # for them. The runtime image needs glibc and libstdc++ no older than the build
 # image's.
-ARG BUILD_IMAGE=rust:1-bookworm
+ARG BUILD_IMAGE=rust:1.94-bookworm
 ARG GO_IMAGE=golang:1.26-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
-
-FROM ${BUILD_IMAGE} AS build
+# Cargo's profile: `release`, or `quick`, which builds in less time and memory.
+ARG STELE_PROFILE=release
 # The path of a binary in the build context, such as prebuilt/stele, to use instead of compiling. If
 # you set it, also write the output of scripts/notices.py to NOTICES.
 ARG PREBUILT=
+
+# Stops at once if the builder has too little memory or too old a Rust. This is a separate stage so
+# that both profiles share the layers up to RocksDB.
+FROM ${BUILD_IMAGE} AS check
+ARG PREBUILT
+ARG STELE_PROFILE
+ARG STELE_MEMORY_CHECK
 WORKDIR /src
+COPY Cargo.toml ./
+COPY scripts/apt.sh scripts/check-build.sh scripts/memory.sh scripts/
+RUN [ -n "$PREBUILT" ] || scripts/check-build.sh "$STELE_PROFILE"
+
+FROM ${BUILD_IMAGE} AS build
+ARG PREBUILT
+WORKDIR /src
+# BuildKit runs a stage only if another one copies from it.
+COPY --from=check /src/scripts/apt.sh scripts/
 # Each step copies only the files that it reads, so an edit of the sources recompiles only stele.
 # These are layers and not cache mounts: they work without BuildKit, and architectures and clones
 # cannot mix their results.
-COPY scripts/apt.sh scripts/install-build.sh scripts/
+COPY scripts/install-build.sh scripts/
 RUN [ -n "$PREBUILT" ] || { scripts/install-build.sh && \
     bash -c 'command -v python3 || { source scripts/apt.sh && install_packages python3; }'; }
 
 # RocksDB and the crates are built for an empty program.
 COPY .cargo .cargo
 COPY Cargo.toml Cargo.lock ./
-COPY scripts/build-rocksdb.sh scripts/cargo.sh scripts/configure-cargo.sh scripts/
+COPY scripts/build-rocksdb.sh scripts/cargo.sh scripts/configure-cargo.sh scripts/memory.sh scripts/
+# Compilers that run at once. By default, as many as cores and memory allow.
+ARG STELE_JOBS
 RUN [ -n "$PREBUILT" ] || { mkdir src && touch src/lib.rs && \
     echo 'fn main() {}' | tee build.rs >src/main.rs && \
     scripts/configure-cargo.sh; }
+ARG STELE_PROFILE
 # Cargo would keep the empty program if the real sources are older, so clean it away.
-RUN [ -n "$PREBUILT" ] || { scripts/cargo.sh build --release --locked --lib && \
-    scripts/cargo.sh clean --release --locked --package stele && \
+RUN [ -n "$PREBUILT" ] || { scripts/cargo.sh build --profile "$STELE_PROFILE" --locked --lib && \
+    scripts/cargo.sh clean --profile "$STELE_PROFILE" --locked --package stele && \
     rm -r build.rs src; }
 
-COPY Makefile build.rs ./
+COPY build.rs ./
 COPY proto proto
 COPY src src
 # The commit that `stele --version` prints.
 ARG STELE_GIT_SHA
-RUN [ -n "$PREBUILT" ] || make server
+RUN [ -n "$PREBUILT" ] || scripts/cargo.sh build --profile "$STELE_PROFILE" --locked --bin stele
 
 COPY . .
 # Strip the debug information, which is most of the binary's size. The other names are hard links,
@@ -49,7 +68,7 @@ RUN mkdir /out /licences && \
     if [ -n "$PREBUILT" ]; then \
         install -m 0755 "$PREBUILT" /out/stele; \
     else \
-        strip --strip-debug -o /out/stele target/release/stele && \
+        strip --strip-debug -o /out/stele "target/$STELE_PROFILE/stele" && \
         scripts/notices.py >NOTICES; \
     fi && \
     cp LICENSE /licences/ && \
@@ -65,6 +84,9 @@ RUN mkdir /out /licences && \
 FROM ${GO_IMAGE} AS tools
 ARG PREBUILT_ETCDCTL=
 WORKDIR /src
+# This copy makes BuildKit wait for stele, whose compilers may take all the memory. For the same
+# reason, `-p` limits Go's compilers.
+COPY --from=build /licences/LICENSE /tmp/
 COPY ${PREBUILT_ETCDCTL:-tests/reference} ./
 RUN mkdir -p /out /licences /certificates && \
     if [ -e /etc/ssl/certs/ca-certificates.crt ]; then \
@@ -75,7 +97,7 @@ RUN mkdir -p /out /licences /certificates && \
     if [ -n "$PREBUILT_ETCDCTL" ]; then \
         install -m 0755 "${PREBUILT_ETCDCTL##*/}" /out/etcdctl; \
     else \
-        CGO_ENABLED=0 go build -mod=readonly -trimpath -ldflags '-s -w' \
+        CGO_ENABLED=0 go build -p 4 -mod=readonly -trimpath -ldflags '-s -w' \
             -o /out/etcdctl go.etcd.io/etcd/etcdctl/v3 && \
         go list -deps -f '{{with .Module}}{{.Dir}}{{end}}' go.etcd.io/etcd/etcdctl/v3 >/tmp/modules && \
         find $(sort -u /tmp/modules) -maxdepth 1 -type f \( -iname 'licen[cs]e*' -o -iname 'notice*' \) \

@@ -23,5 +23,5 @@ install_packages() {
         apt-get -o Acquire::Retries=3 install --yes --quiet --no-install-recommends "$@" >&2 </dev/null
 }
 
-# version_at_least HAVE WANT: compares two dotted version numbers, such as 1.89.
+# version_at_least HAVE WANT: compares two dotted version numbers, such as 1.94.
 version_at_least() { [[ $(printf '%s\n' "$2" "$1" | sort --version-sort | head -n 1) == "$2" ]]; }

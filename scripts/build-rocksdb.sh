@@ -6,14 +6,16 @@
 # same headers. This script combines many files into each compilation unit, like `make unity.a`.
 #
 #   STELE_CACHE   where the library is kept (default: ~/.cache/stele)
-#   STELE_JOBS    compilers that run at once (default: as many as cores and memory allow)
+#   STELE_JOBS    compilers that run at once (default: as many as cores, memory and
+#                 CARGO_BUILD_JOBS allow)
 #   CXX, AR, CXXFLAGS
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source scripts/memory.sh
 
 # With fewer units, the build takes less CPU time, but each compiler needs more memory.
 UNITS=8
-UNIT_MEMORY_KB=1500000
+UNIT_MIB=1500
 # Optional parts that stele never calls. A call to one of them fails at link time.
 UNUSED='^(tools/|test_util/transaction|table/sst_file_dumper|db/(experimental|repair)|utilities/('
 UNUSED+='agg_merge|backup|blob_db|cache_dump|cassandra|debug|env_mirror|fault_injection|'
@@ -73,15 +75,15 @@ write_units() {
     echo '#include "build_version.cc"' >>"$work/$UNITS.cc"
 }
 
-default_jobs() {
-    local cores fitting
-    cores=$(nproc)
-    fitting=$(($(awk '/^MemAvailable/ { print $2 }' /proc/meminfo) / UNIT_MEMORY_KB))
-    echo $((fitting < 1 ? 1 : fitting < cores ? fitting : cores))
-}
-
 build() {
-    local lz4 zstd jobs=${STELE_JOBS:-$(default_jobs)}
+    local lz4 zstd jobs
+    jobs=$(job_limit $UNIT_MIB $UNIT_MIB)
+    jobs=${jobs:-$(nproc)}
+    # Cargo's number only lowers ours, because it was chosen for much smaller compilers.
+    if [[ -z ${STELE_JOBS:-} && ${CARGO_BUILD_JOBS:-} =~ ^[1-9][0-9]*$ ]] && ((CARGO_BUILD_JOBS < jobs)); then
+        jobs=$CARGO_BUILD_JOBS
+    fi
+
     cargo metadata --locked --format-version 1 \
         --filter-platform "$(rustc --print host-tuple)" >"$work/metadata.json"
     crate=$(crate_folder librocksdb-sys)

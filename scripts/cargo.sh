@@ -1,7 +1,14 @@
 #!/usr/bin/env bash
 # Runs cargo with the RocksDB library that build-rocksdb.sh builds. All profiles and target folders
 # share that library. Set ROCKSDB_LIB_DIR to link a different one.
+#
+# Cargo gets only as many jobs as the memory allows, unless CARGO_BUILD_JOBS or STELE_JOBS is set.
 set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/memory.sh"
+
+# A further job is the compiler of a dependency, or one more of rustc's optimising threads.
+JOB_MIB=400
+
 if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
     ROCKSDB_LIB_DIR=$("$(dirname "${BASH_SOURCE[0]}")/build-rocksdb.sh")
     export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
@@ -12,4 +19,15 @@ export MAKEFLAGS="${MAKEFLAGS:-} STATIC_LIBS=lib/libjemalloc_pic.a C_SYMS= CC_MM
 export CFLAGS="-g0 ${CFLAGS:-}"
 # raft-proto's build fails if PROTOC names anything but protoc 3. Without it, it has a bundled one.
 unset PROTOC
+
+if [[ -z ${CARGO_BUILD_JOBS:-} ]]; then
+    case " $* " in
+    # With a second job, these compile the crate twice at once: with and without its unit tests.
+    ' test '* | *' --all-targets '*) first_mib=$((2 * $(compiler_mib quick))) ;;
+    *' --release '* | *' --profile release '*) first_mib=$(compiler_mib release) ;;
+    *) first_mib=$(compiler_mib quick) ;;
+    esac
+    jobs=$(job_limit "$first_mib" $JOB_MIB)
+    [[ -z $jobs ]] || export CARGO_BUILD_JOBS=$jobs
+fi
 exec cargo "$@"

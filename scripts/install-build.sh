@@ -4,9 +4,6 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/apt.sh"
 
-# Must match rust-version in Cargo.toml.
-RUST_VERSION=1.89
-
 packages=()
 command -v c++ >/dev/null && command -v cc >/dev/null || packages+=(g++)
 command -v make >/dev/null || packages+=(make)
@@ -29,17 +26,8 @@ Missing here, by Debian's names: ${packages[*]}
   openSUSE:      zypper install gcc-c++ make clang-devel
   Arch:          pacman -S gcc make clang
 If libclang is installed already, set LIBCLANG_PATH to the folder that contains libclang.so.
+On Fedora 42 and later, "make test" also needs the package util-linux-script.
 END
     exit 1
 fi
 install_packages "${packages[@]}"
-
-if ! command -v cargo >/dev/null; then
-    echo "There is no Rust here: install Rust $RUST_VERSION or later with rustup (https://rustup.rs)." >&2
-    exit 1
-fi
-have=$(rustc --version | cut -d ' ' -f 2)
-if ! version_at_least "${have%%-*}" "$RUST_VERSION"; then
-    echo "rustc $have is too old: $RUST_VERSION or later is needed. Install it with rustup (https://rustup.rs)." >&2
-    exit 1
-fi
