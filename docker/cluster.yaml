@@ -1,8 +1,9 @@
 # Three members on ports 2379, 22379 and 32379, each with its data in a named volume.
 #
-#   export ETCD_INITIAL_CLUSTER_STATE=auto    # recommended; see below
 #   docker compose -f docker/cluster.yaml up
 #   etcdctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status --cluster -w table
+#
+# These members start as etcd's do. We recommend cluster-auto.yaml, which adds automatic replacement.
 #
 # The volumes are named after the project. To start a separate cluster, export COMPOSE_PROJECT_NAME.
 #

@@ -89,7 +89,7 @@ make_base_image() {
     tar --directory "$scratch/root" --create . | docker import - "$BASE" >/dev/null
 }
 
-# Adds this machine's Rust, Go and CA certificates to the base, as a substitute for rust:1-bookworm.
+# Adds this machine's Rust, Go and CA certificates to the base, as a substitute for Rust's image.
 make_toolchain_image() {
     docker image inspect "$TOOLCHAIN" >/dev/null 2>&1 && return
     local context=$scratch/toolchain
@@ -110,8 +110,8 @@ DOCKERFILE
 # Builds what the README's command would build.
 compile_image() {
     local command
-    command=$(grep '^docker compose .* up$' README.md)
-    bash -ec "${command% up} build"
+    command=$(grep '^docker compose .* up' README.md)
+    bash -ec "${command%% up*} build"
 }
 
 if $local; then

@@ -1,7 +1,8 @@
 # Where the compose files get stele's image if Docker does not have it yet. The default image `stele`
 # is built from this clone. An image named by STELE_IMAGE is pulled, and built if the pull fails.
 #
-# BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
+# BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images. These files are for
+# trying and testing, so they build the quick profile. STELE_PROFILE=release builds what `docker build` does.
 services:
   # For one service of a project. Several builds of one tag can fail with "already exists".
   build:
@@ -11,9 +12,13 @@ services:
       context: ../..
       dockerfile: docker/Dockerfile
       args:
-        BUILD_IMAGE: ${BUILD_IMAGE:-rust:1-bookworm}
+        BUILD_IMAGE: ${BUILD_IMAGE:-rust:1.94-bookworm}
         GO_IMAGE: ${GO_IMAGE:-golang:1.26-bookworm}
         RUNTIME_IMAGE: ${RUNTIME_IMAGE:-debian:bookworm-slim}
+        STELE_PROFILE: ${STELE_PROFILE:-quick}
+        # Passed on from your shell.
+        STELE_JOBS:
+        STELE_MEMORY_CHECK:
 
   # For the other services.
   reuse:

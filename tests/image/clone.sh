@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs the README's Compose command in a checkout of git's index, made as on Windows. Then checks that
-# every compose file builds a missing image once. A short Dockerfile stands in for the compilation.
+# Runs the README's Compose command in a checkout of git's index, made as on Windows. It must end with
+# three healthy members and no warning. Then checks that every compose file builds a missing image once.
+# A short Dockerfile stands in for the compilation.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
@@ -8,8 +9,11 @@ git -c core.autocrlf=true checkout-index --all --prefix "$scratch/clone/"
 cd "$scratch/clone"
 expect 'files with CRLF' '' "$(grep -rlI $'\r$' Makefile docker proto scripts src)"
 
-printf 'FROM %s\nCOPY docker/entry /usr/local/bin/\n' "$STELE_IMAGE" >docker/Dockerfile
-unset STELE_IMAGE
+expect 'the profile of docker build' release "$(sed -n 's/^ARG STELE_PROFILE=//p' docker/Dockerfile)"
+# The real arguments stay, because Docker warns of one that the Dockerfile does not declare.
+arguments=$(grep '^ARG ' docker/Dockerfile | cut -d = -f 1 | sort -u)
+printf 'FROM %s\n%s\nCOPY docker/entry /usr/local/bin/\n' "$STELE_IMAGE" "$arguments" >docker/Dockerfile
+unset STELE_IMAGE STELE_PROFILE ETCD_INITIAL_CLUSTER_STATE
 # Rename the default image, because the user may have one.
 image=stele-test-clone
 mapfile -t files < <(grep -l STELE_IMAGE docker/*.yaml docker/compose/*.yaml)
@@ -21,17 +25,38 @@ before_finish() {
 
 yaml=docker/cluster.yaml
 command=$(grep '^docker compose ' README.md)
-bash -ec "$command --detach" 2>&1 | tee "$scratch/output"
+# Compose 1 has no --wait.
+if is_compose_1; then command=${command/--wait/--detach}; fi
+# Without buildx, Compose warns of this machine's Docker, whatever the files say.
+docker buildx version &>/dev/null || export DOCKER_BUILDKIT=0
+timeout 300 bash -ec "$command" 2>&1 | tee "$scratch/output"
 expect 'pulls' '' "$(grep -i pull "$scratch/output")"
 expect 'builds' 1 "$(grep --count -E 'Successfully tagged|naming to .* done' "$scratch/output")"
-for member in stele1 stele2 stele3; do wait_until_healthy "$(compose ps -q $member)"; done
+# Compose 1 announces every build as a warning.
+expect "Compose's warnings" '' "$(grep -i warn "$scratch/output" | grep -v 'did not already exist')"
+for member in stele1 stele2 stele3; do
+    container=$(compose ps -q $member)
+    if is_compose_1; then wait_until_healthy "$container"; fi
+    expect "health of $member" healthy "$(docker inspect --format '{{.State.Health.Status}}' "$container")"
+    expect "state of $member" auto "$(docker exec "$container" printenv ETCD_INITIAL_CLUSTER_STATE)"
+done
 expect put OK "$(etcdctl put greeting hello)"
+expect voters 3 "$(etcdctl member list | grep --count ', started, .*, false$')"
+compose logs --no-color >"$scratch/logs"
+grep -q '"level":"info"' "$scratch/logs"
+expect "stele's warnings" '' "$(grep -E '"level":"(warn|error|fatal)"' "$scratch/logs")"
 
 # services_with FILE SETTING: prints their number.
 services_with() { docker compose -f "$1" config | grep --count "^    $2\$"; }
+expect 'the release profile' 1 "$(STELE_PROFILE=release services_with $yaml '    STELE_PROFILE: release')"
+expect 'the state in cluster.yaml' 3 "$(services_with $yaml '  ETCD_INITIAL_CLUSTER_STATE: new')"
+expect 'the variable overrides auto' 3 \
+    "$(ETCD_INITIAL_CLUSTER_STATE=new services_with docker/cluster-auto.yaml '  ETCD_INITIAL_CLUSTER_STATE: new')"
+files+=(docker/cluster-auto.yaml)
 is_compose_1 || files+=(compose.yaml)
 for file in "${files[@]}"; do
     expect "services that build, $file" 1 "$(services_with "$file" "  context: $PWD")"
+    expect "the quick profile, $file" 1 "$(services_with "$file" '    STELE_PROFILE: quick')"
     # Compose 1 has no pull policies.
     is_compose_1 && continue
     expect "the default image is never pulled, $file" \

@@ -33,10 +33,11 @@ expect put OK "$(etcdctl put greeting hello)"
 for number in 1 2 3; do lose_member $number; done
 compose down --volumes
 
-# A cluster that was founded without `auto` turns it on.
+# A cluster that was founded without `auto` turns it on with the other file.
 up new
 expect put OK "$(etcdctl put greeting hello)"
-up auto
+docker compose -f docker/cluster-auto.yaml up -d --no-build
+in_time 'three voters serve, with cluster-auto.yaml' is_whole
 lose_member 1
 compose down --volumes
 yaml=
