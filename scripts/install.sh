@@ -30,4 +30,19 @@ write lib/systemd/system/stele.service <<<"${unit//\/usr\/local/"$prefix"}"
 install -D -m 0644 -t "$root/share/doc/stele" "$repository"/{LICENSE,*.md}
 # The folders keep their places, so that the manual's links work.
 manual=$(realpath "$root/share/doc/stele")
-(cd "$repository" && cp -r --parents --no-preserve=mode docs proto examples docker/monitoring "$manual")
+cd "$repository"
+cp -r --parents --no-preserve=mode docs proto examples docker/monitoring "$manual"
+
+# The pages also link to single files in other folders, and some of those files are pages too.
+mapfile -t pages < <(find ./*.md docs examples -name '*.md')
+declare -A copied
+for ((next = 0; next < ${#pages[@]}; next++)); do
+    page=${pages[next]}
+    while read -r file; do
+        [[ -f $file && ! $file =~ ^(\.\.|docs|examples)/ && -z ${copied[$file]:-} ]] || continue
+        copied[$file]=yes
+        install -D -m 0644 "$file" "$manual/$file"
+        [[ $file != *.md ]] || pages+=("./$file")
+    done < <(grep -oE '\]\([^)#]+' "$page" | sed "s|^](|${page%/*}/|" |
+        xargs --no-run-if-empty --delimiter '\n' realpath -m --relative-to .)
+done

@@ -27,6 +27,7 @@ for file in lib/systemd/system/stele.service share/{doc/stele/LICENSE,zsh/site-f
     share/bash-completion/completions/stele share/man/man1/stele{,-snapshot-restore}.1; do
     [[ -s $scratch/$file ]]
 done
+"$repository/tests/package/links.py" "$scratch/share/doc/stele"
 pass "the archive"
 
 if [[ $(uname -m) == x86_64 ]]; then
@@ -53,6 +54,7 @@ pass "notices and SBOM"
 dpkg-deb --extract "$deb" "$scratch/deb"
 grep -qx ExecStart=/usr/bin/stele "$scratch/deb/usr/lib/systemd/system/stele.service"
 [[ -s $scratch/deb/usr/share/doc/stele/docs/operate/backup.md ]]
+"$repository/tests/package/links.py" "$scratch/deb/usr/share/doc/stele"
 pass "the .deb"
 
 # Install into an empty root, before and after a package that has the path of Debian's etcdctl.
