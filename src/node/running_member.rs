@@ -100,6 +100,14 @@ impl RunningMember {
         });
         let (outgoing, incoming) = opening.await?.map_err(StartError::Transfer)?;
 
+        let filling = tokio::task::spawn_blocking({
+            let disks = settings::disks(config, &data_dir);
+            let log_reserve = data_dir.reserves().separate_log.clone();
+            let engine = engine.clone();
+            move || disks.fill_reserves(&engine, log_reserve)
+        });
+        filling.await?;
+
         let transport = PeerTransport::new(
             settings::transport(config, identity),
             inbox,

@@ -4,6 +4,7 @@ use crate::api::rpc;
 use crate::cluster::chores::auto_compact;
 use crate::cluster::consensus::{self};
 use crate::cluster::peers::{PeerInquiry, transfer, transport};
+use crate::cluster::space::Disks;
 use crate::config::{AuthToken, AutoCompaction, Config};
 use crate::formats::entries::EntryDecoder;
 use crate::formats::import;
@@ -100,6 +101,14 @@ pub(super) fn transport(config: &Config, identity: Identity) -> transport::Trans
 
 pub(super) fn inquiry(config: &Config) -> PeerInquiry {
     PeerInquiry::new(config.peer_tls.dial.as_ref(), config.peer_local_address)
+}
+
+pub(super) fn disks(config: &Config, data_dir: &DataDir) -> Disks {
+    Disks {
+        snap_dir: data_dir.snap_dir(),
+        wal_dir: data_dir.wal_dir(config.wal_dir.as_deref()),
+        reserve: config.disk_reserve,
+    }
 }
 
 pub(super) fn transfer(data_dir: &DataDir, identity: Identity) -> transfer::TransferSettings {

@@ -259,9 +259,22 @@ async fn root_may_use_the_reserved_blocks_of_ext4() {
         "mounting ext4 needs root and a loop device"
     );
     let volume = Volume::with_reserved_blocks(600, 40);
-    volume.occupy(volume.free_mib() + 10);
+    volume.occupy(volume.free_mib() - 5);
+    let settings = || Settings::new(Program::Stele).argument(&volume.flag());
+
+    // In about half of all first starts, the first measurement falls into a flush.
+    for _ in 0..10 {
+        volume.occupy(1);
+        let mut server = Server::start(settings()).await;
+        server.client().put_bystander().await.unwrap();
+        server.stop().await;
+        let log = std::fs::read_to_string(server.log_path()).unwrap();
+        assert!(!log.contains("nearly full"), "{log}");
+        std::fs::remove_dir_all(volume.path("data")).unwrap();
+    }
+
     assert_eq!(volume.free_mib(), 0);
-    let server = Server::start(Settings::new(Program::Stele).argument(&volume.flag())).await;
+    let server = Server::start(settings()).await;
     let client = server.client();
     for number in 0..(40 << 20) / WRITE_BYTES {
         client.write(number, LARGE).await.unwrap();

@@ -50,6 +50,12 @@ pub(super) struct DiskSpace {
 }
 
 impl Disks {
+    /// Call this before raft starts. No reserve grows during a flush, so the keeper could otherwise take
+    /// one that was never filled for a spent one. The keeper repeats a failed refill, and logs it.
+    pub(crate) fn fill_reserves(&self, engine: &Engine, log_reserve: Option<Arc<SpaceReserve>>) {
+        self.refill(engine, log_reserve, 0);
+    }
+
     /// Refills the store's disk, and then the raft log's if that is another one. The end of a lease
     /// cannot be refused, so its `expiry_bytes` count as pending writes.
     pub(super) fn refill(

@@ -18,7 +18,7 @@ use crate::api::rpc::LocalPeerCalls;
 use crate::cluster::chores::{
     auto_compact, check_hash, checkpoint_leases, cluster_version, expire_leases, promote_learners,
 };
-use crate::cluster::space::{Disks, SpaceKeeper, collect_garbage};
+use crate::cluster::space::{SpaceKeeper, collect_garbage};
 use crate::config::Config;
 
 /// The running chores and their supervisor.
@@ -134,12 +134,8 @@ impl Chores {
 
 /// Starts the chores that watch the disk space, and that free or keep files.
 fn spawn_disk_chores(running: &mut JoinSet<()>, config: &Config, member: &RunningMember) {
-    let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
-    let disks = Disks {
-        snap_dir: member.data_dir.snap_dir(),
-        wal_dir: wal_dir.clone(),
-        reserve: config.disk_reserve,
-    };
+    let disks = settings::disks(config, &member.data_dir);
+    let wal_dir = disks.wal_dir.clone();
     let limit = member.limit.clone();
     let log_reserve = member.data_dir.reserves().separate_log.clone();
     let keeper = SpaceKeeper::of(limit.clone(), disks, log_reserve, config.compact_when_full);
