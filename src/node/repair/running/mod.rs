@@ -162,7 +162,8 @@ impl Repairer {
         }
 
         let is_fetched = self.fetcher.fetch(&source, &mut self.retries).await;
-        if !is_fetched {
+        // A volume may have been mounted during the transfer, and a restart would open that one.
+        if !is_fetched || replaced_path(&self.location).await.is_some() {
             return Ok(AfterRepair::KeepRunning);
         }
         fetched.send_replace(Some(hold));
