@@ -133,6 +133,29 @@ fn giving_up_can_be_allowed_but_a_double_count_still_fails() {
 }
 
 #[test]
+fn the_names_of_keys_do_not_decide_whether_a_client_gave_up() {
+    let resigning = r#"resign() { printf 'value("/leader") = "me"\n\ndel /leader\n\n\n' | "$STELE" txn; }
+        trap resign EXIT; "$STELE" put /leader me --if-mod-revision 0"#;
+    let billing = r#""$STELE" get /price || { "$STELE" put /bill 0; exit 1; }"#;
+    let registering = r#""$STELE" lease grant 60 || { "$STELE" put /app/service up; exit 1; }"#;
+    let popping = r#"pop() { printf '\ndel %s\n\n\n' "$1" | "$STELE" txn; }
+        pop /first || { pop /second; exit 1; }"#;
+    for (script, prefix, has_given_up) in [
+        (resigning, "", true),
+        (billing, "", false),
+        (billing, " --prefix /price", true),
+        (registering, "", false),
+        (popping, "", false),
+    ] {
+        let options = format!("--actions error --allow-give-up{prefix}");
+        let report = explore(&Sandbox::new(), &options, script);
+        let list = if has_given_up { "gave_up" } else { "failures" };
+        assert!(report[list][0].is_object(), "{script}: {report:#}");
+        assert_eq!(report["passed"], has_given_up, "{script}: {report:#}");
+    }
+}
+
+#[test]
 fn a_passing_search_remarks_on_blind_puts_and_on_pages_without_a_revision() {
     let script = r#"s() { "$STELE" "$@"; }
         s put /a/1 x; s put /a/2 x; s put /b/1 x; s put /b/2 x

@@ -66,6 +66,7 @@ pub(crate) struct InterceptedCall<'a> {
     is_write: bool,
     is_read: bool,
     is_serializable: bool,
+    is_deleting_txn: bool,
     /// Whether it is a call of the lock or the election service.
     is_contender: bool,
     ranges: Ranges,
@@ -156,6 +157,7 @@ impl<'a> InterceptedCall<'a> {
             is_read: READS.contains(&method) || is_read_txn,
             is_serializable: range.is_some_and(|range| range.serializable)
                 || (is_read_txn && txn.is_some_and(txn::is_serializable)),
+            is_deleting_txn: txn.is_some_and(|txn| txn::has_write(txn) && !txn::has_put(txn)),
             is_contender: package != ETCD_PACKAGES[0],
             past_revision: requested_revision
                 .filter(|requested| (1..=revision + 1).contains(requested)),
@@ -286,6 +288,7 @@ impl<'a> InterceptedCall<'a> {
                 .collect(),
             ttl_seconds: grant.map_or(0, |grant| grant.ttl),
             key_uses: std::mem::take(&mut self.key_uses),
+            is_deleting_txn: self.is_deleting_txn,
             has_more: range.is_some_and(|range| range.more),
         };
         self.injector.rules.lock().journal.write(&JournalLine::End {

@@ -44,6 +44,8 @@ pub(crate) struct CallEnd {
     pub(crate) ttl_seconds: i64,
     /// Empty if the call or its compare has failed.
     pub(crate) key_uses: Vec<KeyUse>,
+    /// Whether it is a transaction whose only writes are deletions, as Go's `Election.Resign` is.
+    pub(crate) is_deleting_txn: bool,
     /// Whether a limit has cut its list short.
     pub(crate) has_more: bool,
 }

@@ -1,10 +1,13 @@
 //! A failed run: its faults in words, and what the client did after them.
+//!
+//! A client *went on* if it repeated the call that was hit, or used any key other than to delete it.
+//! The names of the keys play no part, except that the user's `--prefix` selects the calls.
 
 use serde::Serialize;
 
 use super::runs::CommandRun;
 use crate::api::rpc::faults::key_uses::KeyUse;
-use crate::api::rpc::faults::place::{ALL_KEYS, EVENT, FaultPlace, KEEP_ALIVE};
+use crate::api::rpc::faults::place::{EVENT, FaultPlace, KEEP_ALIVE};
 use crate::api::rpc::faults::{FaultAction, PLANNED_DELAY};
 use crate::cli::dev::record::{RecordedCall, RunRecord};
 
@@ -38,7 +41,7 @@ pub(super) struct Finding {
     pub(super) behaviour: Behaviour,
     /// The address of the connection that the last fault hit.
     pub(super) connection: Option<String>,
-    /// The next calls of that connection. If it made none, those of the other connections.
+    /// The next calls of that connection. If it only cleaned up, those of all connections.
     pub(super) next_calls: Vec<String>,
     pub(super) is_same_connection: bool,
     pub(super) output: String,
@@ -47,7 +50,13 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    pub(super) fn of(plan: &[FaultPlace], run: &CommandRun, number: RunNumber) -> Finding {
+    /// Only the calls within `prefix` count.
+    pub(super) fn of(
+        plan: &[FaultPlace],
+        run: &CommandRun,
+        number: RunNumber,
+        prefix: &str,
+    ) -> Finding {
         // The faults of a pair can hit in either order.
         let mut hits: Vec<_> = run.record.hits.iter().collect();
         hits.sort_by_key(|(_, call)| **call);
@@ -55,12 +64,12 @@ impl Finding {
             .into_iter()
             .map(|(position, _)| plan[*position].clone())
             .collect();
-        let aftermath = Aftermath::of(&run.record);
+        let aftermath = Aftermath::of(&run.record, prefix);
         let mut went_on = false;
         let mut next = Vec::new();
         if let Some(aftermath) = &aftermath {
-            went_on = aftermath.has_more_work() || aftermath.showed_no_error(&plan);
-            next = aftermath.next_calls(went_on);
+            went_on = aftermath.went_on(&plan);
+            next = aftermath.next_calls();
         }
         let connection = aftermath.map(|aftermath| aftermath.hit.client.clone());
         let is_same_connection = next
@@ -116,25 +125,50 @@ struct Aftermath<'a> {
 }
 
 impl<'a> Aftermath<'a> {
-    fn of(record: &'a RunRecord) -> Option<Aftermath<'a>> {
+    fn of(record: &'a RunRecord, prefix: &str) -> Option<Aftermath<'a>> {
         let position = *record.hits.values().max()?;
         let (hit, later) = record.calls.get(position..)?.split_first()?;
         let is_own_decision =
             |call: &&RecordedCall| ![EVENT, KEEP_ALIVE].contains(&call.method.as_str());
-        let later = later.iter().filter(is_own_decision).collect();
+        let later = later
+            .iter()
+            .filter(is_own_decision)
+            .filter(|call| call.key.starts_with(prefix))
+            .collect();
         Some(Aftermath { hit, later })
+    }
+
+    fn went_on(&self, plan: &[FaultPlace]) -> bool {
+        if !self.showed_no_error(plan) {
+            return self.has_more_work();
+        }
+
+        // A lost lease first shows in the next fenced write, so the client may still give up there.
+        match self.later.split_first() {
+            Some((next, later)) if next.end.result == "compare failed" && !is_cleanup(next) => {
+                let later = later.to_vec();
+                Aftermath { hit: next, later }.has_more_work()
+            }
+            _ => true,
+        }
     }
 
     /// Any connection counts, because a client with a pool may retry on another one.
     fn has_more_work(&self) -> bool {
-        self.later.iter().any(|call| {
-            // Many tests delete the same range before and after their work.
-            let is_teardown = matches!(call.end.key_uses[..], [KeyUse::DeleteMany(_)]);
-            let is_retry =
-                call.method == self.hit.method && call.key == self.hit.key && !is_teardown;
-            let is_cleanup = CLEANUP.contains(&call.method.as_str()) && !is_retry;
-            is_related(self.hit, call) && !is_cleanup
-        })
+        let uses_a_key = |call: &RecordedCall| !call.key.is_empty() && !is_cleanup(call);
+        self.later
+            .iter()
+            .any(|call| uses_a_key(call) || self.is_retry(call))
+    }
+
+    fn is_retry(&self, call: &RecordedCall) -> bool {
+        // Many tests delete the same range before and after their work.
+        let is_teardown = matches!(call.end.key_uses[..], [KeyUse::DeleteMany(_)]);
+        let is_same_kind =
+            call.method == self.hit.method && is_cleanup(call) == is_cleanup(self.hit);
+        // A queue's consumer repeats its deletion on the next key.
+        let is_same_work = call.key == self.hit.key || call.end.is_deleting_txn;
+        is_same_kind && is_same_work && !is_teardown
     }
 
     /// Whether the last fault left the client without an error at which it could give up.
@@ -145,13 +179,13 @@ impl<'a> Aftermath<'a> {
         matches!(action, Some(Conflict | Delay | LoseLease)) && has_succeeded
     }
 
-    fn next_calls(&self, only_related: bool) -> Vec<&'a RecordedCall> {
+    fn next_calls(&self) -> Vec<&'a RecordedCall> {
         let mut calls = self.later.clone();
-        if only_related {
-            calls.retain(|call| is_related(self.hit, call));
-        }
         let is_same_connection = |call: &&RecordedCall| call.client == self.hit.client;
-        if calls.iter().any(is_same_connection) {
+        if calls
+            .iter()
+            .any(|call| is_same_connection(call) && !is_cleanup(call))
+        {
             calls.retain(is_same_connection);
         }
         calls
@@ -166,19 +200,8 @@ fn describe(call: &RecordedCall) -> String {
     }
 }
 
-/// Whether a call is about the same thing as the one that was hit, and not of another test.
-pub(super) fn is_related(hit: &RecordedCall, call: &RecordedCall) -> bool {
-    if hit.key.is_empty() || call.key.is_empty() {
-        return hit.method == call.method;
-    }
-    let is_near = |left: &str, right: &str| {
-        let prefix = left
-            .rfind('/')
-            .filter(|slash| *slash > 0)
-            .map_or(left, |slash| &left[..=slash]);
-        left == ALL_KEYS || right.starts_with(prefix)
-    };
-    is_near(&hit.key, &call.key) || is_near(&call.key, &hit.key)
+fn is_cleanup(call: &RecordedCall) -> bool {
+    CLEANUP.contains(&call.method.as_str()) || call.end.is_deleting_txn
 }
 
 fn sentence(place: &FaultPlace) -> String {
@@ -229,6 +252,38 @@ mod tests {
     use crate::api::rpc::faults::journal::CallEnd;
 
     #[test]
+    fn after_a_silent_fault_a_client_may_give_up_at_its_fenced_write() {
+        let plan = [FaultPlace {
+            action: FaultAction::LoseLease,
+            method: "Range".to_owned(),
+            pattern: "/leader".to_owned(),
+            number: 1,
+        }];
+        let call = |(method, result): &(&str, &str)| RecordedCall {
+            method: method.to_string(),
+            key: "/leader".to_owned(),
+            client: "ann".to_owned(),
+            end: CallEnd {
+                result: result.to_string(),
+                ..CallEnd::default()
+            },
+        };
+        let fenced = ("Txn", "compare failed");
+        for (later, went_on) in [
+            ([fenced, ("DeleteRange", "")], false),
+            ([fenced, ("Put", "")], true),
+            ([("Put", ""), fenced], true),
+        ] {
+            let calls: Vec<_> = later.iter().map(call).collect();
+            let aftermath = Aftermath {
+                hit: &call(&("Range", "")),
+                later: calls.iter().collect(),
+            };
+            assert_eq!(aftermath.went_on(&plan), went_on, "{later:?}");
+        }
+    }
+
+    #[test]
     fn the_next_calls_are_those_of_the_connection_that_was_hit() {
         let call = |client: &str, method: &str| RecordedCall {
             method: method.to_owned(),
@@ -239,7 +294,7 @@ mod tests {
         let mut record = RunRecord::default();
         record.calls = vec![call("ann", "Txn"), call("bob", "Put"), call("ann", "Range")];
         record.hits.insert(0, 0);
-        let next = Aftermath::of(&record).unwrap().next_calls(true);
+        let next = Aftermath::of(&record, "").unwrap().next_calls();
         let shown: Vec<String> = next.into_iter().map(describe).collect();
         assert_eq!(shown, ["Range /a/n"]);
     }

@@ -122,7 +122,8 @@ impl Search {
                 ""
             };
             let run_number = RunNumber { number, total };
-            let finding = (!run.has_passed()).then(|| Finding::of(&plan, &run, run_number));
+            let finding = (!run.has_passed())
+                .then(|| Finding::of(&plan, &run, run_number, &options.prefix_text()));
             let has_given_up = finding.as_ref().is_some_and(Finding::has_given_up);
             let is_allowed = has_given_up && options.allow_give_up;
             let verdict = if is_allowed {
@@ -140,7 +141,8 @@ impl Search {
             if is_allowed {
                 self.report.gave_up.extend(finding);
             } else if let Some(finding) = finding {
-                self.examine(runner, finding).await?;
+                self.examine(runner, finding, &options.prefix_text())
+                    .await?;
             } else if let [first] = &plan[..]
                 && let Some(call) = run.record.hits.get(&0)
             {
@@ -161,6 +163,7 @@ impl Search {
         &mut self,
         runner: &mut Runner<'_, '_>,
         finding: Finding,
+        prefix: &str,
     ) -> Result<(), Failure> {
         self.report.findings.push(finding);
         let finding = self.report.findings.last_mut().expect("it was just added");
@@ -168,7 +171,7 @@ impl Search {
         if let [_, second] = &finding.plan[..] {
             let shorter = [second.clone()];
             let run = runner.run(&shorter).await?;
-            let reduced = Finding::of(&shorter, &run, finding.run);
+            let reduced = Finding::of(&shorter, &run, finding.run, prefix);
             // A client that gives up at the second fault alone says nothing about the pair.
             let is_milder = reduced.has_given_up() && !finding.has_given_up();
             if !run.has_passed() && !run.record.hits.is_empty() && !is_milder {

@@ -3,10 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 
-use super::finding::is_related;
 use super::patterns::KeyPatterns;
 use crate::api::rpc::faults::FaultAction;
-use crate::api::rpc::faults::place::{EVENT, FaultPlace, key_matches};
+use crate::api::rpc::faults::place::{ALL_KEYS, EVENT, FaultPlace, key_matches};
 use crate::cli::dev::options::DevOptions;
 use crate::cli::dev::record::RecordedCall;
 
@@ -120,4 +119,20 @@ fn increment<T: Eq + Hash>(counts: &mut HashMap<T, u64>, item: T) -> u64 {
     let count = counts.entry(item).or_default();
     *count += 1;
     *count
+}
+
+/// Guesses from the keys whether a call belongs to the recovery from `hit`. This only chooses the pairs
+/// to try, and judges no run.
+fn is_related(hit: &RecordedCall, call: &RecordedCall) -> bool {
+    if hit.key.is_empty() || call.key.is_empty() {
+        return hit.method == call.method;
+    }
+    let is_near = |left: &str, right: &str| {
+        let prefix = left
+            .rfind('/')
+            .filter(|slash| *slash > 0)
+            .map_or(left, |slash| &left[..=slash]);
+        left == ALL_KEYS || right.starts_with(prefix)
+    };
+    is_near(&hit.key, &call.key) || is_near(&call.key, &hit.key)
 }
