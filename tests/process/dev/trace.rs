@@ -35,6 +35,11 @@ async fn each_call_is_shown_as_it_was_understood_and_the_summary_repeats_mistake
         ),
         ("watch", watch, r#"Event PUT "a" "\u{1b}[2J" revision=2"#),
         (
+            "kv/txn",
+            json!({"success": [{}]}),
+            "-> InvalidArgument: etcdserver: key not found",
+        ),
+        (
             "lease/revoke",
             json!({"ID": 255}),
             "LeaseRevoke lease=ff -> NotFound: etcdserver: requested lease not found",
@@ -59,9 +64,10 @@ async fn each_call_is_shown_as_it_was_understood_and_the_summary_repeats_mistake
     kill_process(dev.pid(), Signal::TERM).unwrap();
     assert!(dev.wait().unwrap().success());
     let log = sandbox.read("log");
-    assert_eq!(log.matches("dev1: 127.0.0.1:").count(), 6, "{log}");
+    assert_eq!(log.matches("dev1: 127.0.0.1:").count(), 7, "{log}");
     let summary: Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
     let mistakes = summary["mistakes"].to_string();
+    assert!(mistakes.contains("transaction is empty"), "{log}");
     assert!(mistakes.contains("has no value 'mod'"), "{log}");
     assert!(
         mistakes.contains("ignores its operand mod_revision"),

@@ -28,6 +28,14 @@ use crate::proto::etcdserverpb::{
 /// allows 128 levels by default (TXN-28).
 const MAX_TXN_DEPTH: usize = 48;
 
+/// etcd's answer to an operation without a request (TXN-25). No other check of a [`txn`] gives it.
+pub(super) const EMPTY_OPERATION: Refusal = status::KEY_NOT_FOUND;
+
+/// For the log, because etcd's text names another cause.
+pub(super) const EMPTY_OPERATION_MISTAKE: &str = "an operation of a transaction is empty, so the \
+    answer is 'key not found'; check the spelling of its field, such as request_put, which Node's \
+    proto-loader drops without keepCase";
+
 pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
     refuse_if(request.key.is_empty(), status::EMPTY_KEY)?;
     let is_known = SortOrder::try_from(request.sort_order).is_ok()
@@ -98,7 +106,7 @@ fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), R
             Some(Op::RequestPut(request)) => put(request)?,
             Some(Op::RequestDeleteRange(request)) => delete_range(request)?,
             Some(Op::RequestTxn(request)) => txn_shape(request, max_ops - ops, depth + 1)?,
-            None => return Err(status::KEY_NOT_FOUND),
+            None => return Err(EMPTY_OPERATION),
         }
     }
     Ok(())

@@ -132,6 +132,10 @@ impl KvService {
             let measure = move || Ok((quota::txn_cost(&message), validate::txn_ops(&message)));
             let (cost, operations) = run_blocking(measure).await?;
             self.warn_if_too_many(&caller, operations);
+            if refusal == validate::EMPTY_OPERATION {
+                self.mistakes
+                    .warn(caller.remote(), validate::EMPTY_OPERATION_MISTAKE, None);
+            }
             return Err(self.refuse_invalid(refusal, cost).await);
         }
         if let Some((compare, mistake)) = validate::compares::first_mistake(&message) {
