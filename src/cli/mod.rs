@@ -47,6 +47,7 @@ pub fn run() -> ExitCode {
     }
     match (word(1), word(2)) {
         (Some("help"), None | Some("serve" | "--help" | "-h")) => print(&tools::help()),
+        (Some("-h"), None) if !is_called("etcd") => print(&tools::short_help()),
         (Some("help"), _) => tools::run(&args),
         (Some(name), _) if tools::has(name) || arguments::is_client_option(name) => {
             tools::run(&args)

@@ -157,6 +157,10 @@ pub(super) fn help() -> String {
     pages::help(&Tools::command())
 }
 
+pub(super) fn short_help() -> String {
+    pages::short_help(&Tools::command())
+}
+
 /// Runs a subcommand. `args` begins with the program's name.
 pub(super) fn run(args: &[OsString]) -> ExitCode {
     if let Some(program) = program_of_watch(args) {

@@ -164,6 +164,10 @@ fn flags_are_written_as_in_go() {
 #[test]
 fn malformed_command_lines_show_the_usage() {
     for (args, text) in [
+        (
+            "--console",
+            "unknown flag: --console; did you mean --stele-console?",
+        ),
         ("--nmae a", "unknown flag: --nmae; did you mean --name?"),
         (
             "--DATA_DIR a",

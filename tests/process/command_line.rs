@@ -46,6 +46,17 @@ const COMMANDS: [&str; 28] = [
 ];
 
 #[test]
+fn the_short_help_stops_after_the_commands() {
+    let (code, short) = stele("-h");
+    assert!(code == 0 && short.contains("\n  watch "), "{short}");
+    assert!(
+        short.contains("stele --help") && !short.contains("--data-dir"),
+        "{short}"
+    );
+    assert!(stele("--help").1.contains("--data-dir"));
+}
+
+#[test]
 fn every_command_has_help_and_a_manual_page() {
     let (code, overview) = stele("--help");
     assert_eq!(code, 0);

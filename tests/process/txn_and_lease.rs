@@ -38,6 +38,10 @@ async fn a_transaction_is_read_as_people_type_it() {
             " value( 'a' )!='1'\n \t\ndel a\n\nget a",
             "FAILURE\n\na\n1\n",
         ),
+        (
+            "mod_revision('a') = '2'\ncreate_revision('a') = '2'\n\n\n\n",
+            "SUCCESS\n",
+        ),
         ("lease(\"a\") = \"0\"\n\n\n\n\n\n", "SUCCESS\n"),
         (
             "\nput a -1\nget a --print-value-only",

@@ -33,9 +33,12 @@ pub fn router(
             router = router.route(path, gateway.clone());
         }
     }
-    if let Some(console) = console {
-        router = router.merge(console.routes());
-    }
+    router = match console {
+        Some(console) => router.merge(console.routes()),
+        None => router
+            .route("/console", any(console_is_off))
+            .route("/console/", any(console_is_off)),
+    };
     let router = router.fallback(async || not_found()).with_state(state);
     access::guard(access, paths::normalize(router))
 }
@@ -58,6 +61,11 @@ pub fn peer_router(state: RouteState, members: GrpcChannel) -> Router {
 
 fn probes() -> Router<RouteState> {
     health::routes().route("/metrics", any(scrape))
+}
+
+async fn console_is_off() -> Response {
+    let text = "404 page not found: the console is off; start the member with --stele-console";
+    error(StatusCode::NOT_FOUND, text)
 }
 
 async fn version(_: GetOnly, State(state): State<RouteState>) -> Response {

@@ -35,12 +35,21 @@ Exit codes:";
 
 /// The text of `stele --help`.
 pub(super) fn help(tools: &Command) -> String {
+    commands(tools) + "\n" + &config::help()
+}
+
+/// The text of `stele -h`, which fits a screen.
+pub(super) fn short_help(tools: &Command) -> String {
+    commands(tools) + "\nThe server takes etcd's flags. `stele --help` lists them all.\n"
+}
+
+fn commands(tools: &Command) -> String {
     let mut text = String::from(
         "stele: a drop-in replacement for etcd, over RocksDB.\n\n\
          Usage:\n  \
          stele [serve] [flags]     start a server\n  \
          stele COMMAND ...         run a command\n  \
-         stele help [COMMAND]      print this text, or the options of a command\n  \
+         stele help [COMMAND]      print all flags, or the options of a command\n  \
          stele --version           print the version\n\n\
          Commands:\n",
     );
@@ -48,7 +57,7 @@ pub(super) fn help(tools: &Command) -> String {
         let about = tool.get_about().unwrap_or_default();
         text += &format!("  {:<26}{about}\n", tool.get_name());
     }
-    text + "\n" + &config::help()
+    text
 }
 
 /// Generates the completion script for the given shell.

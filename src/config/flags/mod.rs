@@ -236,9 +236,12 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
-/// Suggests a flag for a mistyped name. At most one letter in three may differ.
+/// Suggests a flag for a mistyped name. It may lack `stele-`, or one letter in three may differ.
 pub(super) fn most_similar(name: &str) -> Option<&'static Flag> {
     let name = name.to_lowercase();
+    if let Some(flag) = find(&format!("stele-{name}")) {
+        return Some(flag);
+    }
     FLAGS
         .iter()
         .filter(|flag| flag.group != Old)

@@ -12,7 +12,7 @@ use crate::net::Url;
 
 // Why several options have no effect.
 const NO_BBOLT: &str = "stele uses RocksDB, not bbolt";
-const NO_BATCHES: &str = "a compaction drops whole files and needs no batches";
+const OWN_BATCHES: &str = "stele sizes and paces these batches itself";
 const NO_PEER_TIMEOUTS: &str = "keep-alive pings detect broken peer connections";
 const NO_GATEWAY_DIAL: &str = "the gateway does not connect to its own server";
 const NO_V2_DISCOVERY: &str = "v2 discovery was removed, as in etcd 3.7; use --discovery-endpoints";
@@ -340,9 +340,9 @@ flags! {
         /// Interval between progress notifications to watchers that ask for them (0: 10m).
         WATCH_PROGRESS_NOTIFY_INTERVAL: Duration = flag("watch-progress-notify-interval", "0s");
         /// Number of revisions in one batch of a compaction.
-        _: i64 = flag("compaction-batch-limit", "0").no_counterpart(NO_BATCHES);
+        _: i64 = flag("compaction-batch-limit", "0").no_counterpart(OWN_BATCHES);
         /// Pause between two batches of a compaction.
-        _: Duration = flag("compaction-sleep-interval", "0s").no_counterpart(NO_BATCHES);
+        _: Duration = flag("compaction-sleep-interval", "0s").no_counterpart(OWN_BATCHES);
         /// Defragment at startup if that frees this many megabytes.
         _: u64 = flag("bootstrap-defrag-threshold-megabytes", "0")
             .no_counterpart("the store frees disk space automatically");

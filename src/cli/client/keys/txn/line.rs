@@ -87,11 +87,11 @@ fn typed_operand(
     Ok(match target {
         "value" | "val" => (CompareTarget::Value, TargetUnion::Value(operand.into())),
         "version" | "ver" => (CompareTarget::Version, TargetUnion::Version(number()?)),
-        "create" | "c" => (
+        "create_revision" | "create" | "c" => (
             CompareTarget::Create,
             TargetUnion::CreateRevision(number()?),
         ),
-        "mod" | "m" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
+        "mod_revision" | "mod" | "m" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "lease" => {
             let id = parse_lease(&text).map_err(|_| TxnLineError::Lease(text.clone()))?;
             (CompareTarget::Lease, TargetUnion::Lease(id))
