@@ -8,7 +8,8 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 //!
-//! `examples/embed.rs` is a whole program.
+//! `examples/embed.rs` is a whole program. With [`EmbeddedServer::routes`], a program serves the API from
+//! its own tonic server, as `examples/own_server.rs` does.
 //!
 //! Each server has its own threads, free ports on loopback and a temporary directory, so tests can
 //! run in parallel, with any runtime or none. It never syncs, and has `--stele-faults`. All servers
@@ -21,8 +22,10 @@ use std::thread::{self, JoinHandle};
 
 use tokio::net::TcpSocket;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 
 use crate::config::{self, Action};
+use crate::net::hosted_routes;
 use crate::node::Node;
 
 /// A running server. Dropping it stops the server and deletes its data.
@@ -30,6 +33,7 @@ use crate::node::Node;
 #[must_use = "the server stops when this is dropped"]
 pub struct EmbeddedServer {
     endpoint: String,
+    routes: Routes,
     stop: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
@@ -41,7 +45,8 @@ pub struct EmbeddedServer {
 /// Fails if an option is invalid, or if the server cannot start.
 pub fn start(options: &[&str]) -> io::Result<EmbeddedServer> {
     let options = Vec::from_iter(options.iter().map(ToString::to_string));
-    let (stop, (started, endpoint)) = (CancellationToken::new(), sync_channel(1));
+    let (started, outcome) = sync_channel(1);
+    let stop = CancellationToken::new();
     let stopped = stop.clone();
     let thread = thread::Builder::new()
         .name("stele-embed".into())
@@ -50,8 +55,11 @@ pub fn start(options: &[&str]) -> io::Result<EmbeddedServer> {
                 started.send(Err(error)).expect("`start` waits for this");
             }
         })?;
+
+    let (endpoint, routes) = outcome.recv().map_err(io::Error::other)??;
     Ok(EmbeddedServer {
-        endpoint: endpoint.recv().map_err(io::Error::other)??,
+        endpoint,
+        routes,
         stop,
         thread: Some(thread),
     })
@@ -61,6 +69,15 @@ impl EmbeddedServer {
     /// The URL for clients, such as `http://127.0.0.1:40113`.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
+    }
+
+    /// All gRPC services, for [`tonic::transport::Server::add_routes`]. A service that the program
+    /// adds replaces stele's service of the same name.
+    ///
+    /// The calls run on the program's runtime, which needs timers. Client certificates identify no
+    /// user. Once this server is dropped, its streams end, and calls fail with `Unavailable`.
+    pub fn routes(&self) -> Routes {
+        self.routes.clone()
     }
 }
 
@@ -77,7 +94,7 @@ impl Drop for EmbeddedServer {
 
 fn serve(
     options: Vec<String>,
-    started: &SyncSender<io::Result<String>>,
+    started: &SyncSender<io::Result<(String, Routes)>>,
     stop: &CancellationToken,
 ) -> io::Result<()> {
     // The member must advertise its port before it listens. A bound socket reserves one.
@@ -117,7 +134,10 @@ fn serve(
         .build()?
         .block_on(async {
             let node = Node::start(*config).await.map_err(io::Error::other)?;
-            started.send(Ok(url)).expect("`start` waits for this");
+            let routes = hosted_routes(&node.grpc);
+            started
+                .send(Ok((url, routes)))
+                .expect("`start` waits for this");
             stop.cancelled().await;
             node.stop().await;
             Ok(())

@@ -39,6 +39,7 @@ pub use axum::Router;
 pub(crate) use extensions::NativeCall;
 pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};
 pub(crate) use http1::UpgradedSocket;
+pub(crate) use http2::hosted::hosted_routes;
 pub(crate) use services::Http2Server;
 pub use services::{GrpcChannel, GrpcServer};
 pub use slots::Slots;

@@ -57,6 +57,7 @@ use crate::cluster::peers::transfer::OutgoingSnapshots;
 use crate::config::{Config, ConfigError};
 use crate::formats::import::ImportError;
 use crate::logging::AuditLog;
+use crate::net::GrpcChannel;
 use crate::net::listener::{BindError, PortServices};
 use crate::net::tls::{SelfMadeError, TlsError};
 use crate::state::auth::JwtError;
@@ -154,6 +155,8 @@ pub struct Node {
     hub: Arc<Hub>,
     has_eager_progress: bool,
     client_addrs: Vec<SocketAddr>,
+    /// The clients' services, for a program that serves them on a port of its own.
+    pub(crate) grpc: Arc<GrpcChannel>,
     /// Becomes true once clients are served.
     is_ready: value::Receiver<bool>,
     /// Cancelled if this member must not serve: its data differs from its peers' data, or the root
@@ -301,7 +304,7 @@ impl Node {
                 .then(|| member.subject()),
             unfit: unfit.clone(),
             tokens: member.tokens.clone(),
-            services: clients::services(&config, grpc, probes, http_shares_port),
+            services: clients::services(&config, grpc.clone(), probes, http_shares_port),
             client: ports.client,
             client_http: ports.client_http,
             shutdown: listeners.shutdown.clone(),
@@ -335,6 +338,7 @@ impl Node {
             hub: member.hub,
             has_eager_progress,
             client_addrs,
+            grpc: Arc::new(GrpcChannel::new(grpc)),
             is_ready,
             unfit,
             chores,
@@ -407,8 +411,10 @@ impl Node {
             data_dir,
             fetched,
             store,
+            grpc,
             ..
         } = self;
+        drop(grpc);
         listeners.shutdown.cancel();
         if has_eager_progress {
             hub.close_with_progress();

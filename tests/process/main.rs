@@ -9,6 +9,7 @@ mod connections;
 mod contention;
 mod dev;
 mod dialing;
+mod embed;
 mod failover;
 mod faults;
 mod first_start;

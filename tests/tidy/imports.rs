@@ -17,7 +17,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "config", "api", "archive", "cluster", "formats", "state", "net", "logging",
         ],
     ),
-    ("embed", &["config", "node"]),
+    ("embed", &["config", "node", "net"]),
     ("config", &["api", "cluster", "state", "net", "logging"]),
     ("api", &["cluster", "formats", "state", "net", "logging"]),
     ("archive", &["cluster", "formats", "state"]),
@@ -271,7 +271,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "wal::metadata",
         ],
     ),
-    ("embed", &["config", "node"]),
+    ("embed", &["config", "node", "net"]),
     ("main", &["cli"]),
 ];
 
@@ -308,6 +308,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "api",
             "cli/client",
             "cluster/peers",
+            "embed",
             "net",
             "node/discovery/service.rs",
             "proto",

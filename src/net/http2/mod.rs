@@ -6,6 +6,7 @@
 //!
 //! This file routes for our own server, and [`tonic_stack`] applies the same rule to hyper's.
 
+pub(super) mod hosted;
 pub(super) mod tonic_stack;
 
 use std::future::ready;

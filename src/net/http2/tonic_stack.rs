@@ -100,10 +100,12 @@ impl Routes {
         });
         let response = match &self.grpc {
             Some(grpc) if is_native => {
-                let mut request = request.map(tonic::body::Body::new);
-                request.extensions_mut().insert(Arc::clone(&self.client));
-                request.extensions_mut().insert(NativeCall);
-                grpc.clone().call(request).await?.map(Body::new)
+                call_grpc(
+                    grpc.clone(),
+                    request.map(tonic::body::Body::new),
+                    &self.client,
+                )
+                .await
             }
             _ if request.headers().len() > MAX_HEADER_LINES => {
                 limit_log::ended_call(&self.client, TOO_MANY_FIELDS);
@@ -115,9 +117,20 @@ impl Routes {
     }
 }
 
+pub(super) async fn call_grpc(
+    mut grpc: GrpcChannel,
+    mut request: Request<tonic::body::Body>,
+    client: &Arc<ClientInfo>,
+) -> Response {
+    request.extensions_mut().insert(Arc::clone(client));
+    request.extensions_mut().insert(NativeCall);
+    let Ok(response) = grpc.call(request).await;
+    response.map(Body::new)
+}
+
 /// Frees a large response's memory when it has [expired](ResponseMemory::expired). That needs a
 /// second task, because hyper does not poll a body while the client's window is closed.
-fn limit_sending(
+pub(super) fn limit_sending(
     mut response: Response,
     stall_limit: Duration,
     client: &Arc<ClientInfo>,

@@ -6,7 +6,6 @@ use rustix::process::Signal;
 
 use super::{Sandbox, endpoints, stop};
 use crate::command_line::output_of;
-use crate::support::client::Client;
 use crate::support::web::Web;
 
 fn run(sandbox: &Sandbox, options: &str, script: &str) -> String {
@@ -97,18 +96,4 @@ async fn only_the_pages_of_this_machine_are_answered() {
         assert_eq!(response.unwrap().status(), status, "{origin}");
     }
     stop(dev, Signal::TERM);
-}
-
-#[tokio::test]
-async fn embedded_servers_are_apart_and_end_when_dropped() {
-    let servers = [(); 2].map(|()| stele::embed::start(&[]).unwrap());
-    for server in servers {
-        let client = Client::new(server.endpoint());
-        assert_eq!(client.put("key", "").await, 2);
-        let address = server.endpoint().replace("http://", "");
-        drop(server);
-        assert!(Web::connect(&address).await.is_err());
-    }
-    let error = stele::embed::start(&["--no-such-option"]).unwrap_err();
-    assert!(error.to_string().contains("no-such-option"), "{error}");
 }
