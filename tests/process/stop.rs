@@ -22,8 +22,8 @@ const CLIENTS: u32 = 64;
 /// Each client gets this many responses before the signal is sent.
 const WARM_UP: u32 = 5;
 
-/// The maximum number of attempts to stop a member without an unrelated election interfering.
-const ATTEMPTS: usize = 20;
+/// So long that a busy machine causes no election. Each new term is then the work of a stop.
+const ELECTION_TIMEOUT: &str = "--election-timeout=10000";
 
 /// The results of the calls that ended after the signal.
 #[derive(Debug, Default)]
@@ -37,33 +37,39 @@ struct Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_stops_finishes_the_calls_of_its_clients() {
-    let mut cluster = Cluster::start(&[Program::Stele; 3], Settings::new(Program::Stele)).await;
+    let settings = Settings::new(Program::Stele)
+        .argument(ELECTION_TIMEOUT)
+        .log_level("info");
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
     let members = &mut cluster.servers;
-    for number in 0..members.len() {
-        let outcome = stop_undisturbed(members, number).await;
+    for is_leader in [true, false, true, true] {
+        let number = find_member(members, is_leader).await;
+        let observer = (number + 1) % members.len();
+        let term = status(&members[observer]).await.raft_term;
+
+        let outcome = stop_under_load(&mut members[number]).await;
+        println!("member {number}, leader: {is_leader}, {outcome:?}");
         assert!(outcome.cut.is_empty(), "{:#?}", outcome.cut);
+
+        // A leader transfers its leadership before it stops, which takes exactly one term.
+        members[number].restart().await;
+        let new_terms = status(&members[observer]).await.raft_term - term;
+        assert_eq!(new_terms, u64::from(is_leader));
     }
+
+    let log_of = |member: &Server| std::fs::read_to_string(member.log_path()).unwrap();
+    let logs: String = members.iter().map(log_of).collect();
+    assert_eq!(logs.matches("transferred leadership").count(), 3, "{logs}");
 }
 
-/// Stops a member under load and restarts it. On a busy machine, an unrelated election can lose
-/// proposals. The stop is repeated in that case.
-async fn stop_undisturbed(members: &mut [Server], number: usize) -> Outcome {
-    let observer = (number + 1) % members.len();
-    for _ in 0..ATTEMPTS {
-        let before = status(&members[observer]).await;
-        let id = status(&members[number]).await.header.unwrap().member_id;
-        let is_leader = before.leader == id;
-        let outcome = stop_under_load(&mut members[number]).await;
-        let after = status(&members[observer]).await;
-        members[number].restart().await;
-        // A leader transfers its leadership before it stops, which starts a new term.
-        let is_undisturbed = after.raft_term == before.raft_term + u64::from(is_leader);
-        println!("member {number}, leader: {is_leader}, counts: {is_undisturbed}, {outcome:?}");
-        if is_undisturbed {
-            return outcome;
+async fn find_member(members: &[Server], is_leader: bool) -> usize {
+    for (number, member) in members.iter().enumerate() {
+        let status = status(member).await;
+        if (status.leader == status.header.unwrap().member_id) == is_leader {
+            return number;
         }
     }
-    panic!("the members elect a leader whenever one of them stops");
+    panic!("no member has the role; leader: {is_leader}");
 }
 
 /// Waits until the member knows a leader, and returns its status.

@@ -232,6 +232,12 @@ impl SweepBuilder {
         if self.by_revision.byte_size() >= SLICE_BYTES {
             for batch in self.take_batches() {
                 self.written.write(batch)?;
+                // A crash keeps only flushed rows.
+                fail::fail_point!("sweep_after_batch", |_| {
+                    self.written.finish()?;
+                    self.engine.flush()?;
+                    std::process::abort()
+                });
             }
         }
         Ok(())
