@@ -1,6 +1,6 @@
 //! Decides what a starting member does. It uses no I/O and no clock.
 //!
-//! docs/operate/repair.md shows [`decide`] as a table, and `tests` checks the two against each other.
+//! docs/reference/repair.md shows [`decide`] as a table, and `tests` checks the two against each other.
 
 use std::time::Duration;
 

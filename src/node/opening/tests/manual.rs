@@ -1,4 +1,4 @@
-//! Checks the table in docs/operate/repair.md against [`decide`], for every input.
+//! Checks the table in docs/reference/repair.md against [`decide`], for every input.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use crate::node::opening::decision::{
     ClusterState, Decision, DiskState, Evidence, FaultKind, PassFinding, decide,
 };
 
-const PAGE: &str = include_str!("../../../../docs/operate/repair.md");
+const PAGE: &str = include_str!("../../../../docs/reference/repair.md");
 
 const DISKS: [(&str, DiskState); 7] = [
     ("sound", DiskState::Sound),
