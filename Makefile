@@ -80,6 +80,7 @@ quick-server: prerequisites
 	install -D '$(target)/quick/stele' '$(quick_server)'
 
 .PHONY: server
+server: checked_profile := release
 server: prerequisites ## build the optimised server for this machine: release/stele in the target directory
 	$(git_sha) $(cargo) build --release --locked --bin stele
 
@@ -92,6 +93,7 @@ install: ## install the server below DESTDIR and PREFIX (/usr/local)
 # The architectures are built at once, because whole-program optimisation uses only one core.
 .PHONY: portable
 portable: ## the packages' servers, which need only an old glibc: portable/ARCHITECTURE/stele in the target directory
+	@scripts/check-build.sh release
 	@scripts/install-build.sh
 	@scripts/install-toolchain.sh
 	printf '%s\n' $(ARCHITECTURES) | $(git_sha) xargs --max-procs 0 --max-args 1 scripts/build-portable.sh '$(portable)'
@@ -106,6 +108,7 @@ dist: $(if $(STELE_BINARY),prerequisites,portable) ## tar archives, .debs, SBOMs
 .PHONY: dist-test
 dist-test: dist ## check the output of `make dist` and `make install`
 	tests/package/files.sh '$(target)/dist'
+	tests/package/build.sh
 	tests/package/release_check.sh
 	$(if $(STELE_BINARY),@echo 'NOT RUN for STELE_BINARY: tests/package/portable.sh',tests/package/portable.sh '$(target)/dist')
 
@@ -132,7 +135,8 @@ deb-test: dist etcd ## as root: install, run and remove the .deb in a new Debian
 	STELE_REFERENCE_ETCD=$(reference)/etcd tests/package/debian.sh '$(target)'/dist/*_$$(dpkg --print-architecture).deb
 
 .PHONY: prerequisites
-prerequisites: ## install missing compilers and build RocksDB, once
+prerequisites: ## check the system, install missing compilers and build RocksDB, once
+	@scripts/check-build.sh $(checked_profile)
 	@scripts/install-build.sh
 	@scripts/configure-cargo.sh
 	@$(cargo) --version
