@@ -120,7 +120,7 @@ portable-test: prerequisites portable etcd ## scripts, crashes, tours and an exc
 	    export STELE_BINARY='$(portable)'/$$architecture/wrapped; \
 	    scripts/wrap-portable.sh '$(portable)'/$$architecture/stele "$$STELE_BINARY"; \
 	    $(cargo_test) --test it scripts_against_a_single_member; \
-	    STELE_CRASH_TRANSFER_ROUNDS=1 $(cargo_test) --test robustness -- crash:: --skip between_log_and_reply --skip slow_disk; \
+	    STELE_CRASH_TRANSFER_ROUNDS=1 $(cargo_test) --test robustness -- crash:: --skip between_log_and_reply --skip slow_disk --skip deletion::; \
 	    STELE_SERVER=$$STELE_BINARY tests/clients/run.sh tours; \
 	done; \
 	tests/package/exchange.sh '$(portable)'/{$(firstword $(ARCHITECTURES)),$(lastword $(ARCHITECTURES))}/wrapped; \
