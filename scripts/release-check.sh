@@ -34,7 +34,7 @@ fingerprint() {
 has_passed() { grep -qs '^passed' "$results/$1.result"; }
 
 make_step() {
-    local options=(--no-print-directory) seed
+    local options=(--no-print-directory) seed architecture
     case $1 in
     # `clients` and `older-etcd` are steps of their own.
     compat) options+=(--assume-old=clients --assume-old=older-etcd) ;;
@@ -52,7 +52,9 @@ make_step() {
     if is_among "$1" "${RELEASE_STEPS[@]}"; then
         STELE_BINARY=$binary make "${options[@]}" "$1"
     elif [[ $1 == portable ]]; then
-        make "${options[@]}" portable && install "$target/portable/$(dpkg --print-architecture)/stele" "$results"
+        # The suites need only this binary. `portable-test` and `dist-test` build the other one.
+        architecture=$(dpkg --print-architecture)
+        ARCHITECTURES=$architecture make "${options[@]}" portable && install "$target/portable/$architecture/stele" "$results"
     else
         make "${options[@]}" "$1"
     fi
