@@ -27,7 +27,7 @@ yaml=docker/cluster.yaml
 command=$(grep '^docker compose ' README.md)
 # Compose 1 has no --wait.
 if is_compose_1; then command=${command/--wait/--detach}; fi
-# Without buildx, Compose warns of this machine's Docker, whatever the files say.
+# Without buildx, Compose warns of this machine's Docker, regardless of the files.
 docker buildx version &>/dev/null || export DOCKER_BUILDKIT=0
 timeout 300 bash -ec "$command" 2>&1 | tee "$scratch/output"
 expect 'pulls' '' "$(grep -i pull "$scratch/output")"
