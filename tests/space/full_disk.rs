@@ -62,18 +62,21 @@ async fn a_pause_of_merges_and_its_end_are_logged() {
     let volume = Volume::new(100);
     let settings = Settings::new(Program::Stele).log_level("info");
     let server = Server::start(settings.argument(&volume.flag())).await;
-    let logged = async |text: &str| {
-        let log = || std::fs::read_to_string(server.log_path()).unwrap();
-        let wait = Wait::until("the line is logged");
-        while !log().contains(text) {
-            wait.again(text).await;
-        }
-    };
+    let log = || std::fs::read_to_string(server.log_path()).unwrap();
     server.client().write(0, LARGE).await.unwrap();
-    volume.fill(0);
-    logged("paused RocksDB's compactions").await;
+
+    // The member's first flush may still give space back, and its tiny merges would fit into that.
+    let wait = Wait::until("the pause is logged");
+    while !log().contains("paused RocksDB's compactions") {
+        volume.fill(0);
+        wait.again(server.log_tail()).await;
+    }
+
     volume.make_room();
-    logged("resumed RocksDB's compactions").await;
+    let wait = Wait::until("the end of the pause is logged");
+    while !log().contains("resumed RocksDB's compactions") {
+        wait.again(server.log_tail()).await;
+    }
 }
 
 #[tokio::test]
