@@ -157,13 +157,14 @@ impl Startup {
         let peers = self.contact().peers();
         remove_dir(&data.dir.incoming_dir()).map_err(StartError::Transfer)?;
 
-        let fetcher = Fetcher::new(&self.config, &data.dir, identity);
+        let location = &pass.inspection.location;
+        let fetcher = Fetcher::new(&self.config, &data.dir, location, identity);
         let retries = &mut self.fetch_retries;
         match fetcher.find_source(&peers, retries).await {
             Some(source) => {
                 let fetching = fetcher.fetch(&source, retries);
                 // The next pass sees on the disk whether the fetch has succeeded.
-                late_volume::unless_replaced(&pass.inspection.location, fetching).await;
+                late_volume::unless_replaced(location, fetching).await;
             }
             None => sleep(pass.pause).await,
         }

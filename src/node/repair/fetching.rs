@@ -20,7 +20,7 @@ use crate::formats::wal;
 use crate::node::settings;
 use crate::state::machine::adopt;
 use crate::state::machine::members::Identity;
-use crate::state::storage::data_dir::{DataDir, rename_durably};
+use crate::state::storage::data_dir::{DataDir, DirLocation, rename_durably};
 use crate::state::storage::{
     self, DiskBudget, DiskReservation, DiskUse, Engine, MIN_FREE_BYTES, SpaceReserve,
 };
@@ -52,6 +52,7 @@ pub(in crate::node) struct Fetcher {
     identity: Identity,
     storage: storage::Settings,
     reserve: Arc<SpaceReserve>,
+    location: DirLocation,
     snap_dir: PathBuf,
     incoming_dir: PathBuf,
     repaired_dir: PathBuf,
@@ -59,12 +60,18 @@ pub(in crate::node) struct Fetcher {
 }
 
 impl Fetcher {
-    pub(in crate::node) fn new(config: &Config, dir: &DataDir, identity: Identity) -> Fetcher {
+    pub(in crate::node) fn new(
+        config: &Config,
+        dir: &DataDir,
+        location: &DirLocation,
+        identity: Identity,
+    ) -> Fetcher {
         Fetcher {
             inquiry: settings::inquiry(config),
             identity,
             storage: settings::storage(config),
             reserve: dir.reserves().store.clone(),
+            location: location.clone(),
             snap_dir: dir.snap_dir(),
             incoming_dir: dir.incoming_dir(),
             repaired_dir: dir.repaired_dir(),
@@ -198,6 +205,11 @@ impl Fetcher {
         let first_index = wal::first_index(&self.wal_dir)?;
         if first_index.is_some_and(|first_index| applied.index < first_index) {
             return Err("the store is behind this member's raft log".into());
+        }
+
+        // The restart would open the late volume, and not this store.
+        if let Some(path) = self.location.replaced_path() {
+            return Err(format!("{} was replaced during the transfer", path.display()).into());
         }
         Ok(rename_durably(dir, &self.repaired_dir)?)
     }

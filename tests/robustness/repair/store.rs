@@ -2,6 +2,7 @@
 //! repairs it under its old id. Without a sound peer it serves what it can.
 
 use std::fs;
+use std::path::Path;
 
 use stele::proto::client::etcdserverpb::{AlarmRequest, StatusRequest};
 use tokio::time::sleep;
@@ -15,7 +16,9 @@ use super::member::{
 };
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server};
+use crate::support::proxy::Mode;
 use crate::support::requests::get_request;
+use crate::support::volume::run_script;
 use crate::support::wait::{PATIENCE, Wait};
 
 const REPAIRS: &str = r#"stele_repairs_total{kind="store"}"#;
@@ -184,6 +187,35 @@ async fn the_limit_on_repairs_outlasts_a_restart() {
     server.stop().await;
     server.settings_mut().arguments = vec!["--stele-max-repairs=2".to_owned()];
     server.spawn();
+    wait_for_repair(server).await;
+    check_keys(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make repair` runs it"]
+async fn a_store_that_arrives_below_a_late_volume_is_dropped_and_fetched_again() {
+    let mut cluster = start_cold(3, defaults().behind_proxy()).await;
+    cluster.lead(1).await;
+    let data_dir = cluster.servers[0].data_dir();
+    let run = |command: &str| run_script(Path::new("/"), &format!("{command} {data_dir:?}"));
+
+    // The slow links keep the transfer open until the volume is mounted.
+    let slow = Mode::Rate(20_000);
+    cluster.set_links(0, slow, slow);
+    let server = &mut cluster.servers[0];
+    let log = NewLog::of(server);
+    files::flip_value(server, IN_BLOBS);
+    read_damaged_value(server).await;
+    log.wait_for(server, "fetching a sound store").await;
+    run("mount -t tmpfs tmpfs");
+
+    cluster.set_links(0, Mode::Pass, Mode::Pass);
+    let server = &mut cluster.servers[0];
+    log.wait_for(server, "replaced during the transfer").await;
+    assert_marked(server).await;
+    assert_eq!(fs::read_dir(&data_dir).unwrap().count(), 0);
+
+    run("umount --lazy");
     wait_for_repair(server).await;
     check_keys(&cluster).await;
 }

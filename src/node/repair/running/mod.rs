@@ -60,7 +60,7 @@ impl Repairer {
         Repairer {
             own: publish::own_member(config, member.identity.member_id),
             max_repairs: config.private().max_repairs,
-            fetcher: Fetcher::new(config, dir, member.identity),
+            fetcher: Fetcher::new(config, dir, &location, member.identity),
             member,
             location,
             fetched,
@@ -161,9 +161,7 @@ impl Repairer {
             return Ok(AfterRepair::KeepRunning);
         }
 
-        let is_fetched = self.fetcher.fetch(&source, &mut self.retries).await;
-        // A volume may have been mounted during the transfer, and a restart would open that one.
-        if !is_fetched || replaced_path(&self.location).await.is_some() {
+        if !self.fetcher.fetch(&source, &mut self.retries).await {
             return Ok(AfterRepair::KeepRunning);
         }
         fetched.send_replace(Some(hold));
