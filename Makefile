@@ -96,7 +96,7 @@ portable: ## the packages' servers, which need only an old glibc: portable/ARCHI
 	@scripts/check-build.sh release
 	@scripts/install-build.sh
 	@scripts/install-toolchain.sh
-	printf '%s\n' $(ARCHITECTURES) | $(git_sha) xargs --max-procs 0 --max-args 1 scripts/build-portable.sh '$(portable)'
+	for architecture in $(ARCHITECTURES); do $(git_sha) scripts/build-portable.sh '$(portable)' $$architecture; done
 
 .PHONY: dist
 dist: $(if $(STELE_BINARY),prerequisites,portable) ## tar archives, .debs, SBOMs and checksums, in dist/ of the target directory; ARCHITECTURES=amd64 for one

@@ -76,6 +76,20 @@ write "$cgroups/memory/memory.stat" 'hierarchical_memory_limit 92233720368547717
 equals "no limit in cgroups v1" all "$(cargo_jobs build)"
 pass "cgroups"
 
+machine 64000 60000 8000
+write "$root/proc/self/cgroup" 0::/
+write "$cgroups/memory.max" $((1000 * MIB))
+write "$cgroups/memory.stat" 'anon 0'
+write "$cgroups/memory.swap.max" max
+scripts/check-build.sh 2>/dev/null
+write "$cgroups/memory.swap.max" 0
+fails_with "a container without swap" "allows 1000 MiB" scripts/check-build.sh
+write "$root/proc/self/cgroup" 4:memory:/
+write "$cgroups/memory/memory.stat" "hierarchical_memory_limit $((1000 * MIB))" \
+    "hierarchical_memsw_limit $((2000 * MIB))" 'total_rss 0'
+fails_with "little swap in cgroups v1" "allows 2000 MiB" scripts/check-build.sh
+pass "limits on swap"
+
 machine 3900 3500
 equals "4 GB" "" "$(scripts/check-build.sh 2>&1 || echo refused)"
 fails_with "4 GB, release" "The quick build fits" make server
