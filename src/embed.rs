@@ -75,7 +75,8 @@ impl EmbeddedServer {
     /// adds replaces stele's service of the same name.
     ///
     /// The calls run on the program's runtime, which needs timers. Client certificates identify no
-    /// user. Once this server is dropped, its streams end, and calls fail with `Unavailable`.
+    /// user. Once this server is dropped, its streams end, and calls fail with `Unavailable`. A stream
+    /// whose client does not read may keep the store's files open until its connection closes.
     pub fn routes(&self) -> Routes {
         self.routes.clone()
     }
