@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, PipeReader};
 
 use serde_json::json;
 
-use crate::api::rpc::faults::journal::{CallEnd, FaultSource, JournalLine};
+use crate::api::rpc::faults::journal::{CallEnd, CallOutcome, FaultSource, JournalLine};
 use crate::api::rpc::faults::place::{EVENT, FaultPlace};
 
 /// Later calls are only counted. A search could not try a fraction of these.
@@ -19,6 +19,14 @@ pub(super) struct RecordedCall {
     /// The address of its connection.
     pub(super) client: String,
     pub(super) end: CallEnd,
+}
+
+impl RecordedCall {
+    /// Whether `--prefix` selects the call. The order of a transaction's operations plays no part.
+    pub(super) fn is_within(&self, prefix: &str) -> bool {
+        let mut keys = self.end.further_keys.iter().chain([&self.key]);
+        keys.any(|key| key.starts_with(prefix))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -97,6 +105,7 @@ impl RunRecord {
         if self.calls.len() < MAX_KEPT_CALLS {
             let end = CallEnd {
                 result: "no answer".to_owned(),
+                outcome: CallOutcome::Failed,
                 ..CallEnd::default()
             };
             self.calls.push(RecordedCall {

@@ -156,6 +156,32 @@ fn the_names_of_keys_do_not_decide_whether_a_client_gave_up() {
 }
 
 #[test]
+fn a_prefix_selects_a_transaction_by_any_key_that_it_writes() {
+    let billing = r#"printf '\nput /audit x\nput /app/bill 0\n\n\n' | "$STELE" txn"#;
+    let report = explore(&Sandbox::new(), "--actions error --prefix /app", billing);
+    assert_eq!(report["failures"][0]["faults"], "error:Txn:/audit:1");
+
+    let careless = format!(r#""$STELE" get /app/price || {{ {billing}; exit 1; }}"#);
+    let options = "--actions error --prefix /app --allow-give-up";
+    let report = explore(&Sandbox::new(), options, &careless);
+    assert_eq!(report["failures"][0]["faults"], "error:Range:/app/price:1");
+}
+
+#[test]
+fn a_put_in_the_failure_branch_is_not_giving_up() {
+    for (on_failure, has_given_up) in [("get /n", true), ("put /n wrong", false)] {
+        let script = format!(
+            r#""$STELE" put /n 0
+            printf 'mod("/n") = "2"\n\nput /n 1\n\n{on_failure}\n\n' | "$STELE" txn | grep SUCCESS"#
+        );
+        let options = "--actions conflict --allow-give-up";
+        let report = explore(&Sandbox::new(), options, &script);
+        let list = if has_given_up { "gave_up" } else { "failures" };
+        assert_eq!(report[list][0]["faults"], "conflict:Txn:/n:1", "{report:#}");
+    }
+}
+
+#[test]
 fn a_passing_search_remarks_on_blind_puts_and_on_pages_without_a_revision() {
     let script = r#"s() { "$STELE" "$@"; }
         s put /a/1 x; s put /a/2 x; s put /b/1 x; s put /b/2 x

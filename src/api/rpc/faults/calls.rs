@@ -10,10 +10,10 @@ use tonic::{Result, Status};
 
 use super::holders::LeaseUse;
 use super::injector::Injector;
-use super::journal::{CallEnd, JournalLine};
+use super::journal::{CallEnd, CallOutcome, JournalLine};
 use super::key_uses::KeyUse;
 use super::late::{LateWrite, Ranges};
-use super::place::KEEP_ALIVE;
+use super::place::{KEEP_ALIVE, key_text};
 use super::rivals::rivals;
 use super::rule::{ETCD_PACKAGES, FaultAction, LATE_METHODS};
 use super::rules::{DrawnFault, Fault, Opportunity};
@@ -24,6 +24,7 @@ use crate::api::rpc::services::WriteSource;
 use crate::api::rpc::services::contender_error;
 use crate::api::rpc::status::{self, Refusal};
 use crate::api::rpc::validate;
+use crate::proto::etcdserverpb::response_op::Response;
 use crate::proto::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveRequest, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse, WatchCreateRequest,
@@ -77,6 +78,7 @@ pub(crate) struct InterceptedCall<'a> {
     lease_uses: Vec<LeaseUse>,
     late_writes: Vec<LateWrite>,
     key_uses: Vec<KeyUse>,
+    further_keys: Vec<String>,
     /// The request in words, until its outcome is traced.
     description: Option<String>,
 }
@@ -84,24 +86,33 @@ pub(crate) struct InterceptedCall<'a> {
 /// The keys that a request names.
 struct RequestKeys {
     ranges: Ranges,
-    first_written: Option<Bytes>,
+    /// The keys that it writes, or all if it writes none.
+    main_keys: Vec<Bytes>,
 }
 
 impl RequestKeys {
     fn of(request: &dyn Any) -> RequestKeys {
         let mut ranges = Ranges::new();
-        let mut first_written = None;
+        let mut main_keys = Vec::new();
         visit_keys(request, &mut |access, key, end| {
             ranges.push((key.clone(), end.clone()));
             if access == Access::Write {
-                first_written.get_or_insert_with(|| key.clone());
+                main_keys.push(key.clone());
             }
         });
-        RequestKeys {
-            ranges,
-            first_written,
+        if main_keys.is_empty() {
+            main_keys.extend(ranges.iter().map(|(key, _)| key.clone()));
         }
+        RequestKeys { ranges, main_keys }
     }
+}
+
+fn has_put(response: &TxnResponse) -> bool {
+    response.responses.iter().any(|op| match &op.response {
+        Some(Response::ResponsePut(_)) => true,
+        Some(Response::ResponseTxn(nested)) => has_put(nested),
+        _ => false,
+    })
 }
 
 impl Drop for InterceptedCall<'_> {
@@ -131,16 +142,14 @@ impl<'a> InterceptedCall<'a> {
             .map(|range| range.revision)
             .or(watch.map(|watch| watch.start_revision));
 
-        let RequestKeys {
-            ranges,
-            first_written,
-        } = RequestKeys::of(request);
+        let RequestKeys { ranges, main_keys } = RequestKeys::of(request);
+        let mut main_keys = main_keys.into_iter();
         let renewed_lease = request
             .downcast_ref::<LeaseKeepAliveRequest>()
             .map(|renewal| renewal.id);
-        let key = first_written
+        let key = main_keys
+            .next()
             .or_else(|| injector.holders.key_of(renewed_lease?))
-            .or(ranges.first().map(|(key, _)| key.clone()))
             .unwrap_or_default();
 
         let conflict = Fault::planned(FaultAction::Conflict, method);
@@ -167,6 +176,7 @@ impl<'a> InterceptedCall<'a> {
             late_writes: injector.late.due_after(&ranges, request.downcast_ref()),
             ranges,
             key_uses: KeyUse::all_in(request),
+            further_keys: main_keys.map(|key| key_text(&key)).collect(),
             description: Some(description),
             at: injector.rules.lock().arrive(method, key, caller.address()),
         })
@@ -282,6 +292,12 @@ impl<'a> InterceptedCall<'a> {
                 (_, Some(false)) => "compare failed".to_owned(),
                 _ => String::new(),
             },
+            outcome: match (outcome, txn) {
+                (Err(_), _) => CallOutcome::Failed,
+                (_, Some(txn)) if !txn.succeeded && !has_put(txn) => CallOutcome::Fenced,
+                _ => CallOutcome::Done,
+            },
+            further_keys: std::mem::take(&mut self.further_keys),
             fits: FaultAction::AT_PLACES
                 .into_iter()
                 .filter(|action| self.fits(*action, has_effect))

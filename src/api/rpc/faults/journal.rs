@@ -38,6 +38,9 @@ pub(crate) enum JournalLine {
 pub(crate) struct CallEnd {
     /// The error, or the result of a transaction's compares, or nothing.
     pub(crate) result: String,
+    pub(crate) outcome: CallOutcome,
+    /// The call's key is the first that it writes, or else reads. These are the rest of them.
+    pub(crate) further_keys: Vec<String>,
     /// The faults that would have made a difference here.
     pub(crate) fits: Vec<FaultAction>,
     /// The TTL, if the call has granted a lease.
@@ -48,6 +51,16 @@ pub(crate) struct CallEnd {
     pub(crate) is_deleting_txn: bool,
     /// Whether a limit has cut its list short.
     pub(crate) has_more: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum CallOutcome {
+    #[default]
+    Done,
+    /// A compare has failed, and the transaction has put nothing.
+    Fenced,
+    /// An error, or no answer.
+    Failed,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -6,6 +6,7 @@
 use serde::Serialize;
 
 use super::runs::CommandRun;
+use crate::api::rpc::faults::journal::CallOutcome;
 use crate::api::rpc::faults::key_uses::KeyUse;
 use crate::api::rpc::faults::place::{EVENT, FaultPlace, KEEP_ALIVE};
 use crate::api::rpc::faults::{FaultAction, PLANNED_DELAY};
@@ -133,7 +134,7 @@ impl<'a> Aftermath<'a> {
         let later = later
             .iter()
             .filter(is_own_decision)
-            .filter(|call| call.key.starts_with(prefix))
+            .filter(|call| call.is_within(prefix))
             .collect();
         Some(Aftermath { hit, later })
     }
@@ -145,7 +146,7 @@ impl<'a> Aftermath<'a> {
 
         // A lost lease first shows in the next fenced write, so the client may still give up there.
         match self.later.split_first() {
-            Some((next, later)) if next.end.result == "compare failed" && !is_cleanup(next) => {
+            Some((next, later)) if next.end.outcome == CallOutcome::Fenced && !is_cleanup(next) => {
                 let later = later.to_vec();
                 Aftermath { hit: next, later }.has_more_work()
             }
@@ -175,7 +176,7 @@ impl<'a> Aftermath<'a> {
     fn showed_no_error(&self, plan: &[FaultPlace]) -> bool {
         use FaultAction::{Conflict, Delay, LoseLease};
         let action = plan.last().map(|place| place.action);
-        let has_succeeded = matches!(self.hit.end.result.as_str(), "" | "succeeded");
+        let has_succeeded = self.hit.end.outcome == CallOutcome::Done;
         matches!(action, Some(Conflict | Delay | LoseLease)) && has_succeeded
     }
 
@@ -250,6 +251,7 @@ fn sentence(place: &FaultPlace) -> String {
 mod tests {
     use super::*;
     use crate::api::rpc::faults::journal::CallEnd;
+    use CallOutcome::{Done, Fenced};
 
     #[test]
     fn after_a_silent_fault_a_client_may_give_up_at_its_fenced_write() {
@@ -259,24 +261,24 @@ mod tests {
             pattern: "/leader".to_owned(),
             number: 1,
         }];
-        let call = |(method, result): &(&str, &str)| RecordedCall {
-            method: method.to_string(),
+        let call = |&(method, outcome): &(&str, CallOutcome)| RecordedCall {
+            method: method.to_owned(),
             key: "/leader".to_owned(),
             client: "ann".to_owned(),
             end: CallEnd {
-                result: result.to_string(),
+                outcome,
                 ..CallEnd::default()
             },
         };
-        let fenced = ("Txn", "compare failed");
+        let fenced = ("Txn", Fenced);
         for (later, went_on) in [
-            ([fenced, ("DeleteRange", "")], false),
-            ([fenced, ("Put", "")], true),
-            ([("Put", ""), fenced], true),
+            ([fenced, ("DeleteRange", Done)], false),
+            ([fenced, ("Put", Done)], true),
+            ([("Put", Done), fenced], true),
         ] {
             let calls: Vec<_> = later.iter().map(call).collect();
             let aftermath = Aftermath {
-                hit: &call(&("Range", "")),
+                hit: &call(&("Range", Done)),
                 later: calls.iter().collect(),
             };
             assert_eq!(aftermath.went_on(&plan), went_on, "{later:?}");

@@ -89,7 +89,7 @@ impl Places<'_> {
             increment(&mut seen, (&call.method, &call.key));
 
             let is_chosen = |action: &&FaultAction| {
-                call.key.starts_with(&prefix) && (actions.is_empty() || actions.contains(action))
+                call.is_within(&prefix) && (actions.is_empty() || actions.contains(action))
             };
             let place = |action: &FaultAction| FaultPlace {
                 action: *action,
