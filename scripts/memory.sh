@@ -11,22 +11,31 @@ compiler_mib() { if [[ $1 == release ]]; then echo 4000; else echo 3000; fi; }
 #   capacity_mib    the memory that a build could get at best, including swap.
 # Fails if the system does not report its memory.
 read_memory() {
-    local root=${STELE_TEST_ROOT:-} swap_mib limit_mib used_mib swap_limit_mib
-    read -r capacity_mib available_mib swap_mib < <(awk '
+    local root=${STELE_TEST_ROOT:-} ram_mib swap_mib kind limit_mib used_mib
+    read -r ram_mib available_mib swap_mib < <(awk '
         { mib[$1] = int($2 / 1024) }
         END { if ("MemAvailable:" in mib) print mib["MemTotal:"], mib["MemAvailable:"], mib["SwapTotal:"] }
     ' "$root/proc/meminfo" 2>/dev/null) || return
 
-    while read -r limit_mib used_mib swap_limit_mib; do
-        ((swap_mib <= ${swap_limit_mib:-$swap_mib})) || swap_mib=$swap_limit_mib
-        ((capacity_mib <= limit_mib)) || capacity_mib=$limit_mib
-        ((available_mib <= limit_mib - used_mib)) || available_mib=$((limit_mib - used_mib))
+    capacity_mib=$((ram_mib + swap_mib))
+    while read -r kind limit_mib used_mib; do
+        case $kind in
+        ram)
+            ram_mib=$(smaller "$ram_mib" "$limit_mib")
+            available_mib=$(smaller "$available_mib" $((limit_mib - used_mib)))
+            ;;
+        swap) swap_mib=$(smaller "$swap_mib" "$limit_mib") ;;
+        both) capacity_mib=$(smaller "$capacity_mib" "$limit_mib") ;;
+        esac
     done < <(cgroup_limits "$root" 2>/dev/null)
-    capacity_mib=$((capacity_mib + swap_mib))
+    capacity_mib=$(smaller "$capacity_mib" $((ram_mib + swap_mib)))
 }
 
-# cgroup_limits ROOT: prints "LIMIT USED [SWAP_LIMIT]" in MiB for this process's cgroup and its ancestors, in
-# cgroups v1 or v2. A container may see its own cgroup as the top folder, and not under its path.
+smaller() { echo $(($1 < $2 ? $1 : $2)); }
+
+# cgroup_limits ROOT: prints "ram|swap|both LIMIT USED_RAM" in MiB for each limit of this process's cgroup
+# and its ancestors, in cgroups v1 or v2. A container may see its own cgroup as the top folder, and not
+# under its path.
 cgroup_limits() {
     local controllers path folder
     while IFS=: read -r _ controllers path; do
@@ -36,13 +45,14 @@ cgroup_limits() {
             path=${path%/*}
             folder=$1/sys/fs/cgroup/$controllers$path
             [[ -r $folder/memory.stat ]] || continue
-            awk -v limit="$(cat "$folder/memory.max")" -v swap="$(cat "$folder/memory.swap.max")" '
-                function mib(bytes) { return bytes ~ /^[0-9]+$/ ? sprintf("%.0f", bytes / 1048576) : "" }
-                $1 == "hierarchical_memory_limit" { limit = $2 }
-                $1 == "hierarchical_memsw_limit" { swap = sprintf("%.0f", $2 - limit) }
+            awk -v ram="$(cat "$folder/memory.max")" -v swap="$(cat "$folder/memory.swap.max")" '
+                function report(kind, limit) {
+                    if (limit ~ /^[0-9]+$/) printf "%s %.0f %.0f\n", kind, limit / 1048576, used / 1048576
+                }
+                $1 == "hierarchical_memory_limit" { ram = $2 }
+                $1 == "hierarchical_memsw_limit" { both = $2 }
                 $1 ~ /^(anon|total_rss)$/ { used = $2 }
-                # cgroups v1 has no word for "unlimited", and reports about 2^63.
-                END { if (mib(limit) != "" && limit < 2 ^ 62) print mib(limit), mib(used), mib(swap) }
+                END { report("ram", ram); report("swap", swap); report("both", both) }
             ' "$folder/memory.stat"
         done
     done <"$1/proc/self/cgroup"

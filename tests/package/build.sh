@@ -82,7 +82,9 @@ write "$cgroups/memory.max" $((1000 * MIB))
 write "$cgroups/memory.stat" 'anon 0'
 write "$cgroups/memory.swap.max" max
 scripts/check-build.sh 2>/dev/null
-write "$cgroups/memory.swap.max" 0
+write "$root/proc/self/cgroup" 0::/own
+write "$cgroups/own/memory.stat" 'anon 0'
+write "$cgroups/own/memory.swap.max" 0
 fails_with "a container without swap" "allows 1000 MiB" scripts/check-build.sh
 write "$root/proc/self/cgroup" 4:memory:/
 write "$cgroups/memory/memory.stat" "hierarchical_memory_limit $((1000 * MIB))" \
