@@ -140,7 +140,10 @@ fn the_names_of_keys_do_not_decide_whether_a_client_gave_up() {
     let registering = r#""$STELE" lease grant 60 || { "$STELE" put /app/service up; exit 1; }"#;
     let popping = r#"pop() { printf '\ndel %s\n\n\n' "$1" | "$STELE" txn; }
         pop /first || { pop /second; exit 1; }"#;
+    let clearing = r#"wipe() { printf '\ndel /a/ --prefix\ndel /b/ --prefix\n\n\n' | "$STELE" txn; }
+        trap wipe EXIT; wipe"#;
     for (script, prefix, has_given_up) in [
+        (clearing, "", true),
         (resigning, "", true),
         (billing, "", false),
         (billing, " --prefix /price", true),
@@ -178,6 +181,15 @@ fn a_put_in_the_failure_branch_is_not_giving_up() {
         let report = explore(&Sandbox::new(), options, &script);
         let list = if has_given_up { "gave_up" } else { "failures" };
         assert_eq!(report[list][0]["faults"], "conflict:Txn:/n:1", "{report:#}");
+    }
+}
+
+#[test]
+fn a_write_in_the_failure_branch_can_lose_its_reply() {
+    for write in ["put /n 1", "del /n"] {
+        let script = format!(r#"printf 'mod("/n") = "9"\n\n\n{write}\n\n' | "$STELE" txn"#);
+        let report = explore(&Sandbox::new(), "--actions lose-reply", &script);
+        assert_eq!(report["failures"][0]["faults"], "lose-reply:Txn:/n:1");
     }
 }
 

@@ -107,12 +107,21 @@ impl RequestKeys {
     }
 }
 
-fn has_put(response: &TxnResponse) -> bool {
-    response.responses.iter().any(|op| match &op.response {
-        Some(Response::ResponsePut(_)) => true,
-        Some(Response::ResponseTxn(nested)) => has_put(nested),
-        _ => false,
+/// Whether an operation that has run, at any depth, passes the test.
+fn has_run(txn: &TxnResponse, test: fn(&Response) -> bool) -> bool {
+    txn.responses.iter().any(|op| match &op.response {
+        Some(Response::ResponseTxn(nested)) => has_run(nested, test),
+        Some(response) => test(response),
+        None => false,
     })
+}
+
+fn has_put(txn: &TxnResponse) -> bool {
+    has_run(txn, |op| matches!(op, Response::ResponsePut(_)))
+}
+
+fn has_written(txn: &TxnResponse) -> bool {
+    has_run(txn, |op| !matches!(op, Response::ResponseRange(_)))
 }
 
 impl Drop for InterceptedCall<'_> {
@@ -260,8 +269,9 @@ impl<'a> InterceptedCall<'a> {
         let response = outcome.ok();
         let txn = response.and_then(<dyn Any>::downcast_ref::<TxnResponse>);
         let txn_succeeded = txn.map(|txn| txn.succeeded);
-        let has_effect = outcome.is_ok() && txn_succeeded != Some(false);
-        if has_effect {
+        let has_succeeded = outcome.is_ok() && txn_succeeded != Some(false);
+        let has_effect = has_succeeded || txn.is_some_and(has_written);
+        if has_succeeded {
             for lease_use in &self.lease_uses {
                 self.injector.holders.record(&self.caller, lease_use);
             }
@@ -300,7 +310,7 @@ impl<'a> InterceptedCall<'a> {
             further_keys: std::mem::take(&mut self.further_keys),
             fits: FaultAction::AT_PLACES
                 .into_iter()
-                .filter(|action| self.fits(*action, has_effect))
+                .filter(|action| self.fits(*action, has_succeeded, has_effect))
                 .collect(),
             ttl_seconds: grant.map_or(0, |grant| grant.ttl),
             key_uses: std::mem::take(&mut self.key_uses),
@@ -330,11 +340,11 @@ impl<'a> InterceptedCall<'a> {
     }
 
     /// Whether this action would have made a difference to the call, so that a search should try it.
-    fn fits(&self, action: FaultAction, has_effect: bool) -> bool {
+    fn fits(&self, action: FaultAction, has_succeeded: bool, has_effect: bool) -> bool {
         match action {
             FaultAction::LoseReply => self.is_write && has_effect,
             FaultAction::LateWrite => self.can_be_late() && has_effect,
-            FaultAction::Conflict => self.has_rival && has_effect,
+            FaultAction::Conflict => self.has_rival && has_succeeded,
             FaultAction::Error => self.needs_leader(),
             FaultAction::Delay => !self.ranges.is_empty(),
             FaultAction::Compact => self.past_revision.is_some(),

@@ -164,7 +164,9 @@ impl<'a> Aftermath<'a> {
 
     fn is_retry(&self, call: &RecordedCall) -> bool {
         // Many tests delete the same range before and after their work.
-        let is_teardown = matches!(call.end.key_uses[..], [KeyUse::DeleteMany(_)]);
+        let deletes_a_range = |key_use: &KeyUse| matches!(key_use, KeyUse::DeleteMany(_));
+        let key_uses = &call.end.key_uses;
+        let is_teardown = !key_uses.is_empty() && key_uses.iter().all(deletes_a_range);
         let is_same_kind =
             call.method == self.hit.method && is_cleanup(call) == is_cleanup(self.hit);
         // A queue's consumer repeats its deletion on the next key.
