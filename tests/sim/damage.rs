@@ -78,6 +78,7 @@ impl World {
         };
         !self.troubles.has_conf_changes
             && self.troubles.loss.is_none()
+            && !self.hosts.iter().any(|host| host.is_adopting)
             && self
                 .hosts
                 .iter()
@@ -91,11 +92,17 @@ impl World {
     /// Takes any peer's store that a repair would accept. It may be older than the member's own.
     fn replace_store(&mut self, at: usize) {
         self.crash_for_a_while(at);
-        let (id, first_index) = (self.hosts[at].id, self.hosts[at].first_log_index());
+        let id = self.hosts[at].id;
+        // A store that is older than the member's last snapshot does not fit. With another member
+        // lost, no quorum may be left to bring a peer further, so only the newest store will do.
+        let min_index = match self.troubles.loss {
+            Some(_) => self.around.oracle.lock().entry,
+            None => self.hosts[at].first_log_index(),
+        };
         let fits = |peer: &&Life| {
             let machine = peer.stepped.machine();
             let members = machine.published().members();
-            machine.applied().0 >= first_index.max(1) && members.iter().any(|it| it.id == id)
+            machine.applied().0 >= min_index.max(1) && members.iter().any(|it| it.id == id)
         };
         let peers = self.hosts.iter().filter_map(|host| host.life.as_ref());
         let peers = peers.filter(|peer| !peer.is_ahead_of_log());

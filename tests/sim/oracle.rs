@@ -46,7 +46,7 @@ pub struct Oracle {
     /// The index of the last entry that has changed the members or `started`.
     pub last_member_entry: u64,
     /// The highest log index that any member has applied.
-    entry: u64,
+    pub entry: u64,
     /// The entries that leaders have sent, by the term of the leader and their index.
     sent: HashMap<(u64, u64), Entry>,
     /// The log index of each proposal, by its id. No proposal is committed twice.
