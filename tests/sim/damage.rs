@@ -102,7 +102,9 @@ impl World {
         let fits = |peer: &&Life| {
             let machine = peer.stepped.machine();
             let members = machine.published().members();
-            machine.applied().0 >= min_index.max(1) && members.iter().any(|it| it.id == id)
+            let (applied_index, _) = machine.applied();
+            let lists_the_member = members.iter().any(|member| member.id == id);
+            lists_the_member && applied_index >= min_index.max(1)
         };
         let peers = self.hosts.iter().filter_map(|host| host.life.as_ref());
         let peers = peers.filter(|peer| !peer.is_ahead_of_log());
