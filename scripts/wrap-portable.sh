@@ -18,6 +18,9 @@ if [[ $cpu != "$(uname -m)" ]]; then
     # The oldest models that stele supports.
     declare -A models=([x86_64]=Nehalem [aarch64]=cortex-a53)
     command=("$(command -v "qemu-$cpu")" -cpu "${models[$cpu]}" "${command[@]}")
+    # qemu-user refuses the call that turns off huge pages, and the server warns of that. It does
+    # not make the call if jemalloc may use them.
+    command=("$(command -v env)" MALLOC_CONF=metadata_thp:auto "${command[@]}")
 fi
 printf '#!/bin/bash\nexec %s "$@"\n' "${command[*]@Q}" >"$script"
 chmod +x "$script"
