@@ -90,7 +90,7 @@ install: ## install the server below DESTDIR and PREFIX (/usr/local)
 	@[[ -x '$(server)' ]] || $(MAKE) server
 	scripts/install.sh '$(server)'
 
-# The architectures are built at once, because whole-program optimisation uses only one core.
+# The architectures are built in turn, because each build may need all of the memory.
 .PHONY: portable
 portable: ## the packages' servers, which need only an old glibc: portable/ARCHITECTURE/stele in the target directory
 	@scripts/check-build.sh release
