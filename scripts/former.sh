@@ -2,7 +2,7 @@
 # Names the former release and unpacks its source, for `make upgrade` and `make promise`.
 
 # After a release, set this to its commit.
-FORMER=47b9357180f9784a42a3eb5274b99b675f368286
+FORMER=12d159a913a89cdacc699c83101bb2f6216f546b
 
 # unpack_former FOLDER: replaces the folder with the release's source, as the package stele-former.
 unpack_former() {
