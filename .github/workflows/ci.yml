@@ -27,4 +27,5 @@ jobs:
           restore-keys: ci-
       - name: Allow user namespaces, which Chromium and the test of a full disk need
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
