@@ -2,6 +2,8 @@
 
 use stele::proto::client::etcdserverpb::MemberUpdateRequest;
 
+use crate::support::child::Command;
+use crate::support::client::certified;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Settings};
@@ -44,4 +46,36 @@ async fn a_learner_is_the_last_choice_among_the_endpoints() {
     cluster.servers[0].kill();
     let get = run_stele("get key --consistency=s", &urls, false).await;
     assert!(get.status.success(), "{}", printed(&get));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_move_only_warns_if_the_ca_file_holds_only_other_members() {
+    let mut cluster = Cluster::start(&[Program::Stele], Settings::new(Program::Stele)).await;
+    // Without a peer, a refused certificate would only be a warning.
+    let learner = cluster.reserve();
+    cluster.add_learner(learner, 0).await;
+
+    let own = certified::file("server");
+    let others = certified::file("ca");
+    for (host, verdict, words) in [
+        ("127.0.0.1", "warn", "its chain was not verified"),
+        ("127.0.0.2", "fail", "not valid for name"),
+    ] {
+        let line = format!(
+            "check move --endpoints {} -- --listen-peer-urls=https://{host}:2380 \
+             --initial-advertise-peer-urls=https://{host}:2380 --peer-client-cert-auth",
+            cluster.servers[0].url()
+        );
+        let output = Command::new(Program::Stele.path())
+            .args(line.split(' '))
+            .args(["--peer-cert-file", &own, "--peer-key-file", &own])
+            .args(["--peer-trusted-ca-file", &others])
+            .output()
+            .unwrap();
+
+        let text = printed(&output);
+        let finding = text.lines().find(|line| line.contains(words));
+        assert!(finding.expect(&text).starts_with(verdict), "{text}");
+        assert_eq!(text.contains("fail  peers"), verdict == "fail", "{text}");
+    }
 }

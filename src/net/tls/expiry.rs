@@ -9,7 +9,7 @@ use axum::BoxError;
 use chrono::{DateTime, TimeDelta, Utc};
 use tracing::warn;
 
-use super::{certificates, terms};
+use super::{pem, terms};
 use crate::limits::LogLimit;
 use crate::metrics;
 
@@ -79,11 +79,15 @@ impl CertificateFile {
     /// A chain ends with the first of its certificates to expire. A CA file ends with the last,
     /// because it often keeps old authorities beside their successors.
     fn expiry(&self) -> Result<DateTime<Utc>, BoxError> {
-        let all = certificates(&self.path)?;
+        let is_ca_file = self.option.ends_with("ca-file");
+        let all = match is_ca_file {
+            true => pem::authorities(&self.path)?,
+            false => pem::chain(&self.path)?,
+        };
         // A system's CA file may have a few certificates that cannot be parsed.
         let parsed = all.iter().filter_map(|der| terms::not_after(der).ok());
         let ends = parsed.map(|end| end.to_system_time());
-        let end = match self.option.ends_with("ca-file") {
+        let end = match is_ca_file {
             true => ends.max(),
             false => ends.min(),
         };

@@ -13,6 +13,7 @@
 //! | `client_auth` | verification of client certificates |
 //! | `dialing` | verification of server certificates |
 //! | `authorities` | the CA file, and chains to its certificates |
+//! | `pem` | the blocks of PEM files, and which of them are certificates and keys |
 //! | `system_roots` | the system's CAs |
 //! | `terms` | whom a certificate names, what it may be used for, and whether it may sign others |
 //! | `encoding` | ASN.1 strings and lists |
@@ -36,6 +37,7 @@ mod expiry;
 mod name_syntax;
 mod names;
 mod origin;
+mod pem;
 mod policies;
 mod purpose;
 mod rejection;
@@ -52,8 +54,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, ServerConfig, SignatureScheme};
@@ -64,6 +64,7 @@ use tokio_rustls::server::TlsStream;
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
+pub(crate) use authorities::signers::lacks_signer;
 pub use client_auth::ClientAuth;
 pub(crate) use dialing::is_server_name;
 pub use dialing::{ClientTls, KeyPair, Trust};
@@ -112,7 +113,11 @@ pub enum TlsError {
         path: PathBuf,
         source: rustls::pki_types::pem::Error,
     },
-    #[error("no certificate in {}", .0.display())]
+    #[error(
+        "no certificate in {}; it needs a complete PEM block with an X.509 certificate, without \
+         OpenSSL's trust settings",
+        .0.display()
+    )]
     NoCertificate(PathBuf),
     #[error("invalid CA certificate in {}: {source}", path.display())]
     Authority {
@@ -237,8 +242,8 @@ fn certified_key(
     provider: &CryptoProvider,
     max_version: Version,
 ) -> Result<SingleCertAndKey, TlsError> {
-    let der = PrivateKeyDer::from_pem_file(key_file).map_err(unreadable(key_file))?;
-    let chain = certificates(cert_file)?;
+    let der = pem::private_key(key_file)?;
+    let chain = pem::chain(cert_file)?;
     let unusable = |problem: String| TlsError::Key {
         path: key_file.to_owned(),
         problem,
@@ -268,23 +273,6 @@ fn certified_key(
         });
     }
     Ok(CertifiedKey::new(chain, key).into())
-}
-
-fn unreadable(path: &Path) -> impl FnOnce(rustls::pki_types::pem::Error) -> TlsError + '_ {
-    move |source| TlsError::File {
-        path: path.to_owned(),
-        source,
-    }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(unreadable(path))?;
-    if certificates.is_empty() {
-        return Err(TlsError::NoCertificate(path.to_owned()));
-    }
-    Ok(certificates)
 }
 
 #[cfg(test)]

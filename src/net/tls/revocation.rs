@@ -11,14 +11,13 @@
 use std::collections::HashSet;
 use std::path::Path;
 
-use rustls::pki_types::CertificateRevocationListDer;
-use rustls::pki_types::pem::{self, PemObject};
 use x509_cert::crl::CertificateList;
 use x509_cert::der::Decode;
 use x509_cert::name::Name;
 
+use super::pem::{self, PemFile};
 use super::terms::Terms;
-use super::{TlsError, rejection, unreadable};
+use super::{TlsError, rejection};
 
 /// For each list: its issuer and the revoked serial numbers, stripped of leading zeros.
 #[derive(Debug)]
@@ -26,8 +25,7 @@ pub(super) struct RevocationLists(Vec<(Name, HashSet<Vec<u8>>)>);
 
 impl RevocationLists {
     pub(super) fn read(path: &Path) -> Result<RevocationLists, TlsError> {
-        let bytes = std::fs::read(path).map_err(pem::Error::Io);
-        let lists = parse(&bytes.map_err(unreadable(path))?);
+        let lists = parse(&pem::read_bytes(path)?);
         let path = path.to_owned();
         lists.map_err(|problem| TlsError::RevocationList { path, problem })
     }
@@ -54,13 +52,28 @@ fn parse(bytes: &[u8]) -> Result<RevocationLists, String> {
         Err(_) if bytes.is_empty() => return Err("the file is empty".to_owned()),
         Err(problem) => problem,
     };
+
+    // Skipping a damaged list would admit the certificates that it revokes.
+    let file = PemFile::parse(bytes);
+    if let Some(label) = file.damaged.first() {
+        return Err(format!(
+            "as PEM: the block {label:?} is cut off, or is not valid base64"
+        ));
+    }
+
     let mut lists = Vec::new();
-    for section in CertificateRevocationListDer::pem_slice_iter(bytes) {
-        let section = section.map_err(|error| format!("as PEM: {error}"))?;
-        lists.push(list(&section).map_err(|problem| format!("as PEM: {problem}"))?);
+    for block in file.blocks {
+        match list(&block.der) {
+            Ok(list) => lists.push(list),
+            Err(problem) if block.label.contains("CRL") => {
+                return Err(format!("as PEM: {problem}"));
+            }
+            // The file may also hold the CA's certificate.
+            Err(_) => {}
+        }
     }
     if lists.is_empty() {
-        return Err(format!("as PEM: no X509 CRL section; as DER: {not_der}"));
+        return Err(format!("as PEM: no block has a CRL; as DER: {not_der}"));
     }
     Ok(RevocationLists(lists))
 }

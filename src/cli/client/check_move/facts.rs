@@ -73,6 +73,8 @@ pub(super) struct LocalFacts {
 #[derive(Debug, Clone)]
 pub(super) enum PeerFault {
     OwnCertificate(String),
+    /// The member's CAs lack its own issuer, so its chain could not be tried. Its peers may have it.
+    OwnIssuerUnknown,
     /// The member's host, which stele does not accept as a TLS server name.
     OwnHost(String),
     Dial {

@@ -2,6 +2,7 @@
 //!
 //! Each peer is dialled with the member's settings, and asked only for its version. The member's own
 //! certificates are tried in memory, as a caller's and a server's, because no stele peer may exist yet.
+//! If its CA file holds only the other members, their checks verify its chain when they dial it.
 
 use std::error::Error;
 use std::io;
@@ -18,7 +19,7 @@ use crate::cli::client::runtime;
 use crate::config::Config;
 use crate::net::Url;
 use crate::net::dial::{DialError, DialSettings, Dialer};
-use crate::net::tls::{ClientTls, is_server_name};
+use crate::net::tls::{ClientTls, ServerTls, TlsError, Trust, is_server_name, lacks_signer};
 
 /// Limit on connecting, and on a peer's answer.
 const STEP_LIMIT: Duration = Duration::from_secs(10);
@@ -87,6 +88,8 @@ impl PeerTrial<'_> {
             callers.allowed_common_names.clear();
         }
 
+        let trusted = trust_itself(&mut client, &mut server);
+
         let mut fault = None;
         for url in own_urls {
             if !url.scheme().is_tls() {
@@ -97,8 +100,15 @@ impl PeerTrial<'_> {
                 fault = Some(PeerFault::OwnHost(host.to_owned()));
                 continue;
             }
-            let error = client.clone().try_with(server.clone(), host).await.err()?;
-            fault = Some(PeerFault::OwnCertificate(error.to_string()));
+            let tried = client.clone().try_with(server.clone(), host).await;
+            match (&trusted, &tried) {
+                (Err(error), _) | (_, Err(error)) => {
+                    fault = Some(PeerFault::OwnCertificate(error.to_string()));
+                }
+                (Ok(lacked_signer), Ok(())) => {
+                    return lacked_signer.then_some(PeerFault::OwnIssuerUnknown);
+                }
+            }
         }
         fault
     }
@@ -145,6 +155,25 @@ impl PeerTrial<'_> {
             Err(_) => Err(fault(&"no answer", must_answer)),
         }
     }
+}
+
+/// Replaces each CA file that lacks the member's own issuer with the member's certificate, so that
+/// its key, names, dates and purposes are still tried. Returns whether a file was replaced.
+fn trust_itself(client: &mut ClientTls, server: &mut ServerTls) -> Result<bool, TlsError> {
+    let mut is_replaced = false;
+    if let Trust::Authorities(ca_file) = &mut client.trust
+        && lacks_signer(ca_file, &server.cert_file)?
+    {
+        ca_file.clone_from(&server.cert_file);
+        is_replaced = true;
+    }
+    if let (Some(callers), Some(own)) = (&mut server.client_auth, &client.key_pair)
+        && lacks_signer(&callers.ca_file, &own.cert_file)?
+    {
+        callers.ca_file.clone_from(&own.cert_file);
+        is_replaced = true;
+    }
+    Ok(is_replaced)
 }
 
 /// Whether a TLS alert has ended the connection.

@@ -123,6 +123,7 @@ const CASES: &[VerdictCase] = &[
     (|it| it.local = unknown(), "Warn options, Warn peers, Warn disk", "after `--`"),
     (|it| fault(it, PeerFault::OwnCertificate("odd".into())), "Fail peers", "certificate: odd"),
     (|it| { fault(it, PeerFault::OwnCertificate("odd".into())); it.cluster.members.truncate(1); }, "Warn peers", "Replace it"),
+    (|it| fault(it, PeerFault::OwnIssuerUnknown), "Warn peers", "every other member"),
     (|it| fault(it, failed_dial(true)), "Fail peers", "m1 cannot dial https://m2: odd"),
     (|it| fault(it, failed_dial(false)), "Warn peers", "while the peer runs"),
     (|it| local(it).peers = unknown(), "Warn peers", "not checked for m1"),

@@ -354,6 +354,11 @@ fn peer_fault(name: &str, fault: &PeerFault, is_alone: bool, lines: &mut TopicLi
             "Replace it, or add its CA to this member's CA file",
             !is_alone,
         ),
+        PeerFault::OwnIssuerUnknown => (
+            format!("{name}: its CAs lack its own issuer, so its chain was not verified"),
+            "Run this check for every other member too, which dials this one",
+            false,
+        ),
         PeerFault::OwnHost(host) => (
             format!("{name}: stele refuses {host:?} as a TLS server name, which etcd would send"),
             "Change the peer URL, or stop etcd on all members before you start stele on any",

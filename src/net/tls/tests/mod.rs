@@ -3,8 +3,10 @@
 mod clients;
 mod dialing;
 mod issuers;
+mod labels;
 mod mutual;
 mod revocations;
+mod signers;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,7 +16,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SignatureAlgorithm,
 };
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

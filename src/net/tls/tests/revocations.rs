@@ -36,7 +36,8 @@ async fn revoked_clients_are_kept_out_by_lists_in_der_and_pem() {
     let [good, bad] = [0x1001, 0x80_2002].map(|serial| authority.certified("a", serial));
     let list = authority.revoke(&[1, 0x80_2002]);
     let pem = list.pem().unwrap();
-    for bytes in [list.der().to_vec(), pem.clone().into_bytes()] {
+    let relabelled = authority.issuer.pem() + &pem.replace("X509 CRL", "REVOKED");
+    for bytes in [list.der().to_vec(), pem.into(), relabelled.into()] {
         let settings = authority.with_list(&bytes);
         authority.admit(&settings, &good).await.unwrap();
         assert_fails(authority.admit(&settings, &bad).await, "is revoked");
@@ -67,7 +68,8 @@ fn an_invalid_list_fails_the_start() {
     let broken = pem.replacen("-----\n", "-----\nAAAA\n", 1);
     let with_broken = format!("{pem}{broken}");
     let certificate = authority.issuer.pem();
-    let bad: [&[u8]; 7] = [
+    let with_cut_off = format!("{pem}{}", &pem[..pem.len() / 2]);
+    let bad: [&[u8]; 8] = [
         b"",
         b"garbage",
         &list.der()[..list.der().len() - 1],
@@ -75,6 +77,7 @@ fn an_invalid_list_fails_the_start() {
         certificate.as_bytes(),
         broken.as_bytes(),
         with_broken.as_bytes(),
+        with_cut_off.as_bytes(),
     ];
     for bytes in bad {
         let file = authority.file("crl.file");

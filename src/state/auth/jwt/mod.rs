@@ -331,14 +331,14 @@ impl KeyFile {
     }
 }
 
-/// Decodes every PEM block, regardless of its label. Skips encrypted keys, whose blocks begin with
-/// headers.
+/// Decodes every PEM block, regardless of its label and its headers.
 fn pem_blocks(text: &str) -> Vec<Vec<u8>> {
     let blocks = text.split("-----BEGIN ").skip(1);
     let bodies = blocks.filter_map(|block| {
         let (_, body) = block.split_once("-----")?;
         let (body, _) = body.split_once("-----END ")?;
-        let body: String = body.split_ascii_whitespace().collect();
+        let lines = body.lines().filter(|line| !line.contains(':'));
+        let body: String = lines.flat_map(str::split_ascii_whitespace).collect();
         BASE64_STANDARD.decode(body).ok()
     });
     bodies.collect()

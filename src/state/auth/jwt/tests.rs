@@ -157,6 +157,16 @@ fn ed25519_keys_and_certificates_sign_and_check() {
 }
 
 #[test]
+fn a_key_may_have_a_pem_header() {
+    let files = Files::new();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let text = key.serialize_pem();
+    let text = text.replacen("-----\n", "-----\nComment: tokens\n\n", 1);
+    let jwt = open("EdDSA", None, files.write("private", text)).unwrap();
+    check_pair(&jwt, &jwt);
+}
+
+#[test]
 fn the_method_the_claims_and_the_times_are_checked() {
     let jwt = open("HS256", None, Files::new().write("secret", SECRET)).unwrap();
     let identify = |header, claims| Some(jwt.identify(&signed(header, claims))?.auth_revision);

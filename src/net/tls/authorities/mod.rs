@@ -11,6 +11,8 @@
 //! webpki builds the chain, but knows only the name, key and name constraints of its root.
 //! [`Terms`] checks the rest.
 
+pub(super) mod signers;
+
 use std::cell::Cell;
 use std::path::Path;
 
@@ -23,7 +25,7 @@ use super::purpose::Purpose;
 use super::rejection::{self, Rejection};
 use super::system_roots::SystemRoots;
 use super::terms::Terms;
-use super::{TlsError, certificates, policies, version1};
+use super::{TlsError, pem, policies, version1};
 
 #[derive(Debug)]
 pub(super) struct Authorities {
@@ -35,7 +37,7 @@ pub(super) struct Authorities {
 
 impl Authorities {
     pub(super) fn read(path: &Path, provider: &CryptoProvider) -> Result<Authorities, TlsError> {
-        let certificates = certificates(path)?;
+        let certificates = pem::authorities(path)?;
         let mut roots = RootCertStore::empty();
         for certificate in &certificates {
             if let Err(source) = roots.add(certificate.clone()) {
