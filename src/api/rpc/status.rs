@@ -140,6 +140,8 @@ refusals! {
     HISTORY_FAILED = Unavailable, "stele: failed to read the watched history";
     // This indicates corruption that no checksum detected.
     RECORD_DAMAGED = Unknown, "stele: a stored record does not decode";
+    ONLY_HASH = InvalidArgument, "stele: a new user's hashedPassword is ignored, so the password \
+        would be empty; send a password, and then set the hash with UserChangePassword";
     CONSOLE_ONLY = Unimplemented, "stele: this service is private to the web console";
     FAULTS_OFF = Unimplemented, "stele: this server has no faults, marks or resets; \
         start it with --stele-faults, or use `stele dev`";

@@ -12,11 +12,13 @@ use bytes::Bytes;
 use tonic::Result;
 use zeroize::Zeroizing;
 
+use crate::api::mistakes::excerpt;
 use crate::api::rpc::access::{Authorizer, Call, Caller, Principal, Right};
 use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::responses::run_blocking;
 use crate::api::rpc::status::{self, log_storage_error, refuse_if};
 use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::limits::LogLimit;
 use crate::proto::authpb::{Permission, permission};
 use crate::proto::etcdserverpb as pb;
 use crate::state::auth::{Passwords, ROOT, Tokens, table, token};
@@ -26,6 +28,9 @@ use crate::state::storage::{Engine, StorageError};
 
 /// A name is a key in a snapshot file, and bbolt allows no longer keys.
 const MAX_NAME_BYTES: usize = 32_768;
+
+/// Limits the warnings about logins with the empty password, for each user.
+static EMPTY_LOGINS: LogLimit<60> = LogLimit::new();
 
 pub(crate) struct AuthService {
     pub(crate) consensus: Consensus,
@@ -69,7 +74,8 @@ impl AuthService {
         Ok(pb::AuthRoleAddResponse { header })
     }
 
-    /// Replaces the password with its hash before proposing (AUT-9, AUT-10).
+    /// Replaces the password with its hash before proposing (AUT-9, AUT-10). A request with only a
+    /// hash is refused. etcd gives that user the empty password.
     pub(crate) async fn user_add(
         &self,
         call: Call<pb::AuthUserAddRequest>,
@@ -78,12 +84,26 @@ impl AuthService {
         let password = Zeroizing::new(std::mem::take(&mut message.password));
         refuse_if(message.name.len() > MAX_NAME_BYTES, status::NAME_TOO_LONG)?;
         let has_password = !message.options.is_some_and(|options| options.no_password);
+        let is_empty = has_password && password.is_empty();
+        let has_hash = !message.hashed_password.is_empty();
+        refuse_if(is_empty && has_hash, status::ONLY_HASH)?;
+
         message.hashed_password = match has_password {
             true => self.hash(&caller, password).await?,
             false => String::new(),
         };
+        let user = excerpt(message.name.as_bytes());
         let change = AuthChangeKind::UserAdd(message);
         let header = self.change(&caller, change).await?;
+
+        if is_empty {
+            tracing::warn!(
+                client = caller.address(),
+                user,
+                "added a user with the empty password, so anybody can log in as that user; \
+                 set one with `etcdctl user passwd`"
+            );
+        }
         Ok(pb::AuthUserAddResponse { header })
     }
 
@@ -101,8 +121,19 @@ impl AuthService {
                 .map_or(message.hashed_password, table::encode_hash),
             false => self.hash(&caller, password).await?,
         };
+        let is_empty = message.hashed_password.is_empty();
+        let user = excerpt(message.name.as_bytes());
         let change = AuthChangeKind::UserChangePassword(message);
         let header = self.change(&caller, change).await?;
+
+        if is_empty {
+            tracing::warn!(
+                client = caller.address(),
+                user,
+                "changed to the empty password, so the user cannot log in with any password; \
+                 set one with `etcdctl user passwd`"
+            );
+        }
         Ok(pb::AuthUserChangePasswordResponse { header })
     }
 
@@ -217,6 +248,9 @@ impl AuthService {
                 verified = hash;
             }
             if let Some(token) = self.issue(&name, permissions.revision()).await? {
+                if password.is_empty() {
+                    warn_of_empty_login(&call.caller, &name);
+                }
                 let header = self.header.current();
                 return Ok(pb::AuthenticateResponse { header, token });
             }
@@ -278,5 +312,18 @@ impl AuthService {
         let proposed = self.consensus.propose(origin, command).await;
         proposed.map_err(status::of_request)?;
         Ok(self.header.current())
+    }
+}
+
+/// Reveals the empty passwords that came from etcd, from a snapshot, or as a hash.
+fn warn_of_empty_login(caller: &Caller, name: &str) {
+    let user = excerpt(name.as_bytes());
+    if EMPTY_LOGINS.is_due_for(&user) {
+        tracing::warn!(
+            client = caller.address(),
+            user,
+            "a user logged in with the empty password; set one with `etcdctl user passwd`; \
+             this is logged at most once a minute"
+        );
     }
 }
