@@ -1,4 +1,4 @@
-//! Tests the warnings about clients' mistakes: each names the client, and is not repeated.
+//! Tests the warnings about clients' mistakes: each has the details, and is not repeated.
 
 use std::fs;
 
@@ -10,12 +10,17 @@ use crate::calls::post;
 use crate::support::process::{Program, Server, Settings};
 
 /// Stops the server, and returns the only line of its log that contains `text`.
-async fn only_warning(mut server: Server, text: &str) -> Value {
+async fn only_line(mut server: Server, text: &str) -> Value {
     server.stop().await;
     let log = fs::read_to_string(server.log_path()).unwrap();
     let lines = Vec::from_iter(log.lines().filter(|line| line.contains(text)));
     assert_eq!(lines.len(), 1, "{log}");
-    let warning: Value = serde_json::from_str(lines[0]).unwrap();
+    serde_json::from_str(lines[0]).unwrap()
+}
+
+/// Like [`only_line`], for a warning that names the client.
+async fn only_warning(server: Server, text: &str) -> Value {
+    let warning = only_line(server, text).await;
     let client = warning["client"].as_str().unwrap();
     assert!(client.starts_with("127."), "{warning}");
     warning
@@ -97,4 +102,20 @@ async fn an_unknown_json_field_is_logged() {
     let warning = only_warning(server, "has a mistake").await;
     let expected = "LeaseGrantRequest has no field 'ttl', so it is ignored; use one of TTL, ID";
     assert_eq!(warning["mistake"], expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_is_too_large_is_logged() {
+    let settings = Settings::new(Program::Stele).argument("--max-request-bytes=1000");
+    let server = Server::start(settings).await;
+    // Four characters of base64 are three bytes.
+    for (bytes, is_refused) in [(900, false), (3000, true), (6000, true)] {
+        let request = json!({"key": "YQ==", "value": "AAAA".repeat(bytes / 3)});
+        let response = post(&server, "kv/put", request).await;
+        assert_eq!(response["code"] == 3, is_refused, "{response}");
+    }
+    let warning = only_line(server, "raise --max-request-bytes").await;
+    let bytes = warning["bytes"].as_u64().unwrap();
+    assert!((3000..3100).contains(&bytes), "{warning}");
+    assert_eq!(warning["limit"], 1000);
 }
