@@ -1,6 +1,7 @@
 //! Starts serving the client ports. The member first publishes its name and URLs, which needs a
 //! quorum, and optionally compares its data with the other members.
 
+mod announce;
 pub(super) mod publish;
 
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::watch as value;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info};
+use tracing::error;
 
 use super::root_user;
 use crate::api::rpc;
@@ -18,7 +19,7 @@ use crate::cluster::chores::check_hash;
 use crate::cluster::consensus::Consensus;
 use crate::config::Config;
 use crate::net::listener::{self, Listener, PortServices};
-use crate::net::{self, GrpcChannel, GrpcServer, Url};
+use crate::net::{self, GrpcChannel, GrpcServer};
 use crate::state::auth::{PasswordError, Passwords, Tokens};
 use crate::state::machine::Published;
 
@@ -105,16 +106,9 @@ impl Clients {
             return;
         }
 
-        let serving = self.client.iter().flat_map(Listener::urls);
-        let serving: Vec<&str> = serving.map(Url::as_str).collect();
-        info!(urls = serving.join(","), "ready to serve client requests");
-        // Testcontainers' etcd modules wait for this line.
-        info!(
-            service = "",
-            status = "SERVING",
-            "grpc service status changed"
-        );
         self.tokens.forget_replayed();
+        // The ports are listening already, so a client that reacts to these lines is served.
+        announce::serving(&self.client, &self.client_http);
         ready.send_replace(true);
 
         let ClientPortServices {

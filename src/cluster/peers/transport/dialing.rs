@@ -15,7 +15,7 @@
 //! update all URLs first and restart the members afterwards, for example to turn on TLS.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
-//! `is_membership_intact` in Bitnami's image).
+//! `is_membership_intact` in Bitnami's image). `docs/reference/log.md` guarantees them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -58,6 +58,9 @@ const PING_PERIOD: Duration = Duration::from_secs(3);
 /// difference does not affect leases, but it makes the members' logs hard to compare.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 
+/// The reason that is logged for a peer of another cluster.
+const OTHER_CLUSTER: &str = "cluster ID mismatch";
+
 /// A connection on which the peer has accepted our handshake.
 pub(super) enum PeerConnection {
     Stele(PeerLink, LinkDriver),
@@ -75,6 +78,7 @@ pub(super) struct Dialing {
     pause: Duration,
     began: Instant,
     start_log: LogLimit<{ START_TIME.as_secs() }>,
+    mismatch_log: LogLimit<60>,
     /// The last error that was logged as a warning. Repeats are not logged.
     last_error: String,
     /// Whether the last connection used etcd's protocol.
@@ -94,6 +98,7 @@ impl Dialing {
             pause: FIRST_PAUSE,
             began: Instant::now(),
             start_log: LogLimit::new(),
+            mismatch_log: LogLimit::new(),
             last_error: String::new(),
             was_http1: etcd::is_forced(),
             lost: None,
@@ -201,20 +206,20 @@ impl Dialing {
         let mut pause = LAST_PAUSE;
         loop {
             for url in urls {
-                match self.dial(url).await {
+                let error = match self.dial(url).await {
                     Ok(connection) => return (url.clone(), connection),
-                    Err(Disconnect::Failed(error) | Disconnect::Refused(error))
-                        if pause == LAST_PAUSE =>
-                    {
-                        warn!(
-                            member = format!("{:x}", self.remote.id),
-                            %url,
-                            error,
-                            "a member's new peer URL does not answer; keeping the old connection"
-                        );
-                    }
+                    Err(Disconnect::Failed(error) | Disconnect::Refused(error)) => error,
+                    Err(Disconnect::OtherCluster(_)) => OTHER_CLUSTER.to_owned(),
                     // If the peer refuses this member, the working connection reports that too.
-                    Err(_) => {}
+                    Err(Disconnect::Removed | Disconnect::TooOld) => continue,
+                };
+                if pause == LAST_PAUSE {
+                    warn!(
+                        member = format!("{:x}", self.remote.id),
+                        %url,
+                        error,
+                        "a member's new peer URL does not answer; keeping the old connection"
+                    );
                 }
             }
             tokio::time::sleep(pause).await;
@@ -288,6 +293,17 @@ impl Dialing {
         let may_be_starting = self.lost.is_none() && self.began.elapsed() < START_TIME;
         match ended {
             Disconnect::TooOld => self.delay = REFUSED_PAUSE,
+            Disconnect::OtherCluster(theirs) => {
+                if self.mismatch_log.is_due_for(&theirs) {
+                    error!(
+                        "remote-peer-id" = member,
+                        "remote-peer-cluster-id" = theirs,
+                        "local-member-cluster-id" = format!("{:x}", self.local.settings.cluster_id),
+                        "request sent was ignored due to cluster ID mismatch"
+                    );
+                }
+                self.note(url, Disconnect::Failed(OTHER_CLUSTER.to_owned()));
+            }
             Disconnect::Failed(reason) | Disconnect::Refused(reason) if may_be_starting => {
                 if self.start_log.is_due_for(&reason) {
                     info!(member, %url, error = reason, "failed to connect to a member");

@@ -13,6 +13,8 @@ pub(super) enum Disconnect {
     Failed(String),
     /// Nothing listens on the port. Contains the reason to log.
     Refused(String),
+    /// The peer belongs to the cluster with this id, in hexadecimal.
+    OtherCluster(String),
     /// The peer says that this member has been removed.
     Removed,
     /// The peer runs a release of etcd that is refused. This has been logged.
@@ -35,7 +37,9 @@ impl From<Status> for Disconnect {
     fn from(status: Status) -> Disconnect {
         match handshake::refusal_of(&status) {
             Some(handshake::REMOVED) => Disconnect::Removed,
-            Some(handshake::OTHER_CLUSTER) => Disconnect::Failed("cluster ID mismatch".to_owned()),
+            Some(handshake::OTHER_CLUSTER) => {
+                Disconnect::OtherCluster(handshake::cluster_of(&status).to_owned())
+            }
             _ => Disconnect::Failed(format!("{:?}: {}", status.code(), status.message())),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `stele-cluster-id` | the caller's cluster id, hexadecimal |
+//! | `stele-cluster-id` | the caller's cluster id, hexadecimal; with `other-cluster`, the receiver's |
 //! | `stele-from`, `stele-to` | member ids, hexadecimal |
 //! | `stele-peer-version` | version of the peer protocol, decimal |
 //! | `stele-peer-urls` | the caller's peer URLs, separated by commas |
@@ -78,6 +78,10 @@ impl From<HandshakeRefusal> for Status {
         };
         let metadata = status.metadata_mut();
         metadata.insert(REFUSAL, MetadataValue::from_static(kind));
+        if let HandshakeRefusal::Cluster { ours, .. } = refusal {
+            let id = format!("{ours:x}").parse();
+            metadata.insert(CLUSTER_ID, id.expect("hexadecimal digits are ASCII"));
+        }
         status
     }
 }
@@ -85,6 +89,12 @@ impl From<HandshakeRefusal> for Status {
 /// [`REMOVED`] or [`OTHER_CLUSTER`], if a call was refused for one of these reasons.
 pub(super) fn refusal_of(status: &Status) -> Option<&str> {
     text(status.metadata(), REFUSAL).ok()
+}
+
+/// The cluster of a peer that has refused a call with [`OTHER_CLUSTER`]. Empty if the peer runs 0.4.0
+/// or earlier.
+pub(super) fn cluster_of(status: &Status) -> &str {
+    text(status.metadata(), CLUSTER_ID).unwrap_or_default()
 }
 
 /// The headers for every call to the member with id `to`.

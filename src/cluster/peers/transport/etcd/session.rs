@@ -18,7 +18,7 @@ use tracing::debug;
 use super::codec::{self, StreamDecoder};
 use super::link::{full, refusal_text};
 use super::releases::TooOld;
-use super::{BodyReader, EtcdLink, SILENCE_LIMIT};
+use super::{BodyReader, EtcdLink, SILENCE_LIMIT, header};
 use crate::cluster::peers::transport::delivery::Delivery;
 use crate::cluster::peers::transport::disconnect::{DialFailure, Disconnect};
 use crate::cluster::peers::transport::lane::{LaneKind, LaneReceiver};
@@ -125,7 +125,12 @@ async fn open_stream(
         StatusCode::OK => admit().map(|()| Some(response.into_body())),
         StatusCode::NOT_FOUND => admit().map(|()| None),
         StatusCode::GONE => Err(Disconnect::Removed),
-        _ => Err(Disconnect::Failed(refusal_text(response).await)),
+        _ => match header::id(response.headers(), header::CLUSTER_ID) {
+            Some(theirs) if theirs != local.settings.cluster_id => {
+                Err(Disconnect::OtherCluster(format!("{theirs:x}")))
+            }
+            _ => Err(Disconnect::Failed(refusal_text(response).await)),
+        },
     }
 }
 
