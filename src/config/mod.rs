@@ -245,6 +245,7 @@ impl Config {
         let name = values.get(flags::NAME);
         let data_dir = path(values, flags::DATA_DIR).unwrap_or_else(|| default_data_dir(&name));
         effect::check(values, has_log(values, &data_dir), &mut notices)?;
+        options::quoting::check(values, &mut notices);
 
         let listen = options::listening::listen(values)?;
         let self_made = options::tls::self_made(values, &listen, &data_dir, &mut notices)?;

@@ -11,6 +11,7 @@ pub(super) mod listening;
 pub(super) mod logs;
 pub(super) mod memory;
 pub(super) mod private;
+pub(super) mod quoting;
 pub(super) mod space;
 pub(super) mod testing;
 pub(super) mod tls;
