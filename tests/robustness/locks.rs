@@ -4,8 +4,8 @@
 //! keys must stay, or a second client would hold the lock too. The other clients give up but keep
 //! their lease. Their keys must go, or they would win unknowingly, and block everybody.
 //!
-//! stele must never lose a winner's key. It may strand a key only if the member dies, and
-//! only if etcd loses or strands keys then too.
+//! stele must never lose a winner's key. It may strand a key only if the member dies or is cut off
+//! for longer than the request timeout, and only if etcd loses or strands keys then too.
 
 use std::time::Duration;
 
@@ -24,12 +24,15 @@ use crate::support::process::Program;
 use crate::support::proxy::Mode::Hold;
 use crate::support::requests::get_request;
 use crate::support::wait::Wait;
+use crate::support::web::metric;
 
 /// The leases of the first holder and of the waiter, in every queue.
 const HOLDER: i64 = 1;
 const WAITER: i64 = 2;
 
 const QUEUES: usize = 16;
+
+const FAILED_PROPOSALS: &str = "etcd_server_proposals_failed_total";
 
 /// Longer than the request timeout, so that every cleanup has ended.
 const SETTLING: Duration = Duration::from_secs(8);
@@ -102,8 +105,8 @@ fn side_by_side() {
 #[test]
 #[ignore = "slow; `make robustness-short` runs it"]
 fn failed_calls_neither_win_nor_unlock() {
-    let faults = [Fault::StopFollower, Fault::CutOff(2), Fault::CutOff(9)];
-    let outcomes = measure_all(&faults, 3, async |fault| run(*fault, Program::Stele).await);
+    let faults = [Fault::StopFollower, Fault::CutOff(2)];
+    let outcomes = measure_all(&faults, 2, async |fault| run(*fault, Program::Stele).await);
     for (fault, outcome) in faults.iter().zip(outcomes) {
         assert_eq!(outcome, Some(Outcome::default()), "{fault:?}");
     }
@@ -135,6 +138,53 @@ async fn failed_calls_that_raft_never_had_create_no_key() {
     };
     client.insist(later).await.unwrap();
     assert!(!queue.has_waiters_key(&client).await);
+}
+
+/// Go's `concurrency` package takes over the key of a failed call without writing it. The key may
+/// then hold the lock, or wait in an election that does not look at it again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make robustness-short` runs it"]
+async fn failed_calls_remove_no_key_after_a_long_cut() {
+    let stage = Stage::start(Program::Stele, Target::Links).await;
+    let follower = &stage.cluster.servers[FOLLOWER];
+    let healthy = stage.cluster.servers[BYSTANDER].client();
+    healthy.grant(HOLDER, 600).await;
+    healthy.grant(WAITER, 600).await;
+    let (lock, election) = (Queue::new(0), Queue::new(1));
+    let mut calls = Vec::new();
+    for queue in [&lock, &election] {
+        queue.contend(&healthy, HOLDER).await.unwrap();
+        calls.push(queue.join_as_waiter(follower.client()).await);
+    }
+
+    // A removal that raft has already forwarded may arrive at any time, on etcd too.
+    stage.cluster.set_links(FOLLOWER, Hold, Hold);
+    let wait = Wait::until("the follower has no leader");
+    while follower.client().must(StatusRequest {}).await.leader != 0 {
+        wait.again("it has one").await;
+    }
+
+    let address = follower.address();
+    let failed_before = metric(&address, FAILED_PROPOSALS).await.unwrap();
+    for call in &calls {
+        call.abort();
+    }
+    let wait = Wait::until("both removals have timed out");
+    while metric(&address, FAILED_PROPOSALS).await.unwrap() < failed_before + 2.0 {
+        wait.again("one still waits").await;
+    }
+
+    healthy.delete(format!("{}/{HOLDER}", lock.name), "").await;
+    // Leave time for a wrong repetition. It would be committed before the next put.
+    sleep(Duration::from_secs(1)).await;
+    stage.mend();
+    let later = PutRequest {
+        key: "later".into(),
+        ..PutRequest::default()
+    };
+    follower.client().insist(later).await.unwrap();
+    assert!(lock.has_waiters_key(&healthy).await);
+    assert!(election.has_waiters_key(&healthy).await);
 }
 
 async fn run(fault: Fault, program: Program) -> Outcome {
@@ -195,7 +245,7 @@ async fn run(fault: Fault, program: Program) -> Outcome {
 
 impl Fault {
     fn prevents_cleanup(self) -> bool {
-        matches!(self, Fault::Kill)
+        matches!(self, Fault::Kill | Fault::CutOff(7..))
     }
 
     /// Returns for how many more seconds the fault must last.

@@ -11,6 +11,10 @@
 //! has written it last**: only that call wins with a key that has had to wait, and only that call
 //! removes it.
 //!
+//! etcd's clients take over a key without writing it, so no compare can tell whether the key is in
+//! use again. **The removal is therefore tried only once**, as in etcd. A repetition would be unsafe
+//! even while an older key exists: Go's `Election.Campaign` wins without checking its own key.
+//!
 //! If a waiting caller's key is deleted or its lease expires, that caller never wins.
 
 use std::sync::Arc;
@@ -28,7 +32,7 @@ use super::withdrawal::withdraw_after;
 use crate::api::rpc::access::{Call, Caller, Watches};
 use crate::api::rpc::services::WriteSource;
 use crate::api::rpc::status::{self, Refusal};
-use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::cluster::consensus::Consensus;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -46,9 +50,6 @@ const LEASE_SECONDS: i64 = 60;
 
 /// Delay before retrying a read that failed because no leader was available.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
-
-/// Delay before repeating a removal. An overloaded member refuses each attempt at once.
-const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) struct Contenders {
     pub(crate) kv: Arc<KvService>,
@@ -92,38 +93,14 @@ struct Removal {
 }
 
 impl Removal {
-    /// Returns after the first attempt. Further attempts run in the background.
-    async fn run(self) {
-        if let Err(error) = self.attempt().await {
-            tokio::spawn(self.retry(error));
-        }
-    }
-
-    async fn retry(self, mut error: ProposeError) {
-        while self.may_repeat_after(error) {
-            tokio::time::sleep(REMOVAL_PAUSE).await;
-            match self.attempt().await {
-                Ok(()) => return,
-                Err(next) => error = next,
-            }
-        }
-        tracing::info!(
-            %error,
-            "cannot remove the key of a failed Lock or Campaign; it may stay until its lease ends"
-        );
-    }
-
-    /// A call through etcd wins without writing the key, so a late removal could unlock it.
-    fn may_repeat_after(&self, error: ProposeError) -> bool {
-        use ProposeError::{NotCapable, Rejected, Stopped, TooLarge};
-        let is_final = matches!(error, Rejected(_) | TooLarge | NotCapable | Stopped);
-        !is_final && !self.consensus.published().has_etcd()
-    }
-
     /// Uses the member's own identity, because the caller's token may have expired.
-    async fn attempt(&self) -> Result<(), ProposeError> {
-        let txn = self.txn.clone();
-        self.consensus.propose(Origin::Member, txn).await.map(drop)
+    async fn run(self) {
+        if let Err(error) = self.consensus.propose(Origin::Member, self.txn).await {
+            tracing::info!(
+                %error,
+                "cannot remove the key of a failed Lock or Campaign; it may stay until its lease ends"
+            );
+        }
     }
 }
 
@@ -466,6 +443,7 @@ fn decode(record: Bytes) -> Result<KeyValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::consensus::ProposeError;
 
     /// Covers LCK-5.
     #[test]
