@@ -122,6 +122,14 @@ impl Lessor {
         self.renew(id, now)
     }
 
+    pub fn renew_all(&self, term: u64, ids: &[i64], now: Instant) -> Option<Vec<Renewal>> {
+        self.renew_in_term(term, ids, || now)
+    }
+
+    pub fn cleared(&self, term: u64, ids: impl IntoIterator<Item = i64>, now: Instant) {
+        self.record_cleared(term, ids, || now);
+    }
+
     pub fn remaining_at(&self, id: i64, now: Instant) -> Option<Remaining> {
         self.remaining(id, now)
     }

@@ -1,5 +1,7 @@
 //! Keep-alives and remaining times, at moments that a script cannot choose.
 
+use std::sync::OnceLock;
+
 use super::*;
 use crate::api::rpc::services::APPLY_PATIENCE;
 use crate::state::lease::lessor::Renewal;
@@ -177,6 +179,58 @@ async fn a_response_that_was_held_back_does_not_report_an_outdated_ttl() {
     let ((), revoked_at) = tokio::join!(answering, revoking);
     let promised = revoked_at + Duration::from_secs(60);
     assert!(fixture.lessor.remaining(8, promised).is_some());
+}
+
+/// The keep-alive's thread loses its core just after it has read the clock, and the lease's deadline
+/// passes meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_is_not_both_renewed_and_reported_as_expired() {
+    let fixture = Fixture::alone();
+    fixture.grant(7, 600).await;
+    let term = fixture.consensus.status().term;
+    fixture.lessor.lead(term, Instant::now());
+    let deadline = fixture.lessor.next_deadline().unwrap();
+
+    let expiry = OnceLock::new();
+    let clock = || {
+        if expiry.get().is_none() {
+            let lessor = Arc::clone(&fixture.lessor);
+            let search = std::thread::spawn(move || lessor.expired(deadline, 1));
+            expiry.set(search).unwrap();
+            // Leave time for a wrong report.
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        deadline - Duration::from_secs(1)
+    };
+    let patience = std::future::pending::<()>;
+    let renewing = renew_as_leader(&fixture.consensus, &fixture.lessor, clock, patience, &[7]);
+    assert_eq!(renewing.await.unwrap(), [600]);
+    let reported = expiry.into_inner().unwrap().join().unwrap();
+    assert!(reported.is_empty());
+}
+
+/// The lessor has not led yet, as on a new leader that still applies the last leader's entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_confirms_no_renewal_while_an_expiry_waits_to_be_applied() {
+    let fixture = Fixture::alone();
+    fixture.grant(7, 60).await;
+    let stall = fixture.commits.lock().await;
+    let consensus = fixture.consensus.clone();
+    let term = consensus.status().term;
+    let expiry = command::LeaseExpiry { id: 7, term };
+    let revoking = tokio::spawn(async move { consensus.propose_first(expiry).await });
+    while fixture.consensus.unapplied_lease_entry(7).is_none() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+
+    let resume = async {
+        // Leave time for a wrong answer.
+        tokio::time::sleep(2 * APPLY_PATIENCE).await;
+        drop(stall);
+    };
+    let (ttl, ()) = tokio::join!(fixture.keep_alive(7), resume);
+    assert_eq!(ttl.unwrap(), 0);
+    revoking.await.unwrap().unwrap();
 }
 
 impl Fixture {

@@ -6,6 +6,9 @@
 //! that, and no lease expires meanwhile. The lessor changes no replicated state. An expired lease
 //! cannot be renewed, but it stays here until its revocation is applied (LEA-19).
 //!
+//! **A renewal reads the clock while it holds the lessor's lock.** With an older time, it could
+//! revive a lease whose expiry has been reported, or take back a later renewal.
+//!
 //! A new leader does not know when leases were last renewed, so restarting their countdowns could
 //! add hours to a long lease. The leader therefore replicates the remaining time of long leases
 //! periodically. This is a *checkpoint* (LEA-32). After a renewal, the caller must clear the
@@ -268,15 +271,27 @@ impl Lessor {
 
     /// Renews leases for the leader of `term`, which need not have called [`Lessor::lead`] yet.
     /// Returns `None` if this member has led a later term.
-    pub fn renew_all(&self, term: u64, ids: &[i64], now: Instant) -> Option<Vec<Renewal>> {
+    pub(crate) fn renew_in_term(
+        &self,
+        term: u64,
+        ids: &[i64],
+        clock: impl FnOnce() -> Instant,
+    ) -> Option<Vec<Renewal>> {
         let mut state = self.state.lock();
+        let now = clock();
         (term >= state.term).then(|| ids.iter().map(|&id| state.renew(id, term, now)).collect())
     }
 
     /// Records that the clearing of these leases' checkpoints was committed in `term`. The leases
     /// are renewed again, because [`Lessor::lead`] may have restarted them from a checkpoint.
-    pub fn cleared(&self, term: u64, ids: impl IntoIterator<Item = i64>, now: Instant) {
+    pub(crate) fn record_cleared(
+        &self,
+        term: u64,
+        ids: impl IntoIterator<Item = i64>,
+        clock: impl FnOnce() -> Instant,
+    ) {
         let mut state = self.state.lock();
+        let now = clock();
         for id in ids {
             if let Some(mut lease) = state.leases.get(&id).copied()
                 && state.term <= term
@@ -409,6 +424,11 @@ impl Lessor {
         }
         state.waiting.clear();
         state.spread();
+    }
+
+    /// Whether [`Lessor::lead`] has been called for `term` or a later one.
+    pub(crate) fn has_led(&self, term: u64) -> bool {
+        self.state.lock().term >= term
     }
 
     /// Tells the lessor that this member is not the leader. Wakes the keep-alives that wait for a

@@ -13,6 +13,7 @@
 //! lease, the client may already know the outcome, so the response waits for that entry. It waits
 //! only briefly, because it holds back the later responses of its stream. After that, a pending
 //! grant counts as done. A pending revocation counts as not done yet, as it always does in etcd.
+//! Only a new leader keeps waiting for a revocation, because it may be an expiry of an earlier term.
 //!
 //! The Lease service and the simulator both call [`renew_as_leader`].
 
@@ -40,7 +41,7 @@ pub async fn renew_as_leader<Timer: Future<Output = ()>>(
 ) -> Result<Vec<i64>, ProposeError> {
     let term = leading_term(consensus)?;
     loop {
-        let renewals = lessor.renew_all(term, ids, now());
+        let renewals = lessor.renew_in_term(term, ids, &now);
         let renewals = renewals.ok_or(ProposeError::NotLeader)?;
         let checkpointed = checkpointed(ids, &renewals);
         if checkpointed.is_empty() {
@@ -58,7 +59,7 @@ pub async fn renew_as_leader<Timer: Future<Output = ()>>(
                 sequence: lessor.next_sequence(),
             };
             consensus.commit_first(clearing).await?;
-            lessor.cleared(term, checkpointed, now());
+            lessor.record_cleared(term, checkpointed, &now);
         }
         confirm_term(consensus, term)?;
         let applied = async {
@@ -76,12 +77,14 @@ pub async fn renew_as_leader<Timer: Future<Output = ()>>(
             // Look at the log first. An entry leaves it only after it has reached the lessor.
             let entry = consensus.unapplied_lease_entry(id);
             let granted_ttl = entry.and_then(|entry| entry.ttl_seconds);
+            let is_being_revoked = entry.is_some() && granted_ttl.is_none();
+            let may_have_expired = is_being_revoked && !lessor.has_led(term);
             match (renewal, lessor.standing(term, id, now())) {
                 (_, None) => ttls.push(granted_ttl.map_or(0, |ttl| ttl.max(1))),
-                (Renewal::Renewed { .. }, Some(Standing::Live(lease))) => {
+                (Renewal::Renewed { .. }, Some(Standing::Live(lease))) if !may_have_expired => {
                     ttls.push(lease.granted_ttl_seconds);
                 }
-                // The lease was granted or has expired during the wait. Start over.
+                // The lease was granted during the wait, or may have expired. Start over.
                 (_, Some(_)) => break,
             }
         }
