@@ -27,10 +27,14 @@ use crate::state::machine::command::LeaseExpiry;
 /// shorter than a second, so a new lease is noticed before it ends.
 const MAX_SLEEP: Duration = Duration::from_millis(500);
 
-/// A batch ends with the lease that reaches either limit. Applying it takes about ten milliseconds.
-/// Even at a round trip of 500 ms, as many leases end in a second as in etcd.
+/// A batch ends with the lease that reaches either limit. With small leases, it takes about ten
+/// milliseconds to apply. Even at a round trip of 500 ms, as many leases end in a second as in etcd.
 const BATCH_LEASES: usize = 500;
 const BATCH_KEYS: usize = 2000;
+
+/// The limit on keys applies only from this many leases on, which etcd revokes at a time (LEA-14).
+/// With fewer, a small lease would wait for more commits behind large ones than in etcd.
+const MIN_BATCH_LEASES: usize = 16;
 
 /// A member that runs etcd gets no more than etcd's 1,000 revocations a second (LEA-14). It refuses
 /// its clients' writes if it falls behind the log.
@@ -89,7 +93,7 @@ fn next_batch(lessor: &Lessor, now: Instant, keys_of: impl Fn(i64) -> usize) -> 
     let mut batch = Vec::new();
     let mut keys = 0;
     while batch.len() < BATCH_LEASES
-        && keys < BATCH_KEYS
+        && (keys < BATCH_KEYS || batch.len() < MIN_BATCH_LEASES)
         && let Some(id) = lessor.expired(now, 1).pop()
     {
         keys += keys_of(id);
@@ -168,11 +172,12 @@ mod tests {
         assert_eq!(lessor.next_deadline(), Some(end));
         assert!(next_batch(&lessor, end - Duration::from_nanos(1), |_| 0).is_empty());
 
-        assert_eq!(next_batch(&lessor, end, |_| 1_000_000), [0]);
-        assert_eq!(next_batch(&lessor, end, |_| BATCH_KEYS / 2), [1, 2]);
+        let large = next_batch(&lessor, end, |_| 1_000_000);
+        assert_eq!(large, Vec::from_iter(0..16));
+        assert_eq!(next_batch(&lessor, end, |_| BATCH_KEYS / 20).len(), 20);
         assert_eq!(next_batch(&lessor, end, |_| 1).len(), BATCH_LEASES);
         assert_eq!(lessor.next_deadline(), Some(end));
-        assert_eq!(next_batch(&lessor, end, |_| 1).len(), 97);
+        assert_eq!(next_batch(&lessor, end, |_| 1).len(), 64);
         assert!(lessor.next_deadline() > Some(end));
     }
 
