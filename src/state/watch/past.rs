@@ -21,12 +21,9 @@ use super::source::{EventLog, EventSource};
 use crate::limits::LogLimit;
 use crate::state::mvcc::ReadError;
 
-/// How long a view is kept without a read while a queued response needs the store. etcd has
-/// such a response in memory, so this is as long as any other stalled call may keep a view.
-const MAX_IDLE_WHILE_QUEUED: Duration = Duration::from_secs(60);
-
-/// The same while watchers are only behind. etcd cancels those at once.
-const MAX_IDLE: Duration = Duration::from_secs(5);
+/// How long a view is kept without a read, which is as long as any other stalled call may keep one.
+/// A watcher that is behind reads the view only when its client has emptied half of the queue.
+const MAX_IDLE: Duration = Duration::from_secs(60);
 
 /// Enough to send the largest possible response at 4 MB/s.
 const MAX_AGE: Duration = Duration::from_secs(600);
@@ -147,11 +144,7 @@ impl PastEvents {
     }
 
     pub(super) fn release_expired(&self, now: Instant) {
-        let max_idle = match self.has_readers() {
-            true => MAX_IDLE_WHILE_QUEUED,
-            false => MAX_IDLE,
-        };
-        self.release_while(|view| now >= view.last_read + max_idle || now >= view.began + MAX_AGE);
+        self.release_while(|view| now >= view.last_read + MAX_IDLE || now >= view.began + MAX_AGE);
     }
 
     pub(super) fn release_all(&self) {

@@ -326,6 +326,15 @@ fn only_the_last_compactions_leave_a_view() {
 }
 
 #[test]
+fn a_watcher_that_is_behind_may_take_its_time_between_two_reads() {
+    let (written, _handle, mut responses) = compact_unread_deletion(MANY_KEYS);
+    let later = Instant::now() + Duration::from_secs(30);
+    written.hub.shared.past.release_expired(later);
+    catch_up(&written.hub);
+    assert_eq!(decoded(&responses.all()), written.events[&3]);
+}
+
+#[test]
 fn a_paused_watcher_does_not_keep_the_compacted_history() {
     let later = Instant::now() + Duration::from_secs(90);
     let (written, _handle, mut responses) = compact_unread_deletion(FEW_KEYS);
@@ -339,7 +348,7 @@ fn a_paused_watcher_does_not_keep_the_compacted_history() {
     catch_up(&written.hub);
     responses.expect(&["0 compacted @0: 4"]);
 
-    // This watcher's response is already queued. Only this watcher ends, and after a longer pause.
+    // This watcher's response is already queued. Only this watcher ends.
     let (mut written, handle, mut responses) = compact_unread_deletion(MANY_KEYS);
     catch_up(&written.hub);
     let past = Arc::clone(&written.hub.shared.past);
