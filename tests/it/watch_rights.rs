@@ -59,6 +59,8 @@ async fn a_watch_gets_events_only_while_its_user_may_read() {
         last.cancel_reason.ends_with("permission denied"),
         "{last:?}"
     );
+    // The stream is half-closed, so it ends with its last watcher.
+    assert_eq!(responses.message().await.unwrap(), None);
 }
 
 pub(crate) async fn post(

@@ -48,6 +48,8 @@ struct QueueState {
     reader: Option<Waker>,
     /// At least one watcher is parked, or a round of progress waits for room.
     has_parked: bool,
+    /// The stream is half-closed and has no watchers, so the hub has queued its last response.
+    is_complete: bool,
     end: Option<StreamEnd>,
 }
 
@@ -174,6 +176,21 @@ impl ResponseQueue {
             }
         }
         has_ended
+    }
+
+    /// Tells the sender that no further response will come.
+    pub(super) fn complete(&self) {
+        let mut queue = self.queue.lock();
+        queue.is_complete = true;
+        if let Some(sender) = queue.sender.take() {
+            sender.wake();
+        }
+    }
+
+    /// Whether the sender has taken the last response of a complete stream.
+    pub(super) fn is_drained(&self) -> bool {
+        let queue = self.queue.lock();
+        queue.is_complete && queue.responses.is_empty() && queue.end.is_none()
     }
 
     /// Ends the stream and drops the queued responses.

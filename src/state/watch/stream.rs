@@ -58,6 +58,12 @@ impl StreamHandle {
         self.update(|state, _| state.progress(self.stream));
     }
 
+    /// Call this after the client's last request. The stream then ends with its last watcher: see
+    /// [`Responses::recv_unread`].
+    pub(crate) fn half_close(&self) {
+        self.update(|state, _| state.half_close(self.stream));
+    }
+
     /// Begins a round of periodic progress notifications, unless the last one is unfinished. Call
     /// it once per progress interval. The round continues whenever the queue has room.
     pub fn tick(&self) {
@@ -156,11 +162,16 @@ impl Responses {
     }
 
     /// Like [`Responses::recv`], but reads nothing. If any of a response's events must be read from
-    /// the store, all of them are returned separately.
+    /// the store, all of them are returned separately. Returns `None` after the last response of a
+    /// half-closed stream that has no watchers.
     pub(crate) async fn recv_unread(
         &mut self,
-    ) -> Result<(Response, Option<UnreadEvents>), StreamEnd> {
-        poll_fn(|context| self.poll_recv_unread(context)).await
+    ) -> Result<Option<(Response, Option<UnreadEvents>)>, StreamEnd> {
+        poll_fn(|context| match self.poll_recv_unread(context) {
+            Poll::Pending if self.0.queue.is_drained() => Poll::Ready(Ok(None)),
+            polled => polled.map_ok(Some),
+        })
+        .await
     }
 
     /// For [`UnreadEvents::prefetch`].

@@ -70,11 +70,12 @@ impl HubState {
         }
         let next = rest.next().map(|(&slot, _)| slot);
         for (slot, reason) in expired {
+            let watcher = &self.watchers[slot as usize];
             // A client may watch again from this header, so it must not cover withheld events.
-            let served = current.min(self.watchers[slot as usize].next - 1);
-            let watcher = self.remove(slot);
+            let served = current.min(watcher.next - 1);
             let denial = Response::new(watcher.id, served, Body::Denied(reason));
             watcher.queue.offer(denial);
+            self.remove(slot);
         }
         next
     }

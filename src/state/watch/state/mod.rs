@@ -93,6 +93,8 @@ struct StreamWatchers {
     behind: usize,
     /// The start revision and slot of each watcher that was created with a future start revision.
     future: BTreeSet<(i64, u32)>,
+    /// The client sends no further requests.
+    is_half_closed: bool,
 }
 
 impl HubState {
@@ -135,10 +137,19 @@ impl HubState {
             in_window: 0,
             behind: 0,
             future: BTreeSet::new(),
+            is_half_closed: false,
         };
         self.streams.insert(number, stream);
         metrics::DEBUGGING_MVCC_WATCH_STREAM_TOTAL.inc();
         number
+    }
+
+    /// Notes that the stream gets no further requests.
+    pub(super) fn half_close(&mut self, number: u64) {
+        if let Some(stream) = self.streams.get_mut(&number) {
+            stream.is_half_closed = true;
+            stream.complete_if_unused();
+        }
     }
 
     /// Removes up to `max_watchers` of a stream's watchers and, when none is
@@ -255,8 +266,9 @@ impl HubState {
         if let Some(stream) = self.streams.get(&number)
             && let Some(&slot) = stream.slots.get(&id)
         {
-            let queue = self.remove(slot).queue;
-            queue.offer(Response::new(id, current, Body::Canceled));
+            let response = Response::new(id, current, Body::Canceled);
+            stream.queue.offer(response);
+            self.remove(slot);
         }
     }
 
@@ -271,8 +283,9 @@ impl HubState {
         }
     }
 
-    /// Removes a watcher from all indexes and frees its slot.
-    pub(super) fn remove(&mut self, slot: u32) -> Watcher {
+    /// Removes a watcher from all indexes and frees its slot. Queue the watcher's last response
+    /// first, because a half-closed stream ends with its last watcher.
+    pub(super) fn remove(&mut self, slot: u32) {
         if self.watchers[slot as usize].phase != Phase::Synced {
             self.set_phase(slot, Phase::Synced, 0);
         }
@@ -286,8 +299,8 @@ impl HubState {
         stream.slots.remove(&watcher.id);
         stream.notified.remove(&watcher.id);
         stream.future.remove(&(watcher.progress_from, slot));
+        stream.complete_if_unused();
         self.unpark(watcher.stream);
-        watcher
     }
 
     /// Returns three counts: all watchers, watchers that are behind, and streams.
@@ -300,6 +313,12 @@ impl HubState {
 }
 
 impl StreamWatchers {
+    fn complete_if_unused(&self) {
+        if self.is_half_closed && self.slots.is_empty() {
+            self.queue.complete();
+        }
+    }
+
     /// Chooses the id of a new watcher. A refused request does not use up an id (WAT-3, WAT-4).
     fn choose_id(&mut self, wanted: i64) -> Result<i64, CreateError> {
         if wanted != 0 {

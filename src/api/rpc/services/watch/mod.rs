@@ -2,7 +2,8 @@
 //!
 //! A stream runs four loops in its connection's task: one passes requests to the hub, two trigger
 //! periodic and eager progress, and one sends the hub's responses. Watchers stay active after
-//! the client closes its sending side (WAT-16). `access::guarded_watch` checks the permissions.
+//! the client closes its sending side (WAT-16). Unlike in etcd, such a stream ends once it has no
+//! watcher, because it can never get another. `access::guarded_watch` checks the permissions.
 
 mod eager_progress;
 mod fragments;
@@ -103,7 +104,7 @@ impl WatchService {
                             entry.finish(Err(&fault));
                         }
                         pipe.fail(fault);
-                        break;
+                        return Ok(());
                     }
                     if self.has_eager_progress && request.progress_notify {
                         eager.enable();
@@ -128,6 +129,7 @@ impl WatchService {
                 None => {}
             }
         }
+        handle.half_close();
         Ok(())
     }
 
@@ -161,8 +163,8 @@ impl WatchService {
 
     async fn send_all(&self, mut responses: Responses, caller: &Caller, pipe: &Pipe) -> Result<()> {
         let mut counts = [0; 3];
-        loop {
-            let (mut response, unread) = responses.recv_unread().await.map_err(end_status)?;
+        while let Some(next) = responses.recv_unread().await.map_err(end_status)? {
+            let (mut response, unread) = next;
             let mut rest = None;
             if let (Body::Events { events, .. }, Some(unread)) = (&mut response.body, unread) {
                 let mut stored = StoredEvents::new(unread, &responses, &self.budgets);
@@ -209,6 +211,7 @@ impl WatchService {
                 whole.send(pipe).await?;
             }
         }
+        Ok(())
     }
 }
 
