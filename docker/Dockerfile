@@ -109,7 +109,7 @@ LABEL org.opencontainers.image.title="stele" \
     org.opencontainers.image.description="A drop-in replacement for etcd: its 3.7 API over RocksDB" \
     org.opencontainers.image.licenses="Apache-2.0"
 # Compose files written for etcd's Alpine images check health with wget. Install BusyBox's wget,
-# because GNU's `wget --spider` sends a HEAD request, which /health refuses.
+# which those images have.
 RUN if ! command -v wget && command -v apt-get; then \
         apt-get update && apt-get install --yes --no-install-recommends busybox && \
         ln -s "$(command -v busybox)" /usr/bin/wget && \

@@ -7,15 +7,19 @@ use http::{HeaderValue, Method, StatusCode, header, request::Parts};
 
 pub(crate) const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
-/// An extractor that refuses every method but GET. axum's `get` would allow HEAD too.
-pub(crate) struct GetOnly;
+/// An extractor that refuses every method but GET and HEAD, with etcd's response. etcd refuses HEAD
+/// too, which fails probes such as GNU's `wget --spider`.
+pub(crate) struct GetOrHead;
 
-impl<S: Sync> FromRequestParts<S> for GetOnly {
+impl<S: Sync> FromRequestParts<S> for GetOrHead {
     type Rejection = Response;
 
-    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<GetOnly, Response> {
-        let is_get = head.method == Method::GET;
-        is_get.then_some(GetOnly).ok_or_else(method_not_allowed)
+    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<GetOrHead, Response> {
+        if matches!(head.method, Method::GET | Method::HEAD) {
+            return Ok(GetOrHead);
+        }
+        let response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+        Err(([(header::ALLOW, "GET")], response).into_response())
     }
 }
 
@@ -31,9 +35,4 @@ pub(crate) fn error(status: StatusCode, text: &str) -> Response {
 
 pub(crate) fn not_found() -> Response {
     error(StatusCode::NOT_FOUND, "404 page not found")
-}
-
-pub(crate) fn method_not_allowed() -> Response {
-    let response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    ([(header::ALLOW, "GET")], response).into_response()
 }

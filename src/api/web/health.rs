@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use super::{MemberProbe, RouteState};
 use crate::metrics;
-use crate::net::response::{GetOnly, NOSNIFF, error};
+use crate::net::response::{GetOrHead, NOSNIFF, error};
 use crate::proto::etcdserverpb::AlarmType;
 
 /// The pairs of a query string, in order, repeated names included.
@@ -70,13 +70,14 @@ async fn read_local(member: &Arc<dyn MemberProbe>) -> Result<(), String> {
 pub(super) fn routes() -> Router<RouteState> {
     let mut router = Router::new().route("/health", any(health));
     for (probe, checks) in [("livez", &CHECKS[1..2]), ("readyz", &CHECKS[..])] {
-        let all = move |_: GetOnly, state, query: QueryPairs| {
+        let all = move |_: GetOrHead, state, query: QueryPairs| {
             let checks = checks.iter().filter(|(name, _)| !is_excluded(&query, name));
             run_checks(probe, checks.copied().collect(), state, query)
         };
         router = router.route(&format!("/{probe}"), any(all));
         for &check in checks {
-            let one = move |_: GetOnly, state, query| run_checks(probe, vec![check], state, query);
+            let one =
+                move |_: GetOrHead, state, query| run_checks(probe, vec![check], state, query);
             router = router.route(&format!("/{probe}/{}", check.0), any(one));
         }
     }
@@ -129,7 +130,7 @@ fn count(kind: &str, check: &str, is_good: bool) {
 }
 
 /// Answers `/health` with status 200 or 503, and a JSON object whose values are strings.
-async fn health(_: GetOnly, state: State<RouteState>, query: QueryPairs) -> Response {
+async fn health(_: GetOrHead, state: State<RouteState>, query: QueryPairs) -> Response {
     match examine(state.member(), &query).await {
         Ok(()) => {
             metrics::SERVER_HEALTH_SUCCESS.inc();

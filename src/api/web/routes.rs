@@ -11,7 +11,7 @@ use tower::ServiceExt as _;
 
 use super::{Console, Gateway, RouteState, health, paths};
 use crate::metrics;
-use crate::net::response::{GetOnly, error, json, method_not_allowed, not_found};
+use crate::net::response::{GetOrHead, error, json, not_found};
 use crate::net::{AllowLists, ClientInfo, GrpcChannel, access};
 use crate::proto::JsonMember;
 
@@ -68,7 +68,7 @@ async fn console_is_off() -> Response {
     error(StatusCode::NOT_FOUND, text)
 }
 
-async fn version(_: GetOnly, State(state): State<RouteState>) -> Response {
+async fn version(_: GetOrHead, State(state): State<RouteState>) -> Response {
     let (server, storage) = (state.server_version, state.storage_version);
     let cluster = state.member().and_then(|it| it.cluster_version());
     let cluster = cluster.as_deref().unwrap_or("not_decided");
@@ -78,7 +78,7 @@ async fn version(_: GetOnly, State(state): State<RouteState>) -> Response {
     json(StatusCode::OK, body)
 }
 
-async fn members(_: GetOnly, State(state): State<RouteState>) -> Response {
+async fn members(_: GetOrHead, State(state): State<RouteState>) -> Response {
     let Some(member) = state.member() else {
         return error(StatusCode::SERVICE_UNAVAILABLE, "the member is starting");
     };
@@ -89,10 +89,8 @@ async fn members(_: GetOnly, State(state): State<RouteState>) -> Response {
     (headers, json(StatusCode::OK, body)).into_response()
 }
 
-async fn scrape(State(state): State<RouteState>, method: Method) -> Response {
-    if method != Method::GET && method != Method::HEAD {
-        return method_not_allowed();
-    }
+/// Answers every method, as etcd does.
+async fn scrape(State(state): State<RouteState>) -> Response {
     metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT.inc();
     if let Some(member) = state.member() {
         member.refresh_metrics();
@@ -106,7 +104,7 @@ async fn scrape(State(state): State<RouteState>, method: Method) -> Response {
 }
 
 /// Reports a few process variables, under the names that etcd publishes with Go's `expvar`.
-async fn debug_vars(_: GetOnly, State(state): State<RouteState>) -> Response {
+async fn debug_vars(_: GetOrHead, State(state): State<RouteState>) -> Response {
     let status = state.member().map(|it| it.status()).unwrap_or_default();
     let body = serde_json::json!({
         "cmdline": std::env::args_os()
@@ -121,7 +119,8 @@ async fn debug_vars(_: GetOnly, State(state): State<RouteState>) -> Response {
             "applied": status.applied_index,
         },
     });
-    json(StatusCode::OK, body.to_string())
+    let headers = [(header::CONTENT_TYPE, "application/json; charset=utf-8")];
+    (headers, body.to_string()).into_response()
 }
 
 /// Redirects `/v3` to `/v3/`, as Go's router does.

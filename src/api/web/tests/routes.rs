@@ -172,7 +172,24 @@ async fn health_reports_its_first_failure() {
 }
 
 #[tokio::test]
-async fn only_get_is_answered() {
+async fn head_gets_the_status_and_headers_of_get() {
+    let fake = FakeMember::healthy();
+    let router = paths(&fake);
+    for path in ["/health", "/livez", "/readyz/non_learner", "/version"] {
+        let (_, headers, _) = ask(&router, "GET", path, &[]).await;
+        let answer = ask(&router, "HEAD", path, &[]).await;
+        assert_eq!(answer, (200, headers, String::new()), "{path}");
+    }
+
+    *fake.alarms.lock() = vec![AlarmType::Corrupt];
+    for (path, expected) in [("/health", 503), ("/readyz", 503), ("/metrics", 200)] {
+        let (status, _, body) = ask(&router, "HEAD", path, &[]).await;
+        assert_eq!((status, &*body), (expected, ""), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn other_methods_than_get_and_head_are_refused() {
     let router = paths(&FakeMember::healthy());
     for path in ["/health", "/livez", "/readyz/non_learner", "/version"] {
         let (status, headers, body) = ask(&router, "POST", path, &[]).await;
