@@ -7,6 +7,7 @@
 //! learns that its client is gone. But probes such as `nc -N` close that side and then read, so the
 //! wrapper hides the end of the input until a GET or HEAD is answered.
 
+mod header_order;
 mod request_body;
 
 use std::io::{self, IoSlice};
@@ -108,6 +109,7 @@ pub(super) async fn serve(
                 let connection = response.headers_mut().entry(header::CONNECTION);
                 connection.or_insert(HeaderValue::from_static("close"));
             }
+            header_order::sort(response.headers_mut());
             hold_reservation(response, &responding.reservation)
         })
     });

@@ -4,7 +4,11 @@
 //! streams `error` is an object, in which old clients read `grpc_code`, `http_code` and
 //! `http_status`. We send all of these keys.
 
+use std::convert::Infallible;
+
+use axum::body::Body;
 use axum::response::Response;
+use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -17,9 +21,11 @@ pub(super) fn unary(status: Status) -> Response {
     respond(&status, body.to_string())
 }
 
-/// The response of a stream that fails before its first message.
+/// The response of a stream that fails before its first message. It is chunked as in etcd,
+/// because some clients read every response of a stream by chunks.
 pub(super) fn streaming(status: Status) -> Response {
-    respond(&status, line(&status))
+    let chunks = stream::iter([Ok::<_, Infallible>(line(&status))]);
+    respond(&status, Body::from_stream(chunks))
 }
 
 /// The last line of a failed stream.
@@ -35,7 +41,7 @@ pub(super) fn line(status: &Status) -> String {
     format!("{body}\n")
 }
 
-fn respond(status: &Status, body: String) -> Response {
+fn respond(status: &Status, body: impl Into<Body>) -> Response {
     let mut response = response::json(http_status(status.code()), body);
     if status.code() == Code::Unauthenticated
         && let Ok(message) = HeaderValue::try_from(status.message())

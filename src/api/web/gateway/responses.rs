@@ -58,7 +58,9 @@ async fn unary(mut messages: ResponseReader) -> Result<Response> {
 /// status.
 async fn streaming(mut messages: ResponseReader) -> Result<Response> {
     let Some(first) = messages.next_json().await? else {
-        return Ok(Response::default());
+        // As in etcd, even an empty stream is chunked.
+        let chunks = stream::empty::<Result<Bytes, Infallible>>();
+        return Ok(Response::new(Body::from_stream(chunks)));
     };
     let rest = stream::try_unfold(messages, |mut messages| async move {
         Ok(messages.next_json().await?.map(|line| (line, messages)))
