@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 
-use crate::frames::{self, ACK, DATA, END_STREAM, GOAWAY, HEADERS, PING, frame};
+use crate::frames::{self, ACK, DATA, END_STREAM, GOAWAY, HEADERS, PING, RST_STREAM, frame};
 use crate::support::client::certified;
 use crate::support::ports::free_port;
 use crate::support::process::{Program, Server, Settings};
@@ -113,6 +113,49 @@ async fn limits_are_logged_but_not_for_every_client() {
     for reason in ["too_many_pings", "too many concurrent streams"] {
         assert!(log_lines(&server, reason).await < 10, "{reason}");
     }
+}
+
+#[tokio::test]
+async fn the_streams_of_one_connection_take_at_most_half_of_the_memory_limit() {
+    const WATCH_A: &[u8] = b"\0\0\0\0\x05\x0a\x03\x0a\x01a";
+    const BATCH: u32 = 100;
+    const SHARE_KIB: u64 = 32 << 10;
+
+    let settings = Settings::new(Program::Stele).argument("--stele-memory-bytes=64MiB");
+    let server = Server::start(settings).await;
+    let mut client = FrameClient::connect(&server, 1 << 20).await;
+    let fields = [("content-type", "application/grpc")];
+    let block = frames::post("/etcdserverpb.Watch/Watch", &fields);
+    let kib_before = server.process_status("RssAnon").unwrap();
+
+    let mut opened = 0;
+    let mut answered = 0;
+    let mut is_refused = false;
+    while !is_refused {
+        assert!(opened < 10_000, "no stream is refused");
+        for _ in 0..BATCH {
+            let id = 2 * opened + 1;
+            client.send(&frames::headers(id, 0, &block)).await;
+            client.send(&frame(DATA, 0, id, WATCH_A)).await;
+            opened += 1;
+        }
+        while answered < opened && !is_refused {
+            match client.receive().await.0 {
+                DATA => answered += 1,
+                RST_STREAM => is_refused = true,
+                _ => {}
+            }
+        }
+    }
+
+    // The margin is for the allocator and for the buffers of the connection.
+    let used_kib = server.process_status("RssAnon").unwrap() - kib_before;
+    let expected_kib = SHARE_KIB / 2..SHARE_KIB * 5 / 4;
+    assert!(
+        expected_kib.contains(&used_kib),
+        "{answered} streams take {used_kib} KiB"
+    );
+    server.client().put("a", "").await;
 }
 
 /// Waits until the log has lines with `text`, and counts them.

@@ -201,13 +201,28 @@ async fn detours_leave_streams_a_way_to_another_member() {
 
     let began = Instant::now();
     let refused = go.lease().lease_keep_alive(silent_stream()).await;
-    assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(refused.unwrap_err().message(), NO_LEADER);
     let sent_away = go.kv().range(with_version(get(false))).await;
     assert_eq!(sent_away.unwrap_err().code(), Code::DeadlineExceeded);
     assert!(
         began.elapsed() > Duration::from_millis(500),
         "the detour did not wait for the next keep-alive stream"
     );
+}
+
+/// Covers GEN-19.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_cut_off_ends_keep_alives_and_watches_with_no_leader() {
+    let mut cluster = Cluster::start(&[Program::Stele; 2], Settings::new(Program::Stele)).await;
+    let go = go_client(&cluster.servers[0]);
+    let keep_alive = go.lease().lease_keep_alive(silent_stream()).await;
+    let mut renewals = keep_alive.unwrap().into_inner();
+    let watch = go.watch().watch(silent_stream()).await;
+    let mut events = watch.unwrap().into_inner();
+
+    cluster.servers[1].kill();
+    assert_eq!(renewals.message().await.unwrap_err().message(), NO_LEADER);
+    assert_eq!(events.message().await.unwrap_err().message(), NO_LEADER);
 }
 
 /// Member 2 follows, and its log hangs from its hundredth write on.
@@ -248,29 +263,28 @@ async fn a_follower_whose_log_hangs_keeps_serving() {
 
 #[cfg(feature = "failpoints")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_waits_for_a_hung_log_moves_its_watches() {
+async fn a_member_that_waits_for_a_hung_log_keeps_its_watches() {
     let settings = Settings::new(Program::Stele).argument("--stele-apply-before-sync=false");
     let cluster = with_a_log_that_will_hang(settings).await;
-    let mut go = go_client(&cluster.servers[2]).watch();
+    let victim = &cluster.servers[2];
+    let mut go = go_client(victim).watch();
     let mut responses = go.watch(silent_stream()).await.unwrap().into_inner();
 
     let writing = async {
         let client = cluster.servers[0].client();
-        let wait = Wait::until("the watch moves").every_ms(20);
-        loop {
+        let wait = Wait::until("the member reports its stall").every_ms(20);
+        while !victim.log_tail().contains("it waits for its disk") {
             client.insist(put("a/")).await.unwrap();
             wait.again(()).await;
         }
+        // These headers come after the end of the first stream, if the stall has ended it.
+        go.watch(tokio_stream::pending()).await.unwrap();
     };
-    let ended = tokio::select! {
-        ended = responses.message() => ended.unwrap_err(),
-        never = writing => never,
-    };
-    assert_eq!(ended.message(), "etcdserver: server stopped");
-    let unsynced = web::metric(
-        &cluster.servers[2].address(),
-        "stele_applied_unsynced_entries",
-    )
-    .await;
+    tokio::select! {
+        biased;
+        ended = responses.message() => panic!("the watch has ended: {ended:?}"),
+        () = writing => {}
+    }
+    let unsynced = web::metric(&victim.address(), "stele_applied_unsynced_entries").await;
     assert_eq!(unsynced.unwrap(), 0.0);
 }

@@ -184,7 +184,6 @@ impl State {
             return Ok(());
         }
         let message = self.head.get("grpc-message").unwrap_or_default();
-        let message = String::from_utf8_lossy(message).replace("%20", " ");
-        bail!("a call failed: {message}")
+        bail!("a call failed: {}", String::from_utf8_lossy(message))
     }
 }

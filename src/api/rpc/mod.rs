@@ -81,9 +81,6 @@ pub use crate::formats::snapshot::STORAGE_VERSION;
 /// gets etcd's error instead of gRPC's (LIM-2).
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// The memory for request data if the member has no memory limit. With a limit, it is an eighth.
-const REQUEST_BYTES: usize = 1 << 30;
-
 /// A request waits for a leader this long, plus two election timeouts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -164,8 +161,7 @@ pub(crate) fn build_services(
         cluster: api.cluster.clone(),
         hashing: api.maintenance.hashing.clone(),
     };
-    let request_bytes = memory_bytes.map_or(REQUEST_BYTES, |bytes| bytes / 8);
-    let services = GrpcServices::new(api, max_tasks, request_bytes);
+    let services = GrpcServices::new(api, max_tasks, memory_bytes);
     (services, Arc::new(for_peers))
 }
 

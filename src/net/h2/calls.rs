@@ -20,8 +20,8 @@ use super::frame::{ErrorCode, MAX_WINDOW, Violation};
 use super::head::Head;
 use super::intake::Intake;
 use super::limits::{
-    HARD_BACKLOG_BYTES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SHARE_BYTES, MAX_REQUEST_BYTES,
-    REQUEST_RESERVE_BYTES, STREAM_BYTES, TIME_SLICE, turn_bytes,
+    HARD_BACKLOG_BYTES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SHARE_BYTES, STREAM_BYTES, TIME_SLICE,
+    turn_bytes,
 };
 use super::output::Output;
 use super::service::{End, Service};
@@ -33,7 +33,7 @@ use super::wakes::{CallWaker, WakeList};
 /// flight for those streams are ignored.
 const REMEMBERED_RESETS: usize = 128;
 
-const REQUESTS_TOO_LARGE: &str = "the connection's open requests exceed 256 MiB";
+const REQUESTS_TOO_LARGE: &str = "the connection's open requests exceed its share of the memory";
 const BACKLOG_TOO_LARGE: &str = "the client has left 256 MiB of responses unread";
 
 pub(super) struct Calls<S: Service> {
@@ -116,8 +116,9 @@ impl<S: Service> Calls<S> {
         send_window: i64,
         now: Instant,
     ) -> Result<(), ErrorCode> {
-        let request = head.size_bytes + STREAM_BYTES;
-        if self.memory.request + self.memory.data + request > MAX_REQUEST_BYTES {
+        let limit = self.intake.call_memory;
+        let request = head.size_bytes + limit.call_bytes;
+        if self.memory.request + self.memory.data + request > limit.limit_bytes {
             self.service.report_limit(REQUESTS_TOO_LARGE);
             return Err(ErrorCode::RefusedStream);
         }
@@ -160,7 +161,8 @@ impl<S: Service> Calls<S> {
     ) -> Result<(), ErrorCode> {
         let open = self.open.get_mut(&id).ok_or(ErrorCode::StreamClosed)?;
         let request_bytes = self.memory.request + self.memory.data + data.len();
-        if request_bytes > MAX_REQUEST_BYTES
+        let limit = self.intake.call_memory;
+        if request_bytes > limit.limit_bytes
             && open.stream.is_untouched()
             && open.memory.granted == 0
         {
@@ -168,7 +170,7 @@ impl<S: Service> Calls<S> {
             self.service.report_limit(REQUESTS_TOO_LARGE);
             return Err(ErrorCode::RefusedStream);
         }
-        if request_bytes > MAX_REQUEST_BYTES + REQUEST_RESERVE_BYTES {
+        if request_bytes > limit.hard_limit_bytes() {
             self.service.report_limit(REQUESTS_TOO_LARGE);
             return Err(ErrorCode::EnhanceYourCalm);
         }

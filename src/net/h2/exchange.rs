@@ -119,7 +119,8 @@ fn send_body(body: &mut BoxBody, stream: &mut Stream<'_>, cx: &mut Context<'_>) 
         && let Poll::Ready(next) = Pin::new(&mut *body).poll_frame(cx)
     {
         match next.map(|frame| frame.map(Frame::into_data)) {
-            Some(Ok(Ok(data))) => stream.send_bytes(data),
+            // As in Go's server, each chunk of a streamed body begins a frame.
+            Some(Ok(Ok(data))) => stream.send_in_new_frame(data),
             Some(Ok(Err(last))) => stream.finish(last.trailers_ref().into_iter().flatten()),
             None => stream.finish(&HeaderMap::new()),
             Some(Err(error)) => {

@@ -17,6 +17,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::limits::CallMemory;
+
 /// Enough to keep the raft log busy with large puts.
 const ALLOWANCE_BYTES: usize = 32 << 20;
 /// The allowance while the budget is exceeded: two stream windows of a client port.
@@ -33,13 +35,19 @@ const REPORT_STEP_BYTES: usize = 64 << 10;
 pub struct RequestBudget {
     limit_bytes: usize,
     used_bytes: AtomicUsize,
+    per_connection: CallMemory,
 }
 
 impl RequestBudget {
     pub fn new(limit_bytes: usize) -> RequestBudget {
+        RequestBudget::with(limit_bytes, CallMemory::DEFAULT)
+    }
+
+    pub(crate) fn with(limit_bytes: usize, per_connection: CallMemory) -> RequestBudget {
         RequestBudget {
             limit_bytes,
             used_bytes: AtomicUsize::new(0),
+            per_connection,
         }
     }
 
@@ -55,6 +63,7 @@ impl RequestBudget {
 /// How much request data one connection accepts at present.
 pub(super) struct Intake {
     budget: Option<Arc<RequestBudget>>,
+    pub(super) call_memory: CallMemory,
     reported_bytes: usize,
     pub(super) allowance_bytes: usize,
     /// The stream window that was last announced.
@@ -66,8 +75,10 @@ pub(super) struct Intake {
 
 impl Intake {
     pub(super) fn new(budget: Option<Arc<RequestBudget>>, window_bytes: usize) -> Intake {
+        let call_memory = budget.as_ref().map(|budget| budget.per_connection);
         Intake {
             budget,
+            call_memory: call_memory.unwrap_or(CallMemory::DEFAULT),
             reported_bytes: 0,
             allowance_bytes: ALLOWANCE_BYTES,
             window_bytes,

@@ -8,7 +8,7 @@
 //! | never ends a header block, or resizes the table over and over in one | sends GOAWAY |
 //! | sends too many or too large header fields | answers 431 |
 //! | sends requests faster than they are answered | makes them wait ([`super::intake`]) |
-//! | ignores that, or opens streams without end | refuses streams beyond [`MAX_REQUEST_BYTES`] |
+//! | ignores that, or opens streams without end | refuses streams beyond its [`CallMemory`] |
 //! | keeps its windows closed | postpones new calls beyond [`MAX_BACKLOG_BYTES`] |
 //! | does not read the socket | stops reading too |
 //! | stalls a call whose memory another one needs | resets the stream after [`STALL_LIMIT`] |
@@ -28,12 +28,29 @@ pub const MAX_HEADER_BYTES: usize = 1 << 20;
 /// connection stays open.
 pub(super) const MAX_BLOCK_BYTES: usize = 2 * MAX_HEADER_BYTES;
 
-/// Limit on the memory of all open requests: header fields, data, and [`STREAM_BYTES`] each.
-/// Enough for 150,000 watch streams, or for 30,000 large puts at once.
-pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
+/// The memory of a stream in this server, without that of its service.
 pub(super) const STREAM_BYTES: usize = 1 << 10;
-/// Extra memory beyond `MAX_REQUEST_BYTES`, reserved for calls that a client cannot safely retry.
-pub(super) const REQUEST_RESERVE_BYTES: usize = 64 << 20;
+
+/// Limits the memory of a connection's open calls: header fields, data, and `call_bytes` each.
+#[derive(Clone, Copy)]
+pub(crate) struct CallMemory {
+    pub(crate) limit_bytes: usize,
+    /// What an idle call takes, in this server and in its service.
+    pub(crate) call_bytes: usize,
+}
+
+impl CallMemory {
+    /// For a service that sets no limit. Enough for 30,000 large requests at once.
+    pub(super) const DEFAULT: CallMemory = CallMemory {
+        limit_bytes: 256 << 20,
+        call_bytes: STREAM_BYTES,
+    };
+
+    /// The limit for the data of calls that a client cannot safely retry.
+    pub(super) fn hard_limit_bytes(self) -> usize {
+        self.limit_bytes + self.limit_bytes / 4
+    }
+}
 
 /// The connection's receive window. It is refilled as data arrives, even if no call has read the
 /// data yet, so that one stream's unread data cannot block the other streams.
@@ -59,7 +76,8 @@ pub(super) const OUTPUT_BYTES: usize = 256 << 10;
 /// server stops reading from the client, because more input would produce more such frames.
 pub(super) const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
-/// After sending at most this many bytes, a response yields to the connection's other responses.
+/// After sending this many bytes, a response completes its frame and yields to the connection's
+/// other responses.
 const TURN_BYTES: usize = 64 << 10;
 
 /// The size of a turn while `waiting` other responses wait for theirs. A keep-alive's response may

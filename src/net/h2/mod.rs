@@ -40,6 +40,7 @@ pub use frame::{ErrorCode, PREFACE, Violation};
 pub use head::Head;
 pub use hpack::HeaderDecoder;
 pub use intake::RequestBudget;
+pub(crate) use limits::CallMemory;
 pub(super) use limits::{CONNECTION_WINDOW_BYTES, NEED_CHECK_INTERVAL, PEER_WINDOW_BYTES};
 pub use limits::{Limits, MAX_HEADER_BYTES, STALL_LIMIT, TLS_RECORD_BYTES};
 #[doc(hidden)]

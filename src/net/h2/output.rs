@@ -82,6 +82,11 @@ impl Output {
         self.frame(frame::GOAWAY, 0, 0, &payload);
     }
 
+    /// Makes the next data begin a frame.
+    pub(super) fn close_data_frame(&mut self) {
+        self.last_data = None;
+    }
+
     /// Appends data, which must fit the send windows. Consecutive pieces of a stream share a frame.
     pub(super) fn data(&mut self, id: u32, mut data: &[u8], now: Instant) {
         self.last_data_at = Some(now);

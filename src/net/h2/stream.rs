@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::time::Instant;
 
-use super::frame::{END_STREAM, ErrorCode, MAX_WINDOW};
+use super::frame::{END_STREAM, ErrorCode, MAX_PAYLOAD_BYTES, MAX_WINDOW};
 use super::intake::Intake;
 use super::output::Output;
 
@@ -26,7 +26,7 @@ pub struct Stream<'a> {
     state: &'a mut StreamState,
     output: &'a mut Output,
     now: Instant,
-    /// The number of bytes that may still be sent in this turn.
+    /// The number of bytes that may still be sent in this turn. The last frame may exceed it.
     turn_bytes: usize,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct StreamState {
     /// Can become negative if the client lowers its initial window size.
     pub(super) send_window: i64,
     /// Unsent data.
-    queue: VecDeque<Bytes>,
+    queue: VecDeque<Piece>,
     pub(super) queued_bytes: usize,
     /// Whether the stream is waiting for room in the connection's window or output buffer.
     pub(super) awaits_turn: bool,
@@ -64,6 +64,12 @@ pub(super) struct StreamState {
     pub(super) memory: Option<AssertUnwindSafe<Arc<dyn HeldMemory>>>,
     /// Since when the stream has been unable to send.
     pub(super) blocked_since: Option<Instant>,
+}
+
+struct Piece {
+    data: Bytes,
+    /// Whether the data must not share a frame with the data before it.
+    begins_frame: bool,
 }
 
 #[derive(Default)]
@@ -179,18 +185,20 @@ impl<'a> Stream<'a> {
     }
 
     /// Sends as much of the data as fits, and queues the rest without copying it.
-    pub fn send_bytes(&mut self, mut data: Bytes) {
-        debug_assert!(self.has_sent_headers(), "headers come before data");
-        if self.is_finished() {
-            return;
-        }
-        if self.state.queued_bytes == 0 {
-            data.advance(self.send_what_fits(&data));
-        }
-        if !data.is_empty() {
-            self.state.queued_bytes += data.len();
-            self.state.queue.push_back(data);
-        }
+    pub fn send_bytes(&mut self, data: Bytes) {
+        self.send(Piece {
+            data,
+            begins_frame: false,
+        });
+    }
+
+    /// Like [`Stream::send_bytes`], but the data begins a DATA frame. Only the client's windows and
+    /// the size of a frame can split it.
+    pub(crate) fn send_in_new_frame(&mut self, data: Bytes) {
+        self.send(Piece {
+            data,
+            begins_frame: true,
+        });
     }
 
     /// Ends the response after the data sent so far. `trailers` may be empty.
@@ -248,13 +256,14 @@ impl<'a> Stream<'a> {
             return;
         }
         while let Some(mut piece) = self.state.queue.pop_front() {
-            let sent = self.send_what_fits(&piece);
-            self.state.queued_bytes -= sent;
-            if sent < piece.len() {
-                piece.advance(sent);
+            self.state.queued_bytes -= self.send_what_fits(&mut piece);
+            if !piece.data.is_empty() {
                 return self.state.queue.push_front(piece);
             }
         }
+        // A burst of small messages must not leave a large queue with an idle stream.
+        self.state.queue.shrink_to_fit();
+
         if let ResponsePhase::Draining(trailers) = &mut self.state.phase {
             let trailers = std::mem::take(trailers);
             self.state.phase = ResponsePhase::Body;
@@ -262,14 +271,38 @@ impl<'a> Stream<'a> {
         }
     }
 
-    fn send_what_fits(&mut self, data: &[u8]) -> usize {
-        let len = data.len().min(self.room());
-        if len > 0 {
-            self.output.data(self.state.id, &data[..len], self.now);
-            self.state.send_window -= len as i64;
-            self.state.blocked_since = None;
-            self.turn_bytes -= len;
+    fn send(&mut self, mut piece: Piece) {
+        debug_assert!(self.has_sent_headers(), "headers come before data");
+        if self.is_finished() {
+            return;
         }
+
+        if self.state.queued_bytes == 0 {
+            self.send_what_fits(&mut piece);
+        }
+        if !piece.data.is_empty() {
+            self.state.queued_bytes += piece.data.len();
+            self.state.queue.push_back(piece);
+        }
+    }
+
+    /// Removes the sent bytes from `piece`, and returns their number.
+    fn send_what_fits(&mut self, piece: &mut Piece) -> usize {
+        let len = piece.data.len().min(self.room());
+        if len == 0 {
+            return 0;
+        }
+
+        if std::mem::take(&mut piece.begins_frame) {
+            self.output.close_data_frame();
+        }
+        self.output
+            .data(self.state.id, &piece.data[..len], self.now);
+        piece.data.advance(len);
+
+        self.state.send_window -= len as i64;
+        self.state.blocked_since = None;
+        self.turn_bytes = self.turn_bytes.saturating_sub(len);
         len
     }
 
@@ -277,8 +310,11 @@ impl<'a> Stream<'a> {
         if self.output.is_full() {
             return 0;
         }
+
+        // A turn has whole frames, so that its end never splits a small message.
+        let turn_bytes = self.turn_bytes.next_multiple_of(MAX_PAYLOAD_BYTES);
         let window = self.state.send_window.min(self.output.window);
-        self.turn_bytes.min(window.max(0) as usize)
+        turn_bytes.min(window.max(0) as usize)
     }
 }
 

@@ -5,14 +5,20 @@ use std::sync::{Arc, Weak};
 
 use axum::Router;
 use axum::extract::Request;
-use axum::response::Response;
-use tonic::Status;
+use axum::response::{IntoResponse as _, Response};
 use tonic::service::Routes;
 use tonic::transport::server::TcpConnectInfo;
 
 use super::tonic_stack::{call_grpc, limit_sending};
 use crate::net::h2::STALL_LIMIT;
 use crate::net::{ClientInfo, GrpcChannel};
+
+/// The headers of the answer after the stop. tonic's `Status` would escape the spaces, unlike etcd.
+const STOPPED: [(&str, &str); 3] = [
+    ("content-type", "application/grpc"),
+    ("grpc-status", "14"),
+    ("grpc-message", "etcdserver: server stopped"),
+];
 
 /// The routes do not keep `grpc` alive, so a stopped node can close its store. They are the fallback
 /// of their router, so the program may add any service, even one that stele has too.
@@ -24,7 +30,7 @@ pub(crate) fn hosted_routes(grpc: &Arc<GrpcChannel>) -> Routes {
 
 async fn answer(grpc: Weak<GrpcChannel>, request: Request) -> Result<Response, Infallible> {
     let Some(grpc) = grpc.upgrade().map(Arc::unwrap_or_clone) else {
-        return Ok(Status::unavailable("etcdserver: server stopped").into_http());
+        return Ok(STOPPED.into_response());
     };
 
     let connection = request.extensions().get::<TcpConnectInfo>();

@@ -56,9 +56,11 @@ pub(in crate::net) async fn serve(
     let is_tls = client.is_tls;
     let routes = Arc::new(Routes { grpc, http, client });
     let service = service_fn(move |request| Arc::clone(&routes).answer(request));
+    // As in etcd, the highest number is not announced, because it means no limit.
+    let max_streams = Some(limits.max_concurrent_streams).filter(|max| *max != u32::MAX);
     let connection = Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        .max_concurrent_streams(limits.max_concurrent_streams)
+        .max_concurrent_streams(max_streams)
         .keep_alive_interval(limits.ping_interval)
         .keep_alive_timeout(limits.ping_timeout)
         .initial_stream_window_size(limits.stream_window_bytes as u32)

@@ -218,7 +218,9 @@ struct Buffers {
     received: BytesMut,
     wanted_bytes: usize,
     is_request_complete: bool,
+    /// The response's head, until the response future takes it.
     head: Option<Response<()>>,
+    has_begun: bool,
     frames: VecDeque<Result<Frame<Bytes>>>,
     is_finished: bool,
     memory: Option<Arc<SharedReservation>>,
@@ -257,6 +259,10 @@ impl CallIo for Buffers {
     /// The bridge does not know its connection, so it has no limit to count against.
     fn keep(&mut self, _: usize) {}
 
+    fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
     fn refuse(&mut self, http_status: u16, fields: &Headers<'_>) {
         self.begin(fields);
         let status = StatusCode::from_u16(http_status).expect("the status is a constant");
@@ -266,6 +272,7 @@ impl CallIo for Buffers {
 
     fn begin(&mut self, fields: &Headers<'_>) {
         *self.head.get_or_insert_default().headers_mut() = header_map(fields);
+        self.has_begun = true;
     }
 
     fn limit_sending(&mut self, memory: Arc<SharedReservation>, deadline: Option<Instant>) {
@@ -282,7 +289,12 @@ impl CallIo for Buffers {
         self.frames.is_empty()
     }
 
-    fn send(&mut self, data: Bytes) {
+    /// hyper begins a DATA frame with each chunk of a body.
+    fn begin_message(&mut self, data: Bytes) {
+        self.continue_message(data);
+    }
+
+    fn continue_message(&mut self, data: Bytes) {
         self.frames.push_back(Ok(Frame::data(data)));
     }
 

@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::{Code, Result, Status};
 
 use super::decoding::DecodingBudget;
 use super::io::CallIo;
-use super::leadership::StreamKind;
 use super::message::{self, MessageReader};
 use super::metadata::CallMetadata;
 use super::record::{CallRecord, Tally};
-use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming};
+use super::streaming::ResponseHead;
+use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming, trailers};
 use crate::api::rpc::access::Caller;
 use crate::api::rpc::api::{Api, RunMethod};
 use crate::api::rpc::status::{self, Refusal};
+use crate::cluster::consensus::Consensus;
 use crate::net::ClientInfo;
 
 /// A call that was admitted. Dropping it cancels its method.
@@ -59,7 +59,7 @@ impl ActiveCall {
             Ok(row) => row,
             // As in etcd, these refusals are not counted in any metric.
             Err((http_status, status)) => {
-                refuse(transport, http_status, &content_type, &status);
+                trailers::send(transport, http_status, &content_type, &status);
                 return None;
             }
         };
@@ -72,7 +72,7 @@ impl ActiveCall {
         let mut record = CallRecord::start(method, now.into_std(), caller.remote(), tally);
         if let Err(refusal) = admit(api, metadata, &record, tally) {
             record.finish(refusal.code, tally);
-            refuse(transport, 200, &content_type, &refusal.into());
+            trailers::send(transport, 200, &content_type, &refusal.into());
             return None;
         }
         record.begin_span(api.tracer.as_ref(), metadata.traceparent);
@@ -90,10 +90,8 @@ impl ActiveCall {
             deadline: metadata
                 .timeout
                 .and_then(|timeout| now.checked_add(timeout)),
-            leader_lost: follows_leader.then(|| {
-                api.faults
-                    .or_outage(StreamKind::of(method, metadata).ended(&api.consensus))
-            }),
+            leader_lost: follows_leader
+                .then(|| api.faults.or_outage(leader_lost(api.consensus.clone()))),
             detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
         })
     }
@@ -127,21 +125,8 @@ impl ActiveCall {
             },
         };
         match &outcome {
-            Ok(()) => transport.finish(&[("grpc-status", b"0")]),
-            Err(status) if self.unfinished_message().is_some() => transport.abort(status),
-            Err(status) if matches!(self.stage, CallStage::Sending(_)) => {
-                with_fields(status, |fields| transport.finish(&fields));
-            }
-            Err(status) => {
-                self.record
-                    .answered(api.tracer.as_ref(), &api.console.slow_calls, status.code());
-                // To a gRPC client, the status would mean that nothing was written (GEN-13). But a
-                // proxy may have shortened the deadline, and the write may be in the log.
-                match has_expired && transport.is_native() {
-                    true => transport.abort(status),
-                    false => refuse(transport, 200, &self.content_type, status),
-                }
-            }
+            Ok(()) => trailers::send_success(transport, &self.content_type),
+            Err(status) => self.send_failure(status, has_expired, api, transport),
         }
         if let Err(status) = outcome {
             self.record.finish(status.code(), tally);
@@ -149,6 +134,28 @@ impl ActiveCall {
         self.stage = CallStage::Finished;
         self.deadline = None;
         self.detour = None;
+    }
+
+    fn send_failure(
+        &mut self,
+        status: &Status,
+        has_expired: bool,
+        api: &Api,
+        transport: &mut impl CallIo,
+    ) {
+        if !matches!(self.stage, CallStage::Sending(_)) {
+            self.record
+                .answered(api.tracer.as_ref(), &api.console.slow_calls, status.code());
+        }
+
+        // To a gRPC client, `DeadlineExceeded` would mean that nothing was written (GEN-13). But a
+        // proxy may have shortened the deadline, and the write may be in the log.
+        let is_reset_at_deadline = has_expired && transport.is_native();
+        if is_reset_at_deadline || self.unfinished_message().is_some() {
+            transport.abort(status);
+        } else {
+            trailers::send(transport, 200, &self.content_type, status);
+        }
     }
 
     fn advance(
@@ -184,17 +191,15 @@ impl ActiveCall {
                             self.send_encoded(encoded, transport, tally);
                             CallStage::Finished
                         }
-                        CallReply::Streaming(mut streaming) => {
-                            transport.begin(&[("content-type", &self.content_type)]);
-                            if let Some(memory) = streaming.memory.take() {
-                                transport.limit_sending(memory, self.deadline);
-                            }
-                            CallStage::Sending(streaming)
-                        }
+                        CallReply::Streaming(streaming) => CallStage::Sending(streaming),
                     }
                 }
                 CallStage::Sending(streaming) => {
-                    return streaming.poll(self.reader, transport, tally, cx);
+                    let head = ResponseHead {
+                        content_type: &self.content_type,
+                        deadline: self.deadline,
+                    };
+                    return streaming.poll(self.reader, &head, transport, tally, cx);
                 }
                 CallStage::Finished => return Poll::Ready(Ok(())),
             };
@@ -211,7 +216,7 @@ impl ActiveCall {
             transport.begin(&[content_type]);
         }
         tally.sent(self.record.method, 1, encoded.len());
-        transport.send(encoded.into());
+        transport.begin_message(encoded.into());
     }
 
     fn interruption(&mut self, cx: &mut Context<'_>) -> Option<Refusal> {
@@ -255,21 +260,20 @@ fn admit(
     if record.method.is_unary() {
         return status::refuse_if(group.leader == 0, status::NO_LEADER);
     }
-    StreamKind::of(record.method, metadata).admit(api.consensus.serving_state())
+    let state = api.consensus.serving_state();
+    status::refuse_if(
+        state.refuses_streams || state.ends_streams,
+        status::NO_LEADER,
+    )
 }
 
-fn refuse(transport: &mut impl CallIo, http_status: u16, content_type: &[u8], status: &Status) {
-    with_fields(status, |[code, text]| {
-        transport.refuse(http_status, &[("content-type", content_type), code, text]);
-    });
-}
-
-/// Passes the code and the escaped text of a status to `send`.
-fn with_fields(status: &Status, send: impl FnOnce([(&'static str, &[u8]); 2])) {
-    let mut headers = HeaderMap::new();
-    status
-        .add_header(&mut headers)
-        .expect("escaped text is a valid header value");
-    let value = |name| headers.get(name).map_or(&[][..], |value| value.as_bytes());
-    send(["grpc-status", "grpc-message"].map(|name| (name, value(name))));
+/// Resolves when a stream that requires a leader must end (GEN-19). etcd's Go client takes that
+/// error as final, so a stalled disk, a short cut or an early election does not cause it.
+fn leader_lost(consensus: Consensus) -> BoxFuture<Refusal> {
+    Box::pin(async move {
+        consensus
+            .wait_for_serving_state(|state| state.ends_streams)
+            .await;
+        status::NO_LEADER
+    })
 }

@@ -15,7 +15,6 @@ use super::call::ActiveCall;
 use super::decoding::DecodingBudget;
 use super::detour::{CHECK_PERIOD, Detours};
 use super::io::{CallIo, Headers};
-use super::leadership::{KEEP_ALIVE, WATCH};
 use super::metadata::CallMetadata;
 use super::record::Tally;
 use crate::api::rpc::api::Api;
@@ -24,7 +23,19 @@ use crate::cluster::consensus::ProposalBatch;
 use crate::limits::Overload;
 use crate::metrics;
 use crate::net::ClientInfo;
-use crate::net::h2::{End, ErrorCode, Head, RequestBudget, STALL_LIMIT, Service, Stream};
+use crate::net::h2::{
+    CallMemory, End, ErrorCode, Head, RequestBudget, STALL_LIMIT, Service, Stream,
+};
+
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// The memory for the request data of all connections, and for the open calls of one, if the member
+/// has no memory limit.
+const DEFAULT_REQUEST_BYTES: usize = 1 << 30;
+
+/// The measured memory of a watch stream with one watcher. No other idle call takes more.
+const CALL_BYTES: usize = 5 << 10;
 
 pub struct GrpcConnection {
     services: GrpcServices,
@@ -47,9 +58,17 @@ impl GrpcServices {
     pub(in crate::api::rpc) fn new(
         api: Arc<Api>,
         max_tasks: usize,
-        request_bytes: usize,
+        memory_bytes: Option<usize>,
     ) -> GrpcServices {
-        let requests = Arc::new(RequestBudget::new(request_bytes));
+        let request_bytes = memory_bytes.map_or(DEFAULT_REQUEST_BYTES, |bytes| bytes / 8);
+        // A proxy or an API server sends all calls over one connection, so its share is large.
+        let share_bytes = memory_bytes.map_or(usize::MAX, |bytes| bytes / 2);
+        let per_connection = CallMemory {
+            limit_bytes: share_bytes.min(DEFAULT_REQUEST_BYTES),
+            call_bytes: CALL_BYTES,
+        };
+
+        let requests = Arc::new(RequestBudget::with(request_bytes, per_connection));
         let observed = Arc::clone(&requests);
         metrics::register_budget("requests", request_bytes, move || observed.used_bytes());
         Overload::register_counters();
@@ -205,6 +224,10 @@ impl CallIo for Stream<'_> {
         self.keep(len);
     }
 
+    fn has_begun(&self) -> bool {
+        self.has_sent_headers()
+    }
+
     fn refuse(&mut self, http_status: u16, fields: &Headers<'_>) {
         self.send_headers_only(http_status, fields.iter().copied());
     }
@@ -225,7 +248,11 @@ impl CallIo for Stream<'_> {
         self.is_flushed()
     }
 
-    fn send(&mut self, data: Bytes) {
+    fn begin_message(&mut self, data: Bytes) {
+        self.send_in_new_frame(data);
+    }
+
+    fn continue_message(&mut self, data: Bytes) {
         self.send_bytes(data);
     }
 

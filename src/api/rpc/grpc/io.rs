@@ -20,6 +20,8 @@ pub(super) trait CallIo {
     fn want(&mut self, len: usize);
     fn take_received(&mut self, len: usize) -> Bytes;
     fn keep(&mut self, len: usize);
+    /// Whether the response's headers were sent.
+    fn has_begun(&self) -> bool;
     /// Sends a response that has only headers.
     fn refuse(&mut self, http_status: u16, fields: &Headers<'_>);
     /// Sends the headers of a response with a body.
@@ -28,7 +30,10 @@ pub(super) trait CallIo {
     /// client has stalled and the memory is needed.
     fn limit_sending(&mut self, memory: Arc<SharedReservation>, deadline: Option<Instant>);
     fn is_flushed(&self) -> bool;
-    fn send(&mut self, data: Bytes);
+    /// Sends a message, or the first piece of a long one. It begins a frame, as in etcd, because
+    /// some clients take only one message from each frame.
+    fn begin_message(&mut self, data: Bytes);
+    fn continue_message(&mut self, data: Bytes);
     fn finish(&mut self, trailers: &Headers<'_>);
     /// Resets the stream. Used at the deadline, and when a message is only partly sent, because the
     /// client would not read trailers at that point.

@@ -12,9 +12,9 @@
 //! message      framing, compression and decoding
 //! decoding     the budget for decoded requests
 //! streaming    responses that are sent over time, and streams of requests
+//! trailers     the status that ends a call
 //! method       a method's name and counters
 //! record       a call's metrics, span and slow-request line
-//! leadership   ends streams that require a leader
 //! detour       sends calls to other members
 //! ```
 
@@ -24,13 +24,13 @@ mod connection;
 mod decoding;
 mod detour;
 mod io;
-mod leadership;
 mod message;
 mod metadata;
 mod method;
 mod record;
 mod reply;
 mod streaming;
+mod trailers;
 
 pub use connection::{GrpcConnection, GrpcServices};
 pub(super) use decoding::Decoded;

@@ -4,16 +4,22 @@
 //! call polls the block and moves bytes between the pipe and the transport. The call and the block
 //! run in the same task, so the pipe has no waker. The pipe must therefore not move to another
 //! task.
+//!
+//! As in etcd, the headers are sent with the first message, so a call that ends before that has only
+//! trailers. The exception is [`HEADERS_DELAY`].
 
 use std::future::poll_fn;
 use std::mem::take;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::{Message, Name};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep, sleep};
 use tonic::{Result, Status};
 
 use super::io::CallIo;
@@ -22,16 +28,30 @@ use super::record::Tally;
 use super::{BoxFuture, RawMessage};
 use crate::api::rpc::responses::{Reservation, SharedReservation};
 
-/// Small messages that are ready together are sent together, up to this size.
+/// A task may write this much before it must wait for the transport.
 const GATHER_BYTES: usize = 32 << 10;
 
 /// The call yields to other calls after this many requests or writes in one poll.
 const ROUNDS_PER_POLL: usize = 32;
 
+/// A stream that has neither sent nor received a message for this long sends its headers. tonic's
+/// clients wait for them when they open a stream, and may do what causes the first message only then.
+const HEADERS_DELAY: Duration = Duration::from_millis(50);
+
 pub(in crate::api::rpc) struct Streaming {
     task: BoxFuture<Result<()>>,
     state: Arc<Mutex<PipeState>>,
-    pub(super) memory: Option<Arc<SharedReservation>>,
+    /// The transport takes it over with the headers.
+    memory: Option<Arc<SharedReservation>>,
+    has_received: bool,
+    /// Runs while the stream waits for [`HEADERS_DELAY`].
+    headers_timer: Option<Pin<Box<Sleep>>>,
+}
+
+/// What the transport needs to begin a response.
+pub(super) struct ResponseHead<'a> {
+    pub(super) content_type: &'a [u8],
+    pub(super) deadline: Option<Instant>,
 }
 
 /// The handle through which a method writes a [`Streaming`] response and reads requests.
@@ -41,10 +61,11 @@ pub(in crate::api::rpc) struct Pipe {
 
 #[derive(Default)]
 struct PipeState {
-    /// The pending output consists of `chunks` followed by `tail`.
-    chunks: Vec<Bytes>,
-    tail: Vec<u8>,
-    messages: usize,
+    /// The pending output, and its size.
+    chunks: Vec<Chunk>,
+    pending_bytes: usize,
+    /// Whether the next chunk is the first of its message.
+    is_at_message_start: bool,
     /// How many bytes of the current long message are still unwritten. The call's status must wait
     /// until this is zero.
     missing_bytes: usize,
@@ -54,6 +75,12 @@ struct PipeState {
     wants_to_write: bool,
     wants_request: bool,
     request: Option<Result<Option<RawMessage>>>,
+}
+
+/// A whole message, or a piece of a long one.
+struct Chunk {
+    data: Bytes,
+    begins_message: bool,
 }
 
 impl Streaming {
@@ -70,6 +97,8 @@ impl Streaming {
             task,
             state,
             memory: None,
+            has_received: false,
+            headers_timer: None,
         }
     }
 
@@ -109,6 +138,34 @@ impl Streaming {
     pub(super) fn poll(
         &mut self,
         reader: MessageReader,
+        head: &ResponseHead<'_>,
+        transport: &mut impl CallIo,
+        tally: &mut Tally,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<()>> {
+        let polled = self.run_task(reader, head, transport, tally, cx);
+
+        let is_silent = polled.is_pending() && !transport.has_begun() && !self.has_received;
+        if !is_silent {
+            self.headers_timer = None;
+            return polled;
+        }
+
+        let timer = self
+            .headers_timer
+            .get_or_insert_with(|| Box::pin(sleep(HEADERS_DELAY)));
+        if timer.as_mut().poll(cx).is_ready() {
+            self.headers_timer = None;
+            head.send(self.memory.take(), transport);
+        }
+        Poll::Pending
+    }
+
+    /// Polls the task, and moves messages between its pipe and the transport.
+    fn run_task(
+        &mut self,
+        reader: MessageReader,
+        head: &ResponseHead<'_>,
         transport: &mut impl CallIo,
         tally: &mut Tally,
         cx: &mut Context<'_>,
@@ -117,19 +174,29 @@ impl Streaming {
             self.state.lock().is_transport_flushed = transport.is_flushed();
             let polled = self.task.as_mut().poll(cx);
             let state = &mut *self.state.lock();
-            state.close_tail();
-            for chunk in state.chunks.drain(..) {
-                tally.sent(reader.method, take(&mut state.messages), chunk.len());
-                transport.send(chunk);
+
+            if !state.chunks.is_empty() && !transport.has_begun() {
+                head.send(self.memory.take(), transport);
+            }
+            for chunk in state.take_chunks() {
+                let messages = usize::from(chunk.begins_message);
+                tally.sent(reader.method, messages, chunk.data.len());
+                if chunk.begins_message {
+                    transport.begin_message(chunk.data);
+                } else {
+                    transport.continue_message(chunk.data);
+                }
             }
             if let Some(status) = state.failure.take_if(|_| state.missing_bytes == 0) {
                 return Poll::Ready(Err(status));
             }
+
             let mut can_continue = take(&mut state.wants_to_write) && transport.is_flushed();
             if take(&mut state.wants_request)
                 && let Poll::Ready(request) = reader.next(transport, tally)
             {
                 state.request = Some(request);
+                self.has_received = true;
                 can_continue = true;
             }
             if polled.is_ready() || !can_continue {
@@ -138,6 +205,15 @@ impl Streaming {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+}
+
+impl ResponseHead<'_> {
+    fn send(&self, memory: Option<Arc<SharedReservation>>, transport: &mut impl CallIo) {
+        transport.begin(&[("content-type", self.content_type)]);
+        if let Some(memory) = memory {
+            transport.limit_sending(memory, self.deadline);
+        }
     }
 }
 
@@ -171,16 +247,20 @@ impl Pipe {
 
     /// Calls the closure `write`, which must append one whole message with its gRPC prefix.
     pub(in crate::api::rpc) fn write_message<T>(&self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let mut message = Vec::new();
+        let result = write(&mut message);
+
         let mut state = self.state.lock();
-        state.messages += 1;
-        write(&mut state.tail)
+        state.is_at_message_start = true;
+        state.push(message.into());
+        result
     }
 
     /// Begins a message of `len` bytes. Returns its prefix, which the caller writes first.
     pub(in crate::api::rpc) fn begin_long_message(&self, len: usize) -> Result<Vec<u8>> {
         let prefix = prefix(len)?;
         let mut state = self.state.lock();
-        state.messages += 1;
+        state.is_at_message_start = true;
         state.missing_bytes = prefix.len() + len;
         Ok(prefix.into())
     }
@@ -194,8 +274,7 @@ impl Pipe {
     pub(in crate::api::rpc) fn write(&self, chunk: Bytes) {
         let mut state = self.state.lock();
         state.missing_bytes -= chunk.len();
-        state.close_tail();
-        state.chunks.extend((!chunk.is_empty()).then_some(chunk));
+        state.push(chunk);
     }
 
     /// Waits until the connection has taken all large writes. It does not wait for room in the
@@ -203,10 +282,7 @@ impl Pipe {
     pub(in crate::api::rpc) fn writable(&self) -> impl Future<Output = ()> {
         poll_fn(|_| {
             let mut state = self.state.lock();
-            if state.is_transport_flushed
-                && state.chunks.is_empty()
-                && state.tail.len() < GATHER_BYTES
-            {
+            if state.is_transport_flushed && state.pending_bytes < GATHER_BYTES {
                 return Poll::Ready(());
             }
             state.wants_to_write = true;
@@ -216,10 +292,20 @@ impl Pipe {
 }
 
 impl PipeState {
-    fn close_tail(&mut self) {
-        if !self.tail.is_empty() {
-            self.chunks.push(take(&mut self.tail).into());
+    fn push(&mut self, data: Bytes) {
+        if data.is_empty() {
+            return;
         }
+        self.pending_bytes += data.len();
+        self.chunks.push(Chunk {
+            data,
+            begins_message: take(&mut self.is_at_message_start),
+        });
+    }
+
+    fn take_chunks(&mut self) -> Vec<Chunk> {
+        self.pending_bytes = 0;
+        take(&mut self.chunks)
     }
 }
 
@@ -235,10 +321,8 @@ pub(in crate::api::rpc) async fn capture(
     let mut task = std::pin::pin!(task(&pipe));
     let running = poll_fn(|cx| {
         let polled = task.as_mut().poll(cx);
-        let mut state = pipe.state.lock();
-        state.close_tail();
-        for chunk in state.chunks.drain(..) {
-            sent.extend_from_slice(&chunk);
+        for chunk in pipe.state.lock().take_chunks() {
+            sent.extend_from_slice(&chunk.data);
             cx.waker().wake_by_ref();
         }
         polled

@@ -12,15 +12,13 @@
 //! |---|---|---|---|
 //! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 (a) | 4 |
 //! | sends clients to other members | 2 | 1 (a, b) | |
-//! | moves keep-alive streams to other members | 3 (c) | | |
-//! | moves watches to other members | | 3 (a, b) | |
+//! | ends streams that require a leader | 3 (c, d) | | |
 //! | is not ready | 3 (c) | 3 (b) | 4 |
 //!
 //! (a) Not while the member keeps up by [applying early](super::early_apply).
 //! (b) Only if the others have committed an entry that this disk lacks.
 //! (c) Time with a late disk does not count. The election may only be waiting for this member's vote.
-//!
-//! Streams that require a leader get the error "no leader" no earlier than on etcd.
+//! (d) Only once the member has known no leader for 2.
 //!
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
 //! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
@@ -29,8 +27,12 @@ use raft::eraftpb::{Entry, MessageType};
 
 use super::{Cancellable, Replica, StoredLog};
 
-/// As in etcd, streams survive this many election timeouts without a leader (GEN-19).
+/// etcd ends no stream within this many election timeouts of a cut (GEN-19).
 const TIMEOUTS_UNTIL_UNREADY: u64 = 3;
+
+/// etcd looks for its leader once per election timeout, and ends streams at the third miss. That is
+/// two to three timeouts after it has given the leader up, so with two, stele is never later.
+const LEADERLESS_TIMEOUTS: u64 = 2;
 
 /// With syncs of this many election timeouts, most writes would time out anyway.
 const TIMEOUTS_UNTIL_STUCK: u64 = 4;
@@ -45,7 +47,7 @@ pub(crate) struct ServingState {
     /// The member knows no leader, and has had no contact with one for an election timeout. Before
     /// that, etcd would still trust its leader.
     pub(crate) refuses_streams: bool,
-    /// The member has known no leader for three election timeouts.
+    /// The member is cut off, and has known no leader for two election timeouts.
     pub(crate) ends_streams: bool,
     /// The member's disk hangs while the others write. The member may still serve, but the cluster
     /// cannot count on it, so it is not ready.
@@ -101,6 +103,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let out_of_touch_timeouts = (self.tick - self.contact.last_tick) / self.election_ticks;
         let was_just_in_touch = self.contact.has_known_leader && out_of_touch_timeouts == 0;
         let unready_ticks = TIMEOUTS_UNTIL_UNREADY * self.election_ticks;
+        let is_cut_off = self.contact.timely_ticks >= unready_ticks;
+        let leaderless_timeouts = self.contact.leaderless_ticks / self.election_ticks;
         let stalled_ticks = if self.durable_index() < self.known_commit() {
             self.backlog.overdue_ticks(self.election_ticks)
         } else {
@@ -110,9 +114,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         ServingState {
             redirects_clients: out_of_touch_timeouts >= self.election.longest_timeouts()
                 || stalled_ticks.min(self.apply_lag.ticks) >= self.election_ticks,
-            is_cut_off: self.contact.timely_ticks >= unready_ticks,
+            is_cut_off,
             refuses_streams: self.node.raft.leader_id == 0 && !was_just_in_touch,
-            ends_streams: self.contact.leaderless_ticks >= unready_ticks,
+            ends_streams: is_cut_off && leaderless_timeouts >= LEADERLESS_TIMEOUTS,
             is_stalled: stalled_ticks >= unready_ticks,
             is_stuck: self.is_stuck(),
         }

@@ -151,13 +151,17 @@ impl<'a> StoredEvents<'a> {
                 unsent_bytes -= event_bytes;
 
                 put_field_head(&mut slice, EVENTS_FIELD, event.len());
-                if !is_last && slice.len() + event.len() < BLOCK_BYTES {
+                if slice.len() + event.len() < BLOCK_BYTES {
                     slice.extend_from_slice(&event);
-                    continue;
+                    if !is_last {
+                        continue;
+                    }
+                    pipe.write(std::mem::take(&mut slice).into());
+                } else {
+                    // A large event is not copied, because streams share it.
+                    pipe.write(std::mem::take(&mut slice).into());
+                    pipe.write(event);
                 }
-                // A large event always ends up here. It is not copied, because streams share it.
-                pipe.write(std::mem::take(&mut slice).into());
-                pipe.write(event);
                 self.wait_for_client(unsent_bytes, pipe).await?;
             }
         }

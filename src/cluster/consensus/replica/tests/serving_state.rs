@@ -137,19 +137,31 @@ fn a_slow_election_sends_no_client_to_the_failed_leader() {
 }
 
 #[test]
-fn streams_end_three_election_timeouts_after_the_leader_is_given_up() {
+fn streams_end_as_early_as_on_etcd_and_no_earlier() {
     for id in [1, 3] {
         let mut group = Group::led(3);
         group.cut = vec![id];
-        while group.leader_at(id).0 != 0 {
+        let mut leaderless_ticks = 0;
+        let mut cut_ticks = 0;
+        while !group.at(id).replica.serving_state().ends_streams {
             group.tick_all(1);
+            cut_ticks += 1;
+            leaderless_ticks += usize::from(group.leader_at(id).0 == 0);
         }
-        group.tick_all(3 * ELECTION_TICKS - 2);
-        let serving_state = group.at(id).replica.serving_state();
-        assert!(serving_state.refuses_streams && !serving_state.ends_streams);
-        group.tick_all(2);
-        assert!(group.at(id).replica.serving_state().ends_streams);
+        assert!(leaderless_ticks >= 2 * ELECTION_TICKS);
+        assert!((3 * ELECTION_TICKS..=4 * ELECTION_TICKS).contains(&cut_ticks));
     }
+}
+
+#[test]
+fn an_early_election_ends_no_stream_sooner_than_a_cut() {
+    let mut group = Group::led(3);
+    group.cut = vec![1, 2];
+    group.at(3).replica.peer_gone(1);
+    group.tick_all(3 * ELECTION_TICKS - 1);
+    assert!(!group.at(3).replica.serving_state().ends_streams);
+    group.tick_all(1);
+    assert!(group.at(3).replica.serving_state().ends_streams);
 }
 
 #[test]
