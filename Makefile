@@ -14,7 +14,7 @@ endif
 # Real etcd and its tools.
 reference := $(target)/reference
 clients := etcdctl grpcurl tours pages cluster status alerts go go35 streams python targets etcd3gw patroni \
-    browser console rust java javascript protoloader generated examples explore coredns \
+    browser console rust java javascript protoloader erlang generated examples explore coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
 # Cargo, with the RocksDB that `make prerequisites` has built.
@@ -154,7 +154,7 @@ etcd: ## like `reference`, plus real etcd, etcdutl and etcd's load generator (te
 	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: $(chosen_server) etcd h2spec differential mixed older-etcd clients ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
+compat: $(chosen_server) etcd h2spec wire differential mixed older-etcd clients ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
 	$(real_servers) $(cargo_test) --test it -- --ignored --test-threads 1 --skip scripts_against_a_cluster_of_etcd
 	STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
 	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
@@ -184,6 +184,10 @@ clients: $(chosen_server) etcd ## real clients in many languages, the console an
 .PHONY: differential
 differential: $(chosen_server) etcd ## the same random requests to stele and real etcd; STELE_DIFF_REQUESTS=1000000 for more
 	$(real_servers) $(cargo_test) --test differential -- --ignored --nocapture $(OPTIONS)
+
+.PHONY: wire
+wire: $(chosen_server) etcd ## the frames, headers and chunks of stele and real etcd, for the same calls
+	$(real_servers) $(cargo_test) --test wire -- --ignored $(OPTIONS)
 
 .PHONY: mixed
 mixed: $(chosen_server) etcd ## stele and real etcd in one cluster; tests/mixed/main.rs lists the settings for longer runs
