@@ -17,7 +17,9 @@ use crate::archive::format::{
 use crate::archive::{ArchiveError, Bucket};
 
 /// After the first listing has worked, a reader repeats a failing request for this long.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// `object_store` repeats it with the same credentials, and those of a role may have only five
+/// minutes left.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(4 * 60);
 
 /// Two first bases within this time may be from successive leaders of one cluster.
 const TWIN_BASES_MS: u64 = 60_000;
