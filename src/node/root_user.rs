@@ -28,11 +28,19 @@ pub(super) async fn ensure(
     passwords: &Passwords,
     password: &Zeroizing<String>,
 ) -> Result<(), PasswordError> {
+    if published.permissions().is_enabled() {
+        return Ok(());
+    }
+
     let mut hash = None;
     let mut is_logged = false;
     loop {
         let permissions = published.permissions().clone();
         if permissions.is_enabled() {
+            info!(
+                "ETCD_ROOT_PASSWORD has turned authentication on, so clients must log in; to undo \
+                 this, remove the variable and run `etcdctl --user root auth disable`"
+            );
             return Ok(());
         }
         let change = match permissions.user(ROOT) {
