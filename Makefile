@@ -447,6 +447,10 @@ lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts an
 deny: ## licences, sources and duplicates of the dependencies
 	@scripts/cargo-deny.sh $(target)/tools check bans licenses sources
 
+.PHONY: image
+image: quick-server reference ## the images stele and stele:drop-in, around the server of `make run`; RUNTIME_IMAGE for another base
+	scripts/wrap-image.sh '$(quick_server)' '$(reference)/etcdctl'
+
 .PHONY: docker-test
 docker-test: $(chosen_server) etcd ## the image and tests/image, on a base image made here
 	CARGO_TARGET_DIR=$(target) scripts/docker-test.sh --local

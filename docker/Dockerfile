@@ -1,7 +1,10 @@
-# A small image with the same layout as etcd's image, so command lines written for etcd work.
-# /usr/local/bin has stele, also under the name `etcd`, and the real etcdctl.
+# Two small images with the same layout as etcd's image, so command lines written for etcd work.
+# /usr/local/bin has stele, also under the name `etcd`, and the real etcdctl. The target `drop-in`
+# behaves as etcd's image does. The default target adds a volume, a health check, an entry point,
+# and the variables and scripts of Bitnami's image.
 #
 #   docker build -f docker/Dockerfile -t stele .
+#   docker build -f docker/Dockerfile -t stele:drop-in --target drop-in .
 #   docker buildx bake -f docker/bake.hcl        for amd64 and arm64
 #
 # The base images are arguments so that a mirror or a hardened base can stand in
@@ -13,7 +16,7 @@ ARG RUNTIME_IMAGE=debian:bookworm-slim
 # Cargo's profile: `release`, or `quick`, which builds in less time and memory.
 ARG STELE_PROFILE=release
 # The path of a binary in the build context, such as prebuilt/stele, to use instead of compiling. If
-# you set it, also write the output of scripts/notices.py to NOTICES.
+# you set it, also write the output of scripts/notices.py to NOTICES, as scripts/wrap-image.sh does.
 ARG PREBUILT=
 
 # Stops at once if the builder has too little memory or too old a Rust. This is a separate stage so
@@ -64,7 +67,7 @@ RUN [ -n "$PREBUILT" ] || scripts/cargo.sh build --profile "$STELE_PROFILE" --lo
 COPY . .
 # Strip the debug information, which is most of the binary's size. The other names are hard links,
 # because installers take them out with `docker cp`, which does not follow a symbolic link.
-RUN mkdir /out /licences && \
+RUN mkdir /out /scripts /licences && \
     if [ -n "$PREBUILT" ]; then \
         install -m 0755 "$PREBUILT" /out/stele; \
     else \
@@ -74,7 +77,7 @@ RUN mkdir /out /licences && \
     cp LICENSE /licences/ && \
     if [ -e NOTICES ]; then cp NOTICES /licences/; fi && \
     install -m 0755 docker/entry docker/etcdctl-login docker/healthcheck docker/members \
-        docker/start-member docker/default-healthcheck /out/ && \
+        docker/start-member docker/default-healthcheck /scripts/ && \
     chmod -R 0755 docker/bitnami && \
     ln /out/stele /out/etcd && \
     ln /out/stele /out/etcdutl
@@ -84,6 +87,11 @@ RUN mkdir /out /licences && \
 FROM ${GO_IMAGE} AS tools
 ARG PREBUILT_ETCDCTL=
 WORKDIR /src
+# Go's image has root certificates, but a plain base image that stands in for it may have none.
+RUN if [ ! -e /etc/ssl/certs/ca-certificates.crt ] && command -v apt-get && apt-get update; then \
+        apt-get install --yes --no-install-recommends ca-certificates || \
+            echo 'warning: cannot install root certificates' >&2; \
+    fi
 # This copy makes BuildKit wait for stele, whose compilers may take all the memory. For the same
 # reason, `-p` limits Go's compilers.
 COPY --from=build /licences/LICENSE /tmp/
@@ -104,7 +112,8 @@ RUN mkdir -p /out /licences /certificates && \
             -exec tail -v -n +1 {} + >/licences/etcdctl; \
     fi
 
-FROM ${RUNTIME_IMAGE}
+# Follows etcd's Dockerfile: no entry point, volume, health check, user or variable.
+FROM ${RUNTIME_IMAGE} AS drop-in
 LABEL org.opencontainers.image.title="stele" \
     org.opencontainers.image.description="A drop-in replacement for etcd: its 3.7 API over RocksDB" \
     org.opencontainers.image.licenses="Apache-2.0"
@@ -122,32 +131,41 @@ COPY --from=tools /out/ /usr/local/bin/
 COPY --from=tools /licences/ /usr/share/doc/stele/
 COPY --from=build /out/ /usr/local/bin/
 COPY --from=build /licences/ /usr/share/doc/stele/
-COPY --from=build /src/docker/bitnami/ /opt/bitnami/scripts/
-# The user has the name and id that scanners and charts expect. A new named volume inherits the
-# owner of its mount point, so create the mount points used with etcd's and Bitnami's images.
-# Any user may write to them, even without capabilities. The server's own folders are private.
+# The user etcd has the name and id that scanners and charts expect, and nonroot is in the base of
+# etcd's image. A new named volume inherits the owner of its mount point, so create the usual mount
+# points. Any user may write to them, even without capabilities. The server's own folders are private.
 RUN echo 'etcd:x:1001:' >>/etc/group && \
     echo 'etcd:x:1001:1001:etcd:/var/lib/etcd:/usr/sbin/nologin' >>/etc/passwd && \
-    install -d -m 1777 -o 1001 -g 0 /var/lib/etcd /etcd-data /bitnami/etcd /bitnami/etcd/data && \
+    echo 'nonroot:x:65532:' >>/etc/group && \
+    echo 'nonroot:x:65532:65532:nonroot:/var/lib/etcd:/usr/sbin/nologin' >>/etc/passwd && \
+    install -d -m 1777 -o 1001 -g 0 /var/lib/etcd /var/etcd /etcd-data && \
+    stele --version && etcdctl version
+# As in etcd's image, USER is not set, because static pods and compose files mount directories and
+# keys that only root may read. `--user 1001` works as well.
+WORKDIR /var/lib/etcd
+EXPOSE 2379 2380
+CMD ["/usr/local/bin/etcd"]
+
+FROM drop-in
+COPY --from=build /scripts/ /usr/local/bin/
+COPY --from=build /src/docker/bitnami/ /opt/bitnami/scripts/
+RUN install -d -m 1777 -o 1001 -g 0 /bitnami/etcd /bitnami/etcd/data && \
     install -d -m 0775 -o 1001 -g 0 /opt/bitnami/etcd/conf && \
     ln -s /usr/local/bin /opt/bitnami/etcd/bin && \
     ln -s /usr/local/bin/entry /opt/bitnami/scripts/etcd/entrypoint.sh && \
-    ln -s /usr/local/bin/healthcheck /opt/bitnami/scripts/etcd/healthcheck.sh && \
-    stele --version && etcdctl version
+    ln -s /usr/local/bin/healthcheck /opt/bitnami/scripts/etcd/healthcheck.sh
 # Lets the server read ALLOW_NONE_AUTHENTICATION, ETCD_ROOT_PASSWORD and the like.
 ENV STELE_BITNAMI_VARIABLES=yes
 # Lets the server look for data at the default paths of the images that this one replaces.
 ENV STELE_IN_IMAGE=yes
-# As in etcd's image, USER is not set, because static pods and compose files mount directories and
-# keys that only root may read. `--user 1001` works as well.
-WORKDIR /var/lib/etcd
 # Without a volume of their own, Compose services keep their data in this one.
 VOLUME /var/lib/etcd
-EXPOSE 2379 2380
 # On SIGTERM the server drains, flushes and exits with 0.
 STOPSIGNAL SIGTERM
 # The interval is short because the first check runs only after one interval, and Docker before 25
-# has no --start-interval. Thirty retries keep the container healthy through an election.
-HEALTHCHECK --interval=1s --timeout=20s --start-period=30s --retries=30 \
+# refuses --start-interval. The script itself slows down once the member is healthy. There is no
+# --start-period, during which newer engines check only every 5 s. The retries cover a slow start.
+HEALTHCHECK --interval=1s --timeout=30s --retries=60 \
     CMD ["default-healthcheck"]
+# This also clears the command of `drop-in`.
 ENTRYPOINT ["entry"]

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the image and runs the tests in tests/image on it. If no Docker daemon is running, this
+# Builds the images and runs the tests in tests/image on them. If no Docker daemon is running, this
 # script starts a temporary one, which needs root.
 #
 #   scripts/docker-test.sh            compiles inside the published base images
@@ -9,32 +9,32 @@
 #   scripts/docker-test.sh --local --compile   compiles inside that base image, with this
 #                                     machine's Rust and Go
 #
-# Further arguments select tests: entry, clone, manual, single, commands, health, compose, volume,
-# hooks, cluster, repair, archive, mounts, swarm, grpc, faults, testcontainers, bitnami-chart. The last
-# needs helm, PyYAML and the chart in BITNAMI_CHART. The test archive gets MinIO from
-# scripts/install-s3.sh.
+# Further arguments select tests from ALL_TESTS below, or bitnami-chart. That test needs helm, PyYAML
+# and the chart in BITNAMI_CHART. The test archive gets MinIO from scripts/install-s3.sh.
 #
 # With --local, STELE_BINARY selects a different stele binary. STELE_REFERENCE_ETCD is the path of
 # real etcd. ETCDCTL is the path of etcdctl (default: built by `make compat`, or else from PATH).
+# STELE_FORMER_BINARY is the former release, for the test upgrade (default: built from git's history).
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$repository"
 target=${CARGO_TARGET_DIR:-$repository/target}
+ALL_TESTS=(entry wrap drop-in test-cluster clone manual single commands health setup compose volume upgrade
+    hooks cluster repair archive mounts swarm grpc faults testcontainers)
 local=false compile=false tests=()
 for argument in "$@"; do
-    case $argument in
-    --local) local=true ;;
-    --compile) compile=true ;;
-    entry | clone | manual | single | commands | health | compose | volume | hooks | cluster | repair | \
-        archive | mounts | swarm | grpc | faults | testcontainers | bitnami-chart)
+    if [[ $argument == --local ]]; then
+        local=true
+    elif [[ $argument == --compile ]]; then
+        compile=true
+    elif [[ " ${ALL_TESTS[*]} bitnami-chart " == *" $argument "* ]]; then
         tests+=("$argument")
-        ;;
-    *) echo "docker-test.sh: unknown argument $argument" >&2 && exit 2 ;;
-    esac
+    else
+        echo "docker-test.sh: unknown argument $argument; the tests are ${ALL_TESTS[*]} bitnami-chart" >&2
+        exit 2
+    fi
 done
-((${#tests[@]} > 0)) ||
-    tests=(entry clone manual single commands health compose volume hooks cluster repair archive mounts
-        swarm grpc faults testcontainers ${BITNAMI_CHART:+bitnami-chart})
+((${#tests[@]} > 0)) || tests=("${ALL_TESTS[@]}" ${BITNAMI_CHART:+bitnami-chart})
 scripts/install-docker.sh
 if [[ -z ${ETCDCTL:-} ]]; then
     ETCDCTL=$(type -P etcdctl || true)
@@ -43,7 +43,7 @@ if [[ -z ${ETCDCTL:-} ]]; then
 fi
 export ETCDCTL STELE_REFERENCE_ETCD=${STELE_REFERENCE_ETCD:-$target/reference/etcd}
 # Use dedicated names, so that the user's own images and projects are not touched.
-export STELE_IMAGE=stele-test COMPOSE_PROJECT_NAME=stele-test
+export STELE_IMAGE=stele-test STELE_DROP_IN_IMAGE=stele-test:drop-in COMPOSE_PROJECT_NAME=stele-test
 BASE=stele-test-base TOOLCHAIN=stele-test-rust
 
 scratch=$(mktemp -d)
@@ -107,11 +107,12 @@ COPY certs /etc/ssl/certs
 DOCKERFILE
 }
 
-# Builds what the README's command would build.
+# Builds what the compose files would build, and the target drop-in from the same layers.
 compile_image() {
-    local command
-    command=$(grep '^docker compose .* up' README.md)
-    bash -ec "${command%% up*} build"
+    docker compose -f docker/single.yaml build
+    docker build --file docker/Dockerfile --tag "$STELE_DROP_IN_IMAGE" --target drop-in \
+        --build-arg BUILD_IMAGE --build-arg GO_IMAGE --build-arg RUNTIME_IMAGE \
+        --build-arg STELE_PROFILE="${STELE_PROFILE:-quick}" --build-arg STELE_JOBS --build-arg STELE_MEMORY_CHECK .
 }
 
 if $local; then
@@ -124,16 +125,7 @@ if $local; then
         export BUILD_IMAGE=$TOOLCHAIN GO_IMAGE=$TOOLCHAIN
         compile_image
     else
-        binary=${STELE_BINARY:-$target/release/stele}
-        context=$scratch/context
-        mkdir -p "$context/prebuilt"
-        cp -r .cargo .dockerignore Cargo.{lock,toml} LICENSE Makefile build.rs docker proto scripts src "$context"
-        scripts/notices.py >"$context/NOTICES"
-        strip --strip-debug -o "$context/prebuilt/stele" "$binary"
-        cp "$ETCDCTL" "$context/prebuilt/etcdctl"
-        docker build --tag "$STELE_IMAGE" --file docker/Dockerfile --build-arg PREBUILT=prebuilt/stele \
-            --build-arg PREBUILT_ETCDCTL=prebuilt/etcdctl --build-arg GO_IMAGE="$BUILD_IMAGE" \
-            --build-arg BUILD_IMAGE="$BUILD_IMAGE" --build-arg RUNTIME_IMAGE="$RUNTIME_IMAGE" "$context"
+        scripts/wrap-image.sh "${STELE_BINARY:-$target/release/stele}" "$ETCDCTL"
     fi
 else
     compile_image
@@ -143,7 +135,11 @@ docker image inspect --format 'image: {{.Size}} bytes' "$STELE_IMAGE"
 for test in "${tests[@]}"; do
     echo "-- $test"
     case $test in
-    testcontainers) docker/testcontainers/run.sh ;;
+    testcontainers)
+        docker/testcontainers/run.sh
+        # These two use the modules that were written for etcd's image.
+        STELE_IMAGE=$STELE_DROP_IN_IMAGE docker/testcontainers/run.sh java javascript
+        ;;
     bitnami-chart) tests/image/bitnami_chart.py "${BITNAMI_CHART:?must name the chart}" "$STELE_IMAGE" ;;
     *) "tests/image/$test.sh" ;;
     esac

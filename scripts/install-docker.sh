@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # Installs Docker's engine, its client, `docker compose` and debootstrap from the distribution's
-# packages, if they are missing. scripts/docker-test.sh needs them.
+# packages or conda-forge, if they are missing. scripts/docker-test.sh needs them.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/apt.sh"
+COMPOSE_VERSION=5.5.1
 
+has_compose() { [[ $(docker compose up --help 2>/dev/null) == *--wait* ]]; }
 has_package() { [[ -n $(apt-cache policy "$1" 2>/dev/null | sed -n 's/^  Candidate: \([^(].*\)/\1/p') ]]; }
 
 packages=()
@@ -14,33 +16,30 @@ if ! command -v docker >/dev/null || ! command -v dockerd >/dev/null; then
 fi
 command -v debootstrap >/dev/null || packages+=(debootstrap)
 install_packages "${packages[@]}"
-if docker compose version >/dev/null 2>&1; then
+if has_compose; then
     exit
 fi
 
-# The Compose plugin's package name differs between distributions. Debian 12 has only Compose v1.
+# The Compose plugin's package name differs between distributions.
 for package in docker-compose-plugin docker-compose-v2 docker-compose; do
     if has_package "$package"; then
         install_packages "$package"
         break
     fi
 done
-if docker compose version >/dev/null 2>&1; then
+if has_compose; then
     exit
 fi
 
-# Compose v1 accepts the same commands but is not a Docker plugin, so wrap it in one. A plugin must
-# report its metadata, and gets its own name as the first argument.
-plugins=${DOCKER_CONFIG:-$HOME/.docker}/cli-plugins
-mkdir -p "$plugins"
-cat >"$plugins/docker-compose" <<'PLUGIN'
-#!/bin/sh
-if [ "$1" = docker-cli-plugin-metadata ]; then
-    echo '{"SchemaVersion": "0.1.0", "Vendor": "docker-compose 1", "Version": "1", "ShortDescription": "Docker Compose"}'
-    exit
+# Debian 12 has only Compose 1, which knows neither `up --wait` nor a project's `name`.
+if ! installer=$(command -v micromamba || command -v conda); then
+    echo "This distribution has no Compose 2, so it is taken from conda-forge: install micromamba or conda." >&2
+    exit 1
 fi
-shift
-exec docker-compose "$@"
-PLUGIN
-chmod +x "$plugins/docker-compose"
+plugins=${DOCKER_CONFIG:-$HOME/.docker}/cli-plugins
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+"$installer" create --quiet --yes --no-deps --prefix "$scratch/compose" --override-channels --channel conda-forge \
+    "docker-compose=$COMPOSE_VERSION" >&2
+install -D "$scratch/compose/bin/docker-compose" "$plugins/docker-compose"
 docker compose version

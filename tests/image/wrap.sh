@@ -1,0 +1,27 @@
+#!/usr/bin/env bash
+# scripts/wrap-image.sh must explain why it cannot wrap a binary, and leave nothing behind.
+# shellcheck source=tests/image/common.sh
+source tests/image/common.sh
+
+# refuses BINARY PATTERN...
+refuses() {
+    local status=0 pattern containers
+    containers=$(docker ps --all --quiet)
+    STELE_IMAGE=stele-test-refused STELE_DROP_IN_IMAGE='' scripts/wrap-image.sh "$1" "$ETCDCTL" \
+        2>"$scratch/error" || status=$?
+    cat "$scratch/error"
+    expect 'exit code' 1 $status
+    for pattern in "${@:2}"; do
+        expect "$pattern" 1 "$(grep --count -e "$pattern" "$scratch/error")"
+    done
+    expect 'images' '' "$(docker images --quiet stele-test-refused)"
+    expect 'containers' "$containers" "$(docker ps --all --quiet)"
+}
+
+refuses "$scratch/missing" 'missing is not a program'
+
+# This program asks for a glibc that no image has.
+LC_ALL=C sed -E 's/GLIBC_2\.[0-9]{2}/GLIBC_9.99/' "$(type -P true)" >"$scratch/too-new"
+chmod +x "$scratch/too-new"
+refuses "$scratch/too-new" 'too-new does not run in the base image' 'needs a glibc' 'make image RUNTIME_IMAGE=.*:'
+grep --quiet 'GLIBC_9.99. not found' "$scratch/error"
