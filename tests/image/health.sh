@@ -28,6 +28,21 @@ expect_check 'another command' 'this container runs no member; nothing to check'
 expect_check wget passed --health-cmd 'wget -q --spider http://localhost:2379/health && echo passed' "$STELE_IMAGE"
 expect_check 'a given port' passed --health-cmd 'healthcheck 2379 && echo passed' "$STELE_IMAGE"
 
+# Newer engines wait 5 s before the first check of an image that has a start period.
+expect 'the start period' 0s "$(docker image inspect --format '{{.Config.Healthcheck.StartPeriod}}' "$STELE_IMAGE")"
+
+# This `sleep` reports a pause instead of making it.
+start --no-healthcheck --read-only --user 1000 --tmpfs /fake:exec,mode=1777 "$STELE_IMAGE"
+in_time 'the member serves' docker exec "$container" stele healthcheck
+docker exec "$container" sh -c 'printf "#!/bin/sh\necho pause\n" >/fake/sleep && chmod +x /fake/sleep'
+pauses() { docker exec "$container" bash -c "PATH=/fake:\$PATH; $1" | grep -o -e pause -e 'is healthy' | xargs; }
+expect 'only a check after a success pauses' 'is healthy pause is healthy' \
+    "$(pauses 'default-healthcheck; default-healthcheck')"
+expect 'no pause after a longer interval' 'is healthy' \
+    "$(pauses 'touch -d "5 seconds ago" /dev/shm/*; default-healthcheck')"
+remove "$container"
+expect_check 'without /dev/shm' 'http://.* is healthy' --ipc none --read-only "$STELE_IMAGE"
+
 expect 'the probe of a pod without a member' 1 \
     "$(docker run --rm "$STELE_IMAGE" /opt/bitnami/scripts/etcd/healthcheck.sh || echo $?)"
 
