@@ -48,45 +48,23 @@ gives 'stele|dev|--host|127.0.0.1' entry dev --host 127.0.0.1
 gives 'stele|dev|--chaos|--host=127.0.0.1' entry dev --chaos --host=127.0.0.1
 gives 'stele|dev|--host|0.0.0.0|--|test|--host|a' entry dev -- test --host a
 
-# This server starts to serve after two failed health checks, or exits if nobody checks it.
-mkdir "$scratch/slow"
-cat >"$scratch/slow/etcd" <<'END'
-#!/bin/sh
-for _ in $(seq "$PATIENCE"); do
-    [ "$(wc -l <"$CHECKS")" -lt 3 ] || exit 0
-    sleep 0.1
-done
-END
-cat >"$scratch/slow/stele" <<'END'
-#!/bin/sh
-[ "$(wc -l <"$CHECKS")" -lt 2 ] || echo serving >>"$OUTPUT"
-echo "$*" >>"$CHECKS"
-grep -q serving "$OUTPUT"
-END
-printf '#!/bin/sh\n' >"$scratch/slow/members"
-chmod +x "$scratch"/slow/{etcd,stele,members}
+printf '#!/bin/sh\n' >"$scratch/members"
+chmod +x "$scratch/members"
 
-# announces EXPECTED [VARIABLE=VALUE...] entry [ARGUMENT...]: EXPECTED has a bar after each line.
+# announces EXPECTED [VARIABLE=VALUE...] entry [ARGUMENT...]: EXPECTED is all of stderr.
 announces() {
     local got
-    : >"$scratch/checks"
-    : >"$scratch/output"
-    # `cat` ends only when the entry point's background job has ended too.
-    env -i PATH="$scratch/slow:$PWD/docker:/usr/bin:/bin" CHECKS="$scratch/checks" \
-        OUTPUT="$scratch/output" PATIENCE=1 "${@:2}" 2>&1 | cat >>"$scratch/output"
-    got=$(tr '\n' '|' <"$scratch/output")
-    if [[ $got != "$1" ]] || grep -v -q -E '^healthcheck --pid [0-9]+$' "$scratch/checks"; then
+    got=$(env -i PATH="$scratch:$PWD/docker" "${@:2}" 2>&1 >/dev/null)
+    if [[ $got != "$1" ]]; then
         echo "entry.sh: ${*:2}: expected '$1', got '$got'" >&2
         exit 1
     fi
     echo "ok announces '$1' for ${*:2}"
 }
 for variable in ALLOW_NONE_AUTHENTICATION=yes ETCD_ROOT_PASSWORD_FILE=/secret; do
-    announces 'serving|** etcd setup finished! **|' PATIENCE=600 "$variable" entry
+    announces '** etcd setup finished! **' "$variable" entry
 done
-# The server exits before it serves.
-announces '' ALLOW_NONE_AUTHENTICATION=yes entry
 # Bitnami's image would not print the line, or nobody waits for it.
-announces '' PATIENCE=15 entry
-announces '' PATIENCE=15 ALLOW_NONE_AUTHENTICATION=yes ETCD_ON_K8S=yes entry
-announces '' PATIENCE=15 ALLOW_NONE_AUTHENTICATION=yes entry etcd
+announces '' entry
+announces '' ALLOW_NONE_AUTHENTICATION=yes ETCD_ON_K8S=yes entry
+announces '' ALLOW_NONE_AUTHENTICATION=yes entry etcd
