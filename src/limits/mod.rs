@@ -2,12 +2,15 @@
 //!
 //! `cgroup` reads a container's limits, and `threads` sizes the pools for them.
 //! `overload` names the reasons for "too many requests", and `log_limit` keeps a repeated warning
-//! from flooding the log. The gauges of the memory budgets are in [`crate::metrics`].
+//! from flooding the log. `large_requests` logs a request that is too large. The gauges of the
+//! memory budgets are in [`crate::metrics`].
 
 pub(crate) mod cgroup;
+mod large_requests;
 mod log_limit;
 mod overload;
 pub(crate) mod threads;
 
+pub(crate) use large_requests::warn_of_large_request;
 pub(crate) use log_limit::{LogLimit, MAX_REASONS};
 pub(crate) use overload::{Overload, OverloadDetails, Overloaded, refuse, refuse_with};

@@ -19,6 +19,7 @@ use super::record::Tally;
 use super::{Cardinality, Method};
 use crate::api::rpc::responses::run_blocking;
 use crate::api::rpc::status;
+use crate::limits::warn_of_large_request;
 use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};
 use crate::proto::cost::is_quick_to_decode;
 use crate::proto::decoded_bytes;
@@ -75,6 +76,7 @@ impl MessageReader {
         };
         let (length, limit) = (u32::from_be_bytes(*length) as usize, self.max_bytes);
         if length > limit {
+            warn_of_large_request(length, limit);
             let text = format!("grpc: received message larger than max ({length} vs. {limit})");
             return Poll::Ready(Err(Status::resource_exhausted(text)));
         }
@@ -222,6 +224,8 @@ impl RawMessage {
     fn decompress_all(&mut self) -> Result<()> {
         let limit = self.reader.max_bytes;
         if self.is_compressed && !self.decompress(limit)? {
+            // Decompression has stopped one byte after the limit.
+            warn_of_large_request(limit + 1, limit);
             let text =
                 format!("grpc: received message after decompression larger than max {limit}");
             return Err(Status::resource_exhausted(text));

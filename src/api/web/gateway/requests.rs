@@ -20,6 +20,7 @@ use super::json::ValueSplitter;
 use super::methods::GatewayMethod;
 use super::{Gateway, convert};
 use crate::api::mistakes::MistakeLog;
+use crate::limits::warn_of_large_request;
 
 /// The task yields after this many messages, because one chunk may hold thousands.
 const YIELD_MESSAGES: usize = 64;
@@ -97,6 +98,7 @@ impl RequestReader {
             let len = value.as_ref().map_or(self.values.len(), Bytes::len);
             if len > self.max_text_bytes {
                 let max = self.max_text_bytes;
+                warn_of_large_request(len, max);
                 let text = format!("grpc: received message larger than max ({len} vs. {max})");
                 return Err(Status::resource_exhausted(text));
             }

@@ -33,7 +33,7 @@ use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use super::ticket::Ticket;
 use crate::formats::entries::{self, Unproposable};
-use crate::limits::{LogLimit, Overload, refuse};
+use crate::limits::{Overload, refuse, warn_of_large_request};
 use crate::metrics;
 use crate::state::machine::Published;
 use crate::state::machine::command::{CommandError, Origin, Reply, Request};
@@ -66,7 +66,6 @@ struct ConsensusInner {
     permits: Permits,
     last_id: AtomicU64,
     max_request_bytes: usize,
-    too_large_warning: LogLimit<60>,
     request_timeout: Duration,
     election_timeout: Duration,
 }
@@ -93,7 +92,6 @@ impl Consensus {
             permits: Permits::new(),
             last_id: AtomicU64::new(first_id),
             max_request_bytes: settings.max_request_bytes,
-            too_large_warning: LogLimit::new(),
             request_timeout: settings.request_timeout(),
             election_timeout: settings.election_timeout,
         };
@@ -221,7 +219,7 @@ impl Consensus {
         };
         let bytes = proposal.entry.data.len();
         if bytes > inner.max_request_bytes {
-            self.warn_of_size(bytes);
+            warn_of_large_request(bytes, inner.max_request_bytes);
             return Err(ProposeError::TooLarge);
         }
         if priority == Priority::Ordinary {
@@ -229,18 +227,6 @@ impl Consensus {
         }
         batch::add(self, |callers| callers.proposals.push(proposal));
         outcome.await.unwrap_or(Err(ProposeError::Stopped))
-    }
-
-    /// Clients match the text of etcd's error, so only the log can name the size and the option.
-    fn warn_of_size(&self, bytes: usize) {
-        if self.inner.too_large_warning.is_due() {
-            tracing::warn!(
-                bytes,
-                limit = self.inner.max_request_bytes,
-                "request is too large; split it, or raise --max-request-bytes on every member; \
-                 this is logged at most once a minute"
-            );
-        }
     }
 
     /// Queues proposals and reads for the drive loop. If a queue is full or closed, the callers
