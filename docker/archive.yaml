@@ -1,8 +1,8 @@
 # One member with a continuous backup, and an S3 server to try it with. In production, the bucket
 # belongs on other machines than the cluster.
 #
-#   docker compose -f docker/archive.yaml up --detach
-#   docker compose -f docker/archive.yaml exec stele stele archive list s3://backup/stele
+#   docker compose -p stele-archive -f docker/archive.yaml up --detach
+#   docker compose -p stele-archive -f docker/archive.yaml exec stele stele archive list s3://backup/stele
 services:
   stele:
     image: ${STELE_IMAGE:-stele}

@@ -2,8 +2,8 @@
 # Kills, pauses and cuts off members of docker/cluster.yaml, one at a time. Meanwhile a client
 # writes through one member and reads through another. Every acknowledged write must be readable.
 #
-#   docker compose -f docker/cluster.yaml up --detach --wait
-#   docker/chaos.sh [ROUNDS]        default: 10; needs etcdctl
+#   docker compose -p stele-cluster -f docker/cluster.yaml up --detach --wait
+#   COMPOSE_PROJECT_NAME=stele-cluster docker/chaos.sh [ROUNDS]        default: 10; needs etcdctl
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 rounds=${1:-10}

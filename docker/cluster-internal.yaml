@@ -1,7 +1,7 @@
 # Makes the members of cluster.yaml advertise their service names, for clients in the same compose
 # project that discover members (`etcdctl --cluster`, clientv3's Sync):
 #
-#   docker compose -f docker/cluster.yaml -f docker/cluster-internal.yaml up
+#   docker compose -p stele-cluster -f docker/cluster.yaml -f docker/cluster-internal.yaml up
 #
 # The host still reaches the published ports, but cannot use the addresses that it discovers.
 services:

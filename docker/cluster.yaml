@@ -1,11 +1,12 @@
 # Three members on ports 2379, 22379 and 32379, each with its data in a named volume.
 #
-#   docker compose -f docker/cluster.yaml up
+#   docker compose -p stele-cluster -f docker/cluster.yaml up
 #   etcdctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status --cluster -w table
 #
 # These members start as etcd's do. We recommend cluster-auto.yaml, which adds automatic replacement.
 #
-# The volumes are named after the project. To start a separate cluster, export COMPOSE_PROJECT_NAME.
+# The volumes are named after the project, so pass the same -p to every command. Without it the project
+# is `docker`, as in other repositories with such a folder, and `down --volumes` can delete their data.
 #
 # Other containers of the project connect to stele1:2379, stele2:2379 and stele3:2379. The members
 # advertise localhost, which suits only the host. If clients in containers discover members, set

@@ -1,6 +1,6 @@
 # An application beside a stele that injects random faults. The exit status is the application's.
 #
-#   docker compose -f docker/faults.yaml up --exit-code-from app
+#   docker compose -p stele-faults -f docker/faults.yaml up --exit-code-from app
 #
 # SEED selects the faults, and stele's log names each one. Replace `app` with your own tests.
 # `extends` builds the image. Delete it in a copy of this file outside the clone.

@@ -1,7 +1,7 @@
 # Prometheus and Grafana beside a member or a cluster, with a dashboard:
 #
-#   docker compose -f docker/single.yaml -f docker/monitoring.yaml up
-#   docker compose -f docker/cluster.yaml -f docker/monitoring.yaml up
+#   docker compose -p stele-single -f docker/single.yaml -f docker/monitoring.yaml up
+#   docker compose -p stele-cluster -f docker/cluster.yaml -f docker/monitoring.yaml up
 #
 # Grafana is on http://localhost:3000 without a login, Prometheus on http://localhost:9090. The
 # dashboards and alerts of etcd's monitoring mixin work as they are.

@@ -1,8 +1,9 @@
 # One member on port 2379, its data in a named volume.
 #
-#   docker compose -f docker/single.yaml up
+#   docker compose -p stele-single -f docker/single.yaml up
 #
-# This file sets no `name:`, so its volume is docker_data and not that of ../compose.yaml.
+# This file sets no `name:`, because users have data in its volume docker_data. Pass -p for a new
+# member: other repositories have a project `docker` too, and `down --volumes` can delete their data.
 #
 # `extends` builds the image. Delete it in a copy of this file outside the clone.
 services:

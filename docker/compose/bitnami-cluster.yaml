@@ -1,6 +1,6 @@
 # Three members, configured with Bitnami's variables.
 #
-#   docker compose -f docker/compose/bitnami-cluster.yaml up
+#   docker compose -p stele-bitnami-cluster -f docker/compose/bitnami-cluster.yaml up
 services:
   etcd1:
     image: ${STELE_IMAGE:-stele}

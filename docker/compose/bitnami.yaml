@@ -1,6 +1,6 @@
 # One member, configured with Bitnami's variables.
 #
-#   docker compose -f docker/compose/bitnami.yaml up
+#   docker compose -p stele-bitnami -f docker/compose/bitnami.yaml up
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}

@@ -1,6 +1,6 @@
 # Three members, configured with flags as in etcd's documentation.
 #
-#   docker compose -f docker/compose/flags.yaml up
+#   docker compose -p stele-flags -f docker/compose/flags.yaml up
 x-member: &member
   image: ${STELE_IMAGE:-stele}
   extends: {file: ../image/services.yaml, service: reuse}

@@ -1,7 +1,7 @@
 # One member, configured with variables and with TLS for clients and peers. The mounted directory
 # has the member's certificate and key, and the CA certificate.
 #
-#   TLS_DIRECTORY=/etc/etcd/tls docker compose -f docker/compose/tls.yaml up
+#   TLS_DIRECTORY=/etc/etcd/tls docker compose -p stele-tls -f docker/compose/tls.yaml up
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}

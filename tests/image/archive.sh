@@ -4,16 +4,7 @@
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
-# A substitute for MinIO's image, so that no registry is needed. Its `mc` is only the health check.
-export S3_IMAGE=stele-test-s3
-mkdir "$scratch/s3"
-cp "$(scripts/install-s3.sh)" "$scratch/s3/minio"
-printf '#!/bin/sh\nexec wget -qO- http://127.0.0.1:9000/minio/health/cluster\n' >"$scratch/s3/mc"
-chmod +x "$scratch/s3/mc"
-docker build --quiet --tag $S3_IMAGE --file - "$scratch/s3" <<DOCKERFILE
-FROM $STELE_IMAGE
-COPY minio mc /usr/local/bin/
-DOCKERFILE
+make_s3_image
 
 before_finish() { jobs -pr | xargs --no-run-if-empty kill; }
 verify() { compose exec -T "$1" stele archive verify "$2" --endpoints 127.0.0.1:2379; }

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# Runs the README's Compose command in a checkout of git's index, made as on Windows. It must end with
+# Starts the manual's lasting cluster in a checkout of git's index, made as on Windows. It must end with
 # three healthy members and no warning. Then checks that every compose file builds a missing image once.
 # A short Dockerfile stands in for the compilation.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
+source scripts/apt.sh
+source tests/support/page.sh
 
 git -c core.autocrlf=true checkout-index --all --prefix "$scratch/clone/"
 cd "$scratch/clone"
@@ -24,19 +26,16 @@ before_finish() {
 }
 
 yaml=docker/cluster.yaml
-command=$(grep '^docker compose ' README.md)
-# Compose 1 has no --wait.
-if is_compose_1; then command=${command/--wait/--detach}; fi
+command=$(code_block docs/start/containers.md 'With Compose' 1)
+command=${command//-p stele-cluster/-p $COMPOSE_PROJECT_NAME}
 # Without buildx, Compose warns of this machine's Docker, regardless of the files.
 docker buildx version &>/dev/null || export DOCKER_BUILDKIT=0
 timeout 300 bash -ec "$command" 2>&1 | tee "$scratch/output"
 expect 'pulls' '' "$(grep -i pull "$scratch/output")"
 expect 'builds' 1 "$(grep --count -E 'Successfully tagged|naming to .* done' "$scratch/output")"
-# Compose 1 announces every build as a warning.
-expect "Compose's warnings" '' "$(grep -i warn "$scratch/output" | grep -v 'did not already exist')"
+expect "Compose's warnings" '' "$(grep -i warn "$scratch/output")"
 for member in stele1 stele2 stele3; do
     container=$(compose ps -q $member)
-    if is_compose_1; then wait_until_healthy "$container"; fi
     expect "health of $member" healthy "$(docker inspect --format '{{.State.Health.Status}}' "$container")"
     expect "state of $member" auto "$(docker exec "$container" printenv ETCD_INITIAL_CLUSTER_STATE)"
 done
@@ -53,12 +52,17 @@ expect 'the state in cluster.yaml' 3 "$(services_with $yaml '  ETCD_INITIAL_CLUS
 expect 'the variable overrides auto' 3 \
     "$(ETCD_INITIAL_CLUSTER_STATE=new services_with docker/cluster-auto.yaml '  ETCD_INITIAL_CLUSTER_STATE: new')"
 files+=(docker/cluster-auto.yaml)
-is_compose_1 || files+=(compose.yaml)
+
+# Debian 12's own Compose is version 1, which must still be able to read these files.
+command -v docker-compose >/dev/null || install_packages docker-compose
+for file in "${files[@]}"; do
+    docker-compose -f "$file" config --quiet
+done
+
+files+=(compose.yaml)
 for file in "${files[@]}"; do
     expect "services that build, $file" 1 "$(services_with "$file" "  context: $PWD")"
     expect "the quick profile, $file" 1 "$(services_with "$file" '    STELE_PROFILE: quick')"
-    # Compose 1 has no pull policies.
-    is_compose_1 && continue
     expect "the default image is never pulled, $file" \
         "$(services_with "$file" "image: $image")" "$(services_with "$file" 'pull_policy: never')"
     expect "a named image may be pulled, $file" 0 "$(STELE_IMAGE=named services_with "$file" 'pull_policy: .*')"

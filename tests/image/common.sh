@@ -12,7 +12,16 @@ etcdctl() { "$ETCDCTL" --endpoints localhost:2379 "$@"; }
 start() { container=$(docker run --detach --label "$label" "$@"); }
 remove() { docker rm --force --volumes "$@" >/dev/null; }
 
-is_compose_1() { [[ $(docker compose version --short) == 1.* ]]; }
+# Builds a substitute for MinIO's image, so that no registry is needed. Its `mc` is only the health check.
+make_s3_image() {
+    export S3_IMAGE=stele-test-s3
+    mkdir "$scratch/s3"
+    cp "$(scripts/install-s3.sh)" "$scratch/s3/minio"
+    printf '#!/bin/sh\nexec wget -qO- http://127.0.0.1:9000/minio/health/cluster\n' >"$scratch/s3/mc"
+    chmod +x "$scratch/s3/mc"
+    printf 'FROM %s\nCOPY minio mc /usr/local/bin/\n' "$STELE_IMAGE" |
+        docker build --quiet --tag $S3_IMAGE --file - "$scratch/s3"
+}
 
 # A test redefines this if it has more to remove. The argument is its exit code.
 before_finish() { :; }

@@ -1,17 +1,29 @@
 #!/usr/bin/env bash
-# Runs our image with the files in docker/compose, which were written for other images.
+# Runs our image with the files in docker/compose, which were written for other images. Those that were
+# written for etcd's image also run on the target drop-in.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
 export DOCKER_VOLUME_DIRECTORY=$scratch TLS_DIRECTORY=$PWD/tests/data/tls
-for yaml in docker/compose/*.yaml; do
-    trusting=()
+
+# run_example FILE IMAGE
+run_example() {
+    local trusting=()
+    yaml=$1
     [[ $yaml != */tls.yaml ]] || trusting=(--cacert "$TLS_DIRECTORY/users-ca.pem")
-    compose up -d
-    for container in $(compose ps -q); do wait_until_healthy "$container"; done
-    expect "put, $yaml" OK "$(etcdctl "${trusting[@]}" put greeting "$yaml")"
+    STELE_IMAGE=$2 compose up --wait
+    in_time "put, $yaml on $2" etcdctl "${trusting[@]}" put greeting "$yaml on $2"
     for container in $(compose ps -q); do
-        expect "get, $yaml" "$yaml" "$(docker exec "$container" etcdctl get greeting --print-value-only)"
+        expect 'the image' "$2" "$(docker inspect --format '{{.Config.Image}}' "$container")"
+        in_time "get, $yaml on $2" docker exec "$container" etcdctl get greeting --print-value-only
+        expect 'its value' "$yaml on $2" "$(<"$scratch/last")"
     done
     compose down --volumes
+}
+
+for file in docker/compose/*.yaml; do
+    run_example "$file" "$STELE_IMAGE"
+done
+for file in docker/compose/{flags,milvus,patroni,tls}.yaml; do
+    run_example "$file" "$STELE_DROP_IN_IMAGE"
 done

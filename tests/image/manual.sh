@@ -20,8 +20,7 @@ start_documented() {
 run_compose_block() {
     local commands
     commands=$(code_block "$page" 'With Compose' "$1")
-    if is_compose_1; then commands=${commands//--wait/--detach}; fi
-    eval "$commands"
+    eval "${commands//-p stele-cluster/-p $COMPOSE_PROJECT_NAME}"
     in_time "three members after block $1" etcdctl endpoint health --cluster
 }
 

@@ -1,0 +1,55 @@
+# Three members for tests, on 127.0.0.1:2379, :22379 and :32379.
+#
+#   make image
+#   docker compose -f docker/test-cluster.yaml up --wait
+#   docker compose -f docker/test-cluster.yaml down
+#
+# There are no volumes. A member keeps its data in its container, so the data survives `kill` and
+# `start`, and `down` deletes it.
+#
+# A copy of this file works in any repository, given the image: the target `drop-in` of stele's
+# Dockerfile. Services that you add reach the members at stele1:2379, stele2:2379 and stele3:2379.
+name: stele-test-cluster
+
+x-member: &member
+  image: ${STELE_DROP_IN_IMAGE:-stele:drop-in}
+  healthcheck:
+    test: [CMD, stele, healthcheck]
+    interval: 1s
+    retries: 60
+
+x-environment: &environment
+  ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
+  ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
+  ETCD_INITIAL_CLUSTER: stele1=http://stele1:2380,stele2=http://stele2:2380,stele3=http://stele3:2380
+  # Passed on from your shell. `read` or `write` serves http://localhost:2379/console/.
+  ETCD_STELE_CONSOLE:
+
+# The members advertise the host's ports, because `etcdctl --cluster` and clientv3's Sync dial them.
+services:
+  stele1:
+    <<: *member
+    environment:
+      <<: *environment
+      ETCD_NAME: stele1
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele1:2380
+      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:2379
+    ports: ["127.0.0.1:2379:2379"]
+
+  stele2:
+    <<: *member
+    environment:
+      <<: *environment
+      ETCD_NAME: stele2
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele2:2380
+      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:22379
+    ports: ["127.0.0.1:22379:2379"]
+
+  stele3:
+    <<: *member
+    environment:
+      <<: *environment
+      ETCD_NAME: stele3
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele3:2380
+      ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:32379
+    ports: ["127.0.0.1:32379:2379"]

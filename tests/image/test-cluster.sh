@@ -1,0 +1,66 @@
+#!/usr/bin/env bash
+# Runs the README's Compose command on a copy of its file in another folder, and prints how long it
+# takes. The members must serve the four calls, survive a kill, and leave nothing after `down`.
+# shellcheck source=tests/image/common.sh
+source tests/image/common.sh
+
+reference=${CARGO_TARGET_DIR:-$PWD/target}/reference
+[[ -x $reference/grpcurl ]] || scripts/build-reference.sh "$reference" grpcurl
+PATH=$reference:$PATH
+ports=(2379 22379 32379)
+
+everything() {
+    docker ps --all --quiet
+    docker network ls --quiet
+    docker volume ls --quiet
+}
+before=$(everything)
+
+mkdir "$scratch/docker"
+yaml=$scratch/docker/test-cluster.yaml
+cp docker/test-cluster.yaml "$yaml"
+expect 'the project' 'name: stele-test-cluster' \
+    "$(env -u COMPOSE_PROJECT_NAME docker compose -f "$yaml" config | grep '^name:')"
+
+command=$(grep '^docker compose ' README.md)
+began=$(date +%s%3N)
+env --chdir "$scratch" timeout 300 bash -ec "$command"
+echo "the command took $(($(date +%s%3N) - began)) ms"
+
+for number in 1 2 3; do
+    container=$(compose ps -q stele$number)
+    expect "health of stele$number" healthy "$(docker inspect --format '{{.State.Health.Status}}' "$container")"
+    expect "ports of stele$number" "2379/tcp -> 127.0.0.1:${ports[number - 1]}" "$(docker port "$container")"
+done
+etcdctl endpoint health --cluster
+compose logs --no-color >"$scratch/logs"
+grep -q '"level":"info"' "$scratch/logs"
+expect "stele's warnings" '' "$(grep -E '"level":"(warn|error|fatal)"' "$scratch/logs")"
+
+call() { grpcurl -plaintext -max-time 60 -format text -d "$2" "127.0.0.1:$port" "etcdserverpb.$1"; }
+for port in "${ports[@]}"; do
+    expect "LeaseGrant through $port" 'TTL: 600' "$(call Lease/LeaseGrant "ID:$port TTL:600" | grep TTL)"
+    create="compare { key:\"$port\" target:VERSION version:0 } success { request_put { key:\"$port\" value:\"hello\" } }"
+    expect "Txn through $port" 'succeeded: true' "$(call KV/Txn "$create" | grep succeeded)"
+    expect "Range through $port" '  value: "hello"' "$(call KV/Range "key:\"$port\"" | grep value)"
+    # The watch ends only with its client.
+    grpcurl -plaintext -max-time 60 -format text -d "create_request { key:\"$port\" start_revision:1 }" \
+        "127.0.0.1:$port" etcdserverpb.Watch/Watch >"$scratch/events" &
+    in_time "Watch through $port" grep 'value: "hello"' "$scratch/events"
+    kill $!
+done
+
+# With all members killed, none can have copied the data from another.
+members=$(etcdctl member list)
+compose kill
+compose up --wait
+expect 'the members after a kill' "$members" "$(etcdctl member list)"
+expect 'the keys after a kill' 'hello hello hello' "$(etcdctl get '' --prefix --print-value-only | xargs)"
+
+compose kill stele1
+in_time 'a put without stele1' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeting again
+compose up --wait
+expect 'stele1 has caught up' again "$(etcdctl get greeting --print-value-only)"
+
+compose down
+expect 'containers, networks and volumes' "$before" "$(everything)"
