@@ -1,12 +1,13 @@
 //! When a member starts an election. These rules change only the timing, never who may win.
 //!
+//! - The members of a new cluster ask for pre-votes at their first tick.
 //! - A member whose leader has crashed or was removed asks for pre-votes at once. The other voters
 //!   ignore the request unless they have seen the same, so one member's mistake deposes no leader.
 //! - A member that has voted gives the other voters time to write their votes.
 //! - A member retries early if that discards no vote which could still elect it.
 
-use raft::StateRole;
 use raft::eraftpb::Message;
+use raft::{Raft, StateRole, Storage};
 
 use super::{Cancellable, Replica, StoredLog};
 
@@ -14,11 +15,14 @@ use super::{Cancellable, Replica, StoredLog};
 /// more, no write would finish within the request timeout.
 const MAX_EXTRA_TIMEOUTS: u64 = 3;
 
+/// The term of a new cluster before its first election.
+const BOOTSTRAP_TERM: u64 = 1;
+
 /// What has happened since this member last knew a leader.
 #[derive(Default)]
 pub(super) struct Election {
-    /// After the leader's process has gone, all voters campaign at once. Until this tick, each
-    /// yields only to a better one.
+    /// In a new cluster, and after the leader's process has gone, all voters campaign at once. Until
+    /// this tick, each yields only to a better one.
     contest_ends: u64,
     /// The number of terms in which this member has voted, and the last of them.
     votes: u64,
@@ -30,6 +34,23 @@ pub(super) struct Election {
 }
 
 impl Election {
+    /// Shortens the wait for a starting member's first election. Pre-vote keeps this from disrupting
+    /// an existing leader.
+    pub(super) fn advanced(raft: &mut Raft<impl Storage>) -> Election {
+        if raft.term != BOOTSTRAP_TERM {
+            // Like etcd's `advanceTicks`: a leader has two ticks to make itself heard.
+            raft.election_elapsed = raft.election_timeout().saturating_sub(2);
+            return Election::default();
+        }
+
+        // The contest takes the place of raft's random delay.
+        raft.election_elapsed = raft.randomized_election_timeout() - 1;
+        Election {
+            contest_ends: raft.election_timeout() as u64,
+            ..Election::default()
+        }
+    }
+
     /// For how many election timeouts after the leader's failure a new one can be expected.
     pub(super) fn longest_timeouts(&self) -> u64 {
         match self.votes {

@@ -199,11 +199,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         );
 
         let mut node = RawNode::new(&config, view, &start.logger)?;
-        if start.advance_election && config.pre_vote {
-            // Start the first election early, like etcd's `advanceTicks`. Pre-vote keeps this from
-            // disrupting an existing leader.
-            node.raft.election_elapsed = config.election_tick.saturating_sub(2);
-        }
+        let election = if start.advance_election && config.pre_vote {
+            Election::advanced(&mut node.raft)
+        } else {
+            Election::default()
+        };
 
         let last_role = Role {
             leader: 0,
@@ -217,7 +217,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             has_pre_vote: config.pre_vote,
             has_early_apply: false,
             tick: 0,
-            election: Election::default(),
+            election,
             resigning: Resigning::default(),
             contact: Contact::default(),
             stuck_timer: StuckTimer::default(),

@@ -25,6 +25,27 @@ fn a_leader_whose_process_is_gone_is_replaced_without_a_tick() {
 }
 
 #[test]
+fn a_new_cluster_elects_a_leader_at_the_first_tick() {
+    let orders: [&[u64]; 4] = [&[1, 2, 3], &[3, 1, 2], &[1, 2], &[2]];
+    for order in orders {
+        for is_at_once in [true, false] {
+            let mut group = Group::new(3);
+            for &id in order {
+                let member = group.at(id);
+                member.replica.election = Election::advanced(&mut member.replica.node.raft);
+                member.replica.tick(member.applied);
+                if !is_at_once {
+                    group.settle();
+                }
+            }
+            group.settle();
+            let (leader, term) = group.leader_at(1);
+            assert!(leader != 0 && term == 2, "{order:?} {is_at_once}");
+        }
+    }
+}
+
+#[test]
 fn the_evidence_of_a_minority_deposes_no_leader() {
     let mut group = Group::led(5);
     for _ in 0..3 * ELECTION_TICKS {
