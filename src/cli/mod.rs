@@ -22,6 +22,7 @@ mod signals;
 mod snapshot_path;
 mod tools;
 mod unknown_command;
+mod unknown_option;
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write as _};

@@ -24,7 +24,7 @@ use super::inspect::{self, InspectOptions};
 use super::print::Form;
 use super::restore::RestoreOptions;
 use super::snapshot_path::SnapshotPath;
-use super::{arguments, pages, print, unknown_command};
+use super::{arguments, pages, print, unknown_command, unknown_option};
 use crate::formats::snapshot::{self, SnapshotFile};
 use crate::logging::escape_controls;
 use crate::node::SERVER_VERSION;
@@ -172,12 +172,13 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
     }
     let tools: Tools = match arguments::parse(args.to_vec()) {
         Ok(tools) => tools,
-        Err(error) if error.use_stderr() => {
+        Err(mut error) if error.use_stderr() => {
             if error.kind() == ErrorKind::InvalidSubcommand
                 && let Some(word) = error.get(ContextKind::InvalidSubcommand)
             {
                 return refuse_unknown(args, &word.to_string());
             }
+            unknown_option::improve_tip(arguments::command_name(args).as_deref(), &mut error);
             eprint!("{}", escape_controls(&error.to_string()));
             return ExitCode::from(usage_exit_code(args, &error));
         }

@@ -1,7 +1,7 @@
 //! Tests the command line: help, versions, manual pages and error messages.
 
 use crate::support::child::Command;
-use crate::support::process::Program;
+use crate::support::process::{Program, Server, Settings};
 
 /// Runs a command. Returns its exit code, and its stdout followed by its stderr.
 pub fn output_of(command: &mut Command) -> (i32, String) {
@@ -110,6 +110,26 @@ fn mistyped_flags_get_a_suggestion() {
         let hint = text.split("Usage").next().unwrap();
         assert!(code != 0 && hint.contains("--data-dir"), "{text}");
     }
+}
+
+#[test]
+fn options_of_other_commands_name_the_way_to_them() {
+    for (line, advice) in [
+        ("put a b --ttl 5", "`stele lease grant SECONDS`"),
+        ("dev --data-dir x", "--server-option"),
+        ("dev --quota-backend-bytes=1", "--server-option"),
+    ] {
+        let (code, text) = stele(line);
+        assert!(code == 1 && text.contains(advice), "{line}: {text}");
+        assert!(!text.contains("use '-- "), "{line}: {text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn https_on_a_plain_port_says_that_it_has_no_tls() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    let (code, text) = stele(&format!("get a --endpoints https://{}", server.address()));
+    assert!(code != 0 && text.contains("this port has no TLS"), "{text}");
 }
 
 #[test]

@@ -115,7 +115,8 @@ impl ClientTls {
         let mut config = read.await.map_err(io::Error::other)??;
         config.alpn_protocols = vec![protocol.to_vec()];
         let connector = TlsConnector::from(Arc::new(config));
-        Ok(connector.connect(name, stream).await?)
+        let connected = connector.connect(name, stream).await;
+        Ok(connected.map_err(explain_plain_port)?)
     }
 
     fn client_config(&self, host: String) -> Result<ClientConfig, TlsError> {
@@ -147,6 +148,17 @@ impl ClientTls {
         // Disable resumption, because a resumed session would ignore changes to the TLS files.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
+    }
+}
+
+/// rustls reports an answer in plain HTTP as a corrupt message.
+fn explain_plain_port(error: io::Error) -> io::Error {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    match cause {
+        Some(Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            io::Error::new(error.kind(), "this port has no TLS; use http:// in its URL")
+        }
+        _ => error,
     }
 }
 
