@@ -20,6 +20,7 @@ image:
   pullSecrets: []
 
 # Raising this number adds members. Lowering it removes the members with the highest ordinals.
+# 0 stops all pods and removes no member.
 replicaCount: 1
 # Recommended: auto. A member that has lost its volume or its log then replaces itself, and a cluster
 # is founded only if all pods are empty. If empty, a script adds each empty pod with etcdctl.
@@ -27,18 +28,22 @@ initialClusterState: ""
 updateStrategy:
   type: RollingUpdate
 podManagementPolicy: Parallel
-# Delete the volume of a removed member, since its data cannot be used again.
+# With Delete, scaling to zero (whenScaled) or an uninstall (whenDeleted) deletes all data.
 persistentVolumeClaimRetentionPolicy:
   enabled: true
-  whenScaled: Delete
+  whenScaled: Retain
   whenDeleted: Retain
+  # Without this, whenScaled is always Retain. Chart 0.4.0 lacks this value and has the default
+  # Delete, which `helm upgrade --reuse-values` carries over as if it had been chosen.
+  honorWhenScaled: true
 
 auth:
   rbac:
     # Create the user root and turn authentication on at the first start.
     create: true
     allowNoneAuthentication: true
-    # If empty, a password is generated at the first installation.
+    # If empty, a password is generated at the first installation. Like the volumes, its secret
+    # outlasts an uninstall.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: ""
@@ -122,7 +127,8 @@ persistence:
 
 resources: {}
 # The liveness and startup probes only check that the member listens. The readiness probe needs a
-# majority. A damaged member passes all three, because it may have the only copy of the data.
+# majority. A damaged member passes all three, because it may have the only copy of the data. A full
+# store passes too, because it still serves reads and deletions.
 livenessProbe:
   enabled: true
   initialDelaySeconds: 10
@@ -182,6 +188,8 @@ serviceAccount:
   name: ""
   automountServiceAccountToken: false
   annotations: {}
+# By default, evictions must leave a majority. Fewer than three pods then get no budget, because it
+# would allow no eviction.
 pdb:
   create: true
   minAvailable: ""

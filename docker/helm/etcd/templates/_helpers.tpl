@@ -36,6 +36,30 @@ labels:
 {{- end }}
 {{- end }}
 
+{{/* The settings that the members' pods share with the pod of the job. */}}
+{{- define "etcd.podSettings" -}}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets: {{- range . }}{{ dict "name" . | list | toYaml | nindent 2 }}{{ end }}
+{{- end }}
+{{- if .Values.podSecurityContext.enabled }}
+securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 2 }}
+{{- end }}
+{{- range $key := list "priorityClassName" "nodeSelector" "tolerations" }}
+{{- with get $.Values $key }}
+{{ dict $key . | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The same for their containers. */}}
+{{- define "etcd.containerSettings" -}}
+image: {{ include "etcd.image" . }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- if .Values.containerSecurityContext.enabled }}
+securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | nindent 2 }}
+{{- end }}
+{{- end }}
+
 {{- define "etcd.serviceAccount" -}}
 {{- with .Values.serviceAccount }}
 {{- if .create }}{{ default (include "etcd.fullname" $) .name }}{{ else }}{{ default "default" .name }}{{ end }}
@@ -109,7 +133,7 @@ labels:
 {{ default (printf "%s-jwt-token" (include "etcd.fullname" .)) .Values.auth.token.privateKey.existingSecret }}
 {{- end }}
 
-{{/* The server's variables that clients inside a pod need too. */}}
+{{/* The server's variables that clients inside a pod need too. `isJob` makes secrets optional. */}}
 {{- define "etcd.variables" -}}
 - name: ETCD_ON_K8S
   value: "yes"
@@ -118,7 +142,7 @@ labels:
     fieldRef:
       fieldPath: metadata.name
 - name: ETCD_INITIAL_CLUSTER
-  value: {{ include "etcd.initialCluster" . }}
+  value: {{ include "etcd.initialCluster" . | quote }}
 - name: ETCD_ADVERTISE_CLIENT_URLS
   value: {{ include "etcd.scheme" .Values.auth.client }}://$(MY_POD_NAME).{{ include "etcd.domain" . }}:{{ .Values.containerPorts.client }}
 {{- if include "etcd.hasPassword" . }}
@@ -127,6 +151,9 @@ labels:
     secretKeyRef:
       name: {{ include "etcd.passwordSecret" . }}
       key: {{ include "etcd.passwordKey" . }}
+      {{- if .isJob }}
+      optional: true
+      {{- end }}
 {{- else }}
 - name: ALLOW_NONE_AUTHENTICATION
   value: {{ .Values.auth.rbac.allowNoneAuthentication | ternary "yes" "no" | quote }}
@@ -180,6 +207,9 @@ labels:
   secret:
     secretName: {{ required (printf "auth.%s.secureTransport needs auth.%s.existingSecret or useAutoTLS" $directory $directory) $tls.existingSecret }}
     defaultMode: 0440
+    {{- if $.isJob }}
+    optional: true
+    {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -9,7 +9,7 @@ metadata:
   {{- end }}
 automountServiceAccountToken: {{ .Values.serviceAccount.automountServiceAccountToken }}
 {{- end }}
-{{- if .Values.pdb.create }}
+{{- if and .Values.pdb.create (or (ge (int .Values.replicaCount) 3) .Values.pdb.minAvailable .Values.pdb.maxUnavailable) }}
 ---
 # Draining nodes must leave a majority of the pods running.
 apiVersion: policy/v1

@@ -8,6 +8,11 @@ kind: Secret
 metadata:
   name: {{ $name }}
   {{- include "etcd.metadata" . | nindent 2 }}
+  {{- if and .Values.persistence.enabled (not .Values.auth.rbac.rootPassword) }}
+  annotations:
+    # The volumes outlast an uninstall, and their data accepts only this password.
+    helm.sh/resource-policy: keep
+  {{- end }}
 type: Opaque
 data:
   {{- if .Values.auth.rbac.rootPassword }}
@@ -28,5 +33,5 @@ metadata:
   {{- include "etcd.metadata" . | nindent 2 }}
 type: Opaque
 data:
-  {{ $key }}: {{ get $before $key | default (genPrivateKey "rsa" | b64enc) | quote }}
+  {{ $key }}: {{ or (get $before $key) (genPrivateKey "rsa" | b64enc) | quote }}
 {{- end }}

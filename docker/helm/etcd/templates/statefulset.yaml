@@ -1,5 +1,4 @@
 {{- $name := include "etcd.fullname" . }}
-{{- $image := include "etcd.image" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -26,16 +25,8 @@ spec:
     spec:
       serviceAccountName: {{ include "etcd.serviceAccount" . }}
       automountServiceAccountToken: {{ .Values.serviceAccount.automountServiceAccountToken }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets: {{- range . }}{{ dict "name" . | list | toYaml | nindent 8 }}{{ end }}
-      {{- end }}
-      {{- if .Values.podSecurityContext.enabled }}
-      securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 8 }}
-      {{- end }}
+      {{- include "etcd.podSettings" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
       {{- if .Values.affinity }}
       affinity: {{- toYaml .Values.affinity | nindent 8 }}
       {{- else if .Values.podAntiAffinityPreset }}
@@ -55,18 +46,14 @@ spec:
                   matchLabels: {{- include "etcd.selector" . | nindent 20 }}
           {{- end }}
       {{- end }}
-      {{- range $key := list "nodeSelector" "tolerations" "topologySpreadConstraints" "initContainers" }}
+      {{- range $key := list "topologySpreadConstraints" "initContainers" }}
       {{- with get $.Values $key }}
       {{ $key }}: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- end }}
       containers:
         - name: etcd
-          image: {{ $image }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- if .Values.containerSecurityContext.enabled }}
-          securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | nindent 12 }}
-          {{- end }}
+          {{- include "etcd.containerSettings" . | nindent 10 }}
           {{- with .Values.command }}
           command: {{- toYaml . | nindent 12 }}
           {{- end }}
@@ -218,8 +205,11 @@ spec:
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   {{- with .Values.persistence }}
   {{- if .enabled }}
-  {{- if $.Values.persistentVolumeClaimRetentionPolicy.enabled }}
-  persistentVolumeClaimRetentionPolicy: {{- omit $.Values.persistentVolumeClaimRetentionPolicy "enabled" | toYaml | nindent 4 }}
+  {{- $policy := $.Values.persistentVolumeClaimRetentionPolicy }}
+  {{- if $policy.enabled }}
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: {{ $policy.whenDeleted | default "Retain" }}
+    whenScaled: {{ and $policy.honorWhenScaled $policy.whenScaled | default "Retain" }}
   {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
