@@ -456,10 +456,8 @@ docker-test: $(chosen_server) etcd ## the image and tests/image, on a base image
 	CARGO_TARGET_DIR=$(target) scripts/docker-test.sh --local
 
 .PHONY: chart
-chart: $(chosen_server) etcd ## docker/helm/etcd, rendered by Helm and run as processes; compiles Helm
-	go=$$(scripts/install-compat.sh); \
-	STELE_SERVER=$${STELE_SERVER:-$${STELE_BINARY:-$(server)}} \
-	    CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" tests/clients/run.sh chart
+chart: $(chosen_server) etcd ## the Helm chart under real controllers; needs root; OPTIONS=--help lists the scenarios
+	@CARGO_TARGET_DIR=$(target) tests/clients/chart/main.sh $(reference) $(OPTIONS)
 
 .PHONY: fmt
 fmt: ## format all Rust

@@ -4,7 +4,7 @@
 #
 #   tests/clients/run.sh go|go35|streams|python|targets|etcd3gw|patroni|browser|rust|java|
 #                        javascript|protoloader|examples|coredns|etcdctl|grpcurl|tours|pages|
-#                        generated|cluster|status|alerts|chart|explore|erlang
+#                        generated|cluster|status|alerts|explore|erlang
 #   tests/clients/run.sh console|console-scale
 #   tests/clients/run.sh secure-go|secure-python|secure-java|secure-etcdctl|secure-etcd3gw|
 #                        secure-patroni|secure-browser
@@ -97,11 +97,6 @@ run_explore() {
         ETCD_ENDPOINTS=$STELE_ENDPOINT run_node javascript counter.js &&
         "$here/examples/explore.sh" "$work"
 }
-run_chart() {
-    mkdir -p "$work/chart"
-    (cd "$here/chart" && go build -o "$work/chart/" . helm.sh/helm/v4/cmd/helm) &&
-        PATH=$work/chart:$PATH STELE_REPOSITORY=$repository "$work/chart/chart"
-}
 # run_python DIRECTORY PROGRAM: runs the program in a venv with that directory's requirements.
 run_python() {
     if ! [[ -x $work/$1/bin/python ]]; then
@@ -160,7 +155,6 @@ run_client() {
         ;;
     examples) build_examples && "$here/examples/main.sh" "$work/examples" ;;
     explore) run_explore ;;
-    chart) run_chart ;;
     rust)
         CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --example client \
             --manifest-path "$here/rust/Cargo.toml"

@@ -1,0 +1,305 @@
+"""What operators do to a release. `Release.check` follows each step that leaves a cluster running."""
+
+import secrets
+import subprocess
+from collections.abc import Callable
+from functools import partial
+
+from node import run
+from release import NAME, Release, settings
+from servers import Failure, NotYet
+from values import check_values
+
+AUTO = "initialClusterState=auto"
+# The chart's default is a generated password.
+NO_PASSWORD = "auth.rbac.create=false"
+SELF_SIGNED = "auth.client.secureTransport=true,auth.client.useAutoTLS=true"
+
+
+def scale_with_helm(release: Release, *values: str) -> None:
+    release.install(3, NO_PASSWORD, *values)
+    release.check(3)
+    release.upgrade(5)
+    release.check(5)
+    release.upgrade(2)
+    release.check(2)
+
+    # The third pod starts together with the others, on the volume of a removed member.
+    release.upgrade(0)
+    release.wait_for_pods(0)
+    release.upgrade(3)
+    release.check(3)
+
+
+def scale_with_kubectl(release: Release, *values: str) -> None:
+    release.install(3, "startupProbe.enabled=true", *values)
+    release.check(3)
+    release.scale(0)
+    release.wait_for_pods(0)
+    release.scale(1)
+    release.wait_for_pods(1, ready=0)
+    check_killing_probes(release)
+    release.scale(3)
+    release.check(3)
+
+    release.scale(1)
+    release.wait_for_pods(1)
+    release.upgrade(3)
+    release.check(3)
+
+    # The fourth pod is missing from the members' configuration, so it must not become a member.
+    release.scale(4)
+    release.retry(lambda: require_in_log(release, 3, "the container has exited"))
+    release.scale(3)
+    release.check(3)
+
+
+def check_killing_probes(release: Release) -> None:
+    release.step("a pod that waits for its peers is not killed")
+    pod = release.retry(lambda: release.pod(0))
+    for name in ("startupProbe", "livenessProbe"):
+        command = pod.container[name]["exec"]["command"]
+        release.retry(partial(pod.execute, command))
+        # Outside the pods, nothing listens on the client port.
+        if subprocess.run(command, check=False).returncode == 0:
+            raise Failure(f"the {name} passes without a server")
+
+
+def require_in_log(release: Release, number: int, text: str) -> None:
+    log = release.pod(number).log
+    if not log.exists() or text not in log.read_text():
+        raise NotYet(f"{log} lacks '{text}'")
+
+
+def roll_back(release: Release, *values: str) -> None:
+    release.install(1, NO_PASSWORD, *values)
+    release.check(1)
+    release.upgrade(3)
+    release.check(3)
+    release.step("helm rollback to one pod")
+    release.helm("rollback", "db")
+    release.check(1)
+
+    # The new pods find the volumes of removed members.
+    release.step("helm rollback to three pods")
+    release.helm("rollback", "db")
+    release.check(3)
+
+
+def roll_back_a_broken_release(release: Release) -> None:
+    release.install(1)
+    release.check(1)
+    release.upgrade(1, "logLevel=wrong")
+    release.wait_for_pods(1, ready=0)
+    release.step("helm rollback while no member runs")
+    release.helm("rollback", "db")
+    # A StatefulSet does not replace a pod that has never been ready.
+    release.kubectl("delete", "pod", f"{NAME}-0")
+    release.check(1)
+
+
+def shrink_without_majority(release: Release) -> None:
+    release.install(3, NO_PASSWORD)
+    release.check(3)
+    release.step("stop two of three pods")
+    stopped = {f"{NAME}-0", f"{NAME}-2"}
+    release.hold(stopped)
+    release.kubectl("delete", "pod", *stopped)
+    try:
+        release.upgrade(1)
+    except Failure as failure:
+        if "pre-upgrade hooks failed" not in str(failure):
+            raise
+    else:
+        raise Failure("the release has shrunk, although its members could not be removed")
+    release.step("start the two pods")
+    release.hold(set())
+    release.check(3)
+
+
+def evict(release: Release) -> None:
+    release.install(1, NO_PASSWORD)
+    release.check(1)
+    release.step("evict the only pod")
+    evict_pod(release, 0)
+    release.check(1)
+
+    release.upgrade(3)
+    release.check(3)
+    release.step("evict one of three pods, but not two")
+    release.hold({f"{NAME}-0"})
+    evict_pod(release, 0)
+    if is_eviction_granted(release, 1):
+        raise Failure("two of three pods may be evicted together")
+    release.hold(set())
+    release.check(3)
+
+
+def evict_pod(release: Release, number: int) -> None:
+    def attempt() -> None:
+        if not is_eviction_granted(release, number):
+            raise NotYet(f"the disruption budget protects {NAME}-{number}")
+
+    pod = release.pod(number)
+    release.retry(attempt)
+    pod.join()
+
+
+def is_eviction_granted(release: Release, number: int) -> bool:
+    name = f"{NAME}-{number}"
+    eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+    path = f"/api/v1/namespaces/{release.namespace}/pods/{name}/eviction"
+    response = release.api.open("POST", path, eviction)
+    answer = response.read()
+    if response.status not in (201, 429):
+        raise Failure(f"the eviction of {name} fails: {answer!r}")
+    return response.status == 201
+
+
+def reinstall(release: Release) -> None:
+    release.install(3)
+    release.check(3)
+    release.step("helm uninstall")
+    release.helm("uninstall", "db")
+    release.wait_for_pods(0)
+    release.install(3)
+    release.check(3)
+
+
+def sync_rendered_objects(release: Release) -> None:
+    """Imitates Argo CD, which renders each sync as an installation, and runs the job first."""
+    for count in (3, 1):
+        release.step(f"sync {count} pods")
+        values = settings(f"replicaCount={count}", "auth.rbac.rootPassword=secret")
+        template = ["template", "db", release.chart, *values]
+        job = release.helm(*template, "--show-only=templates/leave.yaml")
+        release.kubectl("create", "--filename=-", text=job)
+        release.kubectl("wait", "--for=condition=Complete", "--timeout=2m", f"job/{NAME}-leave")
+        release.kubectl("delete", f"job/{NAME}-leave")
+        release.kubectl("apply", "--filename=-", text=release.helm(*template, "--no-hooks"))
+        release.check(count)
+
+
+def upgrade_old_chart(release: Release, count: int, option: str) -> None:
+    release.step("helm install of 0.4.0")
+    size = f"replicaCount={count}"
+    release.helm("install", "db", release.old_chart, *settings(size, "image.tag=old"))
+    release.check(count)
+    release.step(f"helm upgrade {option}")
+    release.helm("upgrade", "db", release.chart, option, *settings(size, "image.tag=latest"))
+    release.check(count)
+    release.scale(0)
+    release.wait_for_pods(0)
+
+    # The defaults of 0.4.0 also pass through every later upgrade that reuses values.
+    release.upgrade(count)
+    release.check(count)
+    release.upgrade(0)
+    release.wait_for_pods(0)
+    release.upgrade(count)
+    release.check(count)
+
+
+def raise_quota(release: Release, *values: str) -> None:
+    release.install(3, quota(2 << 20), *values)
+    release.check(3)
+    release.step("fill the store")
+    release.retry(lambda: fill_store(release))
+
+    release.upgrade(3, quota(1 << 30))
+    release.check(3)
+
+
+def quota(size_bytes: int) -> str:
+    # The value must be a string, and `--set` would make a number of decimal digits.
+    return f"extraEnvVars[0].name=ETCD_QUOTA_BACKEND_BYTES,extraEnvVars[0].value=0x{size_bytes:x}"
+
+
+def fill_store(release: Release) -> None:
+    for _ in range(100):
+        try:
+            release.etcdctl(0, "put", f"fill-{secrets.token_hex(4)}", secrets.token_urlsafe(90_000))
+        except NotYet:
+            if "NOSPACE" in release.etcdctl(0, "alarm", "list"):
+                return
+    raise NotYet("the store is not full")
+
+
+def run_with_tls(release: Release, *values: str) -> None:
+    create_certificate(release)
+    for side in ("client", "peer"):
+        values += (
+            f"auth.{side}.secureTransport=true,auth.{side}.enableAuthentication=true",
+            f"auth.{side}.existingSecret=tls",
+        )
+    release.install(3, *values)
+    release.check(3)
+    check_password_is_needed(release)
+
+    release.lose_volumes(1)
+    release.check(3)
+    release.upgrade(1)
+    release.check(1)
+    release.upgrade(3)
+    release.check(3)
+
+
+def create_certificate(release: Release) -> None:
+    """Creates the secret `tls`, with a certificate for all pods that is its own authority."""
+    key = release.folder / "key.pem"
+    certificate = release.folder / "cert.pem"
+    names = f"DNS:*.{NAME}-headless.{release.namespace}.svc.cluster.local"
+    kind = ["-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
+    subject = ["-subj", "/CN=pod", "-addext", f"subjectAltName={names}"]
+    run("openssl", "req", *kind, *subject, "-keyout", key, "-out", certificate)
+    files = [f"--from-file={file}" for file in (key, certificate, f"ca.crt={certificate}")]
+    release.kubectl("create", "secret", "generic", "tls", *files)
+
+
+def check_password_is_needed(release: Release) -> None:
+    release.step("a client without the password is refused")
+    try:
+        release.etcdctl(0, "get", "key-00", is_root=False)
+    except NotYet as refusal:
+        if "permission denied" not in str(refusal):
+            raise
+    else:
+        raise Failure("a client without the password was served")
+
+
+def restore_archive(release: Release) -> None:
+    archive = release.folder / "archive"
+    release.install(
+        3,
+        AUTO,
+        "archive.url=/archive,archive.restore=true",
+        f"extraVolumes[0].name=archive,extraVolumes[0].hostPath.path={archive}",
+        "extraVolumeMounts[0].name=archive,extraVolumeMounts[0].mountPath=/archive",
+    )
+    release.check(3)
+    release.lose_volumes(0, 1, 2)
+    release.check(3)
+
+
+# The longest come first, so that the run ends early.
+SCENARIOS: dict[str, Callable[[Release], None]] = {
+    "helm": scale_with_helm,
+    "helm-auto": lambda release: scale_with_helm(release, AUTO),
+    "tls": run_with_tls,
+    "tls-auto": lambda release: run_with_tls(release, AUTO),
+    "no-majority": shrink_without_majority,
+    "kubectl": scale_with_kubectl,
+    "kubectl-auto": lambda release: scale_with_kubectl(release, AUTO),
+    "rollback": roll_back,
+    "rollback-auto": lambda release: roll_back(release, AUTO),
+    "archive": restore_archive,
+    "upgrade": lambda release: upgrade_old_chart(release, 1, "--reset-values"),
+    "upgrade-reuse": lambda release: upgrade_old_chart(release, 3, "--reuse-values"),
+    "nospace": lambda release: raise_quota(release, NO_PASSWORD),
+    "nospace-tls": lambda release: raise_quota(release, AUTO, SELF_SIGNED),
+    "eviction": evict,
+    "reinstall": reinstall,
+    "sync": sync_rendered_objects,
+    "broken": roll_back_a_broken_release,
+    "values": check_values,
+}
