@@ -39,13 +39,13 @@ class ControlPlane:
         return Api(API_PORT, self.work / "apiserver.crt", self.token)
 
     def _require_serving(self) -> None:
+        """The controller manager exits if the API server stays unready for ten seconds."""
         try:
-            api = self.connect()
+            status = self.connect().open("GET", "/readyz").status
         except OSError as error:
-            raise NotYet(f"the API server has no certificate: {error}") from None
-        status, answer = api.call("GET", "/api/v1/namespaces/default")
+            raise NotYet(f"the API server does not answer: {error}") from None
         if status != 200:
-            raise NotYet(f"the API server answers {answer}")
+            raise NotYet(f"the API server's /readyz returns {status}")
 
     def _write_kubeconfig(self) -> Path:
         cluster = {

@@ -165,6 +165,13 @@ def reinstall(release: Release) -> None:
     release.install(3)
     release.check(3)
 
+    release.step("delete the cluster permanently, as the manual says")
+    release.helm("uninstall", "db")
+    selector = "app.kubernetes.io/instance=db,app.kubernetes.io/component=etcd"
+    release.kubectl("delete", "pvc,secret", "--selector", selector)
+    if left := release.kubectl("get", "pvc,secret", "--output=name"):
+        raise Failure(f"these objects are left: {left}")
+
 
 def sync_rendered_objects(release: Release) -> None:
     """Imitates Argo CD, which renders each sync as an installation, and runs the job first."""
