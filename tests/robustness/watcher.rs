@@ -215,7 +215,6 @@ impl Watcher {
         Client::on(
             endpoint
                 .initial_stream_window_size(WINDOW_BYTES)
-                .initial_connection_window_size(WINDOW_BYTES)
                 .connect_lazy(),
         )
     }

@@ -212,12 +212,14 @@ impl<M: Message + Default + 'static> Decodable for M {}
 /// control does not slow down responses of many MiB.
 pub fn channel(url: &str) -> Channel {
     const WINDOW_BYTES: u32 = 16 << 20;
+    // The crate h2 closes a connection whose unread small frames are too many for its window.
+    const CONNECTION_WINDOW_BYTES: u32 = 16 * WINDOW_BYTES;
     // The connector does the TLS handshake, so tonic must not see the scheme.
     let endpoint = Endpoint::from_shared(url.replacen("https:", "http:", 1))
         .expect("an address of our own making")
         .tcp_nodelay(true)
         .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES);
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     match url.strip_prefix("https://") {
         Some(address) => {
             endpoint.connect_with_connector_lazy(certified::connector(address.to_owned(), "ann"))

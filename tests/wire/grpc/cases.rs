@@ -298,6 +298,13 @@ impl Run {
         })
         .await;
 
+        self.case("a request that has no answer", async |wire| {
+            wire.open(WATCH, &[]);
+            wire.send(&WatchRequest::default());
+            wire.listen().await;
+        })
+        .await;
+
         self.case("a half-closed stream without watchers", async |wire| {
             wire.open(WATCH, &[]);
             wire.send_data(&[], frames::END_STREAM);

@@ -72,7 +72,7 @@ async fn compare(setup: Setup) {
     let (etcd, stele) = tokio::join!(record(Program::Etcd, setup), record(Program::Stele, setup));
 
     let mut found = BTreeSet::new();
-    for ((name, mut of_etcd), (_, of_stele)) in etcd.into_iter().zip(stele) {
+    for ((name, mut of_etcd), (_, mut of_stele)) in etcd.into_iter().zip(stele) {
         if setup == Setup::SharedTls {
             // Go's HTTP server ends that stream in a race with closing the connection.
             if name == "a stop with an open stream" {
@@ -82,6 +82,11 @@ async fn compare(setup: Setup) {
         }
         if name.ends_with("at its deadline") {
             of_etcd = with_reset_at_deadline(of_etcd);
+        }
+        if name == "a stream at its deadline" {
+            let status = of_stele.last().unwrap();
+            assert!(status.contains("grpc-status=4"), "{name}: {status}");
+            of_stele = with_reset_at_deadline(of_stele);
         }
 
         if of_etcd != of_stele {
@@ -154,7 +159,7 @@ fn in_grpc_form(lines: Vec<String>) -> Vec<String> {
     rewritten
 }
 
-/// At a deadline, grpc-go's reset races with the call's own status, and usually wins. Go's HTTP
+/// At a deadline, grpc-go's reset races with the call's own status. Go's HTTP
 /// server always sends the status.
 fn with_reset_at_deadline(mut lines: Vec<String>) -> Vec<String> {
     let is_status = |line: &String| line.ends_with("context deadline exceeded");

@@ -149,8 +149,9 @@ impl ActiveCall {
         }
 
         // To a gRPC client, `DeadlineExceeded` would mean that nothing was written (GEN-13). But a
-        // proxy may have shortened the deadline, and the write may be in the log.
-        let is_reset_at_deadline = has_expired && transport.is_native();
+        // proxy may have shortened the deadline, and a unary call's write may be in the log.
+        let is_unary = self.record.method.is_unary();
+        let is_reset_at_deadline = has_expired && is_unary && transport.is_native();
         if is_reset_at_deadline || self.unfinished_message().is_some() {
             transport.abort(status);
         } else {
@@ -268,7 +269,7 @@ fn admit(
 }
 
 /// Resolves when a stream that requires a leader must end (GEN-19). etcd's Go client takes that
-/// error as final, so a stalled disk, a short cut or an early election does not cause it.
+/// error as final, so it comes no sooner after a stalled disk, a cut or a crash than on etcd.
 fn leader_lost(consensus: Consensus) -> BoxFuture<Refusal> {
     Box::pin(async move {
         consensus

@@ -34,8 +34,8 @@ const GATHER_BYTES: usize = 32 << 10;
 /// The call yields to other calls after this many requests or writes in one poll.
 const ROUNDS_PER_POLL: usize = 32;
 
-/// A stream that has neither sent nor received a message for this long sends its headers. tonic's
-/// clients wait for them when they open a stream, and may do what causes the first message only then.
+/// A stream that has no message after this long sends its headers. tonic's clients wait for them
+/// when they open a stream, and may do what causes the first message only then.
 const HEADERS_DELAY: Duration = Duration::from_millis(50);
 
 pub(in crate::api::rpc) struct Streaming {
@@ -43,7 +43,6 @@ pub(in crate::api::rpc) struct Streaming {
     state: Arc<Mutex<PipeState>>,
     /// The transport takes it over with the headers.
     memory: Option<Arc<SharedReservation>>,
-    has_received: bool,
     /// Runs while the stream waits for [`HEADERS_DELAY`].
     headers_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -97,7 +96,6 @@ impl Streaming {
             task,
             state,
             memory: None,
-            has_received: false,
             headers_timer: None,
         }
     }
@@ -145,8 +143,7 @@ impl Streaming {
     ) -> Poll<Result<()>> {
         let polled = self.run_task(reader, head, transport, tally, cx);
 
-        let is_silent = polled.is_pending() && !transport.has_begun() && !self.has_received;
-        if !is_silent {
+        if polled.is_ready() || transport.has_begun() {
             self.headers_timer = None;
             return polled;
         }
@@ -196,7 +193,6 @@ impl Streaming {
                 && let Poll::Ready(request) = reader.next(transport, tally)
             {
                 state.request = Some(request);
-                self.has_received = true;
                 can_continue = true;
             }
             if polled.is_ready() || !can_continue {

@@ -18,7 +18,7 @@
 //! (a) Not while the member keeps up by [applying early](super::early_apply).
 //! (b) Only if the others have committed an entry that this disk lacks.
 //! (c) Time with a late disk does not count. The election may only be waiting for this member's vote.
-//! (d) Only once the member has known no leader for 2.
+//! (d) Only once the member has known no leader for 2.5.
 //!
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
 //! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
@@ -31,8 +31,9 @@ use super::{Cancellable, Replica, StoredLog};
 const TIMEOUTS_UNTIL_UNREADY: u64 = 3;
 
 /// etcd looks for its leader once per election timeout, and ends streams at the third miss. That is
-/// two to three timeouts after it has given the leader up, so with two, stele is never later.
-const LEADERLESS_TIMEOUTS: u64 = 2;
+/// two to three timeouts after it has given the leader up. With less than their mean, more streams
+/// would end in a short outage than on etcd, and with more, clients would move later.
+const LEADERLESS_HALF_TIMEOUTS: u64 = 5;
 
 /// With syncs of this many election timeouts, most writes would time out anyway.
 const TIMEOUTS_UNTIL_STUCK: u64 = 4;
@@ -47,7 +48,7 @@ pub(crate) struct ServingState {
     /// The member knows no leader, and has had no contact with one for an election timeout. Before
     /// that, etcd would still trust its leader.
     pub(crate) refuses_streams: bool,
-    /// The member is cut off, and has known no leader for two election timeouts.
+    /// The member is cut off, and has known no leader for 2.5 election timeouts.
     pub(crate) ends_streams: bool,
     /// The member's disk hangs while the others write. The member may still serve, but the cluster
     /// cannot count on it, so it is not ready.
@@ -104,7 +105,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let was_just_in_touch = self.contact.has_known_leader && out_of_touch_timeouts == 0;
         let unready_ticks = TIMEOUTS_UNTIL_UNREADY * self.election_ticks;
         let is_cut_off = self.contact.timely_ticks >= unready_ticks;
-        let leaderless_timeouts = self.contact.leaderless_ticks / self.election_ticks;
+        let leaderless_limit = LEADERLESS_HALF_TIMEOUTS * self.election_ticks / 2;
         let stalled_ticks = if self.durable_index() < self.known_commit() {
             self.backlog.overdue_ticks(self.election_ticks)
         } else {
@@ -116,7 +117,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                 || stalled_ticks.min(self.apply_lag.ticks) >= self.election_ticks,
             is_cut_off,
             refuses_streams: self.node.raft.leader_id == 0 && !was_just_in_touch,
-            ends_streams: is_cut_off && leaderless_timeouts >= LEADERLESS_TIMEOUTS,
+            ends_streams: is_cut_off && self.contact.leaderless_ticks >= leaderless_limit,
             is_stalled: stalled_ticks >= unready_ticks,
             is_stuck: self.is_stuck(),
         }

@@ -137,7 +137,7 @@ fn a_slow_election_sends_no_client_to_the_failed_leader() {
 }
 
 #[test]
-fn streams_end_as_early_as_on_etcd_and_no_earlier() {
+fn streams_end_in_the_middle_of_the_time_in_which_etcd_ends_them() {
     for id in [1, 3] {
         let mut group = Group::led(3);
         group.cut = vec![id];
@@ -148,8 +148,8 @@ fn streams_end_as_early_as_on_etcd_and_no_earlier() {
             cut_ticks += 1;
             leaderless_ticks += usize::from(group.leader_at(id).0 == 0);
         }
-        assert!(leaderless_ticks >= 2 * ELECTION_TICKS);
-        assert!((3 * ELECTION_TICKS..=4 * ELECTION_TICKS).contains(&cut_ticks));
+        assert!(leaderless_ticks.abs_diff(5 * ELECTION_TICKS / 2) <= 1);
+        assert!((3 * ELECTION_TICKS..5 * ELECTION_TICKS).contains(&cut_ticks));
     }
 }
 
