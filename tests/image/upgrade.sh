@@ -24,7 +24,7 @@ done
 
 # upgrade FORMER_FILE FILE [OPTION OF ETCDCTL...]
 upgrade() {
-    local client=(etcdctl "${@:3}") old
+    local client=(etcdctl "${@:3}") old volumes
     yaml=$1
     STELE_IMAGE=$former_image compose up --detach
     in_time "put, $2" "${client[@]}" put greeting "$2"
@@ -34,8 +34,8 @@ upgrade() {
         "${client[@]}" auth enable
         client+=(--user root:secret)
     fi
-    old=$(docker ps --quiet --filter "ancestor=$former_image")
-    [[ -n $old ]]
+    mapfile -t old < <(docker ps --quiet --filter "ancestor=$former_image")
+    volumes=$(docker inspect --format '{{range .Mounts}}{{.Name}} {{end}}' "${old[@]}")
 
     yaml=$2
     compose up --detach
@@ -45,6 +45,8 @@ upgrade() {
     expect "no access without a login, $2" 1 \
         "$("${client[@]}" --user '' get greeting 2>&1 | grep --count '^Error: .*user name is empty')"
     compose down --volumes
+    # Compose does not remove an anonymous volume that it has passed on to a new container.
+    xargs docker volume rm --force <<<"$volumes" >/dev/null
 }
 
 # faults.yaml and compose/bitnami-cluster.yaml have their data in no volume, with either image.
