@@ -93,8 +93,6 @@ def roll_back_a_broken_release(release: Release) -> None:
     release.wait_for_pods(1, ready=0)
     release.step("helm rollback while no member runs")
     release.helm("rollback", "db")
-    # A StatefulSet does not replace a pod that has never been ready.
-    release.kubectl("delete", "pod", f"{NAME}-0")
     release.check(1)
 
 
