@@ -163,9 +163,9 @@ VOLUME /var/lib/etcd
 # On SIGTERM the server drains, flushes and exits with 0.
 STOPSIGNAL SIGTERM
 # The interval is short because the first check runs only after one interval, and Docker before 25
-# refuses --start-interval. The script itself slows down once the member is healthy. There is no
-# --start-period, during which newer engines check only every 5 s. The retries cover a slow start.
-HEALTHCHECK --interval=1s --timeout=30s --retries=60 \
+# refuses --start-interval. The script itself slows down once the member is healthy. Thirty retries
+# keep the container healthy through an election.
+HEALTHCHECK --interval=1s --timeout=30s --start-period=30s --retries=30 \
     CMD ["default-healthcheck"]
 # This also clears the command of `drop-in`.
 ENTRYPOINT ["entry"]

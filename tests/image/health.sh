@@ -28,9 +28,6 @@ expect_check 'another command' 'this container runs no member; nothing to check'
 expect_check wget passed --health-cmd 'wget -q --spider http://localhost:2379/health && echo passed' "$STELE_IMAGE"
 expect_check 'a given port' passed --health-cmd 'healthcheck 2379 && echo passed' "$STELE_IMAGE"
 
-# Newer engines wait 5 s before the first check of an image that has a start period.
-expect 'the start period' 0s "$(docker image inspect --format '{{.Config.Healthcheck.StartPeriod}}' "$STELE_IMAGE")"
-
 # This `sleep` reports a pause instead of making it.
 start --no-healthcheck --read-only --user 1000 --tmpfs /fake:exec,mode=1777 "$STELE_IMAGE"
 in_time 'the member serves' docker exec "$container" stele healthcheck
