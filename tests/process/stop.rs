@@ -106,7 +106,13 @@ async fn stop_under_load(member: &mut Server) -> Outcome {
     member.stop().await;
     let mut all = Outcome::default();
     for writer in writers {
-        let outcome = writer.await.expect("a writer does not panic");
+        // The member has exited, so every call that was sent has ended. But hyper can lose a call
+        // that is queued just as its connection closes, and that call never returns.
+        let Ok(outcome) = tokio::time::timeout(Duration::from_secs(30), writer).await else {
+            all.unsent += 1;
+            continue;
+        };
+        let outcome = outcome.expect("a writer does not panic");
         all.answered += outcome.answered;
         all.unsent += outcome.unsent;
         all.cut.extend(outcome.cut);
