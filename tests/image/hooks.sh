@@ -10,14 +10,15 @@ shared=(--network stele-test-pods --env ETCD_ON_K8S=yes --env ETCD_ROOT_PASSWORD
     --env MY_STS_NAME=db --env ETCD_CLUSTER_DOMAIN=pods.test)
 pods=()
 
-# start_pod NUMBER: starts a pod, reusing the volume of any earlier pod with this number.
+# start_pod NUMBER [OPTION]...: starts a pod, reusing the volume of any earlier pod with this number.
 start_pod() {
     start "${shared[@]}" --network-alias "db-$1.pods.test" --network-alias pods.test \
         --volume "$scratch/$1:/bitnami/etcd" --env "MY_POD_NAME=db-$1" --env "ETCD_NAME=db-$1" \
         --env "ETCD_ADVERTISE_CLIENT_URLS=http://db-$1.pods.test:2379" \
         --env "ETCD_INITIAL_ADVERTISE_PEER_URLS=http://db-$1.pods.test:2380" \
         --env ETCD_LISTEN_PEER_URLS=http://0.0.0.0:2380 \
-        --env ETCD_INITIAL_CLUSTER=db-0=http://db-0.pods.test:2380,db-1=http://db-1.pods.test:2380 "$STELE_IMAGE"
+        --env ETCD_INITIAL_CLUSTER=db-0=http://db-0.pods.test:2380,db-1=http://db-1.pods.test:2380 \
+        "${@:2}" "$STELE_IMAGE"
     pods[$1]=$container
 }
 job() { docker run --rm "${shared[@]}" "$@"; }
@@ -62,6 +63,14 @@ docker restart "${pods[1]}" >/dev/null
 wait_until_healthy "${pods[1]}"
 expect_members "a new pod joins with a removed member's volume" 'db-0 db-1'
 test -e "$scratch/1/data.removed/member/FORMAT"
+
+# The member is added, but its server refuses a value. A login then needs that member.
+docker exec "${pods[1]}" $scripts/prestop.sh
+remove "${pods[1]}"
+rm -r "$scratch/1/data"
+start_pod 1 --env ETCD_LOG_LEVEL=verbose
+expect 'a wrong value stops the server' 1 "$(timeout 120 docker wait "${pods[1]}")"
+replace_second_pod 'a pod joins once its value is corrected'
 
 mkdir "$scratch/snapshots"
 touch "$scratch"/snapshots/db-{1997,1998,1999.part}

@@ -28,7 +28,7 @@ initialClusterState: ""
 updateStrategy:
   type: RollingUpdate
 podManagementPolicy: Parallel
-# With Delete, scaling to zero (whenScaled) or an uninstall (whenDeleted) deletes all data.
+# With Delete, `kubectl scale` to zero (whenScaled) or an uninstall (whenDeleted) deletes all data.
 persistentVolumeClaimRetentionPolicy:
   enabled: true
   whenScaled: Retain

@@ -179,10 +179,22 @@ def sync_rendered_objects(release: Release) -> None:
         template = ["template", "db", release.chart, *values]
         job = release.helm(*template, "--show-only=templates/leave.yaml")
         release.kubectl("create", "--filename=-", text=job)
-        release.kubectl("wait", "--for=condition=Complete", "--timeout=2m", f"job/{NAME}-leave")
-        release.kubectl("delete", f"job/{NAME}-leave")
+        release.kubectl(
+            "wait", "--for=condition=Complete", "--timeout=2m", "--filename=-", text=job
+        )
+        release.kubectl("delete", "--filename=-", text=job)
         release.kubectl("apply", "--filename=-", text=release.helm(*template, "--no-hooks"))
         release.check(count)
+
+
+def apply_rendered_objects(release: Release) -> None:
+    """kubectl applies the job like any other object, and cannot change it later."""
+    for tag in ("old", "latest"):
+        release.step(f"helm template | kubectl apply, with image.tag={tag}")
+        values = settings(f"image.tag={tag}", NO_PASSWORD)
+        objects = release.helm("template", "db", release.chart, *values)
+        release.kubectl("apply", "--filename=-", text=objects)
+        release.check(1)
 
 
 def upgrade_old_chart(release: Release, count: int, option: str) -> None:
@@ -305,6 +317,7 @@ SCENARIOS: dict[str, Callable[[Release], None]] = {
     "eviction": evict,
     "reinstall": reinstall,
     "sync": sync_rendered_objects,
+    "apply": apply_rendered_objects,
     "broken": roll_back_a_broken_release,
     "values": check_values,
 }

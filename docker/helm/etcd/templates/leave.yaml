@@ -4,20 +4,30 @@ With no pod left, all members stay, so that the cluster can start again.
 
 An installation renders the job too: a rollback runs the hooks of the revision that it returns to, and
 Argo CD renders every sync as an installation. So the job may run before the release's secrets exist.
+
+`helm template | kubectl apply` keeps the job as an ordinary object, whose pod cannot be changed. So in
+an installation, the job's name depends on the values.
 */}}
 {{- if gt (int .Values.replicaCount) 0 }}
 {{- $job := dict "isJob" true "Values" .Values "Release" .Release "Chart" .Chart }}
+{{- $name := printf "%s-leave" (include "etcd.fullname" .) }}
+{{- if not .Release.IsUpgrade }}
+{{- $digest := list .Values .Chart.Version .Chart.AppVersion | toJson | sha256sum | trunc 6 }}
+{{- $name = printf "%s-%s" ($name | trunc 56 | trimSuffix "-") $digest }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "etcd.fullname" . }}-leave
+  name: {{ $name }}
   {{- include "etcd.metadata" . | nindent 2 }}
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  # The script retries. Further pods could outlast Helm's timeout, and remove members after Helm has given up.
+  # The job must not remove members after Helm has given up, which is after five minutes. The script retries.
   backoffLimit: 0
+  activeDeadlineSeconds: 240
+  ttlSecondsAfterFinished: 86400
   template:
     metadata:
       labels:

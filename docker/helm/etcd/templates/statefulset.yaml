@@ -209,7 +209,8 @@ spec:
   {{- if $policy.enabled }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: {{ $policy.whenDeleted | default "Retain" }}
-    whenScaled: {{ and $policy.honorWhenScaled $policy.whenScaled | default "Retain" }}
+    {{- /* replicaCount=0 stops the cluster, and removes no member. */}}
+    whenScaled: {{ and $policy.honorWhenScaled (gt (int $.Values.replicaCount) 0) $policy.whenScaled | default "Retain" }}
   {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
