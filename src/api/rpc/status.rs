@@ -140,8 +140,6 @@ refusals! {
     HISTORY_FAILED = Unavailable, "stele: failed to read the watched history";
     // This indicates corruption that no checksum detected.
     RECORD_DAMAGED = Unknown, "stele: a stored record does not decode";
-    ONLY_HASH = InvalidArgument, "stele: a new user's hashedPassword is ignored, so the password \
-        would be empty; send a password, and then set the hash with UserChangePassword";
     CONSOLE_ONLY = Unimplemented, "stele: this service is private to the web console";
     FAULTS_OFF = Unimplemented, "stele: this server has no faults, marks or resets; \
         start it with --stele-faults, or use `stele dev`";
@@ -171,6 +169,12 @@ refusals! {
     SNAPSHOT_TOO_SLOW = Unavailable, "stele: the snapshot was read too slowly; \
         try again, without pauses of 60 s and at 1 MiB/s or more";
 }
+
+pub(super) const ONLY_HASH: Refusal = Refusal {
+    code: Code::InvalidArgument,
+    text: "stele: a new user's hashedPassword is ignored, so the password would be empty; \
+           send a password, and then set the hash with UserChangePassword",
+};
 
 pub(super) const NAME_TOO_LONG: Refusal = Refusal {
     code: Code::InvalidArgument,
