@@ -64,7 +64,7 @@ announces() {
 for variable in ALLOW_NONE_AUTHENTICATION=yes ETCD_ROOT_PASSWORD_FILE=/secret; do
     announces '** etcd setup finished! **' "$variable" entry
 done
-# Bitnami's image would not print the line, or nobody waits for it.
+# No line is printed without Bitnami's variables, in a pod, or for another command.
 announces '' entry
 announces '' ALLOW_NONE_AUTHENTICATION=yes ETCD_ON_K8S=yes entry
 announces '' ALLOW_NONE_AUTHENTICATION=yes entry etcd

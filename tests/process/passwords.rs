@@ -1,5 +1,5 @@
-//! Tests that nobody gets the empty password by sending only a hash, and that the log names each user
-//! who has it.
+//! Tests that a request with only a hash does not set the empty password, and that the log names
+//! each user with an empty password.
 
 use std::fs;
 

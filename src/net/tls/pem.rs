@@ -46,7 +46,7 @@ pub(super) struct PemFile {
     pub(super) damaged: Vec<String>,
 }
 
-/// The certificates of a CA file. etcd takes each block for a certificate, whatever its label
+/// The certificates of a CA file. etcd ignores the labels, and parses each block as a certificate
 /// (client/pkg/tlsutil/tlsutil.go, `NewCertPool`).
 pub(super) fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     certificates_among(read_blocks(path)?, path)

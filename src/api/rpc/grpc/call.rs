@@ -269,7 +269,7 @@ fn admit(
 }
 
 /// Resolves when a stream that requires a leader must end (GEN-19). etcd's Go client takes that
-/// error as final, so it comes no sooner after a stalled disk, a cut or a crash than on etcd.
+/// error as final, so it comes only after an outage that can also end the stream on etcd.
 fn leader_lost(consensus: Consensus) -> BoxFuture<Refusal> {
     Box::pin(async move {
         consensus
