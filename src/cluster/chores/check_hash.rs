@@ -115,8 +115,7 @@ pub async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
 pub async fn check_first(subject: &Subject, limit: Duration) -> Result<(), Mismatch> {
     let others: Vec<u64> = subject.others().collect();
     let reach = async {
-        let is_out_of_reach = |id: &u64| subject.peers.connected_for(*id).is_none();
-        while others.iter().any(is_out_of_reach) {
+        while !others.iter().all(|id| subject.peers.can_call(*id)) {
             tokio::time::sleep(REACH_RETRY).await;
         }
     };

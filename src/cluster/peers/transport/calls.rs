@@ -163,6 +163,12 @@ impl Peers {
         Some(since.elapsed())
     }
 
+    /// Whether this member has a connection of its own to the peer, which calls need. A peer also
+    /// counts as connected while only the peer's connection is open.
+    pub(crate) fn can_call(&self, id: u64) -> bool {
+        self.callee(id).is_ok()
+    }
+
     /// The last measured round-trip time.
     pub fn round_trip(&self, id: u64) -> Option<Duration> {
         self.group.remote(id)?.round_trip()
