@@ -402,6 +402,15 @@ bench-conditions: $(chosen_server) etcd ## one slow disk, zones and regions, on 
 	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) unshare --net $$([[ $$EUID == 0 ]] || echo --map-root-user) \
 	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/conditions' --conditions all $(OPTIONS)
 
+.PHONY: bench-turns
+bench-turns: $(chosen_server) etcd ## races for one key on etcd, and on stele without and with turns: 6 minutes; OPTIONS=--help
+	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
+	apiserver=$$(CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/apiserver.sh); \
+	STELE_KUBE_APISERVER=$$apiserver STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
+	    unshare --net $$([[ $$EUID == 0 ]] || echo --map-root-user) \
+	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/turns' \
+	    --conditions races --target etcd,stele,turns --duration 5s $(OPTIONS)
+
 .PHONY: bench-consistent-reads
 bench-consistent-reads: $(chosen_server) etcd ## gets and lists through Kubernetes' watch cache, on etcd and stele: 2 minutes; OPTIONS=--help
 	$(kubernetes_go) "$$(scripts/install-go.sh)/go" -C benches/kubernetes/cacher build -o '$(abspath $(target))/bench/cacher' .

@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,6 +23,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 // etcd reads its whole database before it serves, and a join copies all of it.
@@ -40,7 +42,8 @@ type cluster struct {
 	// A member's log file is this path with the member's name added.
 	logStem string
 	// Ends the run, if a member exits by itself.
-	abort   context.CancelCauseFunc
+	abort context.CancelCauseFunc
+	// The members, and then any API servers.
 	running []*process
 	// Both are nil without --conditions. Each member has its own disk.
 	link  *link
@@ -62,6 +65,9 @@ func serverFlags(o options, p profile, t target) []string {
 	switch t.name {
 	case "stele":
 		flags = append(flags, o.steleFlags...)
+	case "turns":
+		flags = append(flags, "--stele-take-turns="+quotaPrefix)
+		flags = append(flags, o.steleFlags...)
 	case "nothing":
 		flags = append(flags, "--serve-nothing", fmt.Sprint("--keys=", p.pods), fmt.Sprint("--value-bytes=", p.podBytes))
 	}
@@ -82,7 +88,7 @@ func (c *cluster) dataDir(member int) string       { return filepath.Join(c.dir,
 // peerAddress is the address that the other members dial.
 func (c *cluster) peerAddress(member int) string {
 	if c.link != nil {
-		return fmt.Sprint(farHost, ":", c.peerPort(member))
+		return fmt.Sprint(farHost(member), ":", c.peerPort(member))
 	}
 	return c.peerListenAddress(member)
 }
@@ -129,11 +135,6 @@ func (c *cluster) spawn(member, size int, state string) error {
 	for other := range size {
 		everyone = append(everyone, memberName(other)+"="+c.url(c.peerAddress(other)))
 	}
-	log, err := os.OpenFile(c.logStem+"-"+memberName(member)+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
 	command := exec.Command(c.target.binary, append([]string{
 		"--name=" + memberName(member),
 		"--data-dir=" + c.dataDir(member),
@@ -144,12 +145,25 @@ func (c *cluster) spawn(member, size int, state string) error {
 		"--initial-cluster=" + strings.Join(everyone, ","),
 		"--initial-cluster-state=" + state,
 	}, c.flags...)...)
+	if c.disks != nil {
+		return c.launch(memberName(member), command, &c.disks[member])
+	}
+	return c.launch(memberName(member), command, nil)
+}
+
+// launch starts a server that ends with the cluster. If the disk is nil, syncs are not delayed.
+func (c *cluster) launch(name string, command *exec.Cmd, d *disk) error {
+	log, err := os.OpenFile(c.logStem+"-"+name+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
 	command.Env, command.Stdout, command.Stderr = environment(), log, log
 	// In its own process group, the server does not get the terminal's Ctrl-C.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	exited := make(chan struct{})
-	if c.disks != nil {
-		err = c.disks[member].start(command, exited, c.abort)
+	if d != nil {
+		err = d.start(command, exited, c.abort)
 	} else {
 		err = command.Start()
 	}
@@ -160,7 +174,7 @@ func (c *cluster) spawn(member, size int, state string) error {
 	c.running = append(c.running, p)
 	go func() {
 		if err := command.Wait(); !p.isStopping.Load() {
-			c.abort(fmt.Errorf("%s has exited (%v); see %s", memberName(member), err, log.Name()))
+			c.abort(fmt.Errorf("%s has exited (%v); see %s", name, err, log.Name()))
 		}
 		close(p.exited)
 	}()
@@ -194,6 +208,18 @@ func (c *cluster) connect(ctx context.Context, members ...int) (*clientv3.Client
 		endpoints = append(endpoints, c.url(c.clientAddress(member)))
 	}
 	return clientv3.New(clientv3.Config{Context: ctx, Endpoints: endpoints, TLS: c.tls, Logger: zap.NewNop()})
+}
+
+// connectFrom opens a connection to the member from this source address.
+func (c *cluster) connectFrom(ctx context.Context, source netip.Addr, member int) (*clientv3.Client, error) {
+	dial := func(ctx context.Context, address string) (net.Conn, error) { return dialFrom(ctx, source, address) }
+	return clientv3.New(clientv3.Config{
+		Context:     ctx,
+		Endpoints:   []string{c.url(c.clientAddress(member))},
+		TLS:         c.tls,
+		Logger:      zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
+	})
 }
 
 // awaitGet waits until the member answers a get with at least this revision, and returns the revision.

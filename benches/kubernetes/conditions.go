@@ -38,6 +38,15 @@ var conditions = []condition{
 	{"join-140", 140 * time.Millisecond, (*trial).join},
 }
 
+// The conditions of `make bench-turns`. They are not part of "all".
+var races = []condition{
+	{"quota-own", 2 * time.Millisecond, (*trial).quotaOnOwnMembers},
+	{"quota-all", 2 * time.Millisecond, (*trial).quotaOnAllMembers},
+	{"plain-2", 2 * time.Millisecond, (*trial).plainRace},
+	{"plain-40", 40 * time.Millisecond, (*trial).plainRace},
+	{"plain-losers", 2 * time.Millisecond, (*trial).raceBesideLosers},
+}
+
 // trial is one run of one target under one condition.
 type trial struct {
 	options   options
@@ -51,18 +60,23 @@ func findConditions(names string) ([]condition, error) {
 	if names == "all" {
 		return conditions, nil
 	}
+	if names == "races" {
+		return races, nil
+	}
+	known := slices.Concat(conditions, races)
 	var found []condition
 	for name := range strings.SplitSeq(names, ",") {
-		at := slices.IndexFunc(conditions, func(c condition) bool { return c.name == name })
+		at := slices.IndexFunc(known, func(c condition) bool { return c.name == name })
 		if at < 0 {
 			return nil, fmt.Errorf("%q is not a condition", name)
 		}
-		found = append(found, conditions[at])
+		found = append(found, known[at])
 	}
 	return found, nil
 }
 
-// runConditions fails only if it cannot measure. Failed calls and ended watches are results.
+// runConditions fails if it cannot measure, or if a goal is missed. Outside of the races, failed calls
+// and ended watches are results.
 func runConditions(ctx context.Context, o options) error {
 	l, err := openLink()
 	if err != nil {
@@ -88,7 +102,7 @@ func runConditions(ctx context.Context, o options) error {
 	return errors.Join(append(failures, context.Cause(ctx))...)
 }
 
-// compare lets the targets take turns, and returns their table.
+// compare runs one target after the other, and returns their table.
 func (c condition) compare(ctx context.Context, o options, l *link) (string, error) {
 	p := o.profiles[0]
 	var found findings
@@ -108,7 +122,9 @@ func (c condition) compare(ctx context.Context, o options, l *link) (string, err
 			}
 		}
 	}
-	return found.table(c.name, o.targetsOf(p)), errors.Join(failures...)
+	verdicts, missed := found.judge(c.name)
+	failures = append(failures, missed)
+	return found.table(c.name, o.targetsOf(p)) + verdicts, errors.Join(failures...)
 }
 
 // startLoaded starts the members with the profile's objects.

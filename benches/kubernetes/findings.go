@@ -17,6 +17,8 @@ type finding struct {
 	label, minimum string
 	// By target, the values of each run. All runs have the same number of values.
 	runs map[string][][]float64
+	// Nil if the row only informs.
+	goal *goal
 }
 
 // minimumOf holds for any member of three, if clocks are not trusted. A get must hear from a second
@@ -28,14 +30,15 @@ func minimumOf(kind string) string {
 	return "R + S"
 }
 
-func (f *findings) add(target, label, minimum string, values []float64) {
+func (f *findings) add(target, label, minimum string, values []float64) *finding {
 	at := slices.IndexFunc(*f, func(row finding) bool { return row.label == label })
 	if at < 0 {
 		at = len(*f)
-		*f = append(*f, finding{label, minimum, map[string][][]float64{}})
+		*f = append(*f, finding{label: label, minimum: minimum, runs: map[string][][]float64{}})
 	}
 	runs := (*f)[at].runs
 	runs[target] = append(runs[target], values)
+	return &(*f)[at]
 }
 
 func (f findings) table(title string, targets []target) string {
@@ -49,6 +52,13 @@ func (f findings) table(title string, targets []target) string {
 			cells = append(cells, cellOf(row.runs[t.name]))
 		}
 		rows = append(rows, cells)
+	}
+
+	hasMinimum := slices.ContainsFunc(f, func(row finding) bool { return row.minimum != "" })
+	if !hasMinimum {
+		for i, cells := range rows {
+			rows[i] = slices.Delete(cells, 1, 2)
+		}
 	}
 	return align(rows)
 }

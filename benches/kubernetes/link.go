@@ -1,7 +1,7 @@
 // The network between distant members: a TUN device that delays packets.
 //
-// Members listen on nearHost and dial farHost. The link swaps the two addresses of each packet, and
-// returns it to the kernel after half a round trip. Unlike with a proxy, TCP's own windows apply.
+// Members listen on nearHost and dial each other's farHost. The link swaps the two addresses of each
+// packet, and returns it to the kernel after half a round trip. Unlike with a proxy, TCP's own windows apply.
 // Clients use loopback and have no delay. The link simulates neither loss nor a limit on bandwidth.
 
 package main
@@ -24,7 +24,7 @@ import (
 const (
 	linkDevice = "peers"
 	// These addresses exist only in the benchmark's network namespace.
-	nearHost, farHost = "192.0.2.1", "192.0.2.2"
+	nearHost, farNetwork = "192.0.2.1", "192.0.2.0/24"
 	// Large packets leave the CPU to the servers. They also shorten TCP's slow start.
 	packetBytes     = 65_000
 	ipv4HeaderBytes = 20
@@ -35,6 +35,9 @@ type link struct {
 	device         int
 	roundTripNanos atomic.Int64
 }
+
+// farHost gives each member a host of its own, as in a real cluster.
+func farHost(member int) string { return fmt.Sprint("192.0.2.", 2+member) }
 
 // openLink refuses to change a network that is in use. The device lasts until the program ends.
 func openLink() (*link, error) {
@@ -61,11 +64,11 @@ func openLink() (*link, error) {
 
 	for _, arguments := range []string{
 		"link set lo up",
-		fmt.Sprintf("address add %s peer %s dev %s", nearHost, farHost, linkDevice),
+		fmt.Sprintf("address add %s dev %s", nearHost, linkDevice),
 		// The queue is long enough for all open TCP windows, so the device drops nothing.
 		fmt.Sprintf("link set %s up mtu %d txqueuelen 20000", linkDevice, packetBytes),
 		// Linux's default, on every host. BBR would pace packets, and nearly pause every ten seconds.
-		fmt.Sprintf("route replace %s dev %s congctl cubic", farHost, linkDevice),
+		fmt.Sprintf("route replace %s dev %s congctl cubic", farNetwork, linkDevice),
 	} {
 		if output, err := exec.Command("ip", strings.Fields(arguments)...).CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("ip %s: %w: %s", arguments, err, output)
@@ -107,7 +110,7 @@ func (l *link) ping() (time.Duration, error) {
 		return 0, err
 	}
 	defer listener.Close()
-	connection, err := net.DialTimeout("tcp", fmt.Sprint(farHost, ":", listener.Addr().(*net.TCPAddr).Port), callTimeout)
+	connection, err := net.DialTimeout("tcp", fmt.Sprint(farHost(0), ":", listener.Addr().(*net.TCPAddr).Port), callTimeout)
 	if err != nil {
 		return 0, fmt.Errorf("measuring the round trip: %w", err)
 	}

@@ -9,7 +9,9 @@
 //	    figures, costs, tables, chart       the report
 //	    conditions ─┬─ link, disk           instead of run: delayed packets and syncs
 //	                ├─ slow_disk, distance  the measurements under these conditions
-//	                └─ findings             their report
+//	                ├─ race ─┬─ quota       races for one key: of API servers,
+//	                │        └─ contest     and of plain clients
+//	                └─ findings, goals      their report
 //
 // In the mix, calls start on a schedule, and latency counts from the planned start. A server
 // that pauses therefore cannot hide the pause by slowing the client down.

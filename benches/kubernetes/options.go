@@ -21,6 +21,7 @@ Without options: 1,500 nodes, on three members with client and peer TLS.
   --target LIST          etcd, former, stele, nothing (default: etcd,stele up to 1500, else stele)
                          Their binaries: STELE_REFERENCE_ETCD, STELE_FORMER_BINARY, STELE_BINARY,
                          STELE_NOTHING_BINARY. etcd and stele are also looked for in PATH.
+                         The target turns is stele with --stele-take-turns=/registry/resourcequotas/.
                          With nothing, all targets have one member, no TLS and the calls of 1.37.
   --profile LIST         500, 1500, 5000, million (default 1500)
   --kubernetes RELEASE   1.38: gets wait for the watch cache, and watches have no prev_kv (default)
@@ -44,7 +45,7 @@ Without options: 1,500 nodes, on three members with client and peer TLS.
   --neighbour-rate RATE  the same, and stele limits it to RATE, such as 5MB
   --afterwards           then time a restart after kill -9, a snapshot and a join, and compact fully
   --keep DIR             keep the loaded data there, and start each run from a copy of it
-  --stele-flag FLAG      one more flag for the target stele; may be repeated
+  --stele-flag FLAG      one more flag for the targets stele and turns; may be repeated
   --scale FACTOR         multiply the numbers of nodes and pods, and so all rates (default 1)
   --port N               the first of 8 ports on 127.0.0.1 (default 12700)
   --data DIR             for the servers' temporary data, on a real disk (default: TMPDIR)
@@ -60,6 +61,17 @@ make bench-conditions delays the packets and syncs of three members without TLS.
       zones-2, zones-20        500 gets and 500 puts a second, at a round trip of so many ms
       regions-30, regions-140  150 puts of 100 KB in flight
       join-30, join-140        a new member copies the profile's objects, with random values
+
+make bench-turns lets clients race for one key, in the same way. Its defaults are --conditions races,
+--target etcd,stele,turns and --duration 5s for each round. It fails if the target turns misses a goal.
+
+  --conditions LIST      races, or some of these
+      quota-own          three kube-apiservers create ConfigMaps under one quota, with 1, 4 and 16
+                         clients each. Each uses its own member. STELE_KUBE_APISERVER is the binary.
+      quota-all          the same, but each uses all members, from its own source address
+      plain-2, plain-40  a client of each member increments one key, at a round trip of so many ms
+      plain-losers       the same alone, beside a client that always loses, and beside clients that
+                         give up after one attempt. One more client writes other keys.
 `
 
 type options struct {
@@ -81,12 +93,13 @@ type options struct {
 type target struct{ name, binary string }
 
 func (t target) stores() bool  { return t.name != "nothing" }
-func (t target) isStele() bool { return t.name == "stele" || t.name == "former" }
+func (t target) isStele() bool { return t.name == "stele" || t.name == "former" || t.name == "turns" }
 
 var binaryVariables = map[string]string{
 	"etcd":    "STELE_REFERENCE_ETCD",
 	"former":  "STELE_FORMER_BINARY",
 	"stele":   "STELE_BINARY",
+	"turns":   "STELE_BINARY",
 	"nothing": "STELE_NOTHING_BINARY",
 }
 
@@ -262,7 +275,7 @@ func (o options) findTargets() error {
 		for name := range strings.SplitSeq(p.targets, ",") {
 			variable, isKnown := binaryVariables[name]
 			if !isKnown {
-				return fmt.Errorf("--target %q: choose from etcd, former, stele and nothing", name)
+				return fmt.Errorf("--target %q: choose from etcd, former, stele, turns and nothing", name)
 			}
 			if name == "nothing" && o.members > 1 {
 				return errors.New("the target nothing is a single server: leave it out, or use --members 1")
