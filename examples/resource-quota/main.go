@@ -6,6 +6,8 @@
 // compares charges with pods and refunds the difference.
 //
 //	go run ./resource-quota --endpoints 127.0.0.1:2379
+//
+// With --race, it shows instead how API servers race for one quota; see race.go.
 package main
 
 import (
@@ -115,6 +117,12 @@ func (r *Resync) Look(ctx context.Context) int {
 
 func main() {
 	support.Run("resource-quota", func(ctx context.Context, client *clientv3.Client, prefix string) {
+		support.Check(*raceTime >= 0, "--race %v is a positive time, such as 2s", *raceTime)
+		if *raceTime > 0 {
+			raceForQuota(ctx, client, prefix)
+			return
+		}
+
 		var created, refused, conflicts int
 		for race := range races {
 			namespace := Namespace{client, fmt.Sprintf("%srace-%d/", prefix, race)}

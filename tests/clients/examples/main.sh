@@ -2,8 +2,9 @@
 # Runs the programs of examples/, which are built in the given directory:
 #
 # 1. All of them against the server of tests/clients/run.sh. The naive clients pass here too.
-# 2. Each naive client under its rule, where it must fail, and its correct form, which must pass.
-# 3. All of them under --stele-chaos, for STELE_SEEDS seeds from STELE_SEED on (both 1 by default).
+# 2. The race for a quota, on three members without and with turns.
+# 3. Each naive client under its rule, where it must fail, and its correct form, which must pass.
+# 4. All of them under --stele-chaos, for STELE_SEEDS seeds from STELE_SEED on (both 1 by default).
 #
 # etcd injects no faults, so it gets only the first step.
 set -euo pipefail
@@ -23,6 +24,25 @@ if [[ $("$STELE_SERVER" --help 2>&1) != *--stele-* ]]; then
     echo "skipped the faults: $STELE_SERVER is not stele"
     exit 0
 fi
+
+# race OPTION...: prints the race's table, and then how many swaps have waited on each member.
+race() {
+    "$STELE_SERVER" dev --members 3 --port 0 "$@" -- bash -euo pipefail -c '
+        "$0" --race 1s
+        for url in ${ETCD_ENDPOINTS//,/ }; do
+            curl --silent --show-error --fail "$url/metrics" | grep ^stele_turn_waits_total
+        done' "$programs/resource-quota"
+}
+members_with_waits() { awk '/^stele_turn_waits_total [1-9]/ { count++ } END { print count + 0 }'; }
+report=$(race)
+equals 'the rows of the race' 3 "$(grep -c 'http://' <<<"$report")"
+equals 'members on which swaps wait without turns' 0 "$(members_with_waits <<<"$report")"
+report=$(race --server-option=--stele-take-turns=/examples/resource-quota/)
+if (($(members_with_waits <<<"$report") == 0)); then
+    echo "no swap of the race has waited for its turn: $report" >&2
+    exit 1
+fi
+pass 'resource-quota --race: swaps wait only with turns'
 
 source "$here/../../../scripts/servers.sh"
 scratch=$(mktemp -d)
