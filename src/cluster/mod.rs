@@ -2,7 +2,8 @@
 //!
 //! This layer puts commands into one order, makes them durable on a majority, and applies them to
 //! [`state`](crate::state) on every member. It also runs the tasks that propose commands without a
-//! client. It knows neither the callers nor the meaning of a command.
+//! client. It knows neither the callers nor the meaning of a command, except that `turns` delays
+//! some transactions before they are proposed.
 //!
 //! ```text
 //!  api ──────┐
@@ -15,3 +16,4 @@ pub mod chores;
 pub mod consensus;
 pub mod peers;
 pub mod space;
+pub(crate) mod turns;

@@ -16,7 +16,8 @@ mod spec;
 use std::sync::LazyLock;
 
 use prometheus::{
-    Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
+    Counter, Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
+    Registry,
 };
 
 pub(crate) use budgets::{budget_of_permits, register_budget};
@@ -534,6 +535,18 @@ metrics! {
         "stele_too_many_requests_total",
         "Calls that this member has refused with the error 'too many requests'.",
     ).by(&["reason"]);
+    STELE_TURN_WAITS_TOTAL: IntCounter = metric(
+        "stele_turn_waits_total",
+        "Swaps that have waited on this member for another client's turn.",
+    );
+    STELE_TURN_WAIT_SECONDS_TOTAL: Counter = metric(
+        "stele_turn_wait_seconds_total",
+        "The total time of those waits.",
+    );
+    STELE_TURNS_EXPIRED_TOTAL: IntCounter = metric(
+        "stele_turns_expired_total",
+        "Turns that have ended without a win of their client. Every member counts the clients of all members.",
+    );
     STELE_MEMBER_DAMAGED: IntGauge = metric(
         "stele_member_damaged",
         "1 while this member's store or raft log is known to be damaged.",

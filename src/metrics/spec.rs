@@ -2,7 +2,7 @@
 
 use prometheus::core::Collector;
 use prometheus::{
-    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    Counter, Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec, Opts, Registry,
 };
 
@@ -69,6 +69,12 @@ impl Spec {
 /// A metric type that the table may use.
 pub(super) trait Metric: Collector + Clone + Sized + 'static {
     fn make(spec: &Spec) -> prometheus::Result<Self>;
+}
+
+impl Metric for Counter {
+    fn make(spec: &Spec) -> prometheus::Result<Self> {
+        Counter::with_opts(spec.opts())
+    }
 }
 
 impl Metric for IntCounter {

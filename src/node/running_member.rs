@@ -131,6 +131,7 @@ impl RunningMember {
             log,
             raft,
             config.private().applies_before_sync,
+            settings::turns(config, identity),
             machine,
             engine.clone(),
             events,

@@ -1,12 +1,15 @@
 //! Derives each component's settings from the [`Config`].
 
+use std::net::IpAddr;
+
 use crate::api::rpc;
 use crate::cluster::chores::auto_compact;
 use crate::cluster::consensus::{self};
 use crate::cluster::peers::{PeerInquiry, transfer, transport};
 use crate::cluster::space::Disks;
+use crate::cluster::turns::Turns;
 use crate::config::{AuthToken, AutoCompaction, Config};
-use crate::formats::entries::EntryDecoder;
+use crate::formats::entries::{ClientTag, EntryDecoder};
 use crate::formats::import;
 use crate::net::tls::{CertificateFile, SelfMade};
 use crate::state::auth::{Jwt, JwtError, token};
@@ -79,6 +82,30 @@ pub(super) fn consensus(
         },
         decoder: decoder(config),
     }
+}
+
+pub(super) fn turns(config: &Config, identity: Identity) -> Option<Turns> {
+    let prefixes = config.private().turn_prefixes.clone();
+    if prefixes.is_empty() {
+        return None;
+    }
+    let own_host = own_host(config, identity.member_id);
+    Some(Turns::new(prefixes, config.heartbeat, own_host))
+}
+
+/// The tag of the clients on this member's host. Other members see such a client at the host's
+/// address, so this member uses that address too, if it advertises one.
+fn own_host(config: &Config, member_id: u64) -> ClientTag {
+    for url in &config.advertise_client_urls {
+        if let Some((host, _)) = url.host_and_port()
+            && let Ok(address) = host.parse::<IpAddr>()
+            && !address.is_loopback()
+            && !address.is_unspecified()
+        {
+            return ClientTag::of_address(address);
+        }
+    }
+    ClientTag::of_member(member_id)
 }
 
 /// etcd's defaults for trimming the raft log. They are low because etcd keeps entries in memory,
@@ -221,6 +248,16 @@ mod tests {
         assert!(!settings.pre_vote && !settings.initial_election_tick_advance);
         assert_eq!(settings.entries_per_flush, 50);
         assert_eq!(settings.catch_up_entries, Some(0));
+    }
+
+    #[test]
+    fn local_clients_take_turns_as_the_advertised_address_or_else_as_the_member() {
+        let host = |urls| own_host(&config(&format!("--advertise-client-urls={urls}")), 2);
+        let address = ClientTag::of_address("10.0.0.1".parse().unwrap());
+        assert_eq!(host("http://127.0.0.1:2379,http://10.0.0.1:2379"), address);
+        for urls in ["http://[::1]:2379", "http://0.0.0.0:2379", "http://a:2379"] {
+            assert_eq!(host(urls), ClientTag::of_member(2));
+        }
     }
 
     #[test]

@@ -21,11 +21,13 @@ pub fn start(
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
     let log = open_log(&settings, &settings.wal(), &machine, &engine)?;
     let applies_before_sync = false;
+    let turns = None;
     start_on(
         None,
         log,
         settings,
         applies_before_sync,
+        turns,
         machine,
         engine,
         events,

@@ -15,11 +15,16 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::support::client::{ATTEMPT, Client};
-use crate::support::process::Server;
+use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_if_unchanged, put_request};
 use crate::support::wait::{PAUSE, Wait};
 
 const COUNTERS: [&str; 2] = ["counters/a", "counters/b"];
+
+/// Clients take turns on the first counter only. etcd and the former release ignore the variable.
+pub fn with_turns(program: Program) -> Settings {
+    Settings::new(program).variable("ETCD_STELE_TAKE_TURNS", COUNTERS[0])
+}
 
 /// The clients stop when this is dropped.
 pub struct Counters {

@@ -3,12 +3,14 @@
 use std::fs;
 use std::time::Instant;
 
+use crate::counters::{Counters, with_turns};
 use crate::refusal;
 use crate::support::cluster::Cluster;
 use crate::support::operation::Change;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{op, txn_request};
 use crate::support::settings::setting;
+use crate::support::web::metric;
 use crate::writers::{Acknowledged, Writers, check_acknowledged, summary};
 
 fn rounds() -> std::ops::Range<u32> {
@@ -83,6 +85,27 @@ async fn three_killed_members_of_etcd_agree() {
         check_agreement(members, &acknowledged).await;
         assert_eq!(summary(&members[0], 0).await.cluster_and_member, ids);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs real etcd: make compat"]
+async fn counters_match_when_clients_take_turns_beside_etcd() {
+    let programs = [Program::Stele, Program::Stele, Program::Etcd];
+    let mut cluster = Cluster::start(&programs, with_turns(Program::Stele)).await;
+    for leader in [0, 2] {
+        cluster.lead(leader).await;
+        let counters = Counters::start(&cluster.servers);
+        counters.wait_for(30).await;
+        cluster.servers[leader].kill();
+        counters.wait_for(10).await;
+        cluster.restart(leader, None).await;
+        counters.check(&cluster.servers).await;
+    }
+    cluster.assert_agreement().await;
+
+    let survivor = cluster.servers[1].address();
+    let waits = metric(&survivor, "stele_turn_waits_total").await.unwrap();
+    assert!(waits > 0.0);
 }
 
 #[tokio::test]

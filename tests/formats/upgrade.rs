@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::counters::Counters;
+use crate::counters::{Counters, with_turns};
 use crate::real_servers::{check_agreement, restart_as};
 use crate::refusal;
 use crate::support::client::Client;
@@ -65,7 +65,7 @@ async fn a_rolling_upgrade_loses_nothing() {
 #[ignore = "needs the former release: make upgrade"]
 async fn counters_match_when_leaders_are_killed_at_each_stage() {
     let (old, new) = (Program::FormerStele, Program::Stele);
-    let mut cluster = Cluster::start(&[old; 3], Settings::new(old)).await;
+    let mut cluster = Cluster::start(&[old; 3], with_turns(old)).await;
     for upgraded in 0..3 {
         let counters = Counters::start(&cluster.servers);
         counters.wait_for(10).await;
@@ -82,6 +82,14 @@ async fn counters_match_when_leaders_are_killed_at_each_stage() {
             cluster.restart(leader, None).await;
             counters.check(&cluster.servers).await;
         }
+    }
+
+    // After a kill, the former release replays this release's entries.
+    for member in 0..3 {
+        let counters = Counters::start(&cluster.servers);
+        counters.wait_for(10).await;
+        restart_as(old, &mut cluster.servers[member..=member]).await;
+        counters.check(&cluster.servers).await;
     }
     cluster.assert_agreement().await;
 }

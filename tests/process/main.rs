@@ -33,6 +33,7 @@ mod start;
 mod stop;
 #[path = "../support/mod.rs"]
 mod support;
+mod turns;
 mod txn_and_lease;
 mod warnings;
 mod write_rates;

@@ -105,9 +105,10 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("watch", &["mvcc"]),
+    ("turns", &["entries::ClientTag", "wal::Entry"]),
     (
         "consensus",
-        &["entries", "log_id", "machine", "storage", "wal"],
+        &["entries", "log_id", "machine", "storage", "turns", "wal"],
     ),
     // `peers` needs `snapshot` for peers that run etcd.
     (
@@ -170,6 +171,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &[
             "auth",
             "consensus",
+            "entries::ClientTag",
             "h2",
             "net::CallTimeout",
             "net::ClientInfo",
@@ -241,6 +243,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "rpc",
             "space",
             "storage",
+            "turns",
             "wal",
             "watch",
             "web",

@@ -24,6 +24,7 @@ thread_local! {
 pub(super) enum CallStep {
     LeaderConfirmed,
     Read,
+    WaitedForTurn,
     Applied,
     Removed,
 }
@@ -43,6 +44,7 @@ impl CallStep {
         match self {
             CallStep::LeaderConfirmed => "leader confirmed",
             CallStep::Read => "read",
+            CallStep::WaitedForTurn => "waited for its turn",
             CallStep::Applied => "ordered and applied",
             CallStep::Removed => "removed",
         }

@@ -45,7 +45,7 @@ impl Stepped {
     ) -> Result<(Consensus, Stepped), ConsensusStartError> {
         let mut config = settings.raft_config(parts.machine.last_applied().index);
         configure(&mut config);
-        let mut member = assemble(settings, config, parts, flush_gate)?;
+        let mut member = assemble(settings, config, parts, flush_gate, None)?;
         member.drive.begin();
         let unreported = None;
         Ok((member.consensus.clone(), Stepped { member, unreported }))

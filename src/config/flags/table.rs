@@ -401,6 +401,9 @@ flags! {
         /// keeps requesting progress, after a compaction, and at a stop. Kubernetes' consistent
         /// reads then do not wait.
         STELE_EAGER_PROGRESS: bool = flag("stele-eager-progress", "true");
+        /// Comma-separated prefixes of keys on which clients take turns: a compare-and-swap waits
+        /// while another client has been losing that key for longer. Set it on every member.
+        STELE_TAKE_TURNS: String = flag("stele-take-turns", "");
         /// The HTTP/2 server of the client and metrics ports: own, or tonic for tonic's stack
         /// (hyper and h2), which has fewer limits on clients.
         STELE_HTTP2_SERVER: String = flag("stele-http2-server", "own");

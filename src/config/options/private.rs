@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::turns;
 use crate::api::rpc::faults::FaultPlan;
 use crate::config::sources::precedence::FlagValues;
 use crate::config::{ConfigError, flags, invalid};
@@ -24,6 +25,8 @@ pub(crate) struct PrivateOptions {
     pub(crate) adopted_line: String,
     pub(crate) applies_before_sync: bool,
     pub(crate) has_eager_progress: bool,
+    /// Empty without `--stele-take-turns`.
+    pub(crate) turn_prefixes: Vec<String>,
     pub(crate) http2_server: Http2Server,
     pub(crate) fault_plan: FaultPlan,
 }
@@ -45,6 +48,7 @@ impl PrivateOptions {
             adopted_line: values.get(flags::STELE_ARCHIVE_ADOPT_LINE),
             applies_before_sync: values.get(flags::STELE_APPLY_BEFORE_SYNC),
             has_eager_progress: values.get(flags::STELE_EAGER_PROGRESS),
+            turn_prefixes: turns::prefixes(values)?,
             http2_server: http2_server(values)?,
             fault_plan: FaultPlan {
                 chaos_prefix: values.get(flags::STELE_CHAOS_PREFIX).into(),

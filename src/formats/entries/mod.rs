@@ -14,6 +14,7 @@
 //! | lease grant | `lease_grant` | that the proposer has applied its minimum TTL |
 //! | lease expiry | `lease_revoke`, as root | the term in which the lease expired |
 //! | grant a permission | `auth_role_grant_permission` | the members that run stele |
+//! | a swap, with `--stele-take-turns` | `txn` | a tag of the client |
 //! | set or remove a quota | `auth_status`, which changes nothing | the command, and the members that run stele |
 //!
 //! The decoder also finds out whether etcd has proposed an entry. stele writes the header first,
@@ -25,6 +26,7 @@
 //! Entries in etcd's format have an empty `context`, which tells the two formats apart.
 
 mod beside_etcd;
+mod client_tag;
 mod decode;
 mod encode;
 mod error;
@@ -37,6 +39,7 @@ mod txn;
 
 pub use beside_etcd::commands::{check_beside_etcd, check_beside_etcd_3_5};
 pub(crate) use beside_etcd::hazards::{EtcdHazard, EtcdReplay, etcd_hazard};
+pub(crate) use client_tag::ClientTag;
 pub(crate) use decode::is_login;
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
 pub use encode::{adding_founder, encode, in_first_format};

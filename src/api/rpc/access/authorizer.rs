@@ -16,6 +16,7 @@ use super::caller::Caller;
 use crate::api::rpc::status::{self, Refusal};
 use crate::api::rpc::timing::{CallStep, RequestKind, Timer};
 use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::formats::entries::ClientTag;
 use crate::state::auth::{AuthInfo, Check, Denied, Permissions, Tokens, no_leases};
 use crate::state::machine::command::{Origin, Request};
 use crate::state::machine::reply::CommandReport;
@@ -128,7 +129,7 @@ impl Authorizer {
         kind: RequestKind,
         request: R,
     ) -> impl Future<Output = Result<R::Reply, WriteRefusal>> {
-        self.propose_reported(caller, kind, request)
+        self.propose_reported(caller, None, kind, request)
             .map_ok(|(reply, _)| reply)
     }
 
@@ -137,6 +138,7 @@ impl Authorizer {
     pub(in crate::api::rpc) async fn propose_reported<R: Request>(
         &self,
         caller: &Caller,
+        client: Option<ClientTag>,
         kind: RequestKind,
         request: R,
     ) -> Result<(R::Reply, Option<Box<CommandReport>>), WriteRefusal> {
@@ -147,7 +149,7 @@ impl Authorizer {
             passed.map_err(|_| WriteRefusal::Proposal(ProposeError::NoLeader))?;
         }
         let origin = self.origin(caller).await.map_err(WriteRefusal::Token)?;
-        let proposal = self.consensus.propose_reported(origin, request);
+        let proposal = self.consensus.propose_reported(origin, client, request);
         let reply = proposal.await.map_err(WriteRefusal::Proposal)?;
         CallStep::Applied.done();
         timer.succeed();

@@ -35,7 +35,9 @@ async fn a_reply_beyond_the_budget_fails_and_says_that_the_write_took_effect() {
         });
         let request = Some(Op::RequestRange(filled_range(0)));
         write.success.insert(0, server::RequestOp { request });
-        let proposal = fixture.consensus.propose_reported(Origin::Member, write);
+        let proposal = fixture
+            .consensus
+            .propose_reported(Origin::Member, None, write);
         let (reply, report) = proposal.await.unwrap();
         assert_eq!(reader.store.keys_total(), 0);
         reader.complete(reply, report.unwrap().reads).await
@@ -56,7 +58,9 @@ async fn a_reply_beyond_the_budget_fails_and_says_that_the_write_took_effect() {
     });
     let request = Some(Op::RequestRange(filled_range(0)));
     write.success.push(server::RequestOp { request });
-    let proposal = fixture.consensus.propose_reported(Origin::Member, write);
+    let proposal = fixture
+        .consensus
+        .propose_reported(Origin::Member, None, write);
     let (reply, report) = proposal.await.unwrap();
     let outcome = reader.complete(reply, report.unwrap().reads).await;
     assert_eq!(outcome.err().unwrap().code(), Code::ResourceExhausted);
@@ -78,7 +82,9 @@ async fn a_small_reply_does_not_wait_for_large_ones_and_holds_little_before_it_i
             range_end: "l".into(),
             prev_kv: true,
         });
-        let proposal = fixture.consensus.propose_reported(Origin::Member, write);
+        let proposal = fixture
+            .consensus
+            .propose_reported(Origin::Member, None, write);
         let (reply, report) = proposal.await.unwrap();
         assert!(reply.encoded_len() < most_held);
         let response = reader.complete(reply, report.unwrap().reads).await;
@@ -109,7 +115,9 @@ async fn a_reply_of_large_values_needs_no_thread_for_long_reads() {
             range_end: "l".into(),
             prev_kv: true,
         });
-        let proposal = fixture.consensus.propose_reported(Origin::Member, write);
+        let proposal = fixture
+            .consensus
+            .propose_reported(Origin::Member, None, write);
         let (reply, report) = proposal.await.unwrap();
         let response = reader.complete(reply, report.unwrap().reads).await.unwrap();
         let sent = grpc::capture(true, async |pipe| response.send(pipe).await).await;

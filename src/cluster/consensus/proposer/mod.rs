@@ -32,7 +32,8 @@ use super::replica::{Progress, Proposal, ServingState};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use super::ticket::Ticket;
-use crate::formats::entries::{self, Unproposable};
+use crate::cluster::turns::Turns;
+use crate::formats::entries::{self, ClientTag, Unproposable};
 use crate::limits::{Overload, refuse, warn_of_large_request};
 use crate::metrics;
 use crate::state::machine::Published;
@@ -111,26 +112,29 @@ impl Consensus {
         origin: Origin,
         request: R,
     ) -> impl Future<Output = Result<R::Reply, ProposeError>> {
-        let proposal = self.propose_as(origin, request, Priority::Ordinary, Milestone::Applied);
+        let (priority, until) = (Priority::Ordinary, Milestone::Applied);
+        let proposal = self.propose_as(origin, None, request, priority, until);
         proposal.map(whole_reply::<R>)
     }
 
     /// Like [`Consensus::propose`], and also returns the machine's report, with which the caller
-    /// must complete the reply.
+    /// must complete the reply. A swap that takes turns has the tag of its `client`.
     pub(crate) fn propose_reported<R: Request>(
         &self,
         origin: Origin,
+        client: Option<ClientTag>,
         request: R,
     ) -> impl Future<Output = Result<(R::Reply, Option<Box<CommandReport>>), ProposeError>> {
-        let proposal = self.propose_as(origin, request, Priority::Ordinary, Milestone::Applied);
+        let (priority, until) = (Priority::Ordinary, Milestone::Applied);
+        let proposal = self.propose_as(origin, client, request, priority, until);
         proposal.map_ok(|(reply, report)| (typed::<R>(reply), report))
     }
 
     /// Like [`Consensus::propose`], but without the overload limits. It is for the member's
     /// own commands, and the caller must bound their number.
     pub async fn propose_first<R: Request>(&self, request: R) -> Result<R::Reply, ProposeError> {
-        let proposal =
-            self.propose_as(Origin::Member, request, Priority::First, Milestone::Applied);
+        let (priority, until) = (Priority::First, Milestone::Applied);
+        let proposal = self.propose_as(Origin::Member, None, request, priority, until);
         whole_reply::<R>(proposal.await)
     }
 
@@ -142,6 +146,7 @@ impl Consensus {
     ) -> Result<(), ProposeError> {
         self.propose_as(
             Origin::Member,
+            None,
             request,
             Priority::First,
             Milestone::Committed,
@@ -153,6 +158,7 @@ impl Consensus {
     async fn propose_as<R: Request>(
         &self,
         origin: Origin,
+        client: Option<ClientTag>,
         request: R,
         priority: Priority,
         until: Milestone,
@@ -160,7 +166,7 @@ impl Consensus {
         let _pending = Pending::begin();
         let began = batch::now();
         let ticket = Ticket::default();
-        let submitted = pin!(self.submit(origin, request, priority, until, &ticket));
+        let submitted = pin!(self.submit(origin, client, request, priority, until, &ticket));
         let withdraw = || priority == Priority::Ordinary && ticket.withdraw();
         let submitted = pin!(batch::unless_sent_away(submitted, withdraw));
         let outcome = match timeout_at(began + self.inner.request_timeout, submitted).await {
@@ -180,6 +186,7 @@ impl Consensus {
     async fn submit(
         &self,
         origin: Origin,
+        client: Option<ClientTag>,
         request: impl Request,
         priority: Priority,
         until: Milestone,
@@ -221,6 +228,10 @@ impl Consensus {
         if bytes > inner.max_request_bytes {
             warn_of_large_request(bytes, inner.max_request_bytes);
             return Err(ProposeError::TooLarge);
+        }
+        // The tag does not count towards the limit, so that it cannot cause a refusal.
+        if let Some(client) = client {
+            client.add_to(&mut proposal.entry);
         }
         if priority == Priority::Ordinary {
             proposal.waiter.permit = Some(inner.permits.acquire(bytes).await?);
@@ -426,6 +437,11 @@ impl Consensus {
 
     pub(crate) fn published(&self) -> &Published {
         &self.inner.published
+    }
+
+    /// `None` without `--stele-take-turns`.
+    pub(crate) fn turns(&self) -> Option<&Turns> {
+        self.inner.shared.turns.as_ref()
     }
 
     /// The current leader, term and indexes.

@@ -21,6 +21,7 @@ mod serving_state;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::queues::callers::CallerQueues;
+use crate::cluster::turns::Turns;
 use crate::state::machine::Conf;
 use damage::SharedDamage;
 use lease_entries::LeaseEntries;
@@ -38,6 +39,8 @@ pub(super) struct SharedState {
     pub(super) damage: SharedDamage,
     pub(super) waiting: CallerQueues,
     pub(super) lease_entries: LeaseEntries,
+    /// `None` without `--stele-take-turns`.
+    pub(super) turns: Option<Turns>,
     /// The latest term whose first entry is applied.
     opened_term: AtomicU64,
 }
@@ -51,6 +54,7 @@ impl SharedState {
         applied_index: u64,
         conf: &Conf,
         waiting: CallerQueues,
+        turns: Option<Turns>,
     ) -> SharedState {
         let membership = Membership::new(member_id, conf);
         SharedState {
@@ -61,6 +65,7 @@ impl SharedState {
             damage: SharedDamage::default(),
             waiting,
             lease_entries: LeaseEntries::default(),
+            turns,
             opened_term: AtomicU64::new(0),
         }
     }

@@ -33,7 +33,7 @@ use crate::cluster::consensus::snapshot::SnapshotInstaller;
 use crate::formats::entries::{EntryDecoder, EntryError};
 use crate::metrics;
 use crate::state::log_id::LogId;
-use crate::state::machine::command::Command;
+use crate::state::machine::command::{Body, Command, Reply};
 use crate::state::machine::members::FIRST_ENTRY;
 use crate::state::machine::reply::Audience;
 use crate::state::machine::{ApplyFault, Conf, Effects, Machine};
@@ -242,7 +242,7 @@ impl Applier {
         let (index, term) = (entry.index, entry.term);
         let command = self.decoder.command(entry);
         match command.map_err(|source| ApplyFailure::Decode { index, source })? {
-            Some(command) => self.apply_command(index, term, command, waiter)?,
+            Some(command) => self.apply_command(entry, command, waiter)?,
             None => self.machine.skip(index, term),
         }
         if entry.entry_type != EntryType::EntryNormal {
@@ -260,11 +260,11 @@ impl Applier {
 
     fn apply_command(
         &mut self,
-        index: u64,
-        term: u64,
+        entry: &Entry,
         command: Command,
         waiter: Option<Waiter>,
     ) -> Result<(), ApplyFailure> {
+        let (index, term) = (entry.index, entry.term);
         let audience = match &waiter {
             Some(waiter) if !waiter.has_given_up() => Audience::Client,
             _ => Audience::Nobody,
@@ -275,6 +275,12 @@ impl Applier {
         if let Some(body) = &command.body {
             self.times.applied(body, outcome.is_ok(), spent);
             self.has_background_work |= body.starts_removal();
+        }
+        if let Some(turns) = &self.shared.turns
+            && let Some(Body::Txn(txn)) = &command.body
+            && let Ok(Reply::Txn(reply)) = &outcome
+        {
+            turns.applied(entry, txn, reply.succeeded);
         }
         if spent > self.slow_apply {
             metrics::SERVER_SLOW_APPLY_TOTAL.inc();

@@ -18,6 +18,7 @@ use crate::cluster::consensus::replica::{LogWrite, MAX_WRITES, Replica, ReplicaS
 use crate::cluster::consensus::settings::ConsensusSettings;
 use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
+use crate::cluster::turns::Turns;
 use crate::formats::wal::{
     LogHistory, Losses, MAX_KEPT_ENTRIES, Metadata, Wal, WalError, WalSettings,
 };
@@ -107,6 +108,7 @@ pub(in crate::cluster::consensus) fn assemble(
     config: raft::Config,
     parts: MemberParts,
     flush_gate: Option<Arc<FlushGate>>,
+    turns: Option<Turns>,
 ) -> Result<Assembled, ConsensusStartError> {
     let MemberParts {
         mut machine,
@@ -127,6 +129,7 @@ pub(in crate::cluster::consensus) fn assemble(
         applied,
         &conf,
         queues,
+        turns,
     ));
     note_lease_entries(&shared, &log, applied)?;
     if machine.published().is_removed(settings.member_id) {

@@ -31,6 +31,7 @@ use super::queues::channel::Sender;
 use super::queues::inbox::{DriveEvent, Events};
 use super::settings::ConsensusSettings;
 use super::shared::SharedState;
+use crate::cluster::turns::Turns;
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::wal::Wal;
 use crate::state::machine::{Effects, Machine};
@@ -64,6 +65,7 @@ pub(crate) fn start_on(
     log: Arc<Wal>,
     settings: ConsensusSettings,
     applies_before_sync: bool,
+    turns: Option<Turns>,
     machine: Machine,
     engine: Arc<Engine>,
     events: Events,
@@ -83,7 +85,7 @@ pub(crate) fn start_on(
         first_id: rand::random(),
     };
     let flush_gate = applies_before_sync.then(|| engine.flush_gate().clone());
-    let assembled = assemble(&settings, config, parts, flush_gate)?;
+    let assembled = assemble(&settings, config, parts, flush_gate, turns)?;
     let consensus = assembled.consensus.clone();
     let threads = Threads {
         drive_inbox: assembled.drive_inbox.clone(),

@@ -12,9 +12,10 @@ use crate::api::rpc::access::{Caller, Principal, WriteRefusal, guarded_read};
 use crate::api::rpc::quota;
 use crate::api::rpc::responses::{KvReader, run_with_permit};
 use crate::api::rpc::status::{self, Refusal, log_storage_error};
-use crate::api::rpc::timing::RequestKind;
+use crate::api::rpc::timing::{CallStep, RequestKind};
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::space::{Deleter, Deleting, DeletionRefused, NoSpace, PacedWrite};
+use crate::formats::entries::ClientTag;
 use crate::limits::{Overload, refuse};
 use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
@@ -27,7 +28,7 @@ use crate::state::mvcc::QuotaError;
 pub(crate) enum WriteSource {
     /// A client's put or deletion.
     Plain,
-    /// Only the compares of these transactions are counted.
+    /// Only these transactions take turns, and only their compares are counted.
     ClientTxn,
     /// The server, for a client's lock or election.
     ContenderTxn,
@@ -42,6 +43,8 @@ pub(super) struct AdmittedWrite {
     charged: WriteCharges,
     deleting: Option<Box<Deleting>>,
     paced: Option<PacedWrite>,
+    /// Set for a swap that takes turns.
+    client: Option<ClientTag>,
 }
 
 impl KvService {
@@ -53,6 +56,17 @@ impl KvService {
         source: WriteSource,
     ) -> Result<AdmittedWrite> {
         let (store, mut admitted) = (&self.reader.store, AdmittedWrite::default());
+        // This comes first, so that a waiting swap holds no part of any limit.
+        if source == WriteSource::ClientTxn
+            && let Some(turns) = self.consensus.turns()
+            && let Some(swap) = turns.arrived(write, caller.remote().map(|it| it.ip()))
+        {
+            admitted.client = Some(swap.client);
+            if let Some(wait) = swap.wait {
+                Box::pin(wait.finish()).await;
+                CallStep::WaitedForTurn.done();
+            }
+        }
         let cost = quota::txn_cost(write);
         if cost > 0
             && self.limit.paces_puts()
@@ -98,7 +112,10 @@ impl KvService {
         write: R,
         admitted: AdmittedWrite,
     ) -> Result<(R::Reply, Option<Box<CommandReport>>)> {
-        let outcome = self.authorizer.propose_reported(caller, kind, write).await;
+        let proposal = self
+            .authorizer
+            .propose_reported(caller, admitted.client, kind, write);
+        let outcome = proposal.await;
         if let Err(WriteRefusal::Proposal(error)) = &outcome {
             match error {
                 ProposeError::NoLeader => self.write_limiter.refund(&admitted.charged),

@@ -1,0 +1,82 @@
+//! Reads the prefixes of `--stele-take-turns`.
+//!
+//! A prefix that matches no key would turn the option off without a sign, so the usual mistakes are
+//! refused.
+
+use crate::config::sources::precedence::FlagValues;
+use crate::config::{ConfigError, flags, invalid};
+
+/// Empty without the option.
+pub(super) fn prefixes(values: &FlagValues) -> Result<Vec<String>, ConfigError> {
+    if !values.is_given(flags::STELE_TAKE_TURNS.flag) {
+        return Ok(Vec::new());
+    }
+
+    let text = values.get(flags::STELE_TAKE_TURNS);
+    let mut prefixes = Vec::new();
+    for prefix in text.split(',').map(str::trim) {
+        if let Some(mistake) = mistake_in(prefix) {
+            return invalid(format!(
+                "--stele-take-turns is {text:?}, but {mistake}; give the beginnings of keys, \
+                 separated by commas, such as /registry/resourcequotas/, or leave the option out"
+            ));
+        }
+        prefixes.push(prefix.to_owned());
+    }
+    Ok(prefixes)
+}
+
+fn mistake_in(prefix: &str) -> Option<&'static str> {
+    if prefix.is_empty() {
+        Some("a prefix must not be empty")
+    } else if prefix.eq_ignore_ascii_case("true") || prefix.eq_ignore_ascii_case("false") {
+        Some("the option is not a switch")
+    } else if prefix.starts_with("--") {
+        Some("that is another option")
+    } else if prefix.contains(['"', '\'', '“', '”', '‘', '’']) {
+        Some("a prefix must not contain quotes")
+    } else if prefix.contains('*') {
+        Some("a prefix has no wildcards")
+    } else if prefix.contains(|it: char| it.is_whitespace() || it.is_control()) {
+        Some("a prefix must not contain white space or control characters")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Action, read};
+
+    fn prefixes(text: &str) -> Result<Vec<String>, String> {
+        match read([format!("--stele-take-turns={text}")], []) {
+            Ok(Action::Serve(config)) => Ok(config.private().turn_prefixes.clone()),
+            other => Err(other.unwrap_err().to_string()),
+        }
+    }
+
+    #[test]
+    fn prefixes_are_separated_by_commas() {
+        assert_eq!(prefixes("/a/").unwrap(), ["/a/"]);
+        assert_eq!(prefixes("/a/, zähler\r").unwrap(), ["/a/", "zähler"]);
+    }
+
+    #[test]
+    fn a_malformed_prefix_is_refused() {
+        for (text, mistake) in [
+            ("", "must not be empty"),
+            ("/a/,", "must not be empty"),
+            ("/a/, ,/b/", "must not be empty"),
+            ("true", "not a switch"),
+            ("--name=a", "another option"),
+            ("\"/a/\"", "quotes"),
+            ("/a/*", "wildcards"),
+            ("/a/ /b/", "white space"),
+            ("/a/\u{1b}", "control characters"),
+        ] {
+            let error = prefixes(text).unwrap_err();
+            assert!(error.contains(&format!("{text:?}")), "{error}");
+            assert!(error.contains(mistake), "{error}");
+        }
+    }
+}
