@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Every member applies every swap, so all keep the same queues without a message. They differ for
-//! a moment, or after a restart, and that is harmless: a queue only delays proposals, and has no
+//! a moment, or after a restart or a snapshot, and that is harmless: a queue only delays proposals, and has no
 //! effect on what the machine does. [`swap`] says what a swap is, and [`queue`] has the rules.
 
 mod queue;

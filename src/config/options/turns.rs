@@ -6,6 +6,8 @@
 use crate::config::sources::precedence::FlagValues;
 use crate::config::{ConfigError, flags, invalid};
 
+const SWITCH_VALUES: [&str; 8] = ["true", "false", "on", "off", "yes", "no", "1", "0"];
+
 /// Empty without the option.
 pub(super) fn prefixes(values: &FlagValues) -> Result<Vec<String>, ConfigError> {
     if !values.is_given(flags::STELE_TAKE_TURNS.flag) {
@@ -29,7 +31,7 @@ pub(super) fn prefixes(values: &FlagValues) -> Result<Vec<String>, ConfigError> 
 fn mistake_in(prefix: &str) -> Option<&'static str> {
     if prefix.is_empty() {
         Some("a prefix must not be empty")
-    } else if prefix.eq_ignore_ascii_case("true") || prefix.eq_ignore_ascii_case("false") {
+    } else if SWITCH_VALUES.contains(&prefix.to_ascii_lowercase().as_str()) {
         Some("the option is not a switch")
     } else if prefix.starts_with("--") {
         Some("that is another option")
@@ -68,6 +70,7 @@ mod tests {
             ("/a/,", "must not be empty"),
             ("/a/, ,/b/", "must not be empty"),
             ("true", "not a switch"),
+            ("On", "not a switch"),
             ("--name=a", "another option"),
             ("\"/a/\"", "quotes"),
             ("/a/*", "wildcards"),

@@ -56,7 +56,7 @@ impl KvService {
         source: WriteSource,
     ) -> Result<AdmittedWrite> {
         let (store, mut admitted) = (&self.reader.store, AdmittedWrite::default());
-        // This comes first, so that a waiting swap holds no part of any limit.
+        // This comes first, so that a waiting swap holds nothing but its request's memory.
         if source == WriteSource::ClientTxn
             && let Some(turns) = self.consensus.turns()
             && let Some(swap) = turns.arrived(write, caller.remote().map(|it| it.ip()))
