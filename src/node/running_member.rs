@@ -130,8 +130,7 @@ impl RunningMember {
             Some(runtime),
             log,
             raft,
-            config.private().applies_before_sync,
-            settings::turns(config, identity),
+            settings::private_consensus(config, &engine, identity),
             machine,
             engine.clone(),
             events,
@@ -217,6 +216,7 @@ impl RunningMember {
             markers: self.data_dir.markers(),
             inquiry: settings::inquiry(config),
             is_leaving: self.is_leaving.clone(),
+            incoming: self.incoming.clone(),
         }
     }
 

@@ -84,7 +84,20 @@ pub(super) fn consensus(
     }
 }
 
-pub(super) fn turns(config: &Config, identity: Identity) -> Option<Turns> {
+pub(super) fn private_consensus(
+    config: &Config,
+    engine: &storage::Engine,
+    identity: Identity,
+) -> consensus::PrivateSettings {
+    let applies_before_sync = config.private().applies_before_sync;
+    consensus::PrivateSettings {
+        flush_gate: applies_before_sync.then(|| engine.flush_gate().clone()),
+        turns: turns(config, identity),
+        memory_bytes: config.memory.total_bytes,
+    }
+}
+
+fn turns(config: &Config, identity: Identity) -> Option<Turns> {
     let prefixes = config.private().turn_prefixes.clone();
     if prefixes.is_empty() {
         return None;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::cluster::consensus::{
-    Consensus, ConsensusSettings, ConsensusStartError, Events, Links, Threads, open_log_checked,
-    start_on,
+    Consensus, ConsensusSettings, ConsensusStartError, Events, Links, PrivateSettings, Threads,
+    open_log_checked, start_on,
 };
 use crate::formats::wal::{Losses, Wal, WalSettings};
 use crate::state::machine::{Effects, Machine};
@@ -20,14 +20,11 @@ pub fn start(
     on_effects: Box<dyn FnMut(&Effects) + Send>,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
     let log = open_log(&settings, &settings.wal(), &machine, &engine)?;
-    let applies_before_sync = false;
-    let turns = None;
     start_on(
         None,
         log,
         settings,
-        applies_before_sync,
-        turns,
+        PrivateSettings::default(),
         machine,
         engine,
         events,

@@ -61,6 +61,7 @@ pub use queues::inbox::{Events, Full, PeerInbox, inbox};
 pub use released::start;
 pub use replica::Progress;
 pub(crate) use replica::ServingState;
+pub(crate) use settings::PrivateSettings;
 pub use settings::{ConsensusSettings, ENTRIES_PER_FLUSH};
 pub use shared::GroupStatus;
 pub use snapshot::{SnapshotInstaller, SnapshotSource};

@@ -1,11 +1,14 @@
 //! The settings of consensus, and its fixed limits.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::MAX_WAITING_BYTES;
+use crate::cluster::turns::Turns;
 use crate::formats::entries::EntryDecoder;
 use crate::formats::wal::WalSettings;
+use crate::state::storage::FlushGate;
 
 /// The default number of entries between two flushes of the store. After a crash, up to this many
 /// entries are applied again, at about 10 us each.
@@ -62,6 +65,24 @@ pub struct ConsensusSettings {
     pub catch_up_entries: Option<u64>,
     /// This member's options, which are used when it applies an entry that etcd proposed.
     pub decoder: EntryDecoder,
+}
+
+/// The settings that are not part of the Rust API. [`ConsensusSettings`] cannot get another field.
+#[derive(Default)]
+pub(crate) struct PrivateSettings {
+    /// With the store's gate, the member applies committed entries before its own sync.
+    pub(crate) flush_gate: Option<Arc<FlushGate>>,
+    pub(crate) turns: Option<Turns>,
+    /// The member's memory limit.
+    pub(crate) memory_bytes: Option<usize>,
+}
+
+impl PrivateSettings {
+    /// The share of the memory for the entries that wait for the log, and again for those that wait
+    /// for the store. Both queues fill up when the disk stalls.
+    pub(super) fn queue_bytes(&self) -> usize {
+        self.memory_bytes.map_or(usize::MAX, |bytes| bytes / 8)
+    }
 }
 
 impl ConsensusSettings {

@@ -11,7 +11,7 @@ use super::proposer::Consensus;
 use super::queues::inbox::{DriveEvent, Persisted};
 pub use super::released::open_log;
 use super::replica::{LogWrite, Progress};
-use super::settings::ConsensusSettings;
+use super::settings::{ConsensusSettings, PrivateSettings};
 pub use super::threads::assembly::MemberParts;
 use super::threads::assembly::{Assembled, assemble};
 use crate::state::machine::Machine;
@@ -45,7 +45,11 @@ impl Stepped {
     ) -> Result<(Consensus, Stepped), ConsensusStartError> {
         let mut config = settings.raft_config(parts.machine.last_applied().index);
         configure(&mut config);
-        let mut member = assemble(settings, config, parts, flush_gate, None)?;
+        let private = PrivateSettings {
+            flush_gate,
+            ..PrivateSettings::default()
+        };
+        let mut member = assemble(settings, config, parts, private)?;
         member.drive.begin();
         let unreported = None;
         Ok((member.consensus.clone(), Stepped { member, unreported }))

@@ -39,6 +39,7 @@ use futures_util::future::join_all;
 use crate::cluster::consensus::Consensus;
 use crate::cluster::peers::PeerInquiry;
 use crate::cluster::peers::requests::{MemberInfo, MemberReport, PeerState};
+use crate::cluster::peers::transfer::IncomingSnapshots;
 use crate::config::Config;
 use crate::formats::wal::Wal;
 use crate::limits::LogLimit;
@@ -88,6 +89,7 @@ pub(super) struct MemberData {
     pub(super) log: Arc<Wal>,
     pub(super) markers: MarkerFiles,
     pub(super) inquiry: PeerInquiry,
+    pub(super) incoming: Arc<IncomingSnapshots>,
     /// See [`MemberReport::is_leaving`].
     pub(super) is_leaving: Arc<AtomicBool>,
 }

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 
 use super::writes::LogWrite;
 
-/// Above this size the member takes no more entries. It holds the commands that three members may
-/// have in flight.
+/// Above this size a leader takes no more entries. It holds the commands that three members may have
+/// in flight. A follower stops earlier, because its leader keeps the entries for it.
 const MAX_BYTES: usize = 256 << 20;
 
 /// The size of a write without its entries, and of an entry without its data, rounded up.

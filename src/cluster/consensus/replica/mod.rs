@@ -26,7 +26,8 @@
 //!   by itself would forward the proposal to the next leader instead.
 //! - A command that was lost with its leader is proposed again, and a read is repeated.
 //! - Elections start earlier when the leader's process is gone, and later on slow disks.
-//! - A leader resigns if it is not part of a sound majority, and the other voters may be one.
+//! - A leader resigns if it is not part of a sound majority, and the other voters may be one. It also
+//!   resigns if it applies too slowly, and the others keep up.
 //! - Messages that promise nothing do not wait for the disk. Nor do committed entries, if the caller
 //!   allows that (`early_apply`).
 //! - Some messages that tell nothing new are left out (`shortcuts`).
@@ -51,12 +52,14 @@
 //! | `backlog` | the size and the age of the unfinished writes |
 //! | `elections` | what has happened since the leader was lost |
 //! | `resigning` | which voters respond to the leader, and whose disks are late |
+//! | `apply_lag` | for how long committed entries wait for the machine |
 //! | `log_loss` | whether this member has lost its log or the end of it |
 //! | `serving_state` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
 //! | `log_view` | the log as raft sees it |
 //! | `followers` | the appends that each has not acknowledged; which applied entries they still need |
 
+mod apply_lag;
 mod applying;
 mod backlog;
 mod early_apply;
@@ -87,6 +90,7 @@ use super::ticket::Ticket;
 use crate::state::log_id::LogId;
 use crate::state::machine::Conf;
 use crate::state::machine::members::FIRST_ENTRY;
+use apply_lag::ApplyLag;
 use applying::Applying;
 use backlog::Backlog;
 pub(super) use backlog::MAX_WRITES;
@@ -107,7 +111,7 @@ pub use proposals::{Cancellable, Proposal};
 use reads::{ForwardedReads, ReadRounds};
 use resigning::Resigning;
 pub(crate) use serving_state::ServingState;
-use serving_state::{ApplyLag, Contact, StuckTimer};
+use serving_state::{Contact, StuckTimer};
 pub use writes::LogWrite;
 use writes::Writes;
 
@@ -148,6 +152,8 @@ pub struct Replica<L: StoredLog, W, R> {
     election_ticks: u64,
     has_pre_vote: bool,
     has_early_apply: bool,
+    /// A follower drops appends while its unfinished writes take more memory than this.
+    max_append_backlog_bytes: usize,
     tick: u64,
     election: Election,
     resigning: Resigning,
@@ -216,6 +222,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             election_ticks: config.election_tick as u64,
             has_pre_vote: config.pre_vote,
             has_early_apply: false,
+            max_append_backlog_bytes: early_apply::MAX_UNSYNCED_BYTES,
             tick: 0,
             election,
             resigning: Resigning::default(),
@@ -248,6 +255,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.node.campaign()?;
         }
         Ok(())
+    }
+
+    /// Lowers the memory that the leader's entries may take while they wait for this member's disk.
+    pub(super) fn limit_append_backlog(&mut self, bytes: usize) {
+        self.max_append_backlog_bytes = self.max_append_backlog_bytes.min(bytes);
     }
 
     pub fn propose(&mut self, proposal: Proposal<W>) {

@@ -131,16 +131,17 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// earlier reads too. That response tells the leader of the late disk (`resigning`).
     fn send_without_sync(&mut self) {
         use MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex};
-        let is_late = self.is_disk_late();
         let without_sync = self.node.raft.msgs.extract_if(.., |message| {
             matches!(
                 message.msg_type,
                 MsgHeartbeatResponse | MsgPropose | MsgReadIndex
             )
         });
-        for mut message in without_sync {
-            if is_late && message.msg_type == MsgHeartbeatResponse {
-                message.reject = true;
+        for mut message in Vec::from_iter(without_sync) {
+            if message.msg_type == MsgHeartbeatResponse {
+                self.mark_heartbeat_response(&mut message);
+            }
+            if message.reject {
                 self.late_response = Some(message);
             } else {
                 self.urgent.push(message);

@@ -1,16 +1,23 @@
-//! A leader resigns if it is not part of a sound majority, and the other voters may be one.
+//! A leader resigns if the other voters can do better. It has two reasons for that:
 //!
-//! A voter is *sound* if it responds and its disk is not late.
+//! - **It is not part of a sound majority, and the other voters may be one.** A voter is *sound* if it
+//!   responds and its disk is not [late](super::backlog). Raft's own quorum check is not enough,
+//!   because heartbeats and their responses need no disk.
+//! - **It is [behind](super::apply_lag) in applying, and a majority of the voters keeps up.** Leases
+//!   expire only as fast as the leader applies.
 //!
-//! Raft's own quorum check is not enough, because heartbeats and their responses need no disk. So
-//! each response says whether its sender's disk is [late](super::backlog). If the other voters cannot
-//! be a sound majority, no other leader could commit either. The leader then stays, and reads and
-//! renewals go on. docs/internals/replication.md has the argument.
+//! Each heartbeat response says whether its sender is late, and whether it keeps up. These are two
+//! marks, because a voter that is behind still commits. If the others can do no better, the leader
+//! stays, and reads and renewals go on. docs/internals/replication.md has the argument.
 
 use raft::eraftpb::Message;
 use rustc_hash::FxHashMap;
 
 use super::{Cancellable, Replica, StoredLog};
+
+/// The `reject_hint` in the heartbeat response of a member that keeps up. etcd and earlier releases
+/// never send it, so they are no reason to resign.
+const KEEPS_UP: u64 = 1;
 
 #[derive(Default)]
 pub(super) struct Resigning {
@@ -23,6 +30,7 @@ pub(super) struct Resigning {
 struct Response {
     tick: u64,
     is_disk_late: bool,
+    keeps_up: bool,
 }
 
 /// What the leader knows of a voter.
@@ -34,12 +42,27 @@ enum Voter {
     Silent,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    LateDisk,
+    UnsoundVoters,
+    Behind,
+}
+
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    /// Raft ignores `reject` in a heartbeat response. Here it means that the sender's disk is late.
+    /// Puts this member's marks into two fields that raft ignores in a heartbeat response.
+    pub(super) fn mark_heartbeat_response(&self, message: &mut Message) {
+        message.reject = self.is_disk_late();
+        if !message.reject && self.apply_lag.keeps_up() {
+            message.reject_hint = KEEPS_UP;
+        }
+    }
+
     pub(super) fn step_heartbeat_response(&mut self, mut message: Message) {
         let response = Response {
             tick: self.tick,
             is_disk_late: message.reject,
+            keeps_up: message.reject_hint == KEEPS_UP,
         };
         self.resigning.responses.insert(message.from, response);
         if message.reject {
@@ -52,44 +75,87 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// reason must last for an election timeout, because the members notice a common stall at
     /// different times.
     pub(super) fn tick_resigning(&mut self) {
-        if !self.is_leader() || !self.has_reason_to_resign() {
+        let Some(reason) = self.reason_to_resign() else {
             self.resigning.ticks = 0;
             return;
-        }
+        };
 
         self.resigning.ticks += 1;
-        let reason = if self.is_disk_late() {
-            "its log is not written (slow disk)"
-        } else {
-            "too many voters are unreachable or have a slow disk"
-        };
         if self.resigning.ticks == self.election_ticks {
-            tracing::warn!(reason, "this member is transferring the leadership");
-            self.step_aside();
+            tracing::warn!(
+                reason = reason.text(),
+                "this member is transferring the leadership"
+            );
+            self.transfer_for(reason);
         } else if self.resigning.ticks == 2 * self.election_ticks {
-            tracing::warn!(reason, "this member is stepping down as leader");
+            tracing::warn!(
+                reason = reason.text(),
+                "this member is stepping down as leader"
+            );
             self.step_down();
         }
     }
 
-    fn has_reason_to_resign(&self) -> bool {
+    fn transfer_for(&mut self, reason: Reason) {
+        let mut successors = self.successors();
+        if reason == Reason::Behind {
+            successors.retain(|id| self.keeps_up(*id));
+        }
+        if let Some(&to) = successors.first() {
+            self.transfer_leadership(to);
+        }
+    }
+
+    fn reason_to_resign(&self) -> Option<Reason> {
+        if !self.is_leader() {
+            return None;
+        }
         let voters = self.node.raft.prs().conf().voters().ids();
         let majority = voters.len() / 2 + 1;
-        let others = voters.iter().filter(|id| *id != self.id);
-        let others: Vec<Voter> = others.map(|id| self.voter(id)).collect();
-        let count = |kind| others.iter().filter(|voter| **voter == kind).count();
+        let others = Vec::from_iter(voters.iter().filter(|id| *id != self.id));
+        let count = |kind| others.iter().filter(|id| self.voter(**id) == kind).count();
 
-        let has_sound_majority = !self.is_disk_late() && 1 + count(Voter::Sound) >= majority;
-        let others_may_be_majority = count(Voter::Sound) + count(Voter::Silent) >= majority;
-        !has_sound_majority && others_may_be_majority
+        if count(Voter::Sound) + count(Voter::Silent) < majority {
+            return None;
+        }
+        if self.is_disk_late() {
+            return Some(Reason::LateDisk);
+        }
+        if 1 + count(Voter::Sound) < majority {
+            return Some(Reason::UnsoundVoters);
+        }
+
+        let keeping_up = others.iter().filter(|id| self.keeps_up(**id)).count();
+        if self.apply_lag.is_behind(self.election_ticks) && keeping_up >= majority {
+            return Some(Reason::Behind);
+        }
+        None
     }
 
     fn voter(&self, id: u64) -> Voter {
-        let is_recent = |response: &&Response| self.tick <= response.tick + self.election_ticks;
-        match self.resigning.responses.get(&id).filter(is_recent) {
+        match self.recent_response(id) {
             Some(response) if response.is_disk_late => Voter::Late,
             Some(_) => Voter::Sound,
             None => Voter::Silent,
+        }
+    }
+
+    fn keeps_up(&self, id: u64) -> bool {
+        self.recent_response(id).is_some_and(|it| it.keeps_up)
+    }
+
+    fn recent_response(&self, id: u64) -> Option<&Response> {
+        let response = self.resigning.responses.get(&id)?;
+        (self.tick <= response.tick + self.election_ticks).then_some(response)
+    }
+}
+
+impl Reason {
+    fn text(self) -> &'static str {
+        match self {
+            Reason::LateDisk => "its log is not written (slow disk)",
+            Reason::UnsoundVoters => "too many voters are unreachable or have a slow disk",
+            Reason::Behind => "it applies committed entries too slowly (slow disk or CPU)",
         }
     }
 }

@@ -73,17 +73,6 @@ pub(super) struct StuckTimer {
     ticks: u64,
 }
 
-/// Measures for how long a committed entry has been waiting to be applied here.
-#[derive(Default)]
-pub(super) struct ApplyLag {
-    /// The leader's commit index in its last response to a read. A follower whose window is full gets
-    /// no appends, and learns only from these responses that it is behind.
-    pub(super) read_index: u64,
-    /// The entry whose wait is measured.
-    index: u64,
-    ticks: u64,
-}
-
 /// Tracks a follower's contact with its leader, or a leader's with its majority.
 #[derive(Default)]
 pub(super) struct Contact {
@@ -114,7 +103,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
         ServingState {
             redirects_clients: out_of_touch_timeouts >= self.election.longest_timeouts()
-                || stalled_ticks.min(self.apply_lag.ticks) >= self.election_ticks,
+                || stalled_ticks.min(self.apply_lag.ticks()) >= self.election_ticks,
             is_cut_off,
             refuses_streams: self.node.raft.leader_id == 0 && !was_just_in_touch,
             ends_streams: is_cut_off && self.contact.leaderless_ticks >= leaderless_limit,
@@ -133,7 +122,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     fn keeps_up_without_disk(&self) -> bool {
-        self.may_apply_early() && self.apply_lag.ticks <= self.pause_ticks()
+        self.may_apply_early() && self.apply_lag.ticks() <= self.pause_ticks()
     }
 
     fn known_commit(&self) -> u64 {
@@ -145,13 +134,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     pub(super) fn tick_apply_lag(&mut self, applied: u64) {
-        if applied >= self.apply_lag.index {
-            self.apply_lag.index = self.known_commit();
-            self.apply_lag.ticks = 0;
-        }
-        if applied < self.apply_lag.index {
-            self.apply_lag.ticks += 1;
-        }
+        let committed = self.known_commit();
+        self.apply_lag.tick(applied, committed, self.election_ticks);
     }
 
     /// Entries stay in memory until they are committed and durable.

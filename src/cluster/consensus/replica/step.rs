@@ -39,7 +39,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             MessageType::MsgSnapshot if self.writes.is_installing() => {}
             MessageType::MsgAppendResponse if message.reject => self.step_rejection(message),
             // The leader sends the entries again after a heartbeat.
-            MessageType::MsgAppend if self.backlog.is_full() => {}
+            MessageType::MsgAppend if self.backlog.bytes() > self.max_append_backlog_bytes => {}
             MessageType::MsgAppend if message.entries.is_empty() => self.step_empty_append(message),
             MessageType::MsgHeartbeatResponse => self.step_heartbeat_response(message),
             MessageType::MsgRequestPreVote => self.step_pre_vote(message),

@@ -18,14 +18,14 @@ use crate::state::machine::Machine;
 
 /// Limit on the memory of the queued entries. Further committed entries wait in the raft log, and
 /// must be read from there again. A member's own clients can have 64 MB in flight. The limit is
-/// higher than that, so that these clients alone do not fill the queue.
+/// higher than that, so that these clients alone do not fill the queue, unless memory is short.
 pub(in crate::cluster::consensus) const CAPACITY_BYTES: usize = 96 << 20;
 
 /// About the memory that a queued entry takes besides its data, if it has a batch to itself.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// Creates the queue that feeds `applier`, and returns its two ends.
-pub(super) fn apply_queue(applier: Applier) -> (ApplyQueue, ApplyLoop) {
+/// Creates the queue that feeds `applier`, and returns its two ends. `max_bytes` may lower its capacity.
+pub(super) fn apply_queue(applier: Applier, max_bytes: usize) -> (ApplyQueue, ApplyLoop) {
     // The number of batches has no limit of its own, because `CAPACITY_BYTES` bounds it.
     let (sender, receiver) = bounded(usize::MAX);
     let shared = Arc::new(SharedApplier {
@@ -35,6 +35,7 @@ pub(super) fn apply_queue(applier: Applier) -> (ApplyQueue, ApplyLoop) {
     });
     let queue = ApplyQueue {
         batches: sender,
+        capacity_bytes: CAPACITY_BYTES.min(max_bytes),
         shared: shared.clone(),
     };
     let apply_loop = ApplyLoop {
@@ -54,12 +55,13 @@ struct SharedApplier {
 /// The sending end of the queue, used by the drive loop.
 pub(super) struct ApplyQueue {
     batches: Sender<ApplyBatch>,
+    capacity_bytes: usize,
     shared: Arc<SharedApplier>,
 }
 
 impl ApplyQueue {
     pub(super) fn is_full(&self) -> bool {
-        self.shared.in_flight_bytes.load(Ordering::Relaxed) >= CAPACITY_BYTES
+        self.shared.in_flight_bytes.load(Ordering::Relaxed) >= self.capacity_bytes
     }
 
     /// Queues a batch for the apply thread.

@@ -15,16 +15,15 @@ use crate::cluster::consensus::queues::channel::{Receiver, Sender, bounded};
 use crate::cluster::consensus::queues::inbox::{DriveEvent, Events};
 use crate::cluster::consensus::replica::raft_logger::raft_logger;
 use crate::cluster::consensus::replica::{LogWrite, MAX_WRITES, Replica, ReplicaStart};
-use crate::cluster::consensus::settings::ConsensusSettings;
+use crate::cluster::consensus::settings::{ConsensusSettings, PrivateSettings};
 use crate::cluster::consensus::shared::SharedState;
 use crate::cluster::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
-use crate::cluster::turns::Turns;
 use crate::formats::wal::{
     LogHistory, Losses, MAX_KEPT_ENTRIES, Metadata, Wal, WalError, WalSettings,
 };
 use crate::state::machine::members::Identity;
 use crate::state::machine::{Conf, Effects, Machine, is_just_installed};
-use crate::state::storage::{Engine, FlushGate};
+use crate::state::storage::Engine;
 
 /// How consensus reaches the other members.
 pub struct Links {
@@ -101,14 +100,12 @@ pub(crate) fn open_log_checked(
     Ok(Arc::new(log))
 }
 
-/// Connects the parts of a member. Nothing runs yet. With the store's `flush_gate`, the member
-/// applies committed entries before its own sync.
+/// Connects the parts of a member. Nothing runs yet.
 pub(in crate::cluster::consensus) fn assemble(
     settings: &ConsensusSettings,
     config: raft::Config,
     parts: MemberParts,
-    flush_gate: Option<Arc<FlushGate>>,
-    turns: Option<Turns>,
+    private: PrivateSettings,
 ) -> Result<Assembled, ConsensusStartError> {
     let MemberParts {
         mut machine,
@@ -118,6 +115,7 @@ pub(in crate::cluster::consensus) fn assemble(
         on_effects,
         first_id,
     } = parts;
+    let queue_bytes = private.queue_bytes();
     let applied = machine.last_applied().index;
     let recovered = log::recovered(&log, applied);
     let term = recovered.hard_state.term;
@@ -129,7 +127,7 @@ pub(in crate::cluster::consensus) fn assemble(
         applied,
         &conf,
         queues,
-        turns,
+        private.turns,
     ));
     note_lease_entries(&shared, &log, applied)?;
     if machine.published().is_removed(settings.member_id) {
@@ -147,7 +145,8 @@ pub(in crate::cluster::consensus) fn assemble(
         advance_election: settings.initial_election_tick_advance,
         catch_up_entries: settings.catch_up_entries,
     })?;
-    if flush_gate.is_some() {
+    replica.limit_append_backlog(queue_bytes);
+    if private.flush_gate.is_some() {
         replica.enable_early_apply();
     }
     shared.serving_state.set(replica.serving_state());
@@ -159,7 +158,7 @@ pub(in crate::cluster::consensus) fn assemble(
     let log_writer = LogWriter::new(
         settings,
         log,
-        flush_gate.unwrap_or_default(),
+        private.flush_gate.unwrap_or_default(),
         shared.clone(),
     );
     let applier = Applier::new(
@@ -172,7 +171,7 @@ pub(in crate::cluster::consensus) fn assemble(
         shared.clone(),
     );
     let readers = applier.readers.clone();
-    let (apply, apply_loop) = apply_queue(applier);
+    let (apply, apply_loop) = apply_queue(applier, queue_bytes);
     let drive = Drive::new(DriveParts {
         replica,
         inbox: Inbox {

@@ -29,9 +29,8 @@ use super::error::ConsensusStartError;
 use super::proposer::Consensus;
 use super::queues::channel::Sender;
 use super::queues::inbox::{DriveEvent, Events};
-use super::settings::ConsensusSettings;
+use super::settings::{ConsensusSettings, PrivateSettings};
 use super::shared::SharedState;
-use crate::cluster::turns::Turns;
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::wal::Wal;
 use crate::state::machine::{Effects, Machine};
@@ -64,8 +63,7 @@ pub(crate) fn start_on(
     runtime: Option<DriveRuntime>,
     log: Arc<Wal>,
     settings: ConsensusSettings,
-    applies_before_sync: bool,
-    turns: Option<Turns>,
+    private: PrivateSettings,
     machine: Machine,
     engine: Arc<Engine>,
     events: Events,
@@ -84,8 +82,7 @@ pub(crate) fn start_on(
         // together.
         first_id: rand::random(),
     };
-    let flush_gate = applies_before_sync.then(|| engine.flush_gate().clone());
-    let assembled = assemble(&settings, config, parts, flush_gate, turns)?;
+    let assembled = assemble(&settings, config, parts, private)?;
     let consensus = assembled.consensus.clone();
     let threads = Threads {
         drive_inbox: assembled.drive_inbox.clone(),

@@ -6,7 +6,8 @@
 //! segments at once. That can delay a sync of the log by milliseconds. If it came some time after a
 //! burst of writes, it would delay the next client.
 //!
-//! A flush writes some tens of megabytes. It blocks neither the apply thread nor log writes.
+//! A flush writes some tens of megabytes. It does not block log writes. It blocks the apply
+//! thread if that needs RocksDB's mutex during one of its syncs, or if the memtables run out.
 
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;

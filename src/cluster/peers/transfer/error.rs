@@ -66,7 +66,8 @@ pub(super) enum ReceiveError {
     #[error("the sender ended the call before the snapshot was complete")]
     Short,
     #[error(
-        "no space left on the receiver's disk for the snapshot; make room, and delete any folder member/snap/set-aside*"
+        "no space left on the receiver's disk for the snapshot; make room, delete any folder member/snap/set-aside*, \
+         or compact the history; if the disk cannot hold two copies of the store, replace that member"
     )]
     NoSpace,
     #[error("cannot write the snapshot: {0}")]
@@ -96,7 +97,7 @@ impl ReceiveError {
         let text = self.to_string();
         match self {
             ReceiveError::Header(_) | ReceiveError::Name(_) => Status::invalid_argument(text),
-            ReceiveError::Busy | ReceiveError::NoSpace => Status::resource_exhausted(text),
+            ReceiveError::NoSpace => Status::resource_exhausted(text),
             ReceiveError::TakenOver | ReceiveError::Short | ReceiveError::Stalled => {
                 Status::aborted(text)
             }
@@ -104,7 +105,7 @@ impl ReceiveError {
             ReceiveError::Write(_) | ReceiveError::Format(_) | ReceiveError::Database(_) => {
                 Status::failed_precondition(text)
             }
-            ReceiveError::InboxFull => Status::unavailable(text),
+            ReceiveError::Busy | ReceiveError::InboxFull => Status::unavailable(text),
             ReceiveError::Call(status) => status.clone(),
         }
     }

@@ -12,6 +12,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::error::ReceiveError;
-use super::receiving::{PartialSnapshot, blocking};
+use super::receiving::{PartialSnapshot, ReceivedDir, blocking};
 use super::{STALL_LIMIT, TransferKey, database};
 use crate::cluster::consensus::PeerInbox;
 use crate::cluster::consensus::SnapshotInstaller;
@@ -37,7 +38,7 @@ use crate::metrics;
 use crate::proto::peer::snapshot_part::Part;
 use crate::proto::peer::snapshot_reply::Reply;
 use crate::proto::peer::{
-    SnapshotAccepted, SnapshotDone, SnapshotHeader, SnapshotPart, SnapshotReply,
+    SnapshotAccepted, SnapshotDone, SnapshotFile, SnapshotHeader, SnapshotPart, SnapshotReply,
 };
 use crate::state::machine::Machine;
 use crate::state::storage::data_dir::FORMAT_VERSION;
@@ -66,6 +67,8 @@ pub struct IncomingSnapshots {
     /// Transfers run on this runtime, so they do not slow the runtime that carries raft's messages.
     runtime: Handle,
     latest: Arc<Mutex<Option<AdmittedCall>>>,
+    /// The index of the last snapshot that did not fit the disk.
+    refused_index: Arc<AtomicU64>,
 }
 
 struct AdmittedCall {
@@ -90,7 +93,13 @@ impl IncomingSnapshots {
             inbox,
             runtime,
             latest: Arc::default(),
+            refused_index: Arc::default(),
         }
+    }
+
+    /// Whether the disk has had no room for a snapshot, and the member has not caught up since.
+    pub(crate) fn is_stranded(&self, applied_index: u64) -> bool {
+        applied_index < self.refused_index.load(Ordering::Relaxed)
     }
 
     async fn serve(&self, from: u64, mut parts: SnapshotParts, replies: ReplySender) {
@@ -119,16 +128,27 @@ impl IncomingSnapshots {
         let mut message = check(key, &header)?;
         let ended = self.admit(message.term)?;
         let _ending = ended.clone().drop_guard();
-        let bytes = header
-            .files
+        let written = self.write_files(header.files, parts, replies, &ended).await;
+        let dir = self.note_refusal(&message, written)?;
+        message.mut_snapshot().data = Bytes::from_owner(dir);
+        self.tell_raft(message).await
+    }
+
+    async fn write_files(
+        &self,
+        files: Vec<SnapshotFile>,
+        parts: &mut SnapshotParts,
+        replies: &ReplySender,
+        ended: &CancellationToken,
+    ) -> Result<ReceivedDir, ReceiveError> {
+        let bytes = files
             .iter()
             .map(|file| file.bytes)
             .fold(0, u64::saturating_add);
         let reserve = self.reserve.clone();
         let _room = blocking(move || Ok(reserve.claim_if_fitting(bytes))).await?;
         let parent = self.dir.clone();
-        let mut state =
-            blocking(move || Ok(PartialSnapshot::begin(&parent, header.files)?)).await?;
+        let mut state = blocking(move || Ok(PartialSnapshot::begin(&parent, files)?)).await?;
         // The channel cannot be full: this is the first reply.
         let _ = replies.try_send(Ok(reply(Reply::Accepted(SnapshotAccepted {}))));
         while !state.is_complete() {
@@ -142,9 +162,19 @@ impl IncomingSnapshots {
             };
             state = blocking(move || state.store(&chunk).map(|()| state)).await?;
         }
-        let dir = blocking(move || state.finish()).await?;
-        message.mut_snapshot().data = Bytes::from_owner(dir);
-        self.tell_raft(message).await
+        blocking(move || state.finish()).await
+    }
+
+    fn note_refusal<T>(
+        &self,
+        message: &Message,
+        outcome: Result<T, ReceiveError>,
+    ) -> Result<T, ReceiveError> {
+        if let Err(ReceiveError::NoSpace) = outcome {
+            let index = message.get_snapshot().get_metadata().index;
+            self.refused_index.store(index, Ordering::Relaxed);
+        }
+        outcome
     }
 
     async fn convert_database(
@@ -164,7 +194,8 @@ impl IncomingSnapshots {
             self.large_value_bytes,
         );
         let dir = ended.run_until_cancelled(receiving).await;
-        message.mut_snapshot().data = Bytes::from_owner(dir.ok_or(ReceiveError::TakenOver)??);
+        let dir = self.note_refusal(&message, dir.ok_or(ReceiveError::TakenOver)?)?;
+        message.mut_snapshot().data = Bytes::from_owner(dir);
         self.tell_raft(message).await
     }
 

@@ -77,9 +77,17 @@ impl OutgoingSnapshots {
         let checkpoint = self.checkpoints.find(message.get_snapshot());
         let checkpoint = checkpoint.ok_or(SendError::Gone)?;
         let sent = files::send(&**calls, message, key, checkpoint, &self.engine).await;
-        if matches!(&sent, Err(SendError::Call(status)) if status.code() == Code::DataLoss) {
-            self.checkpoints.discard();
-            self.engine.suspect();
+        if let Err(SendError::Call(status)) = &sent {
+            match status.code() {
+                Code::DataLoss => {
+                    self.checkpoints.discard();
+                    self.engine.suspect();
+                }
+                // The snapshot does not fit. Its files would keep a deletion from freeing space
+                // here, and the next snapshot from being smaller.
+                Code::ResourceExhausted => self.checkpoints.discard(),
+                _ => {}
+            }
         }
         sent
     }

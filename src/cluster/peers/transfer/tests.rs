@@ -384,7 +384,7 @@ async fn one_snapshot_is_received_at_a_time() {
     let receiver = Member::new(RECEIVER, Start::Joining);
     let call = |from, term, number| call(&receiver, from, header(from, term, number));
     assert_eq!(call(SENDER, 2, 1).await, Ok(()));
-    let busy = Err(Code::ResourceExhausted);
+    let busy = Err(Code::Unavailable);
     assert_eq!(call(SENDER, 2, 2).await, busy);
     assert_eq!(call(3, 2, 1).await, busy);
     assert_eq!(call(3, 3, 1).await, Ok(()), "a later term takes over");

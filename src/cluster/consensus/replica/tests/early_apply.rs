@@ -96,6 +96,22 @@ fn the_store_is_ahead_by_a_limited_number_of_bytes() {
     assert_eq!(group.at(1).answered().len(), 6);
 }
 
+#[test]
+fn a_stalled_follower_takes_a_limited_number_of_bytes_and_catches_up_later() {
+    const LIMIT_BYTES: usize = 1 << 20;
+    let quarter: &str = "x".repeat(LIMIT_BYTES / 4).leak();
+    let mut group = with_stalled_disk(3, 3);
+    group.at(3).replica.limit_append_backlog(LIMIT_BYTES);
+    for id in 0..20 {
+        group.at(1).propose(id, quarter);
+        group.tick_all(1);
+    }
+    assert!(group.at(3).replica.backlog.bytes() < 2 * LIMIT_BYTES);
+
+    group.tick_with_syncs(&[0, 0, 0], 5 * ELECTION_TICKS);
+    assert_eq!(group.at(3).texts().len(), 20);
+}
+
 /// An etcd leader sends nothing more once its window is full, not even its commit index.
 #[test]
 fn a_stalled_follower_that_gets_no_entries_sends_its_clients_away() {

@@ -65,6 +65,8 @@ struct Member {
     writes: VecDeque<LogWrite>,
     /// If true, writes become durable at once.
     is_disk_fast: bool,
+    /// If set, the replica is told that the machine has applied no more than this.
+    stuck_at: Option<u64>,
     /// If true, the machine accepts membership changes at once.
     is_conf_decided: bool,
     undecided: VecDeque<(u64, MemberChange)>,
@@ -145,6 +147,7 @@ fn member(id: u64, conf: &Conf) -> Member {
         reads: Vec::new(),
         writes: VecDeque::new(),
         is_disk_fast: true,
+        stuck_at: None,
         is_conf_decided: true,
         undecided: VecDeque::new(),
         deposed: Vec::new(),
@@ -340,7 +343,9 @@ impl Group {
 
     fn tick(&mut self, id: u64) {
         let member = self.at(id);
-        member.replica.tick(member.applied);
+        member
+            .replica
+            .tick(member.stuck_at.unwrap_or(member.applied));
         self.settle();
     }
 
@@ -1030,7 +1035,7 @@ fn members_that_hold_committed_entries_still_commit_confirm_and_vote() {
     }
     group.at(1).propose(7, "held");
     group.at(1).replica.read(vec![Name(8)]);
-    group.ticks(1, 3 * ELECTION_TICKS);
+    group.tick_all(3 * ELECTION_TICKS);
     assert!(group.at(1).replica.is_leader());
     assert_eq!(group.at(1).reads.len(), 1);
     assert_eq!(group.at(3).texts(), ["held"]);

@@ -1,4 +1,4 @@
-//! Leaders that are not part of a sound majority.
+//! Leaders that are not part of a sound majority, or that apply too slowly.
 
 use super::*;
 
@@ -85,4 +85,58 @@ fn after_resigning_in_vain_it_keeps_its_streams_and_helps_to_elect() {
     assert!(serving_state.is_unready() && !serving_state.is_cut_off);
     group.tick_with_syncs(&[0, 0, 0], 10 * ELECTION_TICKS);
     assert_eq!(group.at(2).texts(), ["x"]);
+}
+
+/// These members apply nothing more, and then a command commits.
+fn stall_machines(group: &mut Group, ids: &[u64]) {
+    for id in ids {
+        let member = group.at(*id);
+        member.stuck_at = Some(member.applied);
+    }
+    group.write(1);
+}
+
+#[test]
+fn a_leader_that_applies_nothing_hands_over_to_a_voter_that_keeps_up() {
+    for (voters, stalled, successor) in [(3, vec![1], 3), (5, vec![1, 5], 4)] {
+        let mut group = Group::led(voters);
+        stall_machines(&mut group, &stalled);
+        group.tick_all(3 * ELECTION_TICKS - 2);
+        assert!(group.at(1).replica.is_leader());
+        group.tick_all(30 * ELECTION_TICKS);
+        assert_eq!(group.leader_at(2), (successor, 3), "{voters} voters");
+    }
+}
+
+#[test]
+fn it_stays_unless_a_majority_keeps_up() {
+    let cases = [
+        (3, vec![1, 2, 3], vec![]),
+        (3, vec![1, 2], vec![]),
+        (3, vec![1], vec![3]),
+        (3, vec![2, 3], vec![]),
+        (5, vec![2], vec![4, 5]),
+    ];
+    for (voters, stalled, silent) in cases {
+        let mut group = Group::led(voters);
+        group.cut.clone_from(&silent);
+        stall_machines(&mut group, &stalled);
+        group.tick_all(30 * ELECTION_TICKS);
+        assert_eq!(group.leader_at(2), (1, 2), "{stalled:?} {silent:?}");
+    }
+}
+
+#[test]
+fn it_stays_if_it_finishes_a_long_command_later_than_the_others() {
+    let mut group = Group::led(3);
+    stall_machines(&mut group, &[1, 2, 3]);
+    group.tick_all(2 * ELECTION_TICKS);
+    group.at(2).stuck_at = None;
+    group.at(3).stuck_at = None;
+    group.tick_all(10 * ELECTION_TICKS);
+    assert_eq!(group.leader_at(2), (1, 2));
+
+    // The others have kept up ever since, so this is no longer the same trouble.
+    group.tick_all(2 * ELECTION_TICKS);
+    assert_eq!(group.leader_at(2), (3, 3));
 }

@@ -74,7 +74,7 @@ fn a_full_backlog_refuses_entries_and_catches_up_later() {
         group.tick_all(1);
     }
     let waiting = group.at(3).writes.iter().flat_map(|write| &write.entries);
-    assert_eq!(waiting.count(), 8);
+    assert_eq!(waiting.count(), 2);
     group.tick_all(3 * ELECTION_TICKS);
     assert_eq!(group.leader_at(3), (1, 2));
     group.tick_with_syncs(&[0, 0, 0], 3);
