@@ -40,7 +40,8 @@ groups:
         annotations:
           summary: "syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}: the cluster may have no member to spare"
       - alert: SteleWritesStopped
-        expr: min_over_time(stele_storage_writes_stopped[2m]) == 1
+        expr: avg_over_time(stele_storage_writes_stopped[2m]) > 0.5
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "the disk of {{ $labels.instance }} does not keep up with what is written"

@@ -419,7 +419,7 @@ metrics! {
         metric("stele_storage_running_flushes", "Running RocksDB flushes.");
     STELE_STORAGE_WRITES_STOPPED: IntGauge = metric(
         "stele_storage_writes_stopped",
-        "1 during a write stall, while RocksDB's compactions catch up.",
+        "1 while RocksDB stops or throttles writes, until its flushes and compactions have caught up.",
     );
     STELE_STORAGE_BACKGROUND_ERRORS: IntGauge = metric(
         "stele_storage_background_errors",

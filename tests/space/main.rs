@@ -26,7 +26,9 @@ mod memory;
 mod random;
 mod requests;
 mod runaway;
+mod shared_disk;
 mod simulated;
+mod stranded;
 #[path = "../support/mod.rs"]
 mod support;
 

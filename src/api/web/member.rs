@@ -30,7 +30,8 @@ pub trait MemberProbe: Send + Sync + 'static {
     /// The cluster version, such as `3.7.0`, or `None` until it is decided.
     fn cluster_version(&self) -> Option<String>;
 
-    /// Called before each scrape to update the sampled gauges: sizes, revisions and counts.
+    /// Called before each scrape to update the sampled gauges: sizes, revisions and counts. It
+    /// may block.
     fn refresh_metrics(&self);
 }
 

@@ -91,10 +91,11 @@ async fn members(_: GetOrHead, State(state): State<RouteState>) -> Response {
 
 /// Answers every method, as etcd does.
 async fn scrape(State(state): State<RouteState>) -> Response {
-    metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT.inc();
-    if let Some(member) = state.member() {
-        member.refresh_metrics();
+    // The task fails only at shutdown, and the gauges then keep their values.
+    if let Some(member) = state.member().cloned() {
+        let _ = tokio::task::spawn_blocking(move || member.refresh_metrics()).await;
     }
+    metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT.inc();
     let text = metrics::render();
     metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT.dec();
     metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::limit::{AnyError, StoreLimit};
@@ -76,11 +77,16 @@ async fn compact(limit: &StoreLimit, revision: i64) -> Result<(), AnyError> {
 pub(super) async fn rewrite(limit: Arc<StoreLimit>) -> Option<i64> {
     let store = &limit.store;
     let revision = store.compaction_finished_revision();
-    let rewrite = |store: &Store| store.rewrite_files(RewriteScope::Garbage);
-    let Err(error) = after_earlier_reads(store, rewrite).await else {
-        let store_bytes = store.total_bytes();
-        info!(revision, store_bytes, "cleaned up after a compaction");
-        return Some(revision);
+    let rewrite = |store: &Store| {
+        store.rewrite_files(RewriteScope::Garbage)?;
+        Ok(store.total_bytes())
+    };
+    let error = match after_earlier_reads(store, rewrite).await {
+        Ok(store_bytes) => {
+            info!(revision, store_bytes, "cleaned up after a compaction");
+            return Some(revision);
+        }
+        Err(error) => error,
     };
     warn!(%error, "failed to make room in the store");
     // Another attempt makes sense only with more room, or with less to rewrite.
@@ -118,8 +124,13 @@ pub(super) async fn after_earlier_reads<T: Send + 'static>(
 
 /// Waits until all reads that are running now have ended.
 async fn earlier_reads(store: &Store) {
-    let has_earlier_readers = store.engine().generation().earlier_readers();
-    while has_earlier_readers() {
+    let has_earlier_readers = Arc::new(store.engine().generation().earlier_readers());
+    loop {
+        let ask = has_earlier_readers.clone();
+        // The task fails only at shutdown.
+        if !spawn_blocking(move || ask()).await.unwrap_or(false) {
+            return;
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -62,7 +62,8 @@ impl StoreLimit {
     /// Whether deletions must be admitted. Usually they need not.
     pub fn watches_deletions(&self, has_range: bool) -> bool {
         self.is_nospace()
-            || has_range && self.store.max_deletion_bytes() > self.deletion_room_bytes()
+            || has_range
+                && self.store.deletion_bytes_of_all(self.file_bytes()) > self.deletion_room_bytes()
     }
 
     /// Reserves a deletion's disk space, or refuses the deletion.

@@ -1,12 +1,13 @@
 //! Decides from the reserve alone whether a member is full. It uses no I/O and no clock.
 //!
 //! ```text
-//!  left of the reserve   0 ─────────── half ─────────── whole ──>
-//!  while it shrinks           Full       │     Short      │  Roomy
-//!  after it was full          Full       │     Full       │  Roomy
+//!  left of the reserve   0 ─────────── half ───── 3/4 ───── whole ──>
+//!  while it shrinks           Full       │  Short  │  Short  │  Roomy
+//!  after it was full          Full       │  Full   │  Short  │  Roomy
 //! ```
 //!
 //! A full member frees its raft log, because the regular trim needs writes, which an alarm refuses.
+//! It cannot free the log's last segment, so its reserve may never be whole again.
 
 /// Each flush makes new files. So after its first, a full member flushes only for this much: half a
 /// segment of the log.
@@ -59,15 +60,11 @@ impl DiskGauge {
 
     /// Takes the readings of all of the member's disks. The worst one sets the level.
     pub(crate) fn decide(&mut self, disks: &[ReserveReading], unflushed: Unflushed) -> LogAction {
-        self.level = match disks
-            .iter()
-            .map(ReserveReading::level)
-            .max()
-            .unwrap_or_default()
-        {
-            DiskLevel::Short if self.level == DiskLevel::Full => DiskLevel::Full,
-            level => level,
-        };
+        let has_recovered = disks.iter().all(ReserveReading::is_mostly_left);
+        if self.level != DiskLevel::Full || has_recovered {
+            let levels = disks.iter().map(ReserveReading::level);
+            self.level = levels.max().unwrap_or_default();
+        }
         if self.level != DiskLevel::Full {
             self.has_flushed = false;
             return LogAction::Keep;
@@ -83,6 +80,10 @@ impl DiskGauge {
 }
 
 impl ReserveReading {
+    fn is_mostly_left(&self) -> bool {
+        self.left_bytes >= self.whole_bytes / 4 * 3
+    }
+
     pub(super) fn level(&self) -> DiskLevel {
         if self.left_bytes >= self.whole_bytes {
             DiskLevel::Roomy
@@ -90,6 +91,38 @@ impl ReserveReading {
             DiskLevel::Short
         } else {
             DiskLevel::Full
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_full_from_below_half_of_its_reserve_until_three_quarters() {
+        use DiskLevel::{Full, Roomy, Short};
+        let mut gauge = DiskGauge::default();
+        for (left_bytes, level) in [
+            (128, Roomy),
+            (64, Short),
+            (63, Full),
+            (95, Full),
+            (96, Short),
+            (64, Short),
+            (0, Full),
+            (128, Roomy),
+        ] {
+            let reading = ReserveReading {
+                left_bytes,
+                whole_bytes: 128,
+            };
+            let unflushed = Unflushed {
+                bytes: 0,
+                fits: true,
+            };
+            gauge.decide(&[reading], unflushed);
+            assert_eq!(gauge.level(), level, "{left_bytes} left");
         }
     }
 }

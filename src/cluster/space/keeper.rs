@@ -153,7 +153,7 @@ impl SpaceKeeper {
                 }
                 Some(ended) = self.rewriting.join_next() => {
                     if let Some(revision) = ended.expect("a rewrite does not panic") {
-                        self.rewritten = (revision, limit.store.total_bytes(), measured.exact_bytes);
+                        self.rewritten = (revision, limit.file_bytes(), measured.exact_bytes);
                     }
                 }
                 () = limit.consensus.stopped() => return,
@@ -269,7 +269,7 @@ impl SpaceKeeper {
         let (store, alarm) = (&limit.store, limit.own_alarm().await);
         let exact = limit.measure_exactly().await;
         let (exact_bytes, history_bytes) = self.logged(exact).unwrap_or((u64::MAX, 0));
-        let (file_bytes, compacted) = (store.total_bytes(), store.compacted_revision());
+        let (file_bytes, compacted) = (limit.file_bytes(), store.compacted_revision());
         let given_up = store.revision().min(*limit.given_up.borrow());
         let (reclaimed, files_then, exact_then) = self.rewritten;
         let is_removed = store.compaction_finished_revision() >= compacted;
@@ -312,9 +312,7 @@ impl SpaceKeeper {
     }
 
     fn warn_of_small_disk(&mut self, disk: &DiskSpace) {
-        let room_bytes = disk
-            .free_bytes
-            .saturating_add(self.limit.store.total_bytes());
+        let room_bytes = disk.free_bytes.saturating_add(self.limit.file_bytes());
         let is_small = |quota_bytes| room_bytes / 2 < quota_bytes;
         if self.limit.quota_bytes.is_some_and(is_small) && !replace(&mut self.has_warned, true) {
             let advice = "enlarge the disk, or lower --quota-backend-bytes";
@@ -327,15 +325,20 @@ impl SpaceKeeper {
             return None;
         };
         let disks = self.disks.clone();
-        let measured = spawn_blocking(move || disks.room_bytes()).await;
-        let room_bytes = self.logged(measured.expect("measuring does not panic"))?;
+        let store = self.limit.store.clone();
+        let measure = move || {
+            // The events of the compacted revision must not count. Only a later revision frees
+            // them, and the alarm would prevent that revision.
+            let used_bytes = store.engine().live_bytes(compacted_revision + 1);
+            disks.room_bytes().map(|room| (used_bytes, room))
+        };
+        let measured = spawn_blocking(measure).await;
+        let (used_bytes, room_bytes) = self.logged(measured.expect("measuring does not panic"))?;
 
         // Just after a file is deleted, its bytes may count neither as a file nor as free space.
         let room_bytes = replace(&mut self.room_bytes, room_bytes).max(room_bytes);
         Some(Fill {
-            // The events of the compacted revision must not count. Only a later revision frees
-            // them, and the alarm would prevent that revision.
-            used_bytes: self.limit.store.engine().live_bytes(compacted_revision + 1),
+            used_bytes,
             limit_bytes: room_bytes.saturating_sub(reserve_bytes),
         })
     }

@@ -126,6 +126,8 @@ impl StoreLimit {
         consensus: Consensus,
         published: Arc<Published>,
     ) -> Arc<StoreLimit> {
+        // The first measurement, for `file_bytes`. The keeper makes the later ones.
+        store.total_bytes();
         let reserve = store.engine().reserve().clone();
         Arc::new(StoreLimit {
             quota_bytes,
@@ -175,7 +177,7 @@ impl StoreLimit {
     /// Whether the store has room for `cost_bytes`. Raises no alarm.
     pub async fn has_room(&self, cost_bytes: u64) -> bool {
         let quota_bytes = self.quota_bytes.unwrap_or(u64::MAX);
-        let file_bytes = self.store.total_bytes().saturating_add(cost_bytes);
+        let file_bytes = self.file_bytes().saturating_add(cost_bytes);
         let is_exactly_below = || {
             let written_bytes = self.store.engine().written_bytes();
             let bound = written_bytes.saturating_add_signed(self.exact_offset_bytes.load(Relaxed));
@@ -187,6 +189,11 @@ impl StoreLimit {
         cost_bytes == 0
             || file_bytes < ceiling_bytes
                 && (file_bytes < quota_bytes || is_exactly_below() || Box::pin(measure()).await)
+    }
+
+    /// The size of the store at its last measurement, plus the writes since then.
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.store.engine().last_total_bytes()
     }
 
     /// How full the store was at the last measurement, which is at most a second old.
@@ -344,7 +351,7 @@ impl StoreLimit {
         }
         claim.set(true);
         claim.refused_bytes = refused_bytes;
-        let store_bytes = self.store.total_bytes();
+        let store_bytes = self.file_bytes();
         let cause = match store_bytes + refused_bytes < self.outlook.load().file_ceiling_bytes {
             true => "has reached its quota",
             false => "has no more room on its disk",

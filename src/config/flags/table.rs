@@ -395,7 +395,7 @@ flags! {
         STELE_CLIENT_CERT_ALLOWED_CN: Vec<String> = flag("stele-client-cert-allowed-cn", "")
             .file("client-transport-security/allowed-cn");
         /// Apply an entry once a majority has synced it, without waiting for this member's own
-        /// disk. Clients then do not feel one slow disk.
+        /// disk. Clients then rarely wait for one slow disk.
         STELE_APPLY_BEFORE_SYNC: bool = flag("stele-apply-before-sync", "true");
         /// Send progress to watchers with progress_notify before they ask: while their stream
         /// keeps requesting progress, after a compaction, and at a stop. Kubernetes' consistent

@@ -108,7 +108,7 @@ fn report(member: &MemberData, space: SpaceReport) -> MemberReport {
         members: member.members(),
         is_damaged: is_unsound(member),
         applied_index: status.applied_index,
-        state_bytes: member.engine.total_bytes(),
+        state_bytes: member.engine.last_total_bytes(),
         space: Some(space),
         is_leaving: member.is_leaving.load(SeqCst),
     }

@@ -204,7 +204,12 @@ impl Store {
 
     /// An upper bound on [`DeletionSize::written_bytes`] for any range. Reads nothing.
     pub fn max_deletion_bytes(&self) -> u64 {
-        self.total_bytes() + self.keys_total() as u64 * DELETION_OVERHEAD_BYTES
+        self.deletion_bytes_of_all(self.total_bytes())
+    }
+
+    /// [`Store::max_deletion_bytes`] for a caller that knows the store's size.
+    pub(crate) fn deletion_bytes_of_all(&self, total_bytes: u64) -> u64 {
+        total_bytes + self.keys_total() as u64 * DELETION_OVERHEAD_BYTES
     }
 
     /// The most that the deletion of so many keys of usual length would write, whichever they are.

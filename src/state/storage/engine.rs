@@ -191,9 +191,15 @@ impl Engine {
         self.present().has_droppable_files()
     }
 
-    /// The size of the state, including every batch written so far. Cheap enough for every request.
+    /// The size of the state, including every batch written so far. It is measured again at most
+    /// twice a second, which may wait for a flush's sync.
     pub fn total_bytes(&self) -> u64 {
         self.sizes.total_bytes(|| self.generation())
+    }
+
+    /// The last result of [`Engine::total_bytes`], plus the batches since then. It never waits.
+    pub(crate) fn last_total_bytes(&self) -> u64 {
+        self.sizes.last_total_bytes()
     }
 
     /// The size of all batches since the engine was opened. It never decreases.

@@ -3,6 +3,9 @@
 //! The size includes data in live files and memtables. It excludes replaced files that a reader
 //! still holds. It also excludes memory that RocksDB has reserved but not filled. Counting that
 //! memory would make an empty store larger than a megabyte.
+//!
+//! RocksDB reports a property under its mutex, which each flush holds during one sync. So only
+//! threads that may wait for the disk should measure.
 
 use std::ffi::CStr;
 use std::sync::Arc;
@@ -20,6 +23,7 @@ const LIVE_BLOB_FILE_SIZE: &CStr = c"rocksdb.live-blob-file-size";
 const BLOB_FILES: &CStr = c"rocksdb.num-blob-files";
 const BLOB_GARBAGE_SIZE: &CStr = c"rocksdb.live-blob-file-garbage-size";
 const WRITE_STOPPED: &CStr = c"rocksdb.is-write-stopped";
+const DELAYED_WRITE_RATE: &CStr = c"rocksdb.actual-delayed-write-rate";
 const OLDEST_SNAPSHOT: &CStr = c"rocksdb.oldest-snapshot-sequence";
 
 /// RocksDB's own statistics.
@@ -34,7 +38,7 @@ pub struct EngineStats {
     pub compaction_backlog_bytes: u64,
     pub running_compactions: u64,
     pub running_flushes: u64,
-    /// 1 while writes wait for compactions.
+    /// 1 while RocksDB stops or throttles writes, because flushes or compactions lag.
     pub stopped_writes: u64,
     pub background_errors: u64,
     /// Number of RocksDB snapshots that readers hold.
@@ -59,7 +63,7 @@ impl Generation {
             compaction_backlog_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
             running_compactions: self.running_compactions(),
             running_flushes: database(properties::NUM_RUNNING_FLUSHES),
-            stopped_writes: database(WRITE_STOPPED),
+            stopped_writes: database(WRITE_STOPPED).max(database(DELAYED_WRITE_RATE).min(1)),
             background_errors: self.background_errors(),
             snapshots: database(properties::NUM_SNAPSHOTS),
         }
@@ -205,6 +209,10 @@ impl Sizes {
             let total = generation.file_bytes() + self.memtable_bytes(&generation);
             self.total.store(total, Ordering::Relaxed);
         }
+        self.last_total_bytes()
+    }
+
+    pub(super) fn last_total_bytes(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 

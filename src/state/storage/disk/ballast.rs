@@ -7,15 +7,21 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::thread;
 
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, retry_on_intr};
 
+use crate::limits::threads;
+
 /// etcd and its tools ignore a name that ends in `.tmp`.
 pub(in crate::state::storage) const FOLDER: &str = "reserve.tmp";
 
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
+
+/// A whole reserve then takes as long as 16 allocations, each of which may wait for a network disk.
+const GROWING_THREADS: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct Ballast {
@@ -57,10 +63,38 @@ impl Ballast {
 
     /// Adds a piece. Fails with `Unsupported` if the file system cannot allocate ahead.
     pub(super) fn grow(&self) -> io::Result<()> {
+        self.create_folder()?;
+        self.add_piece(self.unused_paths(1).remove(0))
+    }
+
+    /// Adds the pieces that are missing from `target_bytes`, as far as that works. The caller must add
+    /// the rest with [`Ballast::grow`], which reports why it has not.
+    pub(super) fn grow_in_parallel(&self, target_bytes: u64) {
+        let missing = (target_bytes.saturating_sub(self.bytes()) / PIECE_BYTES) as usize;
+        if missing < GROWING_THREADS || self.create_folder().is_err() {
+            return;
+        }
+
+        let paths = self.unused_paths(missing);
+        let share = missing.div_ceil(threads::optional(GROWING_THREADS));
+        thread::scope(|scope| {
+            for paths in paths.chunks(share) {
+                let add = || paths.iter().try_for_each(|it| self.add_piece(it.clone()));
+                if thread::Builder::new().spawn_scoped(scope, add).is_err() {
+                    break;
+                }
+            }
+        });
+    }
+
+    fn create_folder(&self) -> io::Result<()> {
         if !self.folder.try_exists()? {
             fs::create_dir(&self.folder)?;
         }
-        let path = self.unused_path();
+        Ok(())
+    }
+
+    fn add_piece(&self, path: PathBuf) -> io::Result<()> {
         let mut options = File::options();
         options.create(true).truncate(false).write(true).mode(0o600);
         let file = options.open(&path)?;
@@ -91,13 +125,12 @@ impl Ballast {
         Ok(true)
     }
 
-    fn unused_path(&self) -> PathBuf {
+    fn unused_paths(&self, count: usize) -> Vec<PathBuf> {
         let pieces = self.pieces.lock();
-        let numbers = (0..=pieces.len()).rev();
-        let mut paths = numbers.map(|number| self.folder.join(number.to_string()));
-        paths
-            .find(|path| !pieces.contains(path))
-            .expect("there are more numbers than pieces")
+        let numbers = (0..pieces.len() + count).rev();
+        let paths = numbers.map(|number| self.folder.join(number.to_string()));
+        let unused = paths.filter(|path| !pieces.contains(path));
+        unused.take(count).collect()
     }
 }
 
@@ -149,5 +182,10 @@ mod tests {
         assert_eq!(shrunk, [true, true, true, true, false]);
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
         assert!(!has_space(&backup.metadata().unwrap()));
+
+        ballast.grow().unwrap();
+        ballast.grow_in_parallel(20 * PIECE_BYTES);
+        assert_eq!(ballast.bytes(), 20 * PIECE_BYTES);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 20);
     }
 }

@@ -11,6 +11,7 @@
 
 mod ballast;
 pub(super) mod failure;
+mod recent_space;
 mod reserve;
 mod volume;
 

@@ -1,8 +1,9 @@
 //! A member's reserve on one volume: when its ballast is given back, and when it is refilled.
 //!
 //! Ballast is given back just before a write that would fail without it, because another program
-//! may take any free space. Where an allocation and `statfs` disagree, the allocation is right. All
-//! calls block.
+//! may take any free space. That program may be another member, so on a nearly full volume **a flush
+//! counts only on its own ballast, and a refill only on space that has been free for a while.** Where
+//! an allocation and `statfs` disagree, the allocation is right. All calls block.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use tracing::{info, warn};
 
 use super::ballast::{Ballast, PIECE_BYTES, allocate};
 use super::failure::FailureKind;
+use super::recent_space::RecentSpace;
 use super::volume::{delete_and_wait, free_bytes, update_free_bytes};
 
 /// A flush writes a table for each of five columns, and a start about as many files. The log and
@@ -40,6 +42,7 @@ pub(crate) struct SpaceReserve {
     dir: PathBuf,
     ballast: Option<Ballast>,
     pub(super) accounts: Mutex<SpaceAccounts>,
+    recent: Mutex<RecentSpace>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -84,6 +87,7 @@ impl SpaceReserve {
             dir: dir.to_owned(),
             ballast: Some(Ballast::open(dir)?),
             accounts: Mutex::default(),
+            recent: Mutex::default(),
         })
     }
 
@@ -121,7 +125,8 @@ impl SpaceReserve {
         }
     }
 
-    /// Grows the ballast towards `target_bytes`, but leaves `pending_bytes` free. A target of 0 deletes it.
+    /// Grows the ballast towards `target_bytes`, but leaves `pending_bytes` and recently freed space
+    /// free. A target of 0 deletes it.
     pub(crate) fn refill(&self, target_bytes: u64, pending_bytes: u64) -> io::Result<()> {
         self.accounts.lock().target_bytes = target_bytes;
         let Some(ballast) = &self.ballast else {
@@ -136,6 +141,17 @@ impl SpaceReserve {
             update_free_bytes(&self.dir)?;
         }
 
+        let reported_bytes = free_bytes(&self.dir);
+        let usable_bytes = reported_bytes.saturating_add(ballast.bytes());
+        let recent_bytes = self.recent.lock().record(usable_bytes, Instant::now());
+        let pending_bytes = pending_bytes.saturating_add(recent_bytes);
+
+        let accounts = *self.accounts.lock();
+        let is_roomy = reported_bytes.saturating_sub(pending_bytes) >= 2 * target_bytes;
+        let is_trusted = accounts.statfs == StatfsCheck::Agrees && !accounts.is_unsupported;
+        if is_roomy && is_trusted && accounts.claimed_bytes == 0 {
+            ballast.grow_in_parallel(target_bytes);
+        }
         while ballast.bytes() + PIECE_BYTES <= target_bytes {
             if !self.try_piece(ballast, pending_bytes)? {
                 return Ok(());
@@ -158,7 +174,7 @@ impl SpaceReserve {
             return Ok(false);
         }
         let reported_bytes = free_bytes(&self.dir);
-        if (PIECE_BYTES..pending_bytes).contains(&reported_bytes) {
+        if reported_bytes >= PIECE_BYTES && reported_bytes - PIECE_BYTES < pending_bytes {
             self.set_statfs_check(StatfsCheck::Agrees);
             return Ok(false);
         }
@@ -234,13 +250,24 @@ impl SpaceReserve {
     /// Makes room for a write of RocksDB, which cannot be repeated. The write should be tried even if
     /// the ballast is too small, because `bytes` is an upper bound.
     pub(crate) fn claim(self: &Arc<Self>, bytes: u64) -> SpaceClaim {
+        self.claim_beside(bytes, 0)
+    }
+
+    /// Like [`SpaceReserve::claim`]. The members of a cluster flush at about the same time, so this
+    /// leaves the free space that two others on this volume might need.
+    pub(crate) fn claim_for_flush(self: &Arc<Self>, bytes: u64) -> SpaceClaim {
+        self.claim_beside(bytes, 2 * bytes)
+    }
+
+    /// Does not count on `others_bytes` of the free space.
+    fn claim_beside(self: &Arc<Self>, bytes: u64, others_bytes: u64) -> SpaceClaim {
         let bytes = bytes.max(1);
         let mut accounts = self.accounts.lock();
         let claimed_before = accounts.claimed_bytes;
         accounts.claimed_bytes += bytes;
         drop(accounts);
 
-        match self.prepare_write(bytes, claimed_before) {
+        match self.prepare_write(bytes, claimed_before + others_bytes) {
             // The write itself reports a folder that was deleted.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => warn!(%error, bytes, "cannot make room on the disk from the reserve"),

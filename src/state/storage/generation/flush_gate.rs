@@ -155,6 +155,38 @@ mod tests {
     }
 
     #[test]
+    fn a_flush_leaves_out_the_memtables_that_were_closed_while_it_waited() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = ahead_of_its_log(dir.path());
+        let gate = engine.flush_gate();
+
+        thread::scope(|scope| {
+            let first = scope.spawn(|| engine.flush());
+            while !gate.changed.notify_one() {
+                thread::sleep(Duration::from_millis(1));
+            }
+
+            gate.require(8);
+            put(&engine, Column::Meta, b"later", b"x");
+            let second = scope.spawn(|| engine.flush());
+            while engine.generation().memtable_rows(Column::Meta).0 > 0 {
+                thread::sleep(Duration::from_millis(1));
+            }
+
+            gate.set_durable(7);
+            let outcome = first.join().unwrap();
+            gate.end_log();
+            assert_eq!(outcome, Ok(()));
+            second.join().unwrap().unwrap_err();
+        });
+        drop(engine);
+
+        let reopened = Engine::open(dir.path(), &Settings::default()).unwrap();
+        assert!(reopened.get(Column::Meta, b"early").unwrap().is_some());
+        assert_eq!(reopened.get(Column::Meta, b"later").unwrap(), None);
+    }
+
+    #[test]
     fn a_store_that_is_not_ahead_is_flushed_after_its_log_has_ended() {
         let dir = tempfile::tempdir().unwrap();
         let engine = ahead_of_its_log(dir.path());

@@ -54,8 +54,9 @@ pub(super) fn add_to(options: &mut Options, memory: &Memory) {
     }
 }
 
-/// Runs on the flush's thread, before it writes, and without RocksDB's lock. An atomic flush has
-/// chosen its memtables by now, so later writes are not part of it.
+/// Runs on the flush's thread, before it writes, and without RocksDB's lock. An atomic flush picks
+/// its memtables only afterwards. But its request has already fixed the newest one that it may pick,
+/// so later writes are not part of it. A test in `flush_gate` checks that.
 unsafe extern "C" fn on_flush_begin(
     listener: *mut c_void,
     db: *mut ffi::rocksdb_t,
@@ -72,7 +73,7 @@ unsafe extern "C" fn on_flush_begin(
     }
 
     if listener.gate.wait() {
-        let claim = listener.reserve.claim((listener.flush_bytes)());
+        let claim = listener.reserve.claim_for_flush((listener.flush_bytes)());
         *running = Some((job, claim));
     } else {
         // A listener cannot return an error. But a database that is shutting down adds no flush to

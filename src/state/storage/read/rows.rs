@@ -40,7 +40,8 @@ pub(crate) struct Rows<'a> {
 type Landing<'a> = Result<Option<DBRawIterator<'a>>, StorageError>;
 
 struct Jumps<'a> {
-    snapshot: HeldSnapshot<'a>,
+    /// `None` until the first jump, if nothing is written meanwhile.
+    snapshot: Option<HeldSnapshot<'a>>,
     /// The lowest key at which the last move could end.
     from: Vec<u8>,
     end: Edge,
@@ -85,8 +86,23 @@ impl<'a> Rows<'a> {
         end: Option<Vec<u8>>,
     ) -> Rows<'a> {
         let latest = || HeldSnapshot::Owned(generation.db.snapshot());
+        let snapshot = snapshot.map_or_else(latest, HeldSnapshot::Borrowed);
+        Rows::jumping_in(generation, Some(snapshot), end)
+    }
+
+    /// Like [`Rows::jumping`], for the thread that writes `Current`, while it writes nothing. It
+    /// usually needs no snapshot, which would take RocksDB's mutex.
+    pub(crate) fn between_writes(generation: &'a Generation, end: Option<Vec<u8>>) -> Rows<'a> {
+        Rows::jumping_in(generation, None, end)
+    }
+
+    fn jumping_in(
+        generation: &'a Generation,
+        snapshot: Option<HeldSnapshot<'a>>,
+        end: Option<Vec<u8>>,
+    ) -> Rows<'a> {
         let jumps = Jumps {
-            snapshot: snapshot.map_or_else(latest, HeldSnapshot::Borrowed),
+            snapshot,
             from: Vec::new(),
             end: end.map_or(Edge::End, Edge::Key),
             read_rows: 0,
@@ -166,10 +182,12 @@ impl Drop for Rows<'_> {
 impl<'a> Jumps<'a> {
     /// Searches the ranges between the known gaps for the next row.
     #[cold]
-    fn jump(&self, generation: &'a Generation) -> Landing<'a> {
+    fn jump(&mut self, generation: &'a Generation) -> Landing<'a> {
         let (db, gaps) = (&generation.db, &generation.gaps);
         let handle = generation.handle(Column::Current);
-        let sequence = self.snapshot.get().sequence_number();
+        let latest = || HeldSnapshot::Owned(db.snapshot());
+        let snapshot = self.snapshot.get_or_insert_with(latest);
+        let sequence = snapshot.get().sequence_number();
         let from = Edge::Key(self.from.clone());
         let mut at = from.clone();
         let (to, landed) = loop {
@@ -190,7 +208,7 @@ impl<'a> Jumps<'a> {
     }
 
     fn options_until(&self, end: &Edge) -> ReadOptions {
-        let mut options = read_options(Some(self.snapshot.get()));
+        let mut options = read_options(self.snapshot.as_ref().map(HeldSnapshot::get));
         if let Edge::Key(end) = end {
             options.set_iterate_upper_bound(end.clone());
         }

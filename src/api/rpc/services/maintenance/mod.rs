@@ -12,7 +12,7 @@ use tonic::Result;
 use crate::api::rpc::access::{Authorizer, Call, Right};
 use crate::api::rpc::grpc::Streaming;
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::responses::spawn_thread;
+use crate::api::rpc::responses::{run_blocking, spawn_thread};
 use crate::api::rpc::timing::RequestKind;
 use crate::api::rpc::{SERVER_VERSION, STORAGE_VERSION, quota, status};
 use crate::cluster::consensus::Consensus;
@@ -60,6 +60,10 @@ impl MaintenanceService {
     }
 
     pub(crate) async fn status(&self, _: Call<StatusRequest>) -> Result<StatusResponse> {
+        let store = self.store.clone();
+        let measure = move || Ok((store.total_bytes(), store.live_bytes()));
+        let (total_bytes, live_bytes) = run_blocking(measure).await?;
+
         let consensus = self.consensus.status();
         let mut errors = errors(consensus.leader, &self.published.alarms());
         let damage = self.consensus.damage();
@@ -67,13 +71,13 @@ impl MaintenanceService {
         Ok(StatusResponse {
             header: self.header.current(),
             version: SERVER_VERSION.to_owned(),
-            db_size: saturating(self.store.total_bytes()),
+            db_size: saturating(total_bytes),
             leader: consensus.leader,
             raft_index: consensus.committed_index,
             raft_term: consensus.term,
             raft_applied_index: consensus.applied_index,
             errors,
-            db_size_in_use: saturating(self.store.live_bytes()),
+            db_size_in_use: saturating(live_bytes),
             is_learner: consensus.is_learner,
             storage_version: STORAGE_VERSION.to_owned(),
             db_size_quota: quota::shown(self.limit.quota_bytes),

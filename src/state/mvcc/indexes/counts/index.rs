@@ -173,11 +173,8 @@ impl CountIndex {
         // Split into equal parts, so that the last block is not too small.
         let keys = expected.keys.unsigned_abs();
         let block_len = keys.div_ceil(keys.div_ceil(TARGET_BLOCK_KEYS.unsigned_abs())) as i64;
-        let bounds = Bounds {
-            end: end.map(|fence| fence.to_vec()),
-            is_bulk: false,
-        };
-        let blocks = count_blocks(generation.rows(Column::Current, bounds), start, block_len)?;
+        let rows = Rows::between_writes(generation, end.map(|fence| fence.to_vec()));
+        let blocks = count_blocks(rows, start, block_len)?;
         let counted: Size = blocks.iter().map(|(_, size)| *size).sum();
         if counted != expected {
             let problem = format!("the block has {counted:?}, but the index has {expected:?}");
