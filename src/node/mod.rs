@@ -22,6 +22,7 @@ mod divergence;
 mod listeners;
 mod live_copy;
 mod opening;
+mod planted;
 pub(crate) mod priority;
 mod probe;
 mod repair;

@@ -83,7 +83,13 @@ pub(super) async fn at_start(
             Err(ProposeError::Stopped) => return Err(ProposeError::Stopped),
             Err(error) if Instant::now() < warns_from => debug!(%error, "will retry to publish"),
             Err(error) => {
-                warn!(%error, "cannot publish this member to the cluster yet; will retry");
+                warn!(
+                    %error,
+                    advice = "start a majority of the members; if this member has logged a cluster ID mismatch, \
+                              it has created a cluster of its own: stop it, move its data directory away, \
+                              and start it with --initial-cluster-state auto, or add it as a new member",
+                    "cannot publish this member to the cluster yet; will retry"
+                );
             }
         }
         tokio::time::sleep(PUBLISH_RETRY).await;

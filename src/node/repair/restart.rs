@@ -79,6 +79,12 @@ impl Node {
         let can_flush_again =
             self.engine.has_failed_for_space() && self.engine.reserve().ballast_bytes() > 0;
         if !self.data_dir.is_in_place() {
+            error!(
+                data_dir = %self.data_dir.path().display(),
+                advice = "if a volume was mounted over it, read \"A late volume\" in docs/operate/repair.md; \
+                          to finish a repair, unmount the volume and start again",
+                "the data directory was moved or replaced, so this member exits instead of restarting"
+            );
             return None;
         }
         if can_flush_again {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::consensus::GroupStatus;
 use crate::cluster::peers::requests::SpaceReport;
 use crate::cluster::space::MajorityRoom;
+use crate::node::planted::is_planted;
 
 /// A handover that fails holds up writes for an election timeout, so it is not repeated at once.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
@@ -15,7 +16,8 @@ const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
 /// The alarm is cleared after a majority has had room for this long. Members that lag have written by then.
 const CLEAR_DELAY: Duration = Duration::from_secs(2);
 
-/// Another voter, and its last report. etcd and earlier releases give none.
+/// Another voter, and its report if it has answered. etcd and earlier releases give none.
+#[derive(Clone)]
 pub(in crate::node) struct Voter {
     pub(in crate::node) id: u64,
     pub(in crate::node) report: Option<SpaceReport>,
@@ -35,6 +37,21 @@ pub(in crate::node) struct FullDiskRules {
     /// Since when a majority has had room without a break.
     room_since: Option<Instant>,
     handover_failed_at: Option<Instant>,
+    /// The voters of the last decision.
+    earlier: Vec<Voter>,
+}
+
+/// What a member reports, given the report of its `disk`. A member that cannot catch up, because a
+/// snapshot does not fit, writes nothing. So it has no room, however much of its reserve is left.
+pub(in crate::node) fn report_of(disk: SpaceReport, is_stranded: bool) -> SpaceReport {
+    if !is_stranded || is_planted!(StrandedHasRoom) {
+        return disk;
+    }
+    SpaceReport {
+        is_full: true,
+        deletion_room_bytes: 0,
+        ..disk
+    }
 }
 
 impl FullDiskRules {
@@ -42,9 +59,11 @@ impl FullDiskRules {
         &mut self,
         own: &SpaceReport,
         status: GroupStatus,
-        voters: &[Voter],
+        mut voters: Vec<Voter>,
         now: Instant,
     ) -> FullDiskActions {
+        self.keep_reports(own, &mut voters);
+        let voters = &voters;
         let space = evaluate(own, voters);
         self.room_since = match space.has_room {
             Some(true) => self.room_since.or(Some(now)),
@@ -83,6 +102,20 @@ impl FullDiskRules {
 
     pub(in crate::node) fn handover_failed(&mut self, now: Instant) {
         self.handover_failed_at = Some(now);
+    }
+
+    /// A connected voter that has not answered in time keeps its earlier report. Otherwise a full
+    /// voter would count as having room whenever it is slow.
+    fn keep_reports(&mut self, own: &SpaceReport, voters: &mut [Voter]) {
+        for voter in &mut *voters {
+            if voter.report.is_none()
+                && own.connected.contains(&voter.id)
+                && let Some(earlier) = self.earlier.iter().find(|it| it.id == voter.id)
+            {
+                voter.report.clone_from(&earlier.report);
+            }
+        }
+        self.earlier = voters.to_vec();
     }
 }
 
@@ -180,6 +213,19 @@ mod tests {
         let others: Vec<_> = others.map(|(id, report)| Voter { id, report }).collect();
         let space = evaluate(reports[0].as_ref().unwrap(), &others);
         space.has_room.zip(Some(space.deletion_room_bytes))
+    }
+
+    #[test]
+    fn a_full_voter_that_is_slow_to_answer_stays_full() {
+        let mut rules = FullDiskRules::default();
+        let own = report(FULL, &[1, 2]).unwrap();
+        for report_of_first in [report(FULL, &[0, 2]), None, None] {
+            let reports = [report_of_first, report(ROOMY, &[0, 1])];
+            let voters = (1..).zip(reports).map(|(id, report)| Voter { id, report });
+            let status = GroupStatus::default();
+            let actions = rules.decide(&own, status, voters.collect(), Instant::now());
+            assert_eq!(actions.alarm, Some(true));
+        }
     }
 
     #[test]

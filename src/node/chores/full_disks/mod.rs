@@ -26,13 +26,15 @@ pub(in crate::node) fn own_report(
     limit: &StoreLimit,
 ) -> SpaceReport {
     let ids = member.peers().into_iter().map(|peer| peer.id);
-    SpaceReport {
+    let report = SpaceReport {
         is_full: limit.is_disk_full(),
         deletion_room_bytes: limit.deletion_room_bytes(),
         connected: ids
             .filter(|id| peers.connected_for(*id).is_some())
             .collect(),
-    }
+    };
+    let applied_index = member.consensus.status().applied_index;
+    decision::report_of(report, member.incoming.is_stranded(applied_index))
 }
 
 pub(super) async fn run(member: MemberData, peers: Peers, limit: Arc<StoreLimit>) {
@@ -41,11 +43,10 @@ pub(super) async fn run(member: MemberData, peers: Peers, limit: Arc<StoreLimit>
         limit.until_short_of_space().await;
 
         let mut rules = FullDiskRules::default();
-        let mut voters = Vec::new();
         while limit.is_short_of_space() {
-            voters = ask_voters(&member, &peers, &voters).await;
+            let voters = ask_voters(&member, &peers).await;
             let own = own_report(&member, &peers, &limit);
-            let actions = rules.decide(&own, member.consensus.status(), &voters, Instant::now());
+            let actions = rules.decide(&own, member.consensus.status(), voters, Instant::now());
 
             limit.set_majority_room(actions.room);
             if let Some(is_active) = actions.alarm {
@@ -74,20 +75,14 @@ async fn hand_over(
     Ok(())
 }
 
-/// A connected voter that does not answer in time keeps its `earlier` report.
-async fn ask_voters(member: &MemberData, peers: &Peers, earlier: &[Voter]) -> Vec<Voter> {
+async fn ask_voters(member: &MemberData, peers: &Peers) -> Vec<Voter> {
     let ask = async |voter: MemberInfo| {
         let id = voter.id;
         if peers.connected_for(id).is_none() {
             return Voter { id, report: None };
         }
-        let report = match timeout(REPLY_TIMEOUT, member.ask(&voter)).await {
-            Ok(Some(report)) => report.space,
-            _ => earlier
-                .iter()
-                .find(|voter| voter.id == id)
-                .and_then(|voter| voter.report.clone()),
-        };
+        let reply = timeout(REPLY_TIMEOUT, member.ask(&voter)).await;
+        let report = reply.ok().flatten().and_then(|report| report.space);
         Voter { id, report }
     };
     let mut voters = member.peers();

@@ -2,8 +2,8 @@
 //! clock.
 //!
 //! A member that moves gives up its log, and joins again under a new id. **So it moves only onto the
-//! volume of a former member of its own cluster, and only while all other voters serve and are a
-//! quorum.**
+//! volume of a former member of its own cluster, and only while all other voters serve, have its
+//! writes, and are a quorum.**
 //! Any other volume may have another history, and only a person chooses between two.
 //!
 //! Two members must not each count on the other. So a member first tells its peers that it is
@@ -12,6 +12,7 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::peers::requests::MemberReport;
+use crate::node::planted::is_planted;
 use crate::state::machine::members::Identity;
 
 /// The move must have been safe for this long, so that a cluster which has just recovered is left alone.
@@ -28,9 +29,9 @@ pub(in crate::node) struct LateVolume {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::node) enum MoveAction {
     Stay,
-    /// Report [`MemberReport::is_leaving`] from now until the next `Stay`.
+    /// Ask once more, now that [`MoveRules::is_leaving`].
     Announce,
-    /// Restart on the volume, and keep up the announcement.
+    /// Restart on the volume.
     Move,
 }
 
@@ -38,6 +39,8 @@ pub(in crate::node) struct MoveRules {
     own: Identity,
     safe_since: Option<Instant>,
     has_announced: bool,
+    /// This member's commit index at the previous decision, before the voters were asked.
+    earlier_committed: u64,
 }
 
 impl MoveRules {
@@ -46,7 +49,13 @@ impl MoveRules {
             own,
             safe_since: None,
             has_announced: false,
+            earlier_committed: 0,
         }
+    }
+
+    /// What to report as [`MemberReport::is_leaving`] until the next decision.
+    pub(in crate::node) fn is_leaving(&self) -> bool {
+        self.has_announced && !is_planted!(NoAnnouncement)
     }
 
     /// Unless this is true, the peers need not be asked.
@@ -61,14 +70,18 @@ impl MoveRules {
         &mut self,
         volume: Option<LateVolume>,
         voters: &[Option<MemberReport>],
+        committed: u64,
         now: Instant,
     ) -> MoveAction {
+        // A voter that lags lacks writes which this member has acknowledged.
+        let needed_index = std::mem::replace(&mut self.earlier_committed, committed);
         let serves = |report: &&MemberReport| {
             let is_full = report.space.as_ref().is_some_and(|space| space.is_full);
             report.cluster_id == self.own.cluster_id
                 && report.leader != 0
                 && !report.is_damaged
                 && !is_full
+                && (report.applied_index >= needed_index || is_planted!(MoveBesideLaggingVoter))
         };
         let reports = || voters.iter().flatten();
         let first_leaving = reports()
@@ -84,7 +97,8 @@ impl MoveRules {
             && voters.len() >= 2
             && may_go_first;
         if !is_safe {
-            *self = MoveRules::new(self.own);
+            self.safe_since = None;
+            self.has_announced = false;
             return MoveAction::Stay;
         }
 

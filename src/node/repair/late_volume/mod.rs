@@ -55,7 +55,6 @@ pub(in crate::node) async fn watch(
         );
 
         let mut rules = MoveRules::new(member.identity);
-        let mut committed = member.consensus.status().committed_index;
         while replaced_path(&location).await.is_some() {
             if let Some(restart) = &restart {
                 let volume = read_volume(&config, &member, &location).await;
@@ -63,14 +62,10 @@ pub(in crate::node) async fn watch(
                 if volume.is_some_and(|volume| rules.is_of_own_history(volume)) {
                     voters = member.ask_voters().await;
                 }
-                // A voter that lags lacks writes which this member has acknowledged.
-                for reply in &mut voters {
-                    reply.take_if(|report| report.applied_index < committed);
-                }
-                committed = member.consensus.status().committed_index;
 
-                let action = rules.decide(volume, &voters, Instant::now());
-                member.is_leaving.store(action != MoveAction::Stay, SeqCst);
+                let committed = member.consensus.status().committed_index;
+                let action = rules.decide(volume, &voters, committed, Instant::now());
+                member.is_leaving.store(rules.is_leaving(), SeqCst);
                 if action == MoveAction::Move {
                     warn!(
                         "the volume belongs to this cluster and the other members are a quorum, so \

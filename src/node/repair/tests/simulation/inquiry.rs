@@ -6,6 +6,7 @@
 use super::world::{HOSTS, SECOND, World};
 use crate::cluster::peers::requests::{MemberReport, PeerState, SpaceReport};
 use crate::cluster::space::gauge::DiskLevel;
+use crate::node::chores::full_disks::decision::report_of;
 
 /// The timeout of `PeerRequest::GetState`.
 pub(super) const MAX_REPLY_TIME: u64 = 3 * SECOND;
@@ -81,11 +82,13 @@ pub(super) fn space_report(world: &World, host: usize) -> SpaceReport {
             connected.push(cluster.ids[peer]);
         }
     }
-    SpaceReport {
+    let disk = SpaceReport {
         is_full: world.member(host).level == DiskLevel::Full,
         deletion_room_bytes: world.disk(host).left_mib() << 20,
         connected,
-    }
+    };
+    let is_stranded = world.disk(host).last < world.member(host).refused_index;
+    report_of(disk, is_stranded)
 }
 
 fn answer(world: &World, host: usize) -> Option<PeerState> {

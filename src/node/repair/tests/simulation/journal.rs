@@ -14,6 +14,7 @@ pub(super) enum Event {
     StoreFailed,
     LogFailed,
     LackedDescriptors,
+    Lagged,
     // Starts.
     Started,
     CreatedCluster,
@@ -27,6 +28,7 @@ pub(super) enum Event {
     ClearedAlarm,
     HandedOver,
     RanOutOfSpace,
+    RefusedSnapshot,
     // Repairs.
     ClearedMark,
     RenewedLog,

@@ -30,6 +30,7 @@ mod world;
 
 use std::collections::BTreeMap;
 
+use crate::node::planted::PlantedFault;
 use journal::Event;
 use run::run;
 use settings::{seed_or, setting};
@@ -100,7 +101,20 @@ fn a_refusal_in_a_rolling_restart_is_found() {
 
 #[test]
 fn a_move_without_an_announcement_is_found() {
-    find(Fault::NoAnnouncement, "takes the quorum away");
+    let fault = Fault::InServer(PlantedFault::NoAnnouncement);
+    find(fault, "takes the quorum away");
+}
+
+#[test]
+fn a_move_beside_a_lagging_voter_is_found() {
+    let fault = Fault::InServer(PlantedFault::MoveBesideLaggingVoter);
+    find(fault, "leaves acknowledged writes on one member");
+}
+
+#[test]
+fn a_member_that_cannot_catch_up_and_reports_room_is_found() {
+    let fault = Fault::InServer(PlantedFault::StrandedHasRoom);
+    find(fault, "there is no alarm");
 }
 
 /// Looks for a seed that fails with the planted fault, and passes without it.

@@ -44,10 +44,11 @@ impl VolumeWatch {
             world.record(host, Event::SawOtherHistory);
         }
 
-        let action = self.rules.decide(Some(volume), &voters, world.instant());
+        let committed = world.disk(host).last;
+        let now = world.instant();
+        let action = self.rules.decide(Some(volume), &voters, committed, now);
         let was_leaving = world.member(host).is_leaving;
-        world.member_mut(host).is_leaving =
-            action != MoveAction::Stay && world.fault != Some(Fault::NoAnnouncement);
+        world.member_mut(host).is_leaving = self.rules.is_leaving();
         self.wakes_at = world.now + SECOND / 2;
 
         let has_rival = voters.iter().flatten().any(|report| report.is_leaving);

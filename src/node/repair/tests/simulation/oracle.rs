@@ -1,6 +1,6 @@
 //! The checks. They judge by the modelled disks and clusters, and use none of the server's rules.
 
-use super::disk::{Defect, RESERVE_MIB, SEGMENT_MIB, read_failure};
+use super::disk::{Defect, RESERVE_MIB, read_failure};
 use super::inquiry::MAX_REPLY_TIME;
 use super::world::{GRACE, HOSTS, MAX_STOP_TIME, SECOND, World};
 use crate::cluster::space::gauge::DiskLevel;
@@ -12,13 +12,13 @@ const ALARM_DELAY: u64 = 8 * SECOND;
 /// Checks when the newest cluster refuses puts. Each counter has the ticks for which its state has lasted.
 #[derive(Default)]
 pub(super) struct SpaceOracle {
-    /// Whether the member has had less than half of its reserve at any time since its start.
+    /// Whether the member has been [low](is_low) at any time since its start.
     was_low: [bool; 3],
     /// The member votes, and was never low.
     untouched: [u64; 3],
-    /// Puts are refused, although a majority has room for the keys, the reserve and a short log.
+    /// Puts are refused, although a majority has room for the keys and the reserve.
     refusing: u64,
-    /// Puts are accepted, although no majority has half of its reserve.
+    /// Puts are accepted, although a majority is low or down.
     accepting: u64,
 }
 
@@ -37,8 +37,9 @@ impl SpaceOracle {
         let cluster = &world.clusters[world.clusters.len() - 1];
         let serves = cluster.leader.is_some() && cluster.count_voters(|_| true) > 1;
         let is_up = |host| world.is_up(cluster, host);
-        let needed_mib = cluster.keys_mib + RESERVE_MIB + 2 * SEGMENT_MIB;
-        let has_room = |host| is_up(host) && world.disk(host).share_mib() >= needed_mib;
+        let follows = |host| is_up(host) && !is_stranded(world, host);
+        let needed_mib = cluster.keys_mib + RESERVE_MIB;
+        let has_room = |host| follows(host) && world.disk(host).share_mib() >= needed_mib;
         let has_half = |host| is_up(host) && !is_low(world, host);
 
         let count = |ticks: u64, holds: bool| if serves && holds { ticks + 1 } else { 0 };
@@ -52,7 +53,7 @@ impl SpaceOracle {
         );
         self.accepting = count(
             self.accepting,
-            !cluster.has_alarm && !cluster.has_majority(has_half),
+            !cluster.has_alarm && cluster.has_majority(follows) && !cluster.has_majority(has_half),
         );
 
         let is_untouched = |host: usize| self.untouched[host] > ALARM_DELAY;
@@ -70,8 +71,20 @@ impl SpaceOracle {
     }
 }
 
+/// Whether the member has less than half of its reserve, or cannot catch up.
 fn is_low(world: &World, host: usize) -> bool {
-    2 * world.disk(host).left_mib() < RESERVE_MIB
+    2 * world.disk(host).left_mib() < RESERVE_MIB || is_stranded(world, host)
+}
+
+/// Whether the member is offered a snapshot that does not fit its disk.
+fn is_stranded(world: &World, host: usize) -> bool {
+    let cluster = world.cluster_of(host);
+    let disk = world.disk(host);
+    let needs_snapshot = |leader| disk.last < world.disk(leader).trimmed;
+    let is_reached = world.now >= world.hosts[host].lags_until;
+    is_reached
+        && cluster.leader.is_some_and(needs_snapshot)
+        && disk.usable_mib() <= cluster.keys_mib
 }
 
 /// Checks a member that goes down to move onto its volume.
@@ -80,6 +93,12 @@ pub(super) fn check_move(world: &mut World, host: usize) {
     let keeps_quorum = cluster.has_majority(|peer| peer != host && world.is_up(cluster, peer));
     // The member cannot know of a fault that came after its peers' last replies.
     let is_surprised = world.now <= world.disturbed_at + MAX_REPLY_TIME + MAX_STOP_TIME;
+    // Its last decision compared those replies with its state of one round before.
+    let known_at = world
+        .now
+        .saturating_sub(2 * (MAX_REPLY_TIME + SECOND) + MAX_STOP_TIME);
+    let has_lagged = |peer: usize| world.hosts[peer].current_at < known_at;
+    let keeps_writes = cluster.has_majority(|peer| peer != host && !has_lagged(peer));
 
     if cluster.acknowledged > 0 && !has_own_late_volume(world, host) {
         world.violate(&format!(
@@ -87,6 +106,10 @@ pub(super) fn check_move(world: &mut World, host: usize) {
         ));
     } else if !keeps_quorum && !is_surprised {
         world.violate(&format!("the move of host {host} takes the quorum away"));
+    } else if cluster.is_voter[host] && keeps_quorum && !keeps_writes {
+        world.violate(&format!(
+            "the move of host {host} leaves acknowledged writes on one member"
+        ));
     }
 }
 

@@ -49,10 +49,14 @@ pub(super) fn follow(world: &mut World, host: usize) {
     let last = world.disk(host).last;
 
     if last == acknowledged {
-        if !cluster.is_voter[host] && world.one_in(SECOND) {
+        world.hosts[host].current_at = world.now;
+        let is_stopping = world.member(host).stop.is_some();
+        if !cluster.is_voter[host] && !is_stopping && world.one_in(SECOND) {
             world.clusters[cluster_id].is_voter[host] = true;
             world.record(host, Event::Promoted);
         }
+    } else if world.now < world.hosts[host].lags_until {
+        // The entries are still on their way.
     } else if last >= world.disk(leader).trimmed {
         for _ in last..acknowledged.min(last + 4) {
             append(world, host);
@@ -64,6 +68,11 @@ pub(super) fn follow(world: &mut World, host: usize) {
         disk.flushed = acknowledged;
         disk.trimmed = acknowledged;
         disk.store_mib = keys_mib;
+    } else {
+        if world.member(host).refused_index <= last {
+            world.record(host, Event::RefusedSnapshot);
+        }
+        world.member_mut(host).refused_index = acknowledged;
     }
 }
 
@@ -72,7 +81,8 @@ pub(super) fn put(world: &mut World, cluster_id: usize, is_new_key: bool) {
     let cluster = &world.clusters[cluster_id];
     let is_current =
         |host| world.is_up(cluster, host) && world.disk(host).last == cluster.acknowledged;
-    let writes = |host| is_current(host) && world.disk(host).fits_flush();
+    let lags = |host: usize| world.now < world.hosts[host].lags_until;
+    let writes = |host| is_current(host) && !lags(host) && world.disk(host).fits_flush();
     let writers = [writes(0), writes(1), writes(2)];
     if cluster.leader.is_none_or(|leader| !writers[leader])
         || cluster.has_alarm

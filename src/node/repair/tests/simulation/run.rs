@@ -12,6 +12,7 @@ use super::space::{FullDisks, Keeper};
 use super::start::Startup;
 use super::troubles::{CALM_AT, Troubles};
 use super::world::{Cluster, Fault, HOSTS, Member, SECOND, StopReason, World};
+use crate::node::planted::PLANTED;
 
 /// Enough for three members to move onto their volumes in turn.
 const RECOVERY_TIME: u64 = 120 * SECOND;
@@ -29,6 +30,10 @@ struct Tasks {
 }
 
 pub(super) fn run(seed: u64, fault: Option<Fault>) -> Journal {
+    PLANTED.set(match fault {
+        Some(Fault::InServer(planted)) => Some(planted),
+        _ => None,
+    });
     let mut world = World::new(seed, fault);
     world.clusters.push(Cluster::default());
     for host in HOSTS {

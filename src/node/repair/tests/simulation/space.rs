@@ -54,7 +54,6 @@ impl Keeper {
 #[derive(Default)]
 pub(super) struct FullDisks {
     rules: FullDiskRules,
-    voters: Vec<Voter>,
     inquiry: Option<Inquiry>,
 }
 
@@ -63,7 +62,6 @@ impl FullDisks {
         if self.inquiry.is_none() {
             if world.member(host).level == DiskLevel::Roomy && !world.cluster_of(host).has_alarm {
                 self.rules = FullDiskRules::default();
-                self.voters.clear();
                 return;
             }
             self.inquiry = Some(Inquiry::send(world, host, SECOND));
@@ -73,10 +71,7 @@ impl FullDisks {
         };
 
         let own = space_report(world, host);
-        let replies = inquiry.replies.into_iter();
-        self.voters = replies
-            .map(|reply| self.voter(reply, &own.connected))
-            .collect();
+        let voters = inquiry.replies.into_iter().map(voter).collect();
         let cluster_id = world.member(host).cluster;
         let cluster = &world.clusters[cluster_id];
         let status = GroupStatus {
@@ -84,9 +79,7 @@ impl FullDisks {
             is_learner: !cluster.is_voter[host],
             ..GroupStatus::default()
         };
-        let actions = self
-            .rules
-            .decide(&own, status, &self.voters, world.instant());
+        let actions = self.rules.decide(&own, status, voters, world.instant());
 
         if cluster.leader.is_some() && actions.alarm == Some(!cluster.has_alarm) {
             let is_active = !cluster.has_alarm;
@@ -105,20 +98,6 @@ impl FullDisks {
         }
     }
 
-    /// A connected voter that does not answer in time keeps its earlier report.
-    fn voter(&self, reply: Reply, connected: &[u64]) -> Voter {
-        let id = reply.id;
-        let report = match reply.into_report() {
-            Some(report) => report.space,
-            None if connected.contains(&id) => {
-                let earlier = self.voters.iter().find(|voter| voter.id == id);
-                earlier.and_then(|voter| voter.report.clone())
-            }
-            None => None,
-        };
-        Voter { id, report }
-    }
-
     fn hand_over(&mut self, world: &mut World, host: usize, allowed: &[u64]) {
         let cluster_id = world.member(host).cluster;
         let cluster = &world.clusters[cluster_id];
@@ -130,5 +109,12 @@ impl FullDisks {
             }
             _ => self.rules.handover_failed(world.instant()),
         }
+    }
+}
+
+fn voter(reply: Reply) -> Voter {
+    Voter {
+        id: reply.id,
+        report: reply.into_report().and_then(|report| report.space),
     }
 }

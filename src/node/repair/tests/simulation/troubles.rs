@@ -2,9 +2,9 @@
 
 use rustix::io::Errno;
 
-use super::disk::Defect;
+use super::disk::{Defect, RESERVE_MIB, SEGMENT_MIB};
 use super::journal::Event;
-use super::world::{GRACE, HOSTS, MOUNT_POINT, SECOND, StopReason, VOLUME, World};
+use super::world::{Cluster, GRACE, HOSTS, MOUNT_POINT, SECOND, StopReason, VOLUME, World};
 use super::{raft, repair};
 use crate::state::storage::FailureKind;
 
@@ -13,10 +13,12 @@ pub(super) const CALM_AT: u64 = 45 * SECOND;
 
 type Trouble = fn(&mut World, usize);
 
-const THEMES: [&[Trouble]; 4] = [
+const THEMES: [&[Trouble]; 6] = [
     &[fill, fill, fill, free, restart],
     &[damage, damage, damage, damage, lack_descriptors, restart],
+    &[strand, squeeze],
     &[boot_late],
+    &[boot_late, lag],
     &[fill, free, damage, restart, boot_late],
 ];
 
@@ -82,6 +84,25 @@ fn restart(world: &mut World, host: usize) {
     }
 }
 
+/// The member's disk fills, and it misses a burst of new keys. They are more than its reserve, and
+/// than its leader's log keeps. There is one burst, so that all keys fit the disks after the troubles.
+fn strand(world: &mut World, host: usize) {
+    fill(world, host);
+    if world.clusters[0].keys_mib < RESERVE_MIB {
+        lag(world, host);
+        for _ in 0..RESERVE_MIB + SEGMENT_MIB {
+            raft::put(world, 0, true);
+        }
+    }
+}
+
+/// Another program takes most of the ballast, just as the member has released it.
+fn squeeze(world: &mut World, host: usize) {
+    let disk = world.disk_mut(host);
+    disk.ballast_mib = disk.ballast_mib.min(RESERVE_MIB / 4);
+    fill(world, host);
+}
+
 fn crash(world: &mut World, host: usize) {
     world.record(host, Event::Crashed);
     if world.hosts[host].member.is_some() {
@@ -95,6 +116,15 @@ fn boot_late(world: &mut World, host: usize) {
         world.hosts[host].down_until = world.now + SECOND;
         world.hosts[host].visible = MOUNT_POINT;
         world.record(host, Event::VolumeLate);
+    }
+}
+
+/// A follower gets no entries for a while, as behind a slow link.
+fn lag(world: &mut World, host: usize) {
+    let leads = |cluster: &Cluster| cluster.leader == Some(host);
+    if !world.clusters.iter().any(leads) {
+        world.hosts[host].lags_until = world.now + world.draw(1..45 * SECOND);
+        world.record(host, Event::Lagged);
     }
 }
 

@@ -10,6 +10,7 @@ use super::disk::Disk;
 use super::journal::{Event, Journal, Step};
 use crate::cluster::peers::requests::PeerState;
 use crate::cluster::space::gauge::DiskLevel;
+use crate::node::planted::PlantedFault;
 use crate::state::machine::members::Identity;
 use crate::state::storage::FailureKind;
 
@@ -36,7 +37,8 @@ pub(super) enum Fault {
     NoTrimWhenFull,
     /// A member is full as soon as its reserve cannot be refilled.
     FullWhenShort,
-    NoAnnouncement,
+    /// A fault in the server's own code.
+    InServer(PlantedFault),
 }
 
 pub(super) struct World {
@@ -61,6 +63,10 @@ pub(super) struct Host {
     pub(super) open: usize,
     pub(super) member: Option<Member>,
     pub(super) down_until: u64,
+    /// Until this time the member answers, but gets no entries.
+    pub(super) lags_until: u64,
+    /// When the member last had all acknowledged writes.
+    pub(super) current_at: u64,
     /// The reply of a member that is still starting.
     pub(super) reply: Option<PeerState>,
     /// The ids of `StartMode::AfterRemoval`.
@@ -75,6 +81,8 @@ pub(super) struct Member {
     pub(super) level: DiskLevel,
     pub(super) log_damage: Option<FailureKind>,
     pub(super) is_leaving: bool,
+    /// The index of the last snapshot that did not fit.
+    pub(super) refused_index: u64,
     /// A stopping member votes and replies until this time.
     pub(super) stop: Option<(u64, StopReason)>,
 }
