@@ -3,7 +3,8 @@
 //!
 //! A *row* is a set of [`condition`]s. For each row and each server, [`run`] starts three members
 //! and puts the [`load`] on them. [`table`] prints the counts and judges them. No time is judged.
-//! A [`sweep`] makes one condition harsher until the servers stop serving.
+//! A [`sweep`] makes one condition harsher until the servers stop serving. [`slow_store`] checks when a
+//! leader that applies slowly hands over, and has its own variables.
 //!
 //! To add a condition, add a variant of [`Condition`] and its name. To add to the load, add a
 //! function to [`load::run`]. The tests mount file systems, so `make conditions` runs them in a
@@ -28,6 +29,7 @@ mod scene;
 mod slow_apply;
 pub mod slow_disk;
 mod slow_link;
+mod slow_store;
 mod sweep;
 mod table;
 
@@ -37,6 +39,7 @@ use rand::seq::IndexedRandom as _;
 
 pub use self::condition::set_latency;
 use self::condition::{Condition, NAMES};
+pub use self::run::term;
 use self::scene::{LEADER, Scale};
 use self::table::Row;
 use crate::plan::Plan;
@@ -96,7 +99,7 @@ async fn one_stream_keeps_ten_thousand_leases() {
         let urls = cluster.urls();
         cluster.lead(LEADER).await;
         set_latency(&cluster, 10);
-        let term = run::term(&cluster).await;
+        let first_term = term(&cluster).await;
 
         let keeper = Keeper::start(&urls, member, TTL_SECONDS as i64);
         let client = Client::new(&urls[LEADER]).timeout(PATIENCE);
@@ -104,7 +107,7 @@ async fn one_stream_keeps_ten_thousand_leases() {
         tokio::time::sleep(Duration::from_secs(2 * TTL_SECONDS)).await;
         let kept = keeper.confirm(Duration::from_secs(TTL_SECONDS)).await;
         // A new leader restarts all countdowns, which could hide a loss.
-        let elections = run::term(&cluster).await - term;
+        let elections = term(&cluster).await - first_term;
         println!("{LEASES} leases through {role}: {kept:?}, {elections} elections");
         if kept.lost > 0 || !kept.breaks.is_empty() || elections > 0 {
             losses.push(role);

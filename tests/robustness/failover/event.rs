@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::with_short_timeouts;
 use crate::stage::clients::{Clients, Report};
 use crate::stage::{BYSTANDER, FOLLOWER, LEADER, MEMBERS, Stage, Target};
 use crate::support::process::Program;
@@ -31,6 +32,7 @@ const STALLED_MS: u64 = 600_000;
 pub struct Event {
     pub name: &'static str,
     pub promise: Option<Promise>,
+    pub has_short_timeouts: bool,
     victim: usize,
     fault: Fault,
 }
@@ -69,11 +71,12 @@ enum Fault {
 }
 
 #[rustfmt::skip]
-pub const EVENTS: [Event; 20] = [
+pub const EVENTS: [Event; 21] = [
     event("nothing", LEADER, Fault::Nothing),
     event("rolling-restart", LEADER, Fault::RollingRestart),
     event("leader-killed", LEADER, Fault::Kill).with(Promise::OthersGoOn),
     event("leader-frozen", LEADER, Fault::Freeze).with(Promise::OthersGoOn),
+    event("leader-frozen-200ms", LEADER, Fault::Freeze).with(Promise::OthersGoOn).short_timeouts(),
     event("leader-cut-off", LEADER, Fault::Links(Hold, Hold)).with(Promise::OthersGoOn),
     event("leader-cannot-send", LEADER, Fault::Links(Hold, Pass)),
     event("leader-cannot-hear", LEADER, Fault::Links(Pass, Hold)),
@@ -96,6 +99,7 @@ const fn event(name: &'static str, victim: usize, fault: Fault) -> Event {
     Event {
         name,
         promise: None,
+        has_short_timeouts: false,
         victim,
         fault,
     }
@@ -107,8 +111,20 @@ impl Event {
         Event { promise, ..self }
     }
 
+    const fn short_timeouts(mut self) -> Event {
+        self.has_short_timeouts = true;
+        self
+    }
+
     pub async fn measure(self, program: Program) -> Report {
-        let mut stage = Stage::start(program, self.fault.target()).await;
+        let stage = Stage::start_with(program, self.fault.target(), |_, settings| {
+            if self.has_short_timeouts {
+                with_short_timeouts(settings)
+            } else {
+                settings
+            }
+        });
+        let mut stage = stage.await;
         let urls = stage.cluster.urls();
         let mut all = urls.clone();
         all.swap(0, self.victim);

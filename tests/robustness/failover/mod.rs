@@ -2,7 +2,8 @@
 //!
 //! [`side_by_side`] gives each [`event`] new clusters, and [`table`] judges the results. [`kills`]
 //! kills the leader of one cluster again and again. Both judge times, so they need an idle machine.
-//! CI runs only the short form of the kills, which judges none.
+//! CI runs only the short form of the kills, which judges none. [`elections`] counts the needless
+//! elections that short timeouts cause.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
@@ -11,7 +12,10 @@
 //! | STELE_FAILOVER_CLUSTERS | how many of these run at once | 6 |
 //! | STELE_FAILOVER_KILLS | the kills in each cluster of stele. etcd gets at most 5 | 100, short: 10 |
 //! | STELE_FAILOVER_SHORT | kills without etcd, and without a limit on times | off |
+//! | STELE_FAILOVER_SECONDS | for how long elections are counted | 600 |
+//! | STELE_FAILOVER_CGROUP | the directory of a cpu cgroup; each member of that count gets a child in it | the root cgroup |
 
+mod elections;
 mod event;
 mod kills;
 mod table;
@@ -19,6 +23,7 @@ mod table;
 use self::event::EVENTS;
 use self::table::Row;
 use crate::stage::{SERVERS, choose, measure_all};
+use crate::support::process::Settings;
 use crate::support::settings::setting;
 
 #[test]
@@ -49,4 +54,11 @@ fn side_by_side() {
     println!("\n{}", table::render(&rows));
     faults.extend(rows.iter().flat_map(Row::faults));
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+/// A fifth of the default timeouts.
+fn with_short_timeouts(settings: Settings) -> Settings {
+    settings
+        .argument("--election-timeout=200")
+        .argument("--heartbeat-interval=20")
 }

@@ -105,9 +105,14 @@ impl Row {
             Some(Promise::OthersGoOn) => {
                 let is_clean = |run: &Report| run.clients[HEALTHY].failed_calls() == 0;
                 let [_, slowest] = self.medians(HEALTHY, &SLOWEST);
+                let has_short_timeouts = self.event.has_short_timeouts;
+                let limit_seconds = if has_short_timeouts { 0.5 } else { 2.5 };
                 vec![
                     (runs.iter().all(is_clean), "healthy got an error"),
-                    (slowest < 2.5, "healthy waited for 2.5 s or more"),
+                    (
+                        slowest < limit_seconds,
+                        "healthy waited for 2.5 election timeouts or more",
+                    ),
                 ]
             }
             Some(Promise::ClientsMove) => {
@@ -232,6 +237,9 @@ fn an_event_fails_if_stele_is_clearly_worse_or_breaks_a_promise() {
     let (frozen, cut) = ("leader-frozen", "follower-cut-off");
     assert!(fails(frozen, 1, |run| run.clients[HEALTHY].puts.failed = 1));
     assert!(fails(frozen, 2, |run| run.clients[0].slowest_seconds = 2.6));
+    let short = "leader-frozen-200ms";
+    assert!(!fails(short, 3, |run| run.clients[0].slowest_seconds = 0.4));
+    assert!(fails(short, 2, |run| run.clients[0].slowest_seconds = 0.6));
     assert!(fails(cut, 1, |run| run.clients[ALL].gets.failed = 1));
     assert!(!fails(cut, 3, |run| run.clients[ALL].puts.failed = 12));
     assert!(fails(cut, 2, |run| run.clients[ALL].puts.failed = 13));

@@ -11,7 +11,7 @@
 //! | STELE_POWER_FILE_SYSTEM | `ext4`, `xfs` or `btrfs` | `ext4` |
 //! | STELE_ROBUSTNESS_SEED | repeats the random choices, but not the timing | from the clock |
 
-mod disks;
+pub mod disks;
 mod ledger;
 mod slow_log;
 

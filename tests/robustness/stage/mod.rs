@@ -41,6 +41,15 @@ pub struct Stage {
 
 impl Stage {
     pub async fn start(program: Program, target: Target) -> Stage {
+        Stage::start_with(program, target, |_, settings| settings).await
+    }
+
+    /// Like [`Stage::start`], but `prepare` may change each member's settings.
+    pub async fn start_with(
+        program: Program,
+        target: Target,
+        prepare: impl Fn(usize, Settings) -> Settings,
+    ) -> Stage {
         let (mut settings, mut disks) = (Settings::new(program), Vec::new());
         match target {
             Target::Processes => {}
@@ -60,7 +69,9 @@ impl Stage {
         let programs = MEMBERS.map(|_| program);
         let cluster = Cluster::start_with(&programs, settings, |member, server| {
             let flag = disks.get(member).map(SlowDisk::flag);
-            server.settings_mut().arguments.extend(flag);
+            let settings = server.settings_mut();
+            settings.arguments.extend(flag);
+            *settings = prepare(member, settings.clone());
         });
         let cluster = cluster.await;
         cluster.lead(LEADER).await;
