@@ -327,7 +327,7 @@ robustness-short: prerequisites ## eight robustness trials, in about two minutes
 	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375 locks::failed_calls
 
 .PHONY: conditions
-conditions: $(chosen_server) etcd failover-client ## etcd and stele on slow networks and disks, in 20 minutes; tests/robustness/conditions/mod.rs lists the settings
+conditions: $(chosen_server) etcd failover-client ## etcd and stele on slow networks and disks, in 27 minutes; tests/robustness/conditions/mod.rs lists the settings
 	@scripts/install-fuse.sh
 	$(conditions) conditions::$(OPTIONS)
 
@@ -337,7 +337,7 @@ conditions-short: $(chosen_server) etcd ## three combinations of these condition
 	STELE_CONDITIONS_SHORT=1 $(conditions) conditions::side_by_side
 
 .PHONY: failover
-failover: $(chosen_server) etcd failover-client ## what etcd's Go client feels when a member fails; OPTIONS=side_by_side or kills for one part
+failover: $(chosen_server) etcd failover-client ## what etcd's Go client feels when a member fails; OPTIONS=side_by_side, kills or elections for one part
 	@scripts/install-fuse.sh
 	$(conditions) failover::$(OPTIONS)
 
