@@ -451,7 +451,7 @@ impl Node {
     }
 
     /// Transfers leadership, so that the peers need not wait for an election timeout. The new
-    /// leader is the connected voter with the longest log.
+    /// leader is the best successor that is connected.
     async fn hand_over(&self) {
         if !self.consensus.status().is_leader || self.consensus.has_failed() {
             return;

@@ -4,8 +4,9 @@
 //! thread, not to a snapshot, because a snapshot that was taken there may later be read in a pool.
 
 use std::cell::Cell;
+use std::sync::atomic::Ordering;
 
-use super::StorageError;
+use super::{Engine, StorageError};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -49,6 +50,18 @@ pub(super) fn read_error(error: rocksdb::Error) -> StorageError {
     error.into()
 }
 
+impl Engine {
+    /// Call this before taking a snapshot. That needs RocksDB's mutex, which a flush holds during one
+    /// sync. So in [`if_cached`], a running flush counts as a miss.
+    pub(crate) fn check_snapshot_is_quick(&self) -> Result<(), StorageError> {
+        if is_cache_only() && self.memory.is_flushing.load(Ordering::Relaxed) {
+            MODE.set(Mode::Missed);
+            return Err(StorageError::Engine("a flush is running".to_owned()));
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,6 +102,23 @@ mod tests {
             assert_eq!(if_cached(read), None, "{column:?}");
             assert_eq!(read(), found());
             assert_eq!(if_cached(read), Some(found()), "{column:?}");
+        }
+    }
+
+    #[test]
+    fn a_snapshot_is_a_miss_only_during_a_flush() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open_with_fixed_files(dir.path());
+        let check = || engine.check_snapshot_is_quick();
+        engine.memory.is_flushing.store(true, Ordering::Relaxed);
+        assert_eq!(if_cached(check), None);
+        assert_eq!(check(), Ok(()));
+
+        put(&engine, Column::Meta, b"key", VALUE);
+        engine.flush().unwrap();
+        // RocksDB may report the end of a flush after its caller has returned.
+        while if_cached(check).is_none() {
+            std::thread::yield_now();
         }
     }
 

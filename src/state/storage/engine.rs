@@ -317,6 +317,8 @@ impl Engine {
         // Unflushed writes were discarded with the old state.
         self.unflushed_bytes.store(0, Ordering::Relaxed);
         self.sizes.flushed(self.sizes.buffered_bytes());
+        // For `last_total_bytes`.
+        self.total_bytes();
         retire(replaced, replaced_dir);
         Ok(())
     }

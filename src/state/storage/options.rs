@@ -1,7 +1,7 @@
 //! RocksDB's settings, and why each differs from the default.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, InfoLogger, LogLevel,
@@ -90,6 +90,8 @@ pub(super) struct Memory {
     pub(super) buffered_bytes: Arc<AtomicU64>,
     pub(super) reserve: Arc<SpaceReserve>,
     pub(super) flush_gate: Arc<FlushGate>,
+    /// Whether a flush has passed the gate, and has not completed.
+    pub(super) is_flushing: Arc<AtomicBool>,
 }
 
 impl Memory {
@@ -111,6 +113,7 @@ impl Memory {
             buffered_bytes: Arc::default(),
             reserve: Arc::default(),
             flush_gate: Arc::default(),
+            is_flushing: Arc::default(),
         }
     }
 

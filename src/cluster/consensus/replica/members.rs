@@ -31,7 +31,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         true
     }
 
-    /// If this member leads, starts a transfer to the responsive voter with the longest log.
+    /// If this member leads, starts a transfer to the best of its successors.
     pub fn step_aside(&mut self) {
         if let Some(&to) = self.successors().first() {
             self.transfer_leadership(to);
@@ -131,7 +131,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// The other voters that respond, the one with the longest matching log first.
+    /// The other voters that respond. Those that keep up come first, and then the longest logs.
     pub(in crate::cluster::consensus) fn successors(&self) -> Vec<u64> {
         let progress = self.node.raft.prs();
         let voters = progress.conf().voters();
@@ -139,7 +139,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             id != self.id && voters.contains(id) && self.has_heard(id, self.election_ticks)
         });
         let mut others: Vec<_> = others.collect();
-        others.sort_unstable_by_key(|&(&id, progress)| Reverse((progress.matched, id)));
+        others.sort_unstable_by_key(|&(&id, progress)| {
+            Reverse((self.keeps_up(id), progress.matched, id))
+        });
         others.into_iter().map(|(&id, _)| id).collect()
     }
 

@@ -42,13 +42,6 @@ enum Voter {
     Silent,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Reason {
-    LateDisk,
-    UnsoundVoters,
-    Behind,
-}
-
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Puts this member's marks into two fields that raft ignores in a heartbeat response.
     pub(super) fn mark_heartbeat_response(&self, message: &mut Message) {
@@ -82,31 +75,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
         self.resigning.ticks += 1;
         if self.resigning.ticks == self.election_ticks {
-            tracing::warn!(
-                reason = reason.text(),
-                "this member is transferring the leadership"
-            );
-            self.transfer_for(reason);
+            tracing::warn!(reason, "this member is transferring the leadership");
+            self.step_aside();
         } else if self.resigning.ticks == 2 * self.election_ticks {
-            tracing::warn!(
-                reason = reason.text(),
-                "this member is stepping down as leader"
-            );
+            tracing::warn!(reason, "this member is stepping down as leader");
             self.step_down();
         }
     }
 
-    fn transfer_for(&mut self, reason: Reason) {
-        let mut successors = self.successors();
-        if reason == Reason::Behind {
-            successors.retain(|id| self.keeps_up(*id));
-        }
-        if let Some(&to) = successors.first() {
-            self.transfer_leadership(to);
-        }
-    }
-
-    fn reason_to_resign(&self) -> Option<Reason> {
+    fn reason_to_resign(&self) -> Option<&'static str> {
         if !self.is_leader() {
             return None;
         }
@@ -119,15 +96,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             return None;
         }
         if self.is_disk_late() {
-            return Some(Reason::LateDisk);
+            return Some("its log is not written (slow disk)");
         }
         if 1 + count(Voter::Sound) < majority {
-            return Some(Reason::UnsoundVoters);
+            return Some("too many voters are unreachable or have a slow disk");
         }
 
         let keeping_up = others.iter().filter(|id| self.keeps_up(**id)).count();
         if self.apply_lag.is_behind(self.election_ticks) && keeping_up >= majority {
-            return Some(Reason::Behind);
+            return Some("it applies committed entries too slowly (slow disk or CPU)");
         }
         None
     }
@@ -140,22 +117,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    fn keeps_up(&self, id: u64) -> bool {
+    /// A voter that lacks entries has none that wait, so its own report is not enough.
+    pub(super) fn keeps_up(&self, id: u64) -> bool {
+        let applied = self.node.store().applied_index();
+        let progress = self.node.raft.prs().get(id);
         self.recent_response(id).is_some_and(|it| it.keeps_up)
+            && progress.is_some_and(|progress| progress.matched >= applied)
     }
 
     fn recent_response(&self, id: u64) -> Option<&Response> {
         let response = self.resigning.responses.get(&id)?;
         (self.tick <= response.tick + self.election_ticks).then_some(response)
-    }
-}
-
-impl Reason {
-    fn text(self) -> &'static str {
-        match self {
-            Reason::LateDisk => "its log is not written (slow disk)",
-            Reason::UnsoundVoters => "too many voters are unreachable or have a slow disk",
-            Reason::Behind => "it applies committed entries too slowly (slow disk or CPU)",
-        }
     }
 }

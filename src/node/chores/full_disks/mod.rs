@@ -63,7 +63,7 @@ pub(super) async fn run(member: MemberData, peers: Peers, limit: Arc<StoreLimit>
     }
 }
 
-/// Chooses the one of the `allowed` voters that has the longest log.
+/// Chooses the best successor among the `allowed` voters.
 async fn hand_over(
     member: &MemberData,
     allowed: &[u64],

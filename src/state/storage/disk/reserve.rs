@@ -128,7 +128,8 @@ impl SpaceReserve {
     /// Grows the ballast towards `target_bytes`, but leaves `pending_bytes` and recently freed space
     /// free. A target of 0 deletes it.
     pub(crate) fn refill(&self, target_bytes: u64, pending_bytes: u64) -> io::Result<()> {
-        self.accounts.lock().target_bytes = target_bytes;
+        let earlier_target =
+            std::mem::replace(&mut self.accounts.lock().target_bytes, target_bytes);
         let Some(ballast) = &self.ballast else {
             return Ok(());
         };
@@ -146,10 +147,9 @@ impl SpaceReserve {
         let recent_bytes = self.recent.lock().record(usable_bytes, Instant::now());
         let pending_bytes = pending_bytes.saturating_add(recent_bytes);
 
-        let accounts = *self.accounts.lock();
+        // A start waits for the first refill.
         let is_roomy = reported_bytes.saturating_sub(pending_bytes) >= 2 * target_bytes;
-        let is_trusted = accounts.statfs == StatfsCheck::Agrees && !accounts.is_unsupported;
-        if is_roomy && is_trusted && accounts.claimed_bytes == 0 {
+        if earlier_target == 0 && is_roomy && self.accounts.lock().claimed_bytes == 0 {
             ballast.grow_in_parallel(target_bytes);
         }
         while ballast.bytes() + PIECE_BYTES <= target_bytes {

@@ -7,6 +7,7 @@
 
 use std::ffi::{c_int, c_void};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
@@ -19,6 +20,7 @@ use crate::state::storage::options::Memory;
 struct FlushListener {
     gate: Arc<FlushGate>,
     reserve: Arc<SpaceReserve>,
+    is_flushing: Arc<AtomicBool>,
     /// Returns the most that a flush could write now.
     flush_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The running flush's job id and claim. RocksDB reports a flush once for each column. If a flush
@@ -30,6 +32,7 @@ pub(super) fn add_to(options: &mut Options, memory: &Memory) {
     let listener = Box::new(FlushListener {
         gate: memory.flush_gate.clone(),
         reserve: memory.reserve.clone(),
+        is_flushing: memory.is_flushing.clone(),
         flush_bytes: Box::new(memory.flush_bytes()),
         running: Mutex::default(),
     });
@@ -75,6 +78,7 @@ unsafe extern "C" fn on_flush_begin(
     if listener.gate.wait() {
         let claim = listener.reserve.claim_for_flush((listener.flush_bytes)());
         *running = Some((job, claim));
+        listener.is_flushing.store(true, Ordering::Relaxed);
     } else {
         // A listener cannot return an error. But a database that is shutting down adds no flush to
         // its manifest, and fails the threads that wait for one.
@@ -91,6 +95,7 @@ unsafe extern "C" fn on_flush_completed(
     // SAFETY: as in `on_flush_begin`.
     let listener = unsafe { &*listener.cast::<FlushListener>() };
     *listener.running.lock() = None;
+    listener.is_flushing.store(false, Ordering::Relaxed);
 }
 
 unsafe extern "C" fn destroy(listener: *mut c_void) {

@@ -108,6 +108,16 @@ fn a_leader_that_applies_nothing_hands_over_to_a_voter_that_keeps_up() {
     }
 }
 
+/// Otherwise a leader with a full disk could hand over to the slow member that it has just replaced.
+#[test]
+fn a_voter_that_keeps_up_is_the_first_successor_for_any_reason() {
+    let mut group = Group::led(3);
+    stall_machines(&mut group, &[3]);
+    assert_eq!(group.at(1).replica.successors(), [3, 2]);
+    group.tick_all(2 * ELECTION_TICKS);
+    assert_eq!(group.at(1).replica.successors(), [2, 3]);
+}
+
 #[test]
 fn it_stays_unless_a_majority_keeps_up() {
     let cases = [

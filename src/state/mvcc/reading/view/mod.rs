@@ -66,6 +66,7 @@ pub struct View {
 
 impl View {
     pub(in crate::state::mvcc) fn new(shared: &Arc<Shared>) -> Result<View, ReadError> {
+        shared.engine.check_snapshot_is_quick()?;
         let committed = Arc::clone(&shared.load());
         let snapshot = committed.generation.snapshot();
         // Load the compacted revision after taking the snapshot. A compaction publishes its
