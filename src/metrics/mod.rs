@@ -9,6 +9,7 @@
 
 mod budgets;
 mod extensive;
+mod identity;
 mod process;
 mod scrape;
 mod spec;
@@ -22,6 +23,7 @@ use prometheus::{
 
 pub(crate) use budgets::{budget_of_permits, register_budget};
 pub use extensive::{is_extensive, set_extensive};
+pub use identity::set_identity;
 pub use scrape::render;
 use spec::{Spec, metric, metrics, register};
 
@@ -594,18 +596,6 @@ pub(crate) fn descriptions()
         let kind = kind.trim_start_matches("Int").trim_end_matches("Vec");
         (spec.name, kind.to_lowercase(), spec.labels, spec.help)
     })
-}
-
-/// Sets the metrics that identify this member: its versions and its id.
-pub fn set_identity(server_version: &str, member_id: u64) {
-    SERVER_VERSION.with_label_values(&[server_version]).set(1);
-    let own_version = env!("CARGO_PKG_VERSION");
-    STELE_VERSION.with_label_values(&[own_version]).set(1);
-    let id = format!("{member_id:x}");
-    SERVER_ID.with_label_values(&[id.as_str()]).set(1);
-    NETWORK_KNOWN_PEERS
-        .with_label_values(&[id.as_str(), &id])
-        .set(1);
 }
 
 #[cfg(test)]

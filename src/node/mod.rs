@@ -22,7 +22,6 @@ mod divergence;
 mod listeners;
 mod live_copy;
 mod opening;
-mod planted;
 pub(crate) mod priority;
 mod probe;
 mod repair;

@@ -42,7 +42,8 @@ pub struct Troubles {
     mean_gap: u64,
     /// Leaders are sometimes paused for longer than a lease's TTL.
     pub has_pauses: bool,
-    /// Slow applies are the only fault. They must cause no election and delay no renewal.
+    /// Slow applies of a follower, or of all members, are the only fault. They must cause no election
+    /// and delay no renewal.
     pub is_steady: bool,
     conf_change: Option<Pending>,
     conf_change_until: u64,
@@ -227,7 +228,10 @@ impl World {
             return;
         }
         let until = now + self.rng.random_range(SECOND / 2..6 * SECOND);
-        let (victim, is_entry_slow) = (self.victim(), self.rng.random());
+        let victim = self.victim();
+        let mut is_entry_slow: bool = self.rng.random();
+        // A leader that is slow alone hands over, which a steady run must not see.
+        is_entry_slow |= self.troubles.is_steady && self.leader() == Some(victim);
         for at in (0..self.hosts.len()).filter(|at| is_entry_slow || *at == victim) {
             self.hosts[at].applies_from = until;
             self.note(|| format!("member {} applies nothing until {until}", at + 1));

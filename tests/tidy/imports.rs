@@ -105,7 +105,10 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("watch", &["mvcc"]),
-    ("turns", &["entries::ClientTag", "wal::Entry"]),
+    (
+        "turns",
+        &["entries::ClientTag", "machine::command", "wal::Entry"],
+    ),
     (
         "consensus",
         &["entries", "log_id", "machine", "storage", "turns", "wal"],

@@ -31,6 +31,7 @@ use crate::formats::entries::ClientTag;
 use crate::formats::wal::Entry;
 use crate::metrics;
 use crate::proto::etcdserverpb::TxnRequest;
+use crate::state::machine::command::{Body, Command, Reply};
 use queue::{Place, Queue};
 use swap::swapped_key;
 
@@ -93,9 +94,17 @@ impl Turns {
         Some(Swap { client, wait })
     }
 
-    /// Records the outcome of an applied transaction. One without a tag comes from a member that
-    /// does not take turns on its key.
-    pub(crate) fn applied(&self, entry: &Entry, txn: &TxnRequest, has_succeeded: bool) {
+    /// Call this for each command that the machine has accepted.
+    pub(crate) fn applied(&self, entry: &Entry, command: &Command, reply: &Reply) {
+        if let Some(Body::Txn(txn)) = &command.body
+            && let Reply::Txn(reply) = reply
+        {
+            self.record(entry, txn, reply.succeeded);
+        }
+    }
+
+    /// A transaction without a tag comes from a member that does not take turns on its key.
+    fn record(&self, entry: &Entry, txn: &TxnRequest, has_succeeded: bool) {
         let Some(client) = ClientTag::of_entry(entry) else {
             return;
         };

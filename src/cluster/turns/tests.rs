@@ -354,14 +354,14 @@ fn turns_of(turn: Duration) -> Turns {
 fn record_loss(turns: &Turns, key: &str) {
     let mut entry = Entry::default();
     client(1).add_to(&mut entry);
-    turns.applied(&entry, &swap_of(key), false);
+    turns.record(&entry, &swap_of(key), false);
 }
 
 #[test]
 fn only_a_tagged_loss_below_a_prefix_is_recorded() {
     let turns = turns_of(Duration::from_secs(3600));
     record_loss(&turns, "/b/1");
-    turns.applied(&Entry::default(), &swap_of("/a/1"), false);
+    turns.record(&Entry::default(), &swap_of("/a/1"), false);
     assert!(turns.table.lock().queues.is_empty());
 
     record_loss(&turns, "/a/1");

@@ -24,6 +24,7 @@ pub(super) mod answering;
 pub(super) mod containing;
 pub(super) mod fetching;
 pub(super) mod late_volume;
+pub(super) mod planted;
 pub(super) mod records;
 pub(super) mod restart;
 pub(super) mod running;

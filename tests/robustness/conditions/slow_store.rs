@@ -169,7 +169,8 @@ fn with_memory_limit(settings: Settings) -> Settings {
 async fn wait_for_new_leader(cluster: &Cluster) -> Result<Duration, String> {
     let started = Instant::now();
     let wait = Wait::until("the leader has changed").every_ms(500);
-    let wait = wait.within(BEFORE_LEASE + LEASE_PATIENCE);
+    // Under a light load, the memtables take a minute to run out.
+    let wait = wait.within(Duration::from_secs(180));
     while cluster.leader().await == LEADER {
         wait.try_again(()).await?;
     }

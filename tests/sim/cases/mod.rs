@@ -166,6 +166,19 @@ fn many_small_writes_behind_a_slow_apply_cause_no_election() {
     assert_eq!(consensus.caught_up_leader_term(), Some(term));
 }
 
+#[test]
+fn a_leader_that_alone_applies_nothing_hands_over() {
+    let runtime = idle_runtime();
+    let _entered = runtime.enter();
+    let (mut world, leader) = led(0, 3);
+    world.hosts[leader].applies_from = u64::MAX;
+    let mut write = Call::put(&mut world, (leader + 1) % 3);
+    assert_eq!(write.wait(&mut world), Some(Ok(())));
+
+    let has_changed = |world: &World| world.leader().is_some_and(|other| other != leader);
+    assert!(world.run_until(4 * SECOND, has_changed));
+}
+
 /// Starts an idle cluster, and returns it with the index of its leader.
 pub fn led(seed: u64, members: u64) -> (World, usize) {
     let mut world = World::calm(seed, members);

@@ -33,7 +33,7 @@ use crate::cluster::consensus::snapshot::SnapshotInstaller;
 use crate::formats::entries::{EntryDecoder, EntryError};
 use crate::metrics;
 use crate::state::log_id::LogId;
-use crate::state::machine::command::{Body, Command, Reply};
+use crate::state::machine::command::Command;
 use crate::state::machine::members::FIRST_ENTRY;
 use crate::state::machine::reply::Audience;
 use crate::state::machine::{ApplyFault, Conf, Effects, Machine};
@@ -277,10 +277,9 @@ impl Applier {
             self.has_background_work |= body.starts_removal();
         }
         if let Some(turns) = &self.shared.turns
-            && let Some(Body::Txn(txn)) = &command.body
-            && let Ok(Reply::Txn(reply)) = &outcome
+            && let Ok(reply) = &outcome
         {
-            turns.applied(entry, txn, reply.succeeded);
+            turns.applied(entry, &command, reply);
         }
         if spent > self.slow_apply {
             metrics::SERVER_SLOW_APPLY_TOTAL.inc();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::consensus::GroupStatus;
 use crate::cluster::peers::requests::SpaceReport;
 use crate::cluster::space::MajorityRoom;
-use crate::node::planted::is_planted;
+use crate::node::repair::planted::is_planted;
 
 /// A handover that fails holds up writes for an election timeout, so it is not repeated at once.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(30);

@@ -12,7 +12,7 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::peers::requests::MemberReport;
-use crate::node::planted::is_planted;
+use crate::node::repair::planted::is_planted;
 use crate::state::machine::members::Identity;
 
 /// The move must have been safe for this long, so that a cluster which has just recovered is left alone.

@@ -30,7 +30,7 @@ mod world;
 
 use std::collections::BTreeMap;
 
-use crate::node::planted::PlantedFault;
+use crate::node::repair::planted::PlantedFault;
 use journal::Event;
 use run::run;
 use settings::{seed_or, setting};

@@ -12,7 +12,7 @@ use super::space::{FullDisks, Keeper};
 use super::start::Startup;
 use super::troubles::{CALM_AT, Troubles};
 use super::world::{Cluster, Fault, HOSTS, Member, SECOND, StopReason, World};
-use crate::node::planted::PLANTED;
+use crate::node::repair::planted::PLANTED;
 
 /// Enough for three members to move onto their volumes in turn.
 const RECOVERY_TIME: u64 = 120 * SECOND;

@@ -10,7 +10,7 @@ use super::disk::Disk;
 use super::journal::{Event, Journal, Step};
 use crate::cluster::peers::requests::PeerState;
 use crate::cluster::space::gauge::DiskLevel;
-use crate::node::planted::PlantedFault;
+use crate::node::repair::planted::PlantedFault;
 use crate::state::machine::members::Identity;
 use crate::state::storage::FailureKind;
 

@@ -6,7 +6,7 @@ macro_rules! is_planted {
     ($fault:ident) => {{
         #[cfg(test)]
         let is_planted = {
-            use $crate::node::planted::{PLANTED, PlantedFault};
+            use $crate::node::repair::planted::{PLANTED, PlantedFault};
             PLANTED.get() == Some(PlantedFault::$fault)
         };
         #[cfg(not(test))]
@@ -15,11 +15,11 @@ macro_rules! is_planted {
     }};
 }
 
-pub(super) use is_planted;
+pub(in crate::node) use is_planted;
 
 #[cfg(test)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum PlantedFault {
+pub(in crate::node) enum PlantedFault {
     NoAnnouncement,
     MoveBesideLaggingVoter,
     /// A member whose snapshot does not fit reports only the state of its reserve.
@@ -28,5 +28,6 @@ pub(super) enum PlantedFault {
 
 #[cfg(test)]
 thread_local! {
-    pub(super) static PLANTED: std::cell::Cell<Option<PlantedFault>> = const { std::cell::Cell::new(None) };
+    pub(in crate::node) static PLANTED: std::cell::Cell<Option<PlantedFault>> =
+        const { std::cell::Cell::new(None) };
 }
