@@ -12,6 +12,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::volume::Volume;
 use crate::support::wait::Wait;
+use crate::support::web::metric;
 
 /// The first members get the volumes.
 pub async fn start_on(volumes: &[Volume]) -> Cluster {
@@ -72,6 +73,17 @@ pub async fn run_away_on(volumes: [Volume; 3]) {
     }
 }
 
+/// A merge that loses its space restarts the member, which then chooses a smaller reserve.
+async fn wait_for_merges(server: &Server) {
+    let wait = Wait::until("RocksDB has finished its merges").every_ms(100);
+    for name in ["compaction_backlog_bytes", "running_compactions"] {
+        let name = format!("stele_storage_{name}");
+        while metric(&server.address(), &name).await.unwrap() > 0.0 {
+            wait.again(&name).await;
+        }
+    }
+}
+
 #[tokio::test]
 #[ignore = "mounts volumes"]
 async fn a_member_with_room_does_not_fill_the_full_majority() {
@@ -86,6 +98,7 @@ async fn a_member_with_room_does_not_fill_the_full_majority() {
     for server in &mut cluster.servers[..2] {
         server.stop().await;
         server.restart().await;
+        wait_for_merges(server).await;
     }
     join_all(volumes.iter().map(Volume::exhaust)).await;
     let wait = Wait::until("the member with room leads");
