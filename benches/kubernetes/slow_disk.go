@@ -50,6 +50,8 @@ func (t *trial) slowDisk(ctx context.Context, member int) error {
 			t.reportLatency(kind+", healthy", kind, before)
 			t.reportLatency(kind+", slow", kind, after)
 			t.report(kind+", slow p99 / healthy p99", "", ratio(after.P99, before.P99))
+			// A flush pauses calls too rarely to show in the p99.
+			t.report(kind+": slowest healthy, slow, ms", "", before.Max, after.Max)
 		}
 		t.reportFailures("client of that member", healthy, slow)
 		return nil
