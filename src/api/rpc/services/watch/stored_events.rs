@@ -244,7 +244,7 @@ impl<'a> StoredEvents<'a> {
     }
 }
 
-/// Never waits for the disk. Without the hold, each block opens the history by itself.
+/// Reads no file, but may wait for RocksDB's mutex. Without the hold, each block opens the history by itself.
 fn hold_history(unread: &mut UnreadEvents) {
     if_cached(|| unread.hold_history());
 }
