@@ -52,14 +52,13 @@
 //! | `backlog` | the size and the age of the unfinished writes |
 //! | `elections` | what has happened since the leader was lost |
 //! | `resigning` | which voters respond to the leader, and whose disks are late |
-//! | `apply_lag` | for how long committed entries wait for the machine |
+//! | `applying/lag` | for how long committed entries wait for the machine |
 //! | `log_loss` | whether this member has lost its log or the end of it |
 //! | `serving_state` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
 //! | `log_view` | the log as raft sees it |
 //! | `followers` | the appends that each has not acknowledged; which applied entries they still need |
 
-mod apply_lag;
 mod applying;
 mod backlog;
 mod early_apply;
@@ -90,8 +89,8 @@ use super::ticket::Ticket;
 use crate::state::log_id::LogId;
 use crate::state::machine::Conf;
 use crate::state::machine::members::FIRST_ENTRY;
-use apply_lag::ApplyLag;
 use applying::Applying;
+use applying::lag::ApplyLag;
 use backlog::Backlog;
 pub(super) use backlog::MAX_WRITES;
 use elections::Election;

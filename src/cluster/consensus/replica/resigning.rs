@@ -3,7 +3,7 @@
 //! - **It is not part of a sound majority, and the other voters may be one.** A voter is *sound* if it
 //!   responds and its disk is not [late](super::backlog). Raft's own quorum check is not enough,
 //!   because heartbeats and their responses need no disk.
-//! - **It is [behind](super::apply_lag) in applying, and a majority of the voters keeps up.** Leases
+//! - **It is [behind](super::applying::lag) in applying, and a majority of the voters keeps up.** Leases
 //!   expire only as fast as the leader applies.
 //!
 //! Each heartbeat response says whether its sender is late, and whether it keeps up. These are two

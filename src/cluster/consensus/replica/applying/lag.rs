@@ -13,10 +13,10 @@ const BEHIND_TIMEOUTS: u64 = 2;
 const KEEPING_UP_TIMEOUTS: u64 = 10;
 
 #[derive(Default)]
-pub(super) struct ApplyLag {
+pub(in crate::cluster::consensus::replica) struct ApplyLag {
     /// The leader's commit index in its last response to a read. A follower whose window is full gets
     /// no appends, and learns only from these responses that it is behind.
-    pub(super) read_index: u64,
+    pub(in crate::cluster::consensus::replica) read_index: u64,
     /// The entry whose wait is measured.
     index: u64,
     ticks: u64,
@@ -25,7 +25,12 @@ pub(super) struct ApplyLag {
 }
 
 impl ApplyLag {
-    pub(super) fn tick(&mut self, applied: u64, committed: u64, election_ticks: u64) {
+    pub(in crate::cluster::consensus::replica) fn tick(
+        &mut self,
+        applied: u64,
+        committed: u64,
+        election_ticks: u64,
+    ) {
         if applied >= self.index {
             self.index = committed;
             self.ticks = 0;
@@ -42,15 +47,15 @@ impl ApplyLag {
     }
 
     /// For how long the timed entry has waited so far.
-    pub(super) fn ticks(&self) -> u64 {
+    pub(in crate::cluster::consensus::replica) fn ticks(&self) -> u64 {
         self.ticks
     }
 
-    pub(super) fn keeps_up(&self) -> bool {
+    pub(in crate::cluster::consensus::replica) fn keeps_up(&self) -> bool {
         self.doubtful_ticks == 0
     }
 
-    pub(super) fn is_behind(&self, election_ticks: u64) -> bool {
+    pub(in crate::cluster::consensus::replica) fn is_behind(&self, election_ticks: u64) -> bool {
         self.ticks >= BEHIND_TIMEOUTS * election_ticks
     }
 }

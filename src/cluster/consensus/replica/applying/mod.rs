@@ -8,6 +8,8 @@
 //!                                    │ queue         │              │
 //! ```
 
+pub(super) mod lag;
+
 use std::collections::VecDeque;
 
 use raft::eraftpb::Entry;
