@@ -157,6 +157,10 @@ impl Round {
                 let has_exited = self.scene.supervisors[victim].exits > 0;
                 !self.scene.disks[victim].has_fired(has_exited, &self.log(victim))
             });
+            // Two failed members take the quorum away, so the third may never write again.
+            if fails_writes && self.victims.len() - pending.len() >= 2 {
+                return;
+            }
             if needs_flush {
                 for &victim in &pending {
                     // This makes the store write files, so it is expected to fail.
