@@ -85,9 +85,10 @@ pub(super) async fn at_start(
             Err(error) => {
                 warn!(
                     %error,
-                    advice = "start a majority of the members; if this member has logged a cluster ID mismatch, \
-                              it has created a cluster of its own: stop it, move its data directory away, \
-                              and start it with --initial-cluster-state auto, or add it as a new member",
+                    advice = "start a majority of the members; after a cluster ID mismatch, both sides log it, so first \
+                              find out which members have your data; stop each member that has created a cluster of \
+                              its own, move its data directory away, and start it with --initial-cluster-state auto, \
+                              or add it as a new member",
                     "cannot publish this member to the cluster yet; will retry"
                 );
             }
