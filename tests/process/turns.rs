@@ -167,7 +167,7 @@ async fn clients_far_from_the_leader_win_their_share() {
     let mut remote = Vec::new();
     for host in ["127.0.0.2", "127.0.0.3", "127.0.0.4"] {
         remote.push(Vec::from_iter(
-            servers.iter().map(|it| client_from(host, it)),
+            servers.iter().map(|server| client_from(host, server)),
         ));
     }
     for clients in [local, remote] {

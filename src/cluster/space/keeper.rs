@@ -269,7 +269,8 @@ impl SpaceKeeper {
         let (store, alarm) = (&limit.store, limit.own_alarm().await);
         let exact = limit.measure_exactly().await;
         let (exact_bytes, history_bytes) = self.logged(exact).unwrap_or((u64::MAX, 0));
-        let (file_bytes, compacted) = (limit.file_bytes(), store.compacted_revision());
+        let file_bytes = limit.file_bytes();
+        let compacted = store.compacted_revision();
         let given_up = store.revision().min(*limit.given_up.borrow());
         let (reclaimed, files_then, exact_then) = self.rewritten;
         let is_removed = store.compaction_finished_revision() >= compacted;

@@ -90,7 +90,9 @@ impl Turns {
     pub(crate) fn arrived(&self, txn: &TxnRequest, address: Option<IpAddr>) -> Option<Swap> {
         let key = self.key_of(txn)?;
         let client = self.client_at(address);
-        let wait = self.queue_of(key).and_then(|it| Wait::begin(it, client));
+        let wait = self
+            .queue_of(key)
+            .and_then(|queue| Wait::begin(queue, client));
         Some(Swap { client, wait })
     }
 

@@ -20,14 +20,20 @@ pub(super) fn swapped_key<'a>(txn: &'a TxnRequest, prefixes: &[String]) -> Optio
             Some(Op::RequestDeleteRange(delete)) if delete.range_end.is_empty() => &delete.key,
             _ => continue,
         };
-        if prefixes.iter().any(|it| key.starts_with(it.as_bytes())) {
+        if prefixes
+            .iter()
+            .any(|prefix| key.starts_with(prefix.as_bytes()))
+        {
             written.insert(key);
         }
     }
 
-    let mut compares = txn.compare.iter();
-    let compare = compares.find(|it| expects_revision(it) && written.contains(&it.key))?;
-    Some(&compare.key)
+    for compare in &txn.compare {
+        if expects_revision(compare) && written.contains(&compare.key) {
+            return Some(&compare.key);
+        }
+    }
+    None
 }
 
 fn expects_revision(compare: &Compare) -> bool {

@@ -31,13 +31,13 @@ fn the_client_that_has_been_losing_for_longest_goes_first() {
     queue.lost(client(2), now);
     queue.lost(client(1), now);
     assert_eq!(
-        [0, 1, 2].map(|it| waits(&queue, it, now)),
+        [0, 1, 2].map(|number| waits(&queue, number, now)),
         [true, false, true]
     );
 
     queue.won(client(1), now);
     assert_eq!(
-        [0, 1, 2].map(|it| waits(&queue, it, now)),
+        [0, 1, 2].map(|number| waits(&queue, number, now)),
         [true, true, false]
     );
 

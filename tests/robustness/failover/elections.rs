@@ -120,7 +120,9 @@ fn parent_cgroup() -> PathBuf {
 }
 
 fn throttled_periods(cgroups: &[Cgroup]) -> u64 {
-    let periods = cgroups.iter().map(|it| it.cpu_counter("nr_throttled"));
+    let periods = cgroups
+        .iter()
+        .map(|cgroup| cgroup.cpu_counter("nr_throttled"));
     periods.sum()
 }
 

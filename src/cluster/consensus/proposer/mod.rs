@@ -112,8 +112,13 @@ impl Consensus {
         origin: Origin,
         request: R,
     ) -> impl Future<Output = Result<R::Reply, ProposeError>> {
-        let (priority, until) = (Priority::Ordinary, Milestone::Applied);
-        let proposal = self.propose_as(origin, None, request, priority, until);
+        let proposal = self.propose_as(
+            origin,
+            None,
+            request,
+            Priority::Ordinary,
+            Milestone::Applied,
+        );
         proposal.map(whole_reply::<R>)
     }
 
@@ -125,16 +130,26 @@ impl Consensus {
         client: Option<ClientTag>,
         request: R,
     ) -> impl Future<Output = Result<(R::Reply, Option<Box<CommandReport>>), ProposeError>> {
-        let (priority, until) = (Priority::Ordinary, Milestone::Applied);
-        let proposal = self.propose_as(origin, client, request, priority, until);
+        let proposal = self.propose_as(
+            origin,
+            client,
+            request,
+            Priority::Ordinary,
+            Milestone::Applied,
+        );
         proposal.map_ok(|(reply, report)| (typed::<R>(reply), report))
     }
 
     /// Like [`Consensus::propose`], but without the overload limits. It is for the member's
     /// own commands, and the caller must bound their number.
     pub async fn propose_first<R: Request>(&self, request: R) -> Result<R::Reply, ProposeError> {
-        let (priority, until) = (Priority::First, Milestone::Applied);
-        let proposal = self.propose_as(Origin::Member, None, request, priority, until);
+        let proposal = self.propose_as(
+            Origin::Member,
+            None,
+            request,
+            Priority::First,
+            Milestone::Applied,
+        );
         whole_reply::<R>(proposal.await)
     }
 

@@ -131,15 +131,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// earlier reads too. That response tells the leader of the late disk (`resigning`).
     fn send_without_sync(&mut self) {
         use MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex};
+        let marks = self.heartbeat_marks();
         let without_sync = self.node.raft.msgs.extract_if(.., |message| {
             matches!(
                 message.msg_type,
                 MsgHeartbeatResponse | MsgPropose | MsgReadIndex
             )
         });
-        for mut message in Vec::from_iter(without_sync) {
+        for mut message in without_sync {
             if message.msg_type == MsgHeartbeatResponse {
-                self.mark_heartbeat_response(&mut message);
+                marks.put_into(&mut message);
             }
             if message.reject {
                 self.late_response = Some(message);

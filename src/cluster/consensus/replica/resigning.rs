@@ -33,6 +33,22 @@ struct Response {
     keeps_up: bool,
 }
 
+/// What a member says about itself in its heartbeat responses.
+pub(super) struct HeartbeatMarks {
+    is_disk_late: bool,
+    keeps_up: bool,
+}
+
+impl HeartbeatMarks {
+    /// Uses two fields that raft ignores in a heartbeat response.
+    pub(super) fn put_into(&self, response: &mut Message) {
+        response.reject = self.is_disk_late;
+        if self.keeps_up {
+            response.reject_hint = KEEPS_UP;
+        }
+    }
+}
+
 /// What the leader knows of a voter.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Voter {
@@ -43,11 +59,11 @@ enum Voter {
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    /// Puts this member's marks into two fields that raft ignores in a heartbeat response.
-    pub(super) fn mark_heartbeat_response(&self, message: &mut Message) {
-        message.reject = self.is_disk_late();
-        if !message.reject && self.apply_lag.keeps_up() {
-            message.reject_hint = KEEPS_UP;
+    pub(super) fn heartbeat_marks(&self) -> HeartbeatMarks {
+        let is_disk_late = self.is_disk_late();
+        HeartbeatMarks {
+            is_disk_late,
+            keeps_up: !is_disk_late && self.apply_lag.keeps_up(),
         }
     }
 
@@ -121,7 +137,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub(super) fn keeps_up(&self, id: u64) -> bool {
         let applied = self.node.store().applied_index();
         let progress = self.node.raft.prs().get(id);
-        self.recent_response(id).is_some_and(|it| it.keeps_up)
+        self.recent_response(id)
+            .is_some_and(|response| response.keeps_up)
             && progress.is_some_and(|progress| progress.matched >= applied)
     }
 

@@ -264,12 +264,14 @@ impl Applier {
         command: Command,
         waiter: Option<Waiter>,
     ) -> Result<(), ApplyFailure> {
-        let (index, term) = (entry.index, entry.term);
+        let index = entry.index;
         let audience = match &waiter {
             Some(waiter) if !waiter.has_given_up() => Audience::Client,
             _ => Audience::Nobody,
         };
-        let outcome = self.machine.apply_for(audience, index, term, &command);
+        let outcome = self
+            .machine
+            .apply_for(audience, index, entry.term, &command);
         let outcome = outcome.map_err(|source| ApplyFailure::Apply { index, source })?;
         let spent = self.times.lap();
         if let Some(body) = &command.body {

@@ -110,7 +110,7 @@ impl FullDiskRules {
         for voter in &mut *voters {
             if voter.report.is_none()
                 && own.connected.contains(&voter.id)
-                && let Some(earlier) = self.earlier.iter().find(|it| it.id == voter.id)
+                && let Some(earlier) = self.earlier.iter().find(|earlier| earlier.id == voter.id)
             {
                 voter.report.clone_from(&earlier.report);
             }

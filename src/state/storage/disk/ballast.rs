@@ -79,7 +79,11 @@ impl Ballast {
         let share = missing.div_ceil(threads::optional(GROWING_THREADS));
         thread::scope(|scope| {
             for paths in paths.chunks(share) {
-                let add = || paths.iter().try_for_each(|it| self.add_piece(it.clone()));
+                let add = || {
+                    paths
+                        .iter()
+                        .try_for_each(|path| self.add_piece(path.clone()))
+                };
                 if thread::Builder::new().spawn_scoped(scope, add).is_err() {
                     break;
                 }

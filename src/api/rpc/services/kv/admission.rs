@@ -59,7 +59,7 @@ impl KvService {
         // This comes first, so that a waiting swap holds nothing but its request's memory.
         if source == WriteSource::ClientTxn
             && let Some(turns) = self.consensus.turns()
-            && let Some(swap) = turns.arrived(write, caller.remote().map(|it| it.ip()))
+            && let Some(swap) = turns.arrived(write, caller.remote().map(|remote| remote.ip()))
         {
             admitted.client = Some(swap.client);
             if let Some(wait) = swap.wait {
