@@ -2,7 +2,7 @@
 # Names the former release and unpacks its source, for `make upgrade` and `make promise`.
 
 # After a release, set this to its commit.
-FORMER=12d159a913a89cdacc699c83101bb2f6216f546b
+FORMER=d878bd73b9c11bd2a9d5600bcb336f729f9a0f87
 
 # unpack_former FOLDER: replaces the folder with the release's source, as the package stele-former.
 unpack_former() {
