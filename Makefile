@@ -25,9 +25,10 @@ test_features := --features failpoints,internals
 # Optimising stele and its tests costs more build time than it saves in a test run. Dependencies are
 # always optimised. Use OPT_LEVEL=2 for long runs.
 OPT_LEVEL ?= 0
-# Tests check the `debug_assert!`s of stele, which the server that users run leaves out.
+# Tests check stele's `debug_assert!`s and integer overflows. The server that users run checks neither.
 test_profile := --config profile.quick.package.stele.opt-level=$(OPT_LEVEL) \
-    --config profile.quick.package.stele.debug-assertions=true
+    --config profile.quick.package.stele.debug-assertions=true \
+    --config profile.quick.package.stele.overflow-checks=true
 # Tests and lints recompile only what an edit has changed. CI has no earlier build of its clone.
 incremental := $(if $(filter true,$(CI)),,--config profile.quick.package.stele.incremental=true)
 # Many tests wait for timers and disks, so two run per core.
