@@ -3,6 +3,7 @@
 //! The ballast is a folder of *pieces*. A piece is a file of length 0 with 1 MiB allocated to it, so
 //! nothing is ever written to it, and a backup has nothing to copy. All calls block.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -33,32 +34,23 @@ pub(super) struct Ballast {
 impl Ballast {
     /// Finds the pieces below `dir`, and creates none.
     pub(super) fn open(dir: &Path) -> io::Result<Ballast> {
-        let ballast = Ballast {
-            folder: dir.join(FOLDER),
-            pieces: Mutex::default(),
-        };
-        ballast.recount()?;
-        Ok(ballast)
+        let folder = dir.join(FOLDER);
+        let pieces = Mutex::new(pieces_in(&folder)?);
+        Ok(Ballast { folder, pieces })
     }
 
     pub(super) fn bytes(&self) -> u64 {
         self.pieces.lock().len() as u64 * PIECE_BYTES
     }
 
-    /// An operator may have deleted pieces, and those of a copied directory have no space.
-    pub(super) fn recount(&self) -> io::Result<()> {
-        let mut found = Vec::new();
-        for entry in unless_missing(fs::read_dir(&self.folder))?
-            .into_iter()
-            .flatten()
-        {
-            let entry = entry?;
-            if unless_missing(entry.metadata())?.is_some_and(|piece| has_space(&piece)) {
-                found.push(entry.path());
-            }
-        }
-        *self.pieces.lock() = found;
-        Ok(())
+    /// Forgets the pieces that another program has deleted, and returns how many they were. No piece
+    /// may be added meanwhile.
+    pub(super) fn forget_deleted(&self) -> io::Result<usize> {
+        let found: HashSet<PathBuf> = pieces_in(&self.folder)?.into_iter().collect();
+        let mut pieces = self.pieces.lock();
+        let expected = pieces.len();
+        pieces.retain(|piece| found.contains(piece));
+        Ok(expected - pieces.len())
     }
 
     /// Adds a piece. Fails with `Unsupported` if the file system cannot allocate ahead.
@@ -127,7 +119,7 @@ impl Ballast {
                 tracing::debug!(%error, "cannot truncate a piece of the disk reserve");
             }
 
-            // A recount can list a piece that is deleted meanwhile, which then frees nothing.
+            // Another program may have deleted the piece, which then frees nothing.
             if unless_missing(fs::remove_file(piece))?.is_some() {
                 return Ok(true);
             }
@@ -149,6 +141,18 @@ pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Err(ErrorKind::Unsupported.into()),
         allocated => Ok(allocated?),
     }
+}
+
+/// The pieces of a copied directory have no space, and are left out.
+fn pieces_in(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in unless_missing(fs::read_dir(folder))?.into_iter().flatten() {
+        let entry = entry?;
+        if unless_missing(entry.metadata())?.is_some_and(|piece| has_space(&piece)) {
+            found.push(entry.path());
+        }
+    }
+    Ok(found)
 }
 
 fn has_space(piece: &fs::Metadata) -> bool {

@@ -40,6 +40,10 @@ static FAILED_FLUSH: Mutex<Option<(Instant, Duration)>> = Mutex::new(None);
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
+/// A program that deletes pieces may be removing the data directory, as kubeadm does under a running
+/// member. A new piece would make that fail, so the refill pauses for longer than a removal takes.
+const REMOVAL_TIME: Duration = Duration::from_secs(20);
+
 /// The default has no ballast, and only keeps the accounts.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceReserve {
@@ -64,6 +68,8 @@ pub(super) struct SpaceAccounts {
     pub(super) statfs: StatfsCheck,
     was_statfs_too_high: bool,
     is_unsupported: bool,
+    /// When a refill last found that another program had deleted pieces.
+    pieces_deleted_at: Option<Instant>,
 }
 
 /// How the free space that `statfs` reports compares with the last refill.
@@ -137,7 +143,9 @@ impl SpaceReserve {
         let Some(ballast) = &self.ballast else {
             return Ok(());
         };
-        ballast.recount()?;
+        if ballast.forget_deleted()? > 0 {
+            self.accounts.lock().pieces_deleted_at = Some(Instant::now());
+        }
         if target_bytes == 0 {
             return self.release(u64::MAX).map(drop);
         }
@@ -148,6 +156,11 @@ impl SpaceReserve {
 
         let (reported_bytes, recent_bytes) = self.measure_free_bytes();
         let old_bytes = reported_bytes - recent_bytes;
+
+        let pieces_deleted_at = self.accounts.lock().pieces_deleted_at;
+        if pieces_deleted_at.is_some_and(|at| at.elapsed() < REMOVAL_TIME) {
+            return Ok(());
+        }
 
         // A start waits for the first refill.
         let is_roomy = old_bytes.saturating_sub(pending_bytes) >= 2 * target_bytes;
@@ -369,6 +382,24 @@ mod tests {
     use rustix::io::Errno;
 
     use super::*;
+
+    #[test]
+    fn pieces_that_another_program_deletes_return_only_after_a_pause() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = SpaceReserve::open(dir.path()).unwrap();
+        reserve.refill(3 * PIECE_BYTES, 0).unwrap();
+        let whole_bytes = reserve.ballast_bytes();
+
+        std::fs::remove_dir_all(dir.path().join(super::super::BALLAST_FOLDER)).unwrap();
+        for _ in 0..2 {
+            reserve.refill(3 * PIECE_BYTES, 0).unwrap();
+            assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+        }
+
+        reserve.accounts.lock().pieces_deleted_at = Instant::now().checked_sub(REMOVAL_TIME);
+        reserve.refill(3 * PIECE_BYTES, 0).unwrap();
+        assert_eq!(reserve.ballast_bytes(), whole_bytes);
+    }
 
     #[test]
     fn ballast_goes_only_for_a_lack_of_space_and_returns_after_the_write() {
