@@ -17,7 +17,7 @@
 //! keeps too many bytes.
 //!
 //! Backup jobs for etcd often copy only `member/snap/db`, and would succeed without saving
-//! anything. So opening that file also causes a warning.
+//! anything. So opening that file causes a warning, unless `member/` has just been listed.
 
 use std::ffi::{CStr, OsStr};
 use std::io;
@@ -142,7 +142,9 @@ impl Holder {
             let name = event.file_name().map(CStr::to_bytes);
             if [self.format_watch, self.placeholder_watch].contains(&event.wd()) {
                 self.read_at = Some(now);
-                if event.wd() == self.placeholder_watch && self.placeholder_warning.is_due() {
+                let is_read_alone =
+                    event.wd() == self.placeholder_watch && self.listed_at.is_none();
+                if is_read_alone && self.placeholder_warning.is_due() {
                     warn!(
                         "another program has opened member/snap/db, which holds no data; a copy \
                          of that file alone is no backup, so use `etcdctl snapshot save`"

@@ -44,7 +44,8 @@ async fn a_transaction_with_too_many_operations_is_logged() {
 async fn a_watch_far_in_the_future_is_logged() {
     let server = Server::start(Settings::new(Program::Stele)).await;
     let client = server.client();
-    for start_revision in [i64::MIN, 0, 1001, 1002, i64::MAX] {
+    // etcd's gRPC proxy watches from `i64::MAX - 2`.
+    for start_revision in [i64::MIN, 0, i64::MAX - 2, 1001, 1002, 5000] {
         let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest {
             key: "a".into(),
             start_revision,

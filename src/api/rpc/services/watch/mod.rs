@@ -46,6 +46,10 @@ const MEASURED_EACH: u8 = 16;
 /// for a client that comes from a faster member.
 const FAR_FUTURE_REVISIONS: i64 = 1000;
 
+/// etcd's gRPC proxy watches from here to notice a lost leader, and wants no events
+/// (server/proxy/grpcproxy/leader.go).
+const PROXY_REVISION: i64 = i64::MAX - 2;
+
 pub(crate) struct WatchService {
     pub(crate) watches: Watches,
     pub(crate) header: HeaderSource,
@@ -139,7 +143,7 @@ impl WatchService {
     fn warn_if_far_ahead(&self, caller: &Caller, start_revision: i64) {
         let revision = self.header.current().unwrap_or_default().revision;
         let is_far = start_revision.saturating_sub(revision) > FAR_FUTURE_REVISIONS;
-        if is_far && self.future_warning.is_due() {
+        if is_far && start_revision < PROXY_REVISION && self.future_warning.is_due() {
             tracing::warn!(
                 client = caller.address(),
                 start_revision,
