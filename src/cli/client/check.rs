@@ -15,15 +15,12 @@ use futures_util::future::try_join_all;
 use super::check_move::MoveOptions;
 use super::error::{CallError, CallErrorKind};
 use super::save::{download, private_dir};
-use super::{
-    ClientOptions, Connector, Link, check_dials, convert, member_name, retry_if_lagging, runtime,
-};
+use super::{ClientOptions, Connector, Link, check_dials, convert, member_name, runtime};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::formats::snapshot::{
     Comparison, DifferingItem, MemberSource, SnapshotFile, compare_members, parse_version,
 };
 use crate::limits::tasks;
-use crate::net::Url;
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::proto::client::etcdserverpb::{Member, MemberListRequest, StatusRequest};
@@ -157,7 +154,10 @@ async fn snapshot_of(
     let path = dir.join(format!("{:x}", member.id));
     let mut outcome = Err(CallError::not_started());
     for url in &member.client_ur_ls {
-        outcome = save(connector, &client.url(url)?, &path).await;
+        let saving = async |link| save(link, &path).await;
+        outcome = client
+            .call_member(connector, &client.url(url)?, saving)
+            .await;
         if outcome.is_ok() {
             break;
         }
@@ -183,16 +183,10 @@ async fn member_source(link: Link) -> Result<MemberSource, CallError> {
     Ok(MemberSource::Served(members.iter().map(convert).collect()))
 }
 
-async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<MemberSource, CallError> {
-    let attempt = async || {
-        let file = File::create(path).map_err(|error| format!("{}: {error}", path.display()))?;
-        let saving = async |link: Link| {
-            download(link.clone(), file, None).await?;
-            member_source(link).await
-        };
-        connector.with_link(url, saving).await
-    };
-    retry_if_lagging(attempt).await
+async fn save(link: Link, path: &Path) -> Result<MemberSource, CallError> {
+    let file = File::create(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    download(link.clone(), file, None).await?;
+    member_source(link).await
 }
 
 fn agreement(members: usize, revision: i64, salted: &[String]) -> String {

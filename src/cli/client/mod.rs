@@ -297,6 +297,31 @@ impl ClientOptions {
         })
     }
 
+    /// Runs `work` on one member with the command's login, and once more if the member lags. For
+    /// example, etcd rejects a token from another member until it has applied that login.
+    async fn call_member<T>(
+        &self,
+        connector: &Connector,
+        url: &Url,
+        work: impl AsyncFn(Link) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        match connector.with_link(url, &work).await {
+            Err(error) if error.kind == CallErrorKind::Lagging => tokio::time::sleep(LAG).await,
+            outcome => return outcome,
+        }
+
+        // etcd before 3.5.3 and later releases never accept each other's tokens.
+        let member = ClientOptions {
+            endpoints: vec![url.to_string()],
+            ..self.clone()
+        };
+        match member.connect().boxed_local().await {
+            Ok(session) => while_connected(session.dialed, &work).await,
+            // A learner takes no login.
+            Err(_) => connector.with_link(url, &work).await,
+        }
+    }
+
     /// Dials the first endpoint that answers. A learner serves few calls, so it is the last choice.
     async fn choose_endpoint(&self, dialer: &Dialer) -> Result<(Url, Dialed), CallError> {
         let mut failure = CallError::other("no endpoints");
@@ -383,20 +408,6 @@ pub(super) fn runtime() -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-}
-
-/// Runs `attempt`, and once more if the member lags. For example, etcd rejects a token from another
-/// member until it has applied that login.
-async fn retry_if_lagging<T>(
-    attempt: impl AsyncFn() -> Result<T, CallError>,
-) -> Result<T, CallError> {
-    match attempt().await {
-        Err(error) if error.kind == CallErrorKind::Lagging => {
-            tokio::time::sleep(LAG).await;
-            attempt().await
-        }
-        outcome => outcome,
-    }
 }
 
 /// Runs `work` while driving the connection. Fails if the connection ends first.

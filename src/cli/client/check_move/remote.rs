@@ -14,7 +14,7 @@ use tonic::body::Body;
 use super::facts::{ClusterFacts, MemberFacts, TrialFault, TrialImport, V2Api};
 use crate::cli::client::error::CallError;
 use crate::cli::client::save::{download, private_dir};
-use crate::cli::client::{ClientOptions, Connector, Link, convert, retry_if_lagging};
+use crate::cli::client::{ClientOptions, Connector, Link, convert};
 use crate::cli::print::rounded_bytes;
 use crate::formats::snapshot::{self, FileError, RestoreError, SnapshotFile};
 use crate::limits::tasks;
@@ -257,7 +257,7 @@ impl AskedMember<'_> {
         url: &Url,
         work: impl AsyncFn(Link) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
-        retry_if_lagging(async || self.connector.with_link(url, &work).await).await
+        self.client.call_member(self.connector, url, work).await
     }
 
     async fn hash(&self, url: &Url, trial: &TrialImport) -> Result<u32, String> {

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::Code;
 
-use crate::cli::client::error::{CallError, CallErrorKind};
+use crate::cli::client::error::CallError;
 use crate::cli::client::metrics_page::MetricsPage;
 use crate::cli::client::{CALL_TIMEOUT, ClientOptions, Connector, Link};
 use crate::net::Url;
@@ -20,9 +20,6 @@ use crate::proto::client::etcdserverpb::{
 };
 use crate::proto::client::space::CapacityRequest;
 use crate::proto::client::space::space_client::SpaceClient;
-
-/// The time for a member that lags a little to apply our login.
-const LOGIN_LAG: Duration = Duration::from_secs(1);
 
 /// One endpoint, and its answers.
 pub(super) struct Sighting {
@@ -143,13 +140,7 @@ async fn sight(client: &ClientOptions, endpoint: &str, login: Option<&Connector>
             return client.connected(ask).await;
         };
         let ask = async |link| ask(link, login).await;
-        match login.with_link(&url, &ask).await {
-            Err(error) if error.kind == CallErrorKind::Lagging => {
-                sleep(LOGIN_LAG).await;
-                login.with_link(&url, &ask).await
-            }
-            outcome => outcome,
-        }
+        client.call_member(login, &url, ask).await
     };
     let outcome = client.limited(asking).await;
     Sighting {
