@@ -13,6 +13,8 @@ export PROPTEST_RNG_SEED ?= $(STELE_SEED)
 endif
 # Real etcd and its tools.
 reference := $(target)/reference
+# Early patches of etcd, such as those of kubeadm and of public Compose files, and two corrected ones.
+older_etcd := 3.5.0 3.5.9 3.5.21 3.5 3.6.5 3.6 3.7.0
 clients := etcdctl grpcurl tours pages cluster status alerts go go35 streams python targets etcd3gw patroni \
     browser console rust java javascript protoloader erlang generated examples explore coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
@@ -202,15 +204,17 @@ wire: $(chosen_server) etcd ## the frames, headers and chunks of stele and real 
 .PHONY: mixed
 mixed: $(chosen_server) etcd ## stele and real etcd in one cluster; tests/mixed/main.rs lists the settings for longer runs
 	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
-	    $(cargo_test) --test mixed -- --ignored --nocapture $(OPTIONS)
+	    $(cargo_test) --test mixed -- --ignored --nocapture --skip old_patches:: $(OPTIONS)
 
 .PHONY: older-etcd
-older-etcd: $(chosen_server) etcd ## moves in place and random requests, beside the oldest supported etcd 3.5 and 3.6
-	scripts/fetch-etcd.sh $(reference) 3.5 3.6
-	for release in 3.5 3.6; do \
+older-etcd: $(chosen_server) etcd ## moves in place and random requests, beside old patches of etcd; older_etcd=3.5.21 for one
+	scripts/fetch-etcd.sh $(reference) 3.5 3.6 $(older_etcd)
+	for release in $(older_etcd); do \
+	    echo "-- etcd $$release"; \
+	    patched=$(reference)/etcd-$${release:0:3}; \
 	    STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd-$$release \
-	        STELE_DIFF_REQUESTS=$${STELE_DIFF_REQUESTS:-8000} STELE_DIFF_SEEDS=4 \
-	        $(cargo_test) --test mixed --test differential -- --ignored --nocapture in_place:: a_mixed_cluster; \
+	        STELE_PATCHED_ETCD=$${patched%-3.7} STELE_DIFF_REQUESTS=$${STELE_DIFF_REQUESTS:-8000} STELE_DIFF_SEEDS=4 \
+	        $(cargo_test) --test mixed --test differential -- --ignored --nocapture in_place:: old_patches:: a_mixed_cluster; \
 	done
 
 .PHONY: crash

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Gets earlier releases of etcd for the import tests and for mixed clusters, as DIRECTORY/etcd-VERSION.
 #
-#   scripts/fetch-etcd.sh DIRECTORY [3.4|3.5|3.6]...    default: all
+#   scripts/fetch-etcd.sh DIRECTORY [3.4|3.5|3.6|3.MINOR.PATCH]...    default: 3.4, 3.5 and 3.6
 #
-# 3.4 is unpacked from Debian's package, which needs a Debian host. 3.5 and 3.6 are compiled, in
-# the lowest releases that stele supports (src/state/machine/release.rs).
+# 3.4 is unpacked from Debian's package, which needs a Debian host. The others are compiled. 3.5 and
+# 3.6 mean the newest patches, which apply all entries as stele does.
 # A binary that is already in DIRECTORY is kept.
 set -euo pipefail
 scripts=$(realpath "$(dirname "$0")")
@@ -41,9 +41,10 @@ for version; do
     cd "$work/$version"
     case $version in
     3.4) unpack bookworm ;;
-    3.5) compile v3.5.33 ;;
-    3.6) compile v3.6.14 ;;
-    *) echo "unknown version $version: choose 3.4, 3.5 or 3.6" >&2 && exit 2 ;;
+    3.5) compile v3.5.37 ;;
+    3.6) compile v3.6.18 ;;
+    3.[5-7].*) compile "v$version" ;;
+    *) echo "unknown version $version: choose 3.4, 3.5, 3.6, or a patch such as 3.5.21" >&2 && exit 2 ;;
     esac
     install usr/bin/etcd "$into/etcd-$version"
 done

@@ -109,7 +109,6 @@ fn without_options_everything_has_its_default() {
         is_forced_new: false,
     };
     assert_eq!(config.cluster, cluster);
-    assert!(!config.private().allows_old_etcd);
 }
 
 #[test]
@@ -765,7 +764,6 @@ fn the_cluster_settings_follow_their_options() {
         is_forced_new: true,
     };
     assert_eq!(config.cluster, expected);
-    assert!(config.private().allows_old_etcd);
 }
 
 #[test]

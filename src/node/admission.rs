@@ -1,7 +1,7 @@
 //! Asks the peers whether this member may enter their cluster, by an import, by joining or as a
 //! founder.
 //!
-//! It may not if a peer runs an unsafe release of etcd ([`crate::state::machine::release`]). An
+//! It may not if a peer runs etcd 3.4 or earlier ([`crate::state::machine::release`]). An
 //! import is also refused if the member was removed, or if its converted keys differ from the
 //! peers' keys. The caller asks before it changes the data directory, so etcd can still use it
 //! after a refusal.
@@ -42,6 +42,7 @@ pub enum AdmissionError {
         LOWEST_SAFE[0]
     )]
     Harmful { url: String, release: Release },
+    /// Never returned, because every patch is admitted. Programs may still name it.
     #[error(
         "the peer at {url} runs etcd {release}, which applies some writes differently from stele; \
          first upgrade etcd to {lowest_safe} or later, or stop etcd on all members before you \
@@ -77,14 +78,12 @@ pub(super) struct PeerReport {
 /// Asks the peers, with this member's options for connections to them.
 pub(super) struct Admission {
     inquiry: PeerInquiry,
-    allows_old_etcd: bool,
 }
 
 impl Admission {
     pub(super) fn new(config: &Config) -> Admission {
         Admission {
             inquiry: settings::inquiry(config),
-            allows_old_etcd: config.private().allows_old_etcd,
         }
     }
 
@@ -135,33 +134,16 @@ impl Admission {
         peers
     }
 
+    /// Fails if stele would crash a peer. The transport warns of the other old releases.
     pub(super) fn check_releases(&self, peers: &[PeerReport]) -> Result<(), AdmissionError> {
-        // Report the oldest release, because it has the fewest ways out.
-        let mut releases = BTreeSet::new();
         for PeerReport { url, release, .. } in peers {
-            match Release::parse(release) {
-                Some(release) => _ = releases.insert((release, url)),
-                None => warn!(url, release, "the peer's release is unknown"),
-            }
-        }
-        for (release, url) in releases {
-            let url = url.clone();
-            match release.compatibility(false) {
-                Compatibility::Safe => {}
-                Compatibility::Harmed => return Err(AdmissionError::Harmful { url, release }),
-                Compatibility::AppliesDifferently { lowest_safe } if self.allows_old_etcd => warn!(
-                    url,
-                    %release,
-                    %lowest_safe,
-                    "--stele-allow-old-etcd admits a peer that applies some writes differently"
-                ),
-                Compatibility::AppliesDifferently { lowest_safe } => {
-                    return Err(AdmissionError::OldRelease {
-                        url,
-                        release,
-                        lowest_safe,
-                    });
-                }
+            let Some(release) = Release::parse(release) else {
+                warn!(url, release, "the peer's release is unknown");
+                continue;
+            };
+            if release.compatibility(false) == Compatibility::Harmed {
+                let url = url.clone();
+                return Err(AdmissionError::Harmful { url, release });
             }
         }
         Ok(())

@@ -116,9 +116,6 @@ impl RunningMember {
             runtime.handle().clone(),
         );
         let peers = transport.peers();
-        if !config.private().allows_old_etcd {
-            peers.keep_out_old_etcd(published.clone());
-        }
         outgoing.connect(peers.clone());
 
         let links = Links {

@@ -125,7 +125,6 @@ async fn the_peers_can_stop_an_import() {
             Some(ALLOW),
             "which crashes",
         ),
-        ([Runs("3.6.13"), Down], None, "upgrade etcd to 3.6.14"),
         ([OtherHash, Compacted], None, "no peer agrees"),
         ([HasRemovedUs, Lags], None, "has been removed"),
     ] {
@@ -145,6 +144,7 @@ async fn doubtful_answers_do_not_stop_an_import() {
         ([OtherHash, Runs(SAFE)], None),
         ([Compacted, Hangs], None),
         ([Lags, Foreign], None),
+        ([Runs("3.5.0"), Runs("3.6.13")], None),
         ([Runs("3.5.16"), Down], Some(ALLOW)),
         ([Runs("3.4.23"), OtherHash], Some("--force-new-cluster")),
     ] {
@@ -158,9 +158,9 @@ async fn doubtful_answers_do_not_stop_an_import() {
     }
 }
 
-#[tokio::test]
-async fn a_member_does_not_join_an_old_release() {
-    let (mut server, _dir) = beside([Runs("3.5.16"), Down]);
+/// Like [`beside`], but m2 has no data, and joins a peer that runs `release`.
+fn joining(release: &'static str) -> (Server, TempDir) {
+    let (mut server, dir) = beside([Runs(release), Down]);
     fs::remove_dir_all(server.data_dir().join("member")).unwrap();
     server.settings_mut().membership = Some(Membership {
         name: "m2".to_owned(),
@@ -168,11 +168,15 @@ async fn a_member_does_not_join_an_old_release() {
         initial_cluster: "m1=unix://m1:1,m2=unix://m2:1,m3=unix://m3:1".to_owned(),
         is_new_cluster: false,
     });
-    assert!(refusal(&mut server).await.contains(ALLOW));
-    let settings = server.settings_mut();
-    *settings = settings
-        .clone()
-        .variable("ETCD_STELE_ALLOW_OLD_ETCD", "true");
+    (server, dir)
+}
+
+#[tokio::test]
+async fn a_member_joins_every_patch_but_not_etcd_3_4() {
+    let (mut server, _dir) = joining("3.4.23");
+    assert!(refusal(&mut server).await.contains("which crashes"));
+
+    let (mut server, _dir) = joining("3.5.0");
     assert_enters(&mut server).await;
 }
 

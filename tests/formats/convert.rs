@@ -64,7 +64,9 @@ fn refused_conversion(server: &Server, options: &[&str]) -> String {
 async fn a_converted_member_has_its_data_its_term_and_its_vote() {
     let mut server = killed_member("etcd-3.5", false).await;
     let before = hard_state(&server);
-    assert!(run(&mut server.convert_command()).contains("start etcd 3.5 on it"));
+    let text = run(server.convert_command().arg("--etcd-version=3.5.31"));
+    assert!(text.contains("start etcd 3.5 on it"), "{text}");
+    assert!(text.contains("during a NOSPACE alarm\n"), "{text}");
     let after = hard_state(&server);
     assert_ne!(before.vote, 0);
     assert_eq!((after.term, after.vote), (before.term, before.vote));

@@ -169,6 +169,35 @@ async fn an_emptied_store_is_imported_after_its_peers_have_compacted() {
     assert_writes_are_read(&cluster).await;
 }
 
+/// kubeadm adds each member as a learner. Before 3.5.20, etcd's database still lists it as one after
+/// its promotion. Before 3.5.16, a compaction also drops a deletion at its own revision.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn promoted_members_move_after_a_compaction_at_a_deletion() {
+    let mut cluster = Cluster::start(&[Etcd], hasty_settings()).await;
+    for _ in 1..MEMBERS {
+        let number = cluster.reserve();
+        cluster.join(number, Etcd, 0).await;
+        cluster.promote(number, 0).await;
+    }
+    cluster.root(0).await.put("kept", "").await;
+
+    for program in [Stele, Etcd] {
+        for number in 0..MEMBERS {
+            let root = cluster.root(number).await;
+            root.put("deleted", "").await;
+            let deletion = root
+                .must(delete_request(&"deleted".into(), &"".into()))
+                .await;
+            root.compact(deletion.header.unwrap().revision).await;
+
+            cluster.servers[number].stop().await;
+            start_as(&mut cluster.servers[number], program).await;
+            cluster.assert_agreement().await;
+        }
+    }
+}
+
 /// Starts a stopped member as `program`.
 pub async fn start_as(server: &mut Server, program: Program) {
     if program == Etcd {

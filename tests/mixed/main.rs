@@ -9,7 +9,8 @@
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_REFERENCE_ETCD | the etcd to use; only [`in_place`], [`replacement`] and [`turns`] support 3.5 and 3.6 | `etcd` in `PATH` |
+//! | STELE_REFERENCE_ETCD | the etcd to use; only [`in_place`], [`old_patches`], [`replacement`] and [`turns`] support 3.5 and 3.6 | `etcd` in `PATH` |
+//! | STELE_PATCHED_ETCD | the newest patch of that etcd's line, for [`old_patches`], which `make older-etcd` runs | `etcd` in `PATH` |
 //! | STELE_MIXED_ROUNDS | how often all members are replaced by stele and then by etcd | 1 |
 //! | STELE_MIXED_SECONDS | how long the two kinds lead in turn | 15 |
 //! | STELE_MIXED_PAUSE_MS | a writer's pause between two writes; the other clients scale with it | 50 |
@@ -28,6 +29,7 @@ mod in_place;
 mod late_write;
 mod load;
 mod membership;
+mod old_patches;
 #[cfg(feature = "failpoints")]
 mod protocol;
 mod quotas;

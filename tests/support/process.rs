@@ -31,6 +31,8 @@ pub enum Program {
     /// Another build of stele, for comparison.
     FormerStele,
     Etcd,
+    /// The newest patch of the same line as `Etcd`.
+    PatchedEtcd,
     /// The current executable. The benchmark runs itself as a server.
     Itself,
 }
@@ -51,6 +53,7 @@ impl Program {
             Program::Stele => ("STELE_BINARY", env!("CARGO_BIN_EXE_stele")),
             Program::FormerStele => ("STELE_FORMER_BINARY", "stele"),
             Program::Etcd => ("STELE_REFERENCE_ETCD", "etcd"),
+            Program::PatchedEtcd => ("STELE_PATCHED_ETCD", "etcd"),
             Program::Itself => {
                 return std::env::current_exe().expect("a running binary has a path");
             }
@@ -560,10 +563,18 @@ impl Drop for Server {
 
 /// The minor version of the real etcd, such as 7 for 3.7.3.
 pub fn etcd_minor_version() -> u32 {
+    etcd_release().0
+}
+
+/// The minor version and the patch of [`Program::Etcd`].
+pub fn etcd_release() -> (u32, u32) {
     let output = Command::new(Program::Etcd.path()).arg("--version").output();
     let text = String::from_utf8(output.expect("etcd can be run").stdout).unwrap();
-    let minor = text.split('.').nth(1).and_then(|minor| minor.parse().ok());
-    minor.unwrap_or_else(|| panic!("no version in {text:?}"))
+    let mut numbers = text.split(['.', '-', '+', '\n']).skip(1).map(str::parse);
+    match (numbers.next(), numbers.next()) {
+        (Some(Ok(minor)), Some(Ok(patch))) => (minor, patch),
+        _ => panic!("no version in {text:?}"),
+    }
 }
 
 fn is_collision(log: &str) -> bool {

@@ -42,7 +42,8 @@ pub enum Divergence {
     #[error(
         "at revision {revision} this member's keys differ from those of etcd (member \
          {etcd_member:x}); known causes are bugs of etcd: its compaction loses a key that one \
-         transaction has deleted and put again, and 3.5 checks no permissions during an alarm"
+         transaction has deleted and put again, 3.5 checks no permissions during an alarm, and an \
+         early patch release applies the requests differently that the log has warned of"
     )]
     Keys { revision: i64, etcd_member: u64 },
     #[error(

@@ -383,9 +383,9 @@ flags! {
         STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024").size();
         /// After importing etcd's data directory, keep etcd's files in member.before-stele.
         STELE_KEEP_ETCD_FILES: bool = flag("stele-keep-etcd-files", "true");
-        /// Allow peers that run etcd 3.5 before 3.5.33, 3.6 before 3.6.14, or 3.7.0. Such a peer
-        /// applies some writes differently, so acknowledged writes can get lost.
-        STELE_ALLOW_OLD_ETCD: bool = flag("stele-allow-old-etcd", "false");
+        /// Allow peers that run an early patch release of etcd.
+        _: bool = flag("stele-allow-old-etcd", "false")
+            .no_counterpart("every patch of etcd 3.5 to 3.7 is allowed");
         /// Time in which the member reads all its files once, to find damage (0: never).
         STELE_SCRUB_PERIOD: Duration = flag("stele-scrub-period", "24h");
         /// How often within 24 hours the member may replace damaged data by a peer's (0: never).

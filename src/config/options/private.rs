@@ -13,8 +13,6 @@ use crate::net::Http2Server;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PrivateOptions {
-    /// Whether peers may run a release of etcd that applies entries differently.
-    pub(crate) allows_old_etcd: bool,
     /// `--initial-cluster-state auto`.
     pub(crate) is_auto: bool,
     /// Zero turns the scrub off.
@@ -40,7 +38,6 @@ impl PrivateOptions {
                 .map(|it| it.parse()),
         );
         Ok(PrivateOptions {
-            allows_old_etcd: values.get(flags::STELE_ALLOW_OLD_ETCD),
             is_auto: values.get(flags::INITIAL_CLUSTER_STATE) == "auto",
             scrub_period: values.get(flags::STELE_SCRUB_PERIOD),
             max_repairs: values.get(flags::STELE_MAX_REPAIRS),

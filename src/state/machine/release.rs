@@ -1,16 +1,43 @@
 //! The releases of etcd, and whether each can share a cluster with stele.
 //!
 //! All members apply the same entries, so they must apply them in the same way. stele follows
-//! etcd's newest patch releases. Earlier ones accept some writes that stele refuses: a put in a
-//! nested transaction during a NOSPACE alarm, or a put with `prev_kv` by a write-only user.
+//! etcd's newest patch releases. Earlier ones apply a few unusual requests differently, both from
+//! stele and from those patches. An upgrade of etcd has the same risk as a move, so they cause only
+//! a warning. `tests/mixed/old_patches.rs` shows each difference.
 
 use std::fmt;
 
-/// The lowest safe release of each line that can share a cluster with stele, in ascending order.
+/// The first release of each line that applies all entries as stele does, in ascending order.
 pub const LOWEST_SAFE: [Release; 3] = [
     Release::new(3, 5, 33),
     Release::new(3, 6, 14),
     Release::new(3, 7, 1),
+];
+
+/// The requests that earlier patches apply differently, each with the patches that corrected it.
+const CORRECTIONS: [(&str, &[Release]); 5] = [
+    (
+        "a put in a nested transaction during a NOSPACE alarm",
+        &LOWEST_SAFE,
+    ),
+    (
+        "with authentication, a nested transaction, or a transaction whose user lacks the \
+         permission for a put's prev_kv or lease",
+        &[Release::new(3, 5, 30), Release::new(3, 6, 11)],
+    ),
+    (
+        "with authentication, a lease that expires or that root revokes while users or roles \
+         change, or with a JWT from before that change",
+        &[Release::new(3, 5, 10)],
+    ),
+    (
+        "granting a role an empty range of keys",
+        &[Release::new(3, 5, 8)],
+    ),
+    (
+        "a login with a simple token, which then works only on members of the same kind",
+        &[Release::new(3, 5, 3)],
+    ),
 ];
 
 /// A release of etcd, such as 3.5.16.
@@ -26,7 +53,7 @@ pub struct Release {
 pub enum Compatibility {
     /// The peer panics on stele's first entry, and again after each restart.
     Harmed,
-    /// The peer applies some entries differently, so acknowledged writes can get lost.
+    /// The peer applies a few requests differently. If a client sends one, the members' data differ.
     AppliesDifferently {
         lowest_safe: Release,
     },
@@ -58,22 +85,38 @@ impl Release {
     /// stele reports a safe release at `/version` and in `Status`, so `runs_stele` may be false for
     /// those. In the header `X-Server-Version` it reports 3.7.0.
     pub fn compatibility(self, runs_stele: bool) -> Compatibility {
-        let line = |release: Release| (release.major, release.minor);
         if runs_stele {
             return Compatibility::Safe;
         }
-        if line(self) < line(LOWEST_SAFE[0]) {
+        if self.line() < LOWEST_SAFE[0].line() {
             return Compatibility::Harmed;
         }
         match LOWEST_SAFE
             .into_iter()
-            .find(|&safe| line(safe) == line(self))
+            .find(|safe| safe.line() == self.line())
         {
             Some(lowest_safe) if self < lowest_safe => {
                 Compatibility::AppliesDifferently { lowest_safe }
             }
             _ => Compatibility::Safe,
         }
+    }
+
+    /// Names the requests that this release applies differently, for a warning.
+    pub(crate) fn differing_requests(self) -> String {
+        let mut requests = Vec::new();
+        for (request, patches) in CORRECTIONS {
+            let corrected_in = patches.iter().find(|patch| patch.line() == self.line());
+            if corrected_in.is_some_and(|&patch| self < patch) {
+                requests.push(request);
+            }
+        }
+        requests.join("; ")
+    }
+
+    /// The major and minor version.
+    pub(crate) fn line(self) -> (u32, u32) {
+        (self.major, self.minor)
     }
 }
 
@@ -108,6 +151,27 @@ mod tests {
             let release = Release::parse(text).unwrap();
             assert_eq!(release.compatibility(false), expected, "{text}");
             assert_eq!(release.compatibility(true), Compatibility::Safe, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_warning_names_only_the_requests_of_its_patch() {
+        let topics = ["NOSPACE", "prev_kv", "revokes", "empty range", "login"];
+        for (text, count) in [
+            ("3.5.2", 5),
+            ("3.5.7", 4),
+            ("3.5.8", 3),
+            ("3.5.10", 2),
+            ("3.5.30", 1),
+            ("3.5.33", 0),
+            ("3.6.0", 2),
+            ("3.6.11", 1),
+            ("3.7.0", 1),
+            ("3.8.0", 0),
+        ] {
+            let requests = Release::parse(text).unwrap().differing_requests();
+            let named = topics.into_iter().filter(|topic| requests.contains(topic));
+            assert_eq!(Vec::from_iter(named), topics[..count], "{text}");
         }
     }
 

@@ -14,8 +14,10 @@
 //! restored one ([`start`]).
 //!
 //! Watches and restarts are left out. So are the requests on which etcd's members would differ from
-//! each other; see [`Clients::is_safe`] and [`Clients::may_reach_etcd`].
+//! each other; see [`Clients::is_safe`], [`Clients::may_reach_etcd`] and [`old_patches`]. Most of
+//! the last need authentication, so beside an old patch a run begins with requests without it.
 
+mod old_patches;
 mod rights;
 mod start;
 
@@ -45,6 +47,7 @@ use crate::request::Request;
 use crate::run::is_lost;
 use crate::support::client::{ATTEMPT, Client, PASSWORD, ROOT};
 use crate::support::cluster::programs;
+use crate::support::old_etcd::OldBug;
 use crate::support::process::Program;
 use crate::support::settings::{pick, random};
 use crate::support::wait::Wait;
@@ -66,6 +69,8 @@ const ROUND: usize = 12;
 /// The sender of a request, as far as it matters to [`Clients::may_reach_etcd`].
 #[derive(Clone, Copy, PartialEq)]
 enum Sender {
+    /// Any client, before auth has ever been on.
+    WithoutAuth,
     Root,
     User,
     UserDuringAlarm,
@@ -76,6 +81,7 @@ struct Clients {
     programs: Vec<Program>,
     /// The minor version of the members that run etcd.
     etcd_minor: u32,
+    etcd_bugs: Vec<OldBug>,
     /// Another client of the first member, for logins.
     first: Client,
     keys: Mutex<Generator>,
@@ -102,6 +108,7 @@ pub async fn run(seed: u64, requests: u64) {
         members: (0..MEMBERS).map(caller).collect(),
         programs,
         etcd_minor,
+        etcd_bugs: OldBug::of_chosen_etcd(),
         first: cluster.servers[0].client().timeout(ATTEMPT),
         keys: Mutex::new(Generator::new(random(seed))),
         accounts: Mutex::new(accounts),
@@ -111,6 +118,16 @@ pub async fn run(seed: u64, requests: u64) {
     });
     let (mut rights, mut choices) = (Rights::new(random(seed + 3)), random(seed + 4));
     let started = Instant::now();
+    if !clients.etcd_bugs.is_empty() {
+        let mut running = JoinSet::new();
+        for _ in 0..CLIENTS {
+            running.spawn(clients.clone().use_keys(requests / 2, Sender::WithoutAuth));
+        }
+        running.join_all().await;
+        cluster.assert_agreement().await;
+        clients.sent.store(0, Ordering::Relaxed);
+    }
+
     let batches = requests.div_ceil(BATCH).max(MEMBERS as u64);
     for batch in 1..=batches {
         cluster.lead(batch as usize % MEMBERS).await;
@@ -119,7 +136,7 @@ pub async fn run(seed: u64, requests: u64) {
         let mut running = JoinSet::new();
         running.spawn(clients.clone().use_accounts(end));
         for _ in 1..CLIENTS {
-            running.spawn(clients.clone().use_keys(end));
+            running.spawn(clients.clone().use_keys(end, Sender::Root));
         }
         running.join_all().await;
         clients
@@ -145,12 +162,13 @@ impl Clients {
         self.sent.load(Ordering::Relaxed) < end && self.lost.load(Ordering::Relaxed) < MOST_LOST
     }
 
-    async fn use_keys(self: Arc<Self>, end: u64) {
+    async fn use_keys(self: Arc<Self>, end: u64, sender: Sender) {
         while self.goes_on(end) {
             let steps = self.keys.lock().next_sequence();
             for step in steps {
                 if let Step::Request(request) = step
                     && self.is_safe(&request)
+                    && !self.meets_old_bug(&request, sender)
                 {
                     let outcome = self.send_as_root(&request).await;
                     self.keys.lock().observe(&request, &outcome);
@@ -177,7 +195,7 @@ impl Clients {
     async fn use_accounts(self: Arc<Self>, end: u64) {
         while self.goes_on(end) {
             let (login, request) = self.accounts.lock().next();
-            if self.is_safe(&request) {
+            if self.is_safe(&request) && !self.meets_old_bug(&request, Sender::User) {
                 let token = login.map(|login| login.tokens[0].clone());
                 let (outcome, token) = self.send(&request, token, Sender::User).await;
                 let tokens = [token.clone(), token];
@@ -248,6 +266,7 @@ impl Clients {
             let clients = self.clone();
             async move { clients.send(&request, token, sender).await }
         };
+        let requests = requests.filter(|(request, _)| !self.meets_old_bug(request, sender));
         requests.map(send).collect::<JoinSet<_>>().join_all().await;
     }
 
@@ -262,8 +281,11 @@ impl Clients {
         while self.programs[number] == Program::Etcd && !self.may_reach_etcd(request, sender) {
             number = (number + 1) % MEMBERS;
         }
+        let shift = self.token_shift(number) - self.token_shift(0);
+        let token = token.map(|token| old_patches::shift_index(token, shift));
         let answer = self.members[number].with_token(token).call(request).await;
         let token = accounts::token(request, &answer);
+        let token = token.map(|token| old_patches::shift_index(token, -shift));
         let outcome = Outcome::read(request, answer);
         if let Outcome::Broken(reason) = &outcome {
             panic!("member {number}: {reason}\n{}", request.summary());
@@ -276,6 +298,18 @@ impl Clients {
         *sent += 1;
         *succeeded += u64::from(outcome.is_reply());
         (outcome, token)
+    }
+
+    /// By how much the index in this member's tokens is too high. The clients keep each token as the
+    /// first member knows it.
+    fn token_shift(&self, number: usize) -> i64 {
+        let is_etcd = self.programs[number] == Program::Etcd;
+        i64::from(is_etcd && self.etcd_bugs.contains(&OldBug::TokensDiffer))
+    }
+
+    fn meets_old_bug(&self, request: &Request, sender: Sender) -> bool {
+        let mut bugs = self.etcd_bugs.iter();
+        bugs.any(|&bug| old_patches::may_trigger(bug, request, sender))
     }
 
     /// Whether the members can still be compared after this request of the first part.

@@ -27,6 +27,7 @@ use self::keys::{Acknowledged, WRITER};
 use crate::accounts::{add_user, assert_tokens_are_shared, enable_auth, permission_request};
 use crate::support::cluster::Cluster;
 use crate::support::history::History;
+use crate::support::old_etcd::OldBug;
 use crate::support::read_back::EVERYTHING;
 use crate::support::requests::get_request;
 use crate::support::settings::{is_set, setting};
@@ -166,7 +167,9 @@ impl Load {
         let _suspended = shared.gate.write().await;
         let started = Instant::now();
         cluster.assert_agreement().await;
-        assert_tokens_are_shared(cluster).await;
+        if !OldBug::of_chosen_etcd().contains(&OldBug::TokensDiffer) {
+            assert_tokens_are_shared(cluster).await;
+        }
         let mut revision = 0;
         for number in cluster.voters() {
             revision = self.check_keys(cluster, number).await;

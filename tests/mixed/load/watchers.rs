@@ -18,6 +18,7 @@ use super::Shared;
 use super::session::Session;
 use crate::support::client::{Client, ROOT};
 use crate::support::history::revision_of;
+use crate::support::process::etcd_release;
 use crate::support::read_back::EVERYTHING;
 
 pub const RESUMPTIONS: &str = "resumed watches";
@@ -65,6 +66,10 @@ async fn follow(shared: &Shared, number: usize, client: &Client) -> Result<Statu
         };
         if response.canceled {
             ensure!(response.compact_revision == 0, "compacted: {response:?}");
+            // Before 3.5.6, etcd gives this reason for an unknown token too.
+            if response.cancel_reason.ends_with("permission denied") && etcd_release() < (5, 6) {
+                return Ok(Status::unauthenticated(response.cancel_reason));
+            }
             return Ok(Status::aborted(response.cancel_reason));
         }
         let is_same_revision = |one: &Event, next: &Event| revision_of(one) == revision_of(next);

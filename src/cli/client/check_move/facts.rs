@@ -92,7 +92,6 @@ pub(super) enum OptionFacts {
         notices: Vec<String>,
         /// `u64::MAX` if there is no quota.
         quota_bytes: u64,
-        allows_old_etcd: bool,
     },
     Refused(String),
     Unknown(String),

@@ -176,7 +176,6 @@ fn examine_options(config: &Config, has_our_root: bool) -> OptionFacts {
         )),
         Ok(()) => OptionFacts::Accepted {
             quota_bytes: config.quota_bytes.unwrap_or(u64::MAX),
-            allows_old_etcd: config.private().allows_old_etcd,
             notices: config.notices.clone(),
         },
     }

@@ -6,11 +6,10 @@ use super::verdict::{Grade, judge};
 
 const GB: u64 = 1_000_000_000;
 
-fn accepted(notices: &[&str], quota_bytes: u64, allows_old_etcd: bool) -> OptionFacts {
+fn accepted(notices: &[&str], quota_bytes: u64) -> OptionFacts {
     OptionFacts::Accepted {
         notices: notices.iter().map(ToString::to_string).collect(),
         quota_bytes,
-        allows_old_etcd,
     }
 }
 
@@ -28,7 +27,7 @@ fn healthy() -> MoveFacts {
     };
     let local = |id| LocalFacts {
         name: format!("m{id}"),
-        options: accepted(&[], 2 * GB, false),
+        options: accepted(&[], 2 * GB),
         peers: Ok(Vec::new()),
         disk: Ok(DiskFacts {
             free_bytes: 3 * GB,
@@ -91,12 +90,10 @@ type VerdictCase = (fn(&mut MoveFacts), &'static str, &'static str);
 const CASES: &[VerdictCase] = &[
     (|_| {}, "", ""),
     (|it| release(it, "3.4.23"), "Fail release", "stop etcd on all members"),
-    (|it| release(it, "3.5.16"), "Fail release", "3.5.33 or later"),
-    (|it| release(it, "3.7.0"), "Fail release", "3.7.1 or later"),
+    (|it| release(it, "3.5.16"), "Warn release", "prev_kv or lease. Avoid"),
+    (|it| release(it, "3.7.0"), "Warn release", "NOSPACE alarm. Avoid"),
     (|it| release(it, crate::node::SERVER_VERSION), "", ""),
     (|it| release(it, "nightly"), "Warn release", "not a known release"),
-    (|it| { release(it, "3.5.16"); local(it).options = accepted(&[], 2 * GB, true); }, "Warn release", "can get lost"),
-    (|it| { release(it, "3.4.23"); local(it).options = accepted(&[], 2 * GB, true); }, "Fail release", "crashes"),
     (|it| { release(it, "3.4.23"); it.cluster.members.truncate(1); }, "Warn release", "in place"),
     (|it| member(it).release = unknown(), "Warn release", "not checked for m1: no answer"),
     (|it| member(it).hash = Ok(8), "Fail hash", "replace the damaged member"),
@@ -111,14 +108,14 @@ const CASES: &[VerdictCase] = &[
     (|it| member(it).quota_bytes = Ok(GB + GB / 10), "Warn quota", "1.0 GB of 1.1 GB"),
     (|it| member(it).quota_bytes = Ok(u64::MAX), "", ""),
     (|it| member(it).quota_bytes = unknown(), "Warn quota", "not checked for m1"),
-    (|it| local(it).options = accepted(&[], GB / 2, false), "Fail quota", "of 500 MB"),
+    (|it| local(it).options = accepted(&[], GB / 2), "Fail quota", "of 500 MB"),
     (|it| member(it).v2_api = Ok(V2Api::WithKeys), "Fail v2 API", "has keys on m1"),
     (|it| member(it).v2_api = Ok(V2Api::WithoutKeys), "Warn v2 API", "no client needs it"),
     (|it| member(it).v2_api = unknown(), "Warn v2 API", "etcdctl ls"),
     (|it| member(it).has_open_member_list = true, "Warn clients", "MemberList"),
     (|it| local(it).options = OptionFacts::Refused("--odd".into()), "Fail options", "m1: --odd"),
     (|it| local(it).options = OptionFacts::Unknown("denied".into()), "Warn options", "denied"),
-    (|it| local(it).options = accepted(&["--old"], 2 * GB, false), "Warn options", "--old"),
+    (|it| local(it).options = accepted(&["--old"], 2 * GB), "Warn options", "--old"),
     (|it| it.local.as_mut().unwrap().truncate(1), "Warn options, Warn peers, Warn disk", "not checked for m2."),
     (|it| it.local = unknown(), "Warn options, Warn peers, Warn disk", "after `--`"),
     (|it| fault(it, PeerFault::OwnCertificate("odd".into())), "Fail peers", "certificate: odd"),

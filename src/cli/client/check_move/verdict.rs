@@ -104,17 +104,6 @@ pub(super) fn judge(facts: &MoveFacts) -> Vec<CheckLine> {
 }
 
 fn releases(facts: &MoveFacts, lines: &mut TopicLines) {
-    const STOP_ALL: &str = "stop etcd on all members before you start stele on any";
-    let is_allowed = |local: &LocalFacts| {
-        matches!(
-            local.options,
-            OptionFacts::Accepted {
-                allows_old_etcd: true,
-                ..
-            }
-        )
-    };
-    let allows_old_etcd = facts.local.iter().flatten().any(is_allowed);
     let remedy = "Run `etcd --version` there, or make its client URL reachable";
     for (text, names) in lines.known(facts, |member| member.release.as_ref(), remedy) {
         let found = format!("{text} on {names}");
@@ -122,31 +111,30 @@ fn releases(facts: &MoveFacts, lines: &mut TopicLines) {
             lines.warn(&format!("{found} is not a known release"), remedy);
             continue;
         };
-        let (problem, lowest_safe, is_allowed) = match release.compatibility(false) {
-            Compatibility::Safe => {
-                lines.pass(format!("{found} can share a cluster with stele"));
-                continue;
-            }
-            Compatibility::Harmed => ("crashes if stele is in its cluster", LOWEST_SAFE[0], false),
-            Compatibility::AppliesDifferently { lowest_safe } => (
-                "applies some writes differently from stele",
-                lowest_safe,
-                allows_old_etcd,
+        let is_single = facts.cluster.members.len() == 1;
+        let crashes = format!("{found} crashes if stele is in its cluster");
+        match release.compatibility(false) {
+            Compatibility::Safe => lines.pass(format!("{found} can share a cluster with stele")),
+            Compatibility::AppliesDifferently { lowest_safe } => lines.warn(
+                &format!(
+                    "{found} can share a cluster with stele, but applies these requests \
+                     differently from stele and etcd {lowest_safe}: {}",
+                    release.differing_requests()
+                ),
+                "Avoid them while the cluster has both kinds of members; Kubernetes sends none",
             ),
-        };
-        let text = format!("{found} {problem}");
-        let upgrade = format!("Upgrade etcd to {lowest_safe} or later first");
-        if facts.cluster.members.len() == 1 {
-            lines.warn(
-                &text,
+            Compatibility::Harmed if is_single => lines.warn(
+                &crashes,
                 "Convert this single member in place; do not add a stele member to its cluster",
-            );
-        } else if is_allowed {
-            let remedy =
-                format!("{upgrade}, because with --stele-allow-old-etcd writes can get lost");
-            lines.warn(&text, &remedy);
-        } else {
-            lines.fail(&text, &format!("{upgrade}, or {STOP_ALL}"));
+            ),
+            Compatibility::Harmed => lines.fail(
+                &crashes,
+                &format!(
+                    "Upgrade etcd to {} or later first, or stop etcd on all members before you \
+                     start stele on any",
+                    LOWEST_SAFE[0]
+                ),
+            ),
         }
     }
 }

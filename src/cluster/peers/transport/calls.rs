@@ -27,7 +27,6 @@ use crate::proto::etcdserverpb::{
 use crate::proto::peer::peer_client::PeerClient;
 use crate::proto::peer::peer_server::PeerServer;
 use crate::proto::peer::{ProgressRequest, RenewLeasesRequest, VersionRequest, VersionResponse};
-use crate::state::machine::Published;
 
 /// Limit on the size of a peer's response. It is gRPC's maximum, because the response to a
 /// forwarded client request may list all keys of a lease.
@@ -49,11 +48,6 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Refuses old patch releases of etcd, unless `published` lists them as etcd members already.
-    pub(crate) fn keep_out_old_etcd(&self, published: Arc<Published>) {
-        self.group.local.releases.keep_out_old_etcd(published);
-    }
-
     /// Renews a lease on the leader. Returns its TTL in seconds, or 0 if it does not exist.
     pub async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };
