@@ -63,6 +63,9 @@ load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench l
 kubeload_go := "$$(scripts/install-go.sh)/go" -C benches/kubernetes
 # k8s.io/apiserver v0.38.0 needs this Go.
 kubernetes_go := GOTOOLCHAIN=go1.27.3
+# A binary needs libraries as new as those of the machine that built it. A release's binary is
+# portable, so its images keep the script's default.
+wrap_image := RUNTIME_IMAGE=$${RUNTIME_IMAGE:-debian:unstable-slim} scripts/wrap-image.sh
 
 everyday := run test lint fmt diff sim compat bench-quick server install
 
@@ -471,8 +474,13 @@ deny: ## licences, sources and duplicates of the dependencies
 	@scripts/cargo-deny.sh $(target)/tools check bans licenses sources
 
 .PHONY: image
-image: quick-server reference ## the images stele and stele:drop-in, around the server of `make run`; RUNTIME_IMAGE for another base
-	scripts/wrap-image.sh '$(quick_server)' '$(reference)/etcdctl'
+image: image-prerequisites $(if $(STELE_BINARY),,quick-server) ## the images stele and stele:drop-in, around the server of `make run` or STELE_BINARY
+	$(wrap_image) "$${STELE_BINARY:-$(quick_server)}" '$(reference)/etcdctl'
+
+.PHONY: image-prerequisites
+image-prerequisites:
+	@$(if $(STELE_BINARY),,$(wrap_image) --check)
+	@scripts/build-reference.sh $(reference) etcdctl
 
 .PHONY: docker-test
 docker-test: $(chosen_server) etcd ## the image and tests/image, on a base image made here

@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Builds the images around binaries of this machine, and compiles nothing. Run it in the root of the
-# sources whose Dockerfile it should use.
+# Builds the images around binaries of this machine. Run it in the root of the sources
+# whose Dockerfile it should use.
 #
 #   scripts/wrap-image.sh STELE ETCDCTL [NOTICES]
+#   scripts/wrap-image.sh --check      before the long build: tries Docker, and a small program of
+#                                      this machine's compiler in the base image
 #
 # The binaries are copied unchanged. NOTICES is a file of licences, by default from scripts/notices.py.
 # STELE_IMAGE and STELE_DROP_IN_IMAGE name the two images. If the latter is empty, that image is not
 # built. RUNTIME_IMAGE is the base image, and the only one that Docker has to pull.
 set -euo pipefail
-usage='usage: scripts/wrap-image.sh STELE ETCDCTL [NOTICES]'
-stele=${1:?$usage}
-etcdctl=${2:?$usage}
-notices=${3:-}
+scripts=$(dirname "${BASH_SOURCE[0]}")
+source "$scripts/apt.sh"
 image=${STELE_IMAGE:-stele}
 drop_in=${STELE_DROP_IN_IMAGE-stele:drop-in}
 base=${RUNTIME_IMAGE:-debian:bookworm-slim}
@@ -21,11 +21,6 @@ die() {
     exit 1
 }
 
-for binary in "$stele" "$etcdctl"; do
-    [[ -f $binary && -x $binary ]] || die "$binary is not a program; \`make image\` builds stele and etcdctl first"
-done
-docker version >/dev/null || die 'cannot use Docker; install and start it, and try again'
-
 context=$(mktemp -d)
 container=
 finish() {
@@ -34,25 +29,69 @@ finish() {
 }
 trap finish EXIT
 
+require_docker() {
+    local failure
+    command -v docker >/dev/null || die 'Docker is not installed. On Debian and Ubuntu, its package is docker.io.'
+    if failure=$(docker version 2>&1 >/dev/null); then return; fi
+    if [[ ${failure,,} == *'permission denied'* ]]; then
+        die "$(id -un) has no permission to use Docker:" "$failure" \
+            "Run \`sudo usermod -aG docker $(id -un)\`, and log in again."
+    fi
+    die 'cannot reach Docker; start it, and try again:' "$failure"
+}
+
+# require_runs PROGRAM DESCRIPTION: the base image's loader knows best whether its libraries suffice.
+require_runs() {
+    local failure advice=()
+    container=$(docker create --network none --entrypoint /program "$base" --version) ||
+        die "cannot use the base image $base; RUNTIME_IMAGE chooses another one"
+    # Unlike a mount, a copy also reaches a remote daemon.
+    docker cp "$1" "$container:/program" >/dev/null
+    if failure=$(docker start --attach "$container" 2>&1); then return; fi
+
+    if [[ $failure =~ (GLIBC|CXXABI).*not\ found ]]; then
+        advice=("The base image needs a glibc and a libstdc++ as new as those that the binary was built with."
+            "Update it with \`docker pull $base\`, or choose a newer one: make image RUNTIME_IMAGE=NAME:TAG")
+    fi
+    die "$2 does not run in the base image $base:" "$failure" "${advice[@]}"
+}
+
+if [[ ${1:-} == --check ]]; then
+    "$scripts/check-build.sh"
+    require_docker
+    "$scripts/install-build.sh"
+    # Like RocksDB, it parses a number and copies a string. Both call newer functions on a newer system.
+    read -ra compiler <<<"${CXX:-c++}"
+    "${compiler[@]}" -std=c++20 -O2 -x c++ -o "$context/probe" - <<'END'
+#include <cstdlib>
+#include <string>
+std::string copy_of(const std::string& text) { return text; }
+int main(int, char** words) { return std::strtol(copy_of(words[1]).c_str(), nullptr, 10); }
+END
+    require_runs "$context/probe" "a program of this machine's compiler"
+    command -v python3 >/dev/null || install_packages python3
+    exit
+fi
+
+usage='usage: scripts/wrap-image.sh STELE ETCDCTL [NOTICES]'
+stele=${1:?$usage}
+etcdctl=${2:?$usage}
+notices=${3:-}
+for binary in "$stele" "$etcdctl"; do
+    [[ -f $binary && -x $binary ]] || die "$binary is not a program; \`make image\` builds stele and etcdctl first"
+done
+require_docker
+
 mkdir "$context/prebuilt"
 cp "$stele" "$context/prebuilt/stele"
 cp "$etcdctl" "$context/prebuilt/etcdctl"
-
-# The base image's loader knows best whether its libraries suffice. A copy also reaches a remote daemon.
-container=$(docker create --network none --entrypoint /stele "$base" --version)
-docker cp "$context/prebuilt/stele" "$container:/stele" >/dev/null
-if ! failure=$(docker start --attach "$container" 2>&1); then
-    # shellcheck source=/dev/null
-    own_system=$(source /etc/os-release && echo "$ID:${VERSION_ID:-latest}")
-    die "$stele does not run in the base image $base:" "$failure" \
-        "The base image needs a glibc and a libstdc++ as new as those that the binary was built with." \
-        "Choose a newer one, such as: make image RUNTIME_IMAGE=$own_system"
-fi
+require_runs "$context/prebuilt/stele" "$stele"
 
 cp -r .cargo .dockerignore Cargo.{lock,toml} LICENSE Makefile build.rs docker proto scripts src "$context"
 if [[ -n $notices ]]; then
     cp "$notices" "$context/NOTICES"
 else
+    command -v python3 >/dev/null || install_packages python3
     scripts/notices.py >"$context/NOTICES"
 fi
 options=(--file docker/Dockerfile --build-arg PREBUILT=prebuilt/stele --build-arg PREBUILT_ETCDCTL=prebuilt/etcdctl
