@@ -20,8 +20,8 @@ repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$repository"
 source scripts/docker.sh
 target=${CARGO_TARGET_DIR:-$repository/target}
-ALL_TESTS=(entry wrap drop-in test-cluster clone manual single commands health setup compose volume upgrade
-    hooks cluster repair archive mounts swarm grpc faults testcontainers)
+ALL_TESTS=(entry wrap drop-in test-cluster clone manual single commands health setup compose volume move
+    upgrade hooks cluster repair archive mounts swarm grpc faults testcontainers)
 local=false compile=false tests=()
 for argument in "$@"; do
     if [[ $argument == --local ]]; then

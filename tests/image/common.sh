@@ -23,6 +23,14 @@ make_s3_image() {
         docker build --quiet --tag $S3_IMAGE --file - "$scratch/s3"
 }
 
+# make_etcd_image BINARY: the same for etcd's image.
+make_etcd_image() {
+    ETCD_IMAGE=stele-test-etcd
+    install -D "$1" "$scratch/etcd/etcd"
+    printf 'FROM %s\nRUN rm /usr/local/bin/etcd\nCOPY etcd /usr/local/bin/\n' "$STELE_DROP_IN_IMAGE" |
+        docker build --quiet --tag $ETCD_IMAGE --file - "$scratch/etcd"
+}
+
 # A test redefines this if it has more to remove. The argument is its exit code.
 before_finish() { :; }
 

@@ -7,17 +7,11 @@ page=$PWD/docs/start/swap.md
 # shellcheck source=tests/support/page.sh
 source tests/support/page.sh
 
-mkdir "$scratch/etcd"
-cp "$STELE_REFERENCE_ETCD" "$scratch/etcd/etcd"
-docker build --quiet --tag stele-test-etcd --file - "$scratch/etcd" <<DOCKERFILE
-FROM $STELE_DROP_IN_IMAGE
-RUN rm /usr/local/bin/etcd
-COPY etcd /usr/local/bin/
-DOCKERFILE
+make_etcd_image "$STELE_REFERENCE_ETCD"
 
 cd "$scratch"
 yaml=compose.yaml
-code_block "$page" "Keeping etcd's volume" 1 | sed 's|image: .*|image: stele-test-etcd|' >"$yaml"
+code_block "$page" "Keeping etcd's volume" 1 | sed "s|image: .*|image: $ETCD_IMAGE|" >"$yaml"
 compose up -d
 in_time 'put with etcd' etcdctl put greeting hello
 compose exec -T etcd test -e /etcd-data/member/snap/db
@@ -32,7 +26,7 @@ compose exec -T etcd test -e /etcd-data/member/FORMAT -a -e /etcd-data/member.be
 etcdctl put greeting again
 
 bash -ec "$(code_block "$page" 'The way back' 1)"
-sed -i 's|image: .*|image: stele-test-etcd|' "$yaml"
+sed -i "s|image: .*|image: $ETCD_IMAGE|" "$yaml"
 bash -ec "$(code_block "$page" "Keeping etcd's volume" 2)"
 in_time 'etcd serves again' etcdctl get greeting
 expect 'get with etcd' again "$(etcdctl get greeting --print-value-only)"
