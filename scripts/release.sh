@@ -119,13 +119,14 @@ publish() {
     docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
     [[ -z $is_draft ]] || gh release delete "v$version" --yes
     gh release create "v$version" --draft --verify-tag --prerelease=$is_prerelease --title "stele $version" \
-        --notes "Images: \`$image:$tag\` and \`$image:$tag-drop-in\`. CHANGELOG.md lists the changes." \
+        --notes "Images: \`$image:$tag\`, \`$image:$tag-drop-in\`, and for kubeadm \`$image/etcd:$tag\`. CHANGELOG.md lists the changes." \
         "$scratch"/page/*
 
     # Users can see each step from here on.
-    push_images "$image:$tag"
-    push_list "$image:$tag" "$image:$tag"
-    push_list "$image:$tag-drop-in" "$image:$tag-drop-in"
+    push_image "$image:$tag" ''
+    push_image "$image:$tag-drop-in" drop-in-
+    # kubeadm appends /etcd to the repository that it is given.
+    push_image "$image/etcd:$tag" drop-in-
     if $is_latest; then
         push_list "$image:latest" "$image:$tag"
         push_list "$image:drop-in" "$image:$tag-drop-in"
@@ -166,13 +167,14 @@ newest_release_tag() {
         sed -En 's|.*refs/tags/(v[0-9]+\.[0-9]+\.[0-9]+)$|\1|p' | tail -n 1
 }
 
-# push_images NAME: pushes NAME-ARCHITECTURE and NAME-drop-in-ARCHITECTURE.
-push_images() {
-    local variant
-    for variant in "${PUBLISHED_ARCHITECTURES[@]}" "${PUBLISHED_ARCHITECTURES[@]/#/drop-in-}"; do
-        docker tag "$LOCAL_IMAGE:$variant" "$1-$variant"
-        docker push --quiet "$1-$variant"
+# push_image NAME VARIANT: pushes each architecture as NAME-ARCHITECTURE, and their list as NAME.
+push_image() {
+    local architecture
+    for architecture in "${PUBLISHED_ARCHITECTURES[@]}"; do
+        docker tag "$LOCAL_IMAGE:$2$architecture" "$1-$architecture"
+        docker push --quiet "$1-$architecture"
     done
+    push_list "$1" "$1"
 }
 
 # push_list NAME PREFIX: gives one name to the pushed images PREFIX-ARCHITECTURE.

@@ -48,7 +48,7 @@ artifacts=$scratch/artifacts
 
 # Removes the names of the images, so that the next step has to load or pull them.
 forget_images() {
-    docker images --format '{{.Repository}}:{{.Tag}}' --filter reference=stele-release --filter "reference=$image" |
+    docker images --format '{{.Repository}}:{{.Tag}}' --filter reference=stele-release --filter="reference=$image"{,/etcd} |
         sed '/:<none>$/d' | xargs --no-run-if-empty docker rmi >/dev/null
 }
 finish() {
@@ -238,6 +238,11 @@ entry_point() { docker image inspect --format '{{range .Config.Entrypoint}}{{.}}
 equals "the entry point of the default image" entry "$(entry_point "$image:$tag")"
 equals "the entry point of drop-in" '' "$(entry_point "$image:$tag-drop-in")"
 pass "both pulled images run the tested binary, and answer the README's calls"
+
+contains "the release's notes" "\`$image/etcd:$tag\`" "$(page_says "$version" notes)"
+equals "the image for kubeadm" "$(manifest "$tag-drop-in")" "$(ask_registry "some-owner/stele/etcd/manifests/$tag")"
+docker --config "$scratch/user" pull --quiet "$image/etcd:$tag"
+pass "drop-in also has the name that kubeadm needs"
 
 files=$page/v$version/files
 env --chdir "$files" sha256sum --check SHA256SUMS
