@@ -138,6 +138,8 @@ livenessProbe:
   failureThreshold: 5
 readinessProbe:
   enabled: true
+  # With several pods, 0 means 30. A rolling update must not stop the next pod while the cluster's DNS
+  # cache still has this pod's old address. Without such a cache, 1 is enough.
   initialDelaySeconds: 0
   periodSeconds: 5
   timeoutSeconds: 5

@@ -25,6 +25,10 @@ spec:
     spec:
       serviceAccountName: {{ include "etcd.serviceAccount" . }}
       automountServiceAccountToken: {{ .Values.serviceAccount.automountServiceAccountToken }}
+      {{- /* A Service named etcd adds ETCD_ variables, which cause warnings. Only a user's own settings can need them. */}}
+      {{- if not (or .Values.sidecars .Values.initContainers .Values.command .Values.args (toJson .Values.extraEnvVars | contains "$(")) }}
+      enableServiceLinks: false
+      {{- end }}
       {{- include "etcd.podSettings" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- if .Values.affinity }}
@@ -136,6 +140,10 @@ spec:
               containerPort: {{ .Values.containerPorts.peer }}
           {{- range $key := list "livenessProbe" "readinessProbe" "startupProbe" }}
           {{- $probe := get $.Values $key }}
+          {{- /* This default is not in values.yaml, because `--reuse-values` keeps an older chart's 0. */}}
+          {{- if and (eq $key "readinessProbe") (gt (int $.Values.replicaCount) 1) (not $probe.initialDelaySeconds) }}
+          {{- $probe = set (deepCopy $probe) "initialDelaySeconds" 30 }}
+          {{- end }}
           {{- if $probe.enabled }}
           {{ $key }}:
             exec:
