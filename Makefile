@@ -486,8 +486,12 @@ image-prerequisites:
 docker-test: $(chosen_server) etcd ## the image and tests/image, on a base image made here
 	CARGO_TARGET_DIR=$(target) scripts/docker-test.sh --local
 
+.PHONY: kubeadm
+kubeadm: $(chosen_server) etcd ## as root: the manual's steps under real kubeadm, on three nodes; OPTIONS=--help lists them
+	@CARGO_TARGET_DIR=$(target) tests/clients/kubeadm/main.sh $(reference) $(OPTIONS)
+
 .PHONY: chart
-chart: $(chosen_server) etcd ## the Helm chart under real controllers; needs root; OPTIONS=--help lists the scenarios
+chart: $(chosen_server) etcd ## the Helm chart on the same nodes; needs root; OPTIONS=--help lists the scenarios
 	@CARGO_TARGET_DIR=$(target) tests/clients/chart/main.sh $(reference) $(OPTIONS)
 
 .PHONY: fmt

@@ -48,11 +48,11 @@ class Change:
 class Api:
     """One connection to kube-apiserver, for one thread."""
 
-    def __init__(self, port: int, certificate: Path, token: str) -> None:
+    def __init__(self, port: int, certificate: Path, token: str, host: str = "127.0.0.1") -> None:
         self.headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         context = ssl.create_default_context(cafile=certificate)
         self.connection = http.client.HTTPSConnection(
-            "127.0.0.1", port, context=context, timeout=PATIENCE_SECONDS
+            host, port, context=context, timeout=PATIENCE_SECONDS
         )
 
     def open(self, method: str, path: str, body: object = None) -> http.client.HTTPResponse:
