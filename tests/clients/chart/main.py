@@ -7,9 +7,7 @@ from functools import partial
 from multiprocessing.pool import ThreadPool
 from pathlib import Path
 
-from controllers import ControlPlane
-from kubelet import Kubelet
-from node import Node
+from cluster import Cluster
 from release import Release
 from scenarios import SCENARIOS
 from servers import Failure, NotYet
@@ -19,20 +17,13 @@ DOCKER = Path(__file__).resolve().parents[3] / "docker"
 
 def main() -> int:
     options = parse_options()
-    scripts = scripts_beside(options.chart)
-    print(f"chart: testing {options.chart}, with the image's scripts from {scripts}", flush=True)
-
-    node = Node(options.work)
-    etcdctl = options.reference / "etcdctl"
-    node.add_image("stele:latest", scripts, options.stele, etcdctl)
-    node.add_image("stele:old", options.old, options.stele, etcdctl)
-    plane = ControlPlane(options.work, options.reference, options.apiserver)
-    kubelet = Kubelet(plane, node)
-    kubelet.start()
+    if options.check_options:
+        return 0
+    cluster = Cluster(options.work, options.cgroup, options.version)
 
     names = options.scenarios or list(SCENARIOS)
     with ThreadPool(options.jobs) as pool:
-        verdicts = pool.map(partial(run_scenario, options, kubelet), names, chunksize=1)
+        verdicts = pool.map(partial(run_scenario, options, cluster), names, chunksize=1)
 
     print()
     for name, verdict in zip(names, verdicts, strict=True):
@@ -42,14 +33,11 @@ def main() -> int:
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make chart", description=__doc__)
-    for name in ("--stele", "--reference", "--apiserver", "--work", "--old"):
-        parser.add_argument(name, type=Path, required=True, help=argparse.SUPPRESS)
-    parser.add_argument(
-        "--chart",
-        type=Path,
-        default=DOCKER / "helm/etcd",
-        help="another chart; in a copy of the repository, that copy's scripts are used too",
-    )
+    for name in ("--work", "--cgroup"):
+        parser.add_argument(name, type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("--version", help=argparse.SUPPRESS)
+    parser.add_argument("--check-options", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--chart", type=Path, default=DOCKER / "helm/etcd", help="another chart")
     parser.add_argument("--jobs", type=int, default=4, help="scenarios at once (default: 4)")
     parser.add_argument("scenarios", nargs="*", help=f"default: {', '.join(SCENARIOS)}")
     options = parser.parse_args()
@@ -66,24 +54,19 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def scripts_beside(chart: Path) -> Path:
-    """The probe and the job are scripts of the image, so they belong to the chart's version."""
-    folder = chart.parent.parent
-    return folder if (folder / "members").is_file() else DOCKER
-
-
-def run_scenario(options: argparse.Namespace, kubelet: Kubelet, name: str) -> str:
+def run_scenario(options: argparse.Namespace, cluster: Cluster, name: str) -> str:
     begun = time.monotonic()
-    release = Release(name, kubelet, options.chart, options.old / "helm/etcd")
+    release = Release(name, cluster, options.chart, options.work / "old/docker/helm/etcd")
     try:
         release.create_namespace()
         SCENARIOS[name](release)
     except (Failure, NotYet) as failure:
         verdict = f"FAILED at '{release.current_step}': {failure}"
         release.say(verdict)
+        release.save_logs()
         return verdict
     finally:
-        kubelet.abandon(name)
+        release.kubectl("delete", "namespace", name, "--wait=false")
     return f"passed in {time.monotonic() - begun:.0f} s"
 
 

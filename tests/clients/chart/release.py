@@ -1,18 +1,21 @@
 """One release of the chart: the commands that change it, and the checks after each step."""
 
 import json
+import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from kubelet import Kubelet, Pod
-from node import run
+from cluster import HELD, Cluster
+from nodes import run
 from servers import Failure, NotYet
 
 NAME = "db-etcd"
 # A rollout replaces up to five pods in turn, maybe on a busy machine.
-ROLLOUT_SECONDS = 240
+ROLLOUT_SECONDS = 400
+# Only one scenario has a DNS cache, so the others need not wait for it.
+NO_DELAY = "readinessProbe.initialDelaySeconds=1"
 # Logs in with the pod's own variables, and connects to the pod's name.
 ETCDCTL = """. etcdctl-login && exec etcdctl --endpoints "$ETCD_ADVERTISE_CLIENT_URLS" "$@" """
 
@@ -24,13 +27,13 @@ def settings(*values: str) -> list[str]:
 
 
 class Release:
-    def __init__(self, namespace: str, kubelet: Kubelet, chart: Path, old_chart: Path) -> None:
+    def __init__(self, namespace: str, cluster: Cluster, chart: Path, old_chart: Path) -> None:
         self.namespace = namespace
-        self.kubelet = kubelet
+        self.cluster = cluster
         self.chart = str(chart)
         self.old_chart = str(old_chart)
-        self.api = kubelet.plane.connect()
-        self.folder = kubelet.node.work / "scenarios" / namespace
+        self.api = cluster.connect()
+        self.folder = cluster.processes.work / "shared" / namespace
         self.current_step = "start"
         self.acknowledged: dict[str, str] = {}
         # The UID of each claim that has been seen, by name.
@@ -38,7 +41,6 @@ class Release:
 
     def create_namespace(self) -> None:
         self.folder.mkdir(parents=True)
-        self.hold(set())
         self.api.require("POST", "/api/v1/namespaces", {"metadata": {"name": self.namespace}})
         self.retry(lambda: self.get("serviceaccounts/default"))
 
@@ -50,7 +52,7 @@ class Release:
         self.say(text)
 
     def retry(self, attempt: Callable[[], T]) -> T:
-        return self.kubelet.plane.processes.retry(attempt)
+        return self.cluster.processes.retry(attempt)
 
     def helm(self, *words: str) -> str:
         return run("helm", f"--namespace={self.namespace}", *words)
@@ -60,7 +62,8 @@ class Release:
 
     def install(self, count: int, *values: str) -> None:
         self.step(f"helm install with {count} pods")
-        self.helm("install", "db", self.chart, *settings(f"replicaCount={count}", *values))
+        options = settings(f"replicaCount={count}", NO_DELAY, *values)
+        self.helm("install", "db", self.chart, *options)
 
     def upgrade(self, count: int, *values: str) -> None:
         self.step(" ".join([f"helm upgrade to {count} pods", *values]))
@@ -87,7 +90,15 @@ class Release:
 
     def hold(self, names: set[str]) -> None:
         """Keeps new pods with these names pending, and lets all others start."""
-        self.kubelet.held[self.namespace] = names
+        patch = {"metadata": {"annotations": {HELD: ",".join(names)}}}
+        self.retry(lambda: self.api.require("PATCH", f"/api/v1/namespaces/{self.namespace}", patch))
+
+    def save_logs(self) -> None:
+        """The kubelet deletes them together with the pods."""
+        (self.folder / "pods.txt").write_text(self.kubectl("describe", "pods"))
+        for node in self.cluster.nodes:
+            for logs in node.root.glob(f"var/log/pods/{self.namespace}_*"):
+                shutil.copytree(logs, self.folder / logs.name)
 
     def get(self, path: str, group: str = "api/v1") -> Any:
         status, answer = self.api.call("GET", f"/{group}/namespaces/{self.namespace}/{path}")
@@ -95,17 +106,21 @@ class Release:
             raise NotYet(f"{path}: {answer['message']}")
         return answer
 
-    def pod(self, number: int) -> Pod:
-        uid = self.get(f"pods/{NAME}-{number}")["metadata"]["uid"]
-        if uid not in self.kubelet.pods:
-            raise NotYet(f"{NAME}-{number} is pending")
-        return self.kubelet.pods[uid]
+    def pod(self, number: int) -> Any:
+        return self.get(f"pods/{NAME}-{number}")
+
+    def execute(self, number: int, command: list[str]) -> str:
+        """Runs a command in a pod. Raises NotYet if it fails."""
+        try:
+            return self.kubectl("exec", f"{NAME}-{number}", "--", "timeout", "30", *command)
+        except Failure as failure:
+            raise NotYet(f"{NAME}-{number}: {str(failure)[-400:]}") from None
 
     def etcdctl(self, number: int, *words: str, is_root: bool = True) -> str:
         command = ["bash", "-c", ETCDCTL, "etcdctl", *words]
         if not is_root:
             command = ["env", "--unset=ETCD_ROOT_PASSWORD", *command]
-        return self.pod(number).execute(command)
+        return self.execute(number, command)
 
     def check(self, count: int) -> None:
         """Requires a cluster of `count` pods that has all keys and volumes, and takes a write."""
@@ -124,15 +139,15 @@ class Release:
         def attempt() -> None:
             self._check_claims()
             if ready is not None:
-                self._require_rollout(count, ready)
+                self.require_rollout(count, ready)
             pods = self.get("pods?labelSelector=app.kubernetes.io/component=etcd")["items"]
             if len(pods) != count:
                 raise NotYet(f"{len(pods)} pods exist, not {count}")
 
-        self.kubelet.plane.processes.retry(attempt, seconds=ROLLOUT_SECONDS)
+        self.cluster.processes.retry(attempt, seconds=ROLLOUT_SECONDS)
         self._check_claims()
 
-    def _require_rollout(self, count: int, ready: int) -> None:
+    def require_rollout(self, count: int, ready: int) -> None:
         found = self.get(f"statefulsets/{NAME}", "apis/apps/v1")
         status = found["status"]
         if status.get("observedGeneration") != found["metadata"]["generation"]:

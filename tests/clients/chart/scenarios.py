@@ -5,7 +5,9 @@ import subprocess
 from collections.abc import Callable
 from functools import partial
 
-from node import run
+from cluster import CACHED_NAMESPACE
+from dns_cache import restart_behind_cache
+from nodes import run
 from release import NAME, Release, settings
 from servers import Failure, NotYet
 from values import check_values
@@ -49,7 +51,7 @@ def scale_with_kubectl(release: Release, *values: str) -> None:
 
     # The fourth pod is missing from the members' configuration, so it must not become a member.
     release.scale(4)
-    release.retry(lambda: require_in_log(release, 3, "the container has exited"))
+    release.retry(lambda: require_exit(release, 3))
     release.scale(3)
     release.check(3)
 
@@ -58,17 +60,17 @@ def check_killing_probes(release: Release) -> None:
     release.step("a pod that waits for its peers is not killed")
     pod = release.retry(lambda: release.pod(0))
     for name in ("startupProbe", "livenessProbe"):
-        command = pod.container[name]["exec"]["command"]
-        release.retry(partial(pod.execute, command))
+        command = pod["spec"]["containers"][0][name]["exec"]["command"]
+        release.retry(partial(release.execute, 0, command))
         # Outside the pods, nothing listens on the client port.
         if subprocess.run(command, check=False).returncode == 0:
             raise Failure(f"the {name} passes without a server")
 
 
-def require_in_log(release: Release, number: int, text: str) -> None:
-    log = release.pod(number).log
-    if not log.exists() or text not in log.read_text():
-        raise NotYet(f"{log} lacks '{text}'")
+def require_exit(release: Release, number: int) -> None:
+    containers = release.pod(number)["status"].get("containerStatuses", [])
+    if not any("terminated" in container["lastState"] for container in containers):
+        raise NotYet(f"the container of {NAME}-{number} has not exited")
 
 
 def roll_back(release: Release, *values: str) -> None:
@@ -138,9 +140,13 @@ def evict_pod(release: Release, number: int) -> None:
         if not is_eviction_granted(release, number):
             raise NotYet(f"the disruption budget protects {NAME}-{number}")
 
-    pod = release.pod(number)
+    def require_replacement() -> None:
+        if release.pod(number)["metadata"]["uid"] == evicted:
+            raise NotYet(f"{NAME}-{number} has not stopped")
+
+    evicted = release.pod(number)["metadata"]["uid"]
     release.retry(attempt)
-    pod.join()
+    release.retry(require_replacement)
 
 
 def is_eviction_granted(release: Release, number: int) -> bool:
@@ -285,7 +291,9 @@ def check_password_is_needed(release: Release) -> None:
 
 
 def restore_archive(release: Release) -> None:
-    archive = release.folder / "archive"
+    # The kubelet does not give a host's folder to the pod's group.
+    run("install", "--directory", "--owner=1001", release.folder / "archive")
+    archive = f"/shared/{release.namespace}/archive"
     release.install(
         3,
         AUTO,
@@ -302,6 +310,7 @@ def restore_archive(release: Release) -> None:
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     "helm": scale_with_helm,
     "helm-auto": lambda release: scale_with_helm(release, AUTO),
+    CACHED_NAMESPACE: restart_behind_cache,
     "tls": run_with_tls,
     "tls-auto": lambda release: run_with_tls(release, AUTO),
     "no-majority": shrink_without_majority,

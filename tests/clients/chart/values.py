@@ -58,6 +58,8 @@ def check_values(release: Release) -> None:
 
     check_job_settings(release)
     check_chosen_values(release)
+    check_readiness_delay(release)
+    check_service_links(release)
 
 
 def check_job_settings(release: Release) -> None:
@@ -87,6 +89,31 @@ def check_chosen_values(release: Release) -> None:
         raise Failure(f"the StatefulSet has the policy {policy}")
     if "PodDisruptionBudget" not in objects:
         raise Failure("one pod gets no disruption budget, even with pdb.minAvailable")
+
+
+def check_readiness_delay(release: Release) -> None:
+    release.step("only several pods wait for the DNS cache")
+    for values, expected in {
+        "replicaCount=1": 0,
+        "replicaCount=3": 30,
+        "replicaCount=3,readinessProbe.initialDelaySeconds=5": 5,
+    }.items():
+        pod = render(release, values)["StatefulSet"]["spec"]["template"]["spec"]
+        delay = pod["containers"][0]["readinessProbe"].get("initialDelaySeconds", 0)
+        if delay != expected:
+            raise Failure(f"with {values}, readiness waits for {delay} s")
+
+
+def check_service_links(release: Release) -> None:
+    release.step("a pod gets the Services' variables only if its values may use them")
+    for values, expected in {
+        "extraEnvVars[0].name=A,extraEnvVars[0].value=b": False,
+        "extraEnvVars[0].name=A,extraEnvVars[0].value=$(S3_SERVICE_HOST)": True,
+        "sidecars[0].name=a,sidecars[0].image=b": True,
+    }.items():
+        pod = render(release, values)["StatefulSet"]["spec"]["template"]["spec"]
+        if pod.get("enableServiceLinks", True) != expected:
+            raise Failure(f"with {values}, enableServiceLinks is not {expected}")
 
 
 def render(release: Release, *values: str) -> dict[str, Any]:
