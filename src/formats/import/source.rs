@@ -7,7 +7,7 @@ use tracing::warn;
 
 use super::{ImportError, snap_files, unfit};
 use crate::formats::entries::is_about_members;
-use crate::formats::snapshot::{ClusterRows, FileError, SnapshotFile};
+use crate::formats::snapshot::{ClusterRows, FileError, SnapshotFile, raft_learners};
 use crate::formats::wal::{self, Entry, HardState};
 use crate::state::log_id::LogId;
 use crate::state::machine::ImportedCluster;
@@ -82,9 +82,17 @@ impl EtcdData {
         }
         let applied = applied_in(&rows, &contents, is_forced_new);
         let tail = Tail::after(applied, contents).map_err(|problem| unfit(wal_dir, problem))?;
-        let (cluster, member_changes) = match has_reliable_members(&rows, tail.base) {
-            true => (rows.cluster, Vec::new()),
-            false => rebuild_members(rows.cluster, &snap_dir, &log, tail.base)?,
+
+        let learners = match &database {
+            Some(file) => raft_learners(file).map_err(|error| unfit(&path, error))?,
+            None => Vec::new(),
+        };
+        let is_reliable =
+            has_reliable_members(&rows, tail.base) && !hides_learner(&rows, &learners);
+        let (cluster, member_changes) = if is_reliable {
+            (rows.cluster, Vec::new())
+        } else {
+            rebuild_members(rows.cluster, &snap_dir, &log, tail.base)?
         };
         Ok(Some(EtcdData {
             identity: Identity {
@@ -138,6 +146,16 @@ pub(super) fn has_reliable_members(rows: &ClusterRows, applied: LogId) -> bool {
         .version
         .is_some_and(|at| at.release() >= (3, 6));
     rows.storage_version.is_some() && is_recent && applied.term > 1
+}
+
+/// Whether the database lists one of raft's `learners` as a voter. Before 3.6.12, a change of a
+/// learner's URLs did that. It does not matter from 3.7 on, which takes its voters from that list.
+fn hides_learner(rows: &ClusterRows, learners: &[u64]) -> bool {
+    let is_3_6 = rows
+        .storage_version
+        .is_some_and(|at| at.release() == (3, 6));
+    let mut members = rows.cluster.members.iter();
+    is_3_6 && members.any(|member| !member.is_learner && learners.contains(&member.id))
 }
 
 /// Returns the members of the newest `*.snap` file, and the entries that bring them up to `base`.

@@ -1,6 +1,8 @@
 //! Reads the membership and version rows of etcd's database. An import and a raft
 //! snapshot from etcd need them.
 
+use serde::Deserialize;
+
 use super::file::{FileError, RowResult, SnapshotFile, visit_rows};
 use super::schema::{self, CLUSTER, MEMBERS, MEMBERS_REMOVED, META};
 use crate::proto::JsonMember;
@@ -82,6 +84,23 @@ pub(super) fn cluster_version(file: &SnapshotFile) -> Result<Option<Version>, Fi
         Ok(())
     })?;
     Ok(version)
+}
+
+/// The learners of raft's configuration, of which etcd 3.5 and later keep a copy in the database.
+pub(in crate::formats) fn raft_learners(file: &SnapshotFile) -> Result<Vec<u64>, FileError> {
+    #[derive(Deserialize)]
+    struct ConfState {
+        learners: Option<Vec<u64>>,
+    }
+
+    let mut learners = None;
+    visit_rows(&file.reader, META, |key, value| {
+        if key == schema::CONF_STATE {
+            learners = serde_json::from_slice::<ConfState>(value)?.learners;
+        }
+        Ok(())
+    })?;
+    Ok(learners.unwrap_or_default())
 }
 
 /// Parses a version of etcd, such as `3.6.0`.

@@ -26,6 +26,7 @@ mod stream;
 mod tests;
 pub mod v2_store;
 
+pub(super) use cluster::raft_learners;
 pub use cluster::{ClusterRows, parse_version};
 pub use compare::{Comparison, DifferingItem, MemberSource, compare, compare_members};
 pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
