@@ -64,7 +64,7 @@ fn refused_conversion(server: &Server, options: &[&str]) -> String {
 async fn a_converted_member_has_its_data_its_term_and_its_vote() {
     let mut server = killed_member("etcd-3.5", false).await;
     let before = hard_state(&server);
-    let text = run(server.convert_command().arg("--etcd-version=3.5.31"));
+    let text = run(server.convert_command().arg("--etcd-version=3.5.32"));
     assert!(text.contains("start etcd 3.5 on it"), "{text}");
     assert!(text.contains("during a NOSPACE alarm\n"), "{text}");
     let after = hard_state(&server);

@@ -5,23 +5,27 @@
 //! stele must then have named the request in its warning.
 
 use std::fs;
+use std::time::Duration;
 
 use stele::proto::client::authpb::permission::Type::{Read, Write};
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::request_op::Request as Op;
 use stele::proto::client::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthRoleAddRequest, AuthStatusRequest, LeaseRevokeRequest, PutRequest,
-    RequestOp, TxnRequest,
+    AlarmRequest, AlarmType, AuthRoleAddRequest, AuthStatusRequest, LeaseRevokeRequest,
+    MemberUpdateRequest, PutRequest, RequestOp, StatusRequest, TxnRequest,
 };
 
 use crate::accounts::{add_user, enable_auth, permission_request};
-use crate::settings;
+use crate::in_place::start_as;
 use crate::support::client::{Client, Rpc};
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::old_etcd::OldBug;
 use crate::support::process::Program::{Etcd, PatchedEtcd, Stele};
-use crate::support::requests::{get_request, put_request, txn_request};
+use crate::support::process::etcd_minor_version;
+use crate::support::requests::{delete_request, get_request, put_request, txn_request};
+use crate::support::wait::Wait;
+use crate::{hasty_settings, settings};
 
 const OLD: usize = 0;
 const PATCHED: usize = 1;
@@ -121,6 +125,69 @@ async fn a_simple_token_of_another_member() {
             "{output:?}"
         );
     }
+}
+
+/// If the import took the learner for a voter, it would count a larger quorum than etcd does.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs two releases of etcd: make older-etcd"]
+async fn a_learner_with_new_urls() {
+    let mut cluster = Cluster::start(&[Etcd, PatchedEtcd, Stele], hasty_settings()).await;
+    cluster.wait_for_version(etcd_minor_version()).await;
+    let learner = cluster.reserve();
+    cluster.add_learner(learner, OLD).await;
+    let root = cluster.root(OLD).await;
+    let id = cluster.id(learner, &root).await;
+    cluster.servers[learner].change_peer_port();
+    let peer_ur_ls = vec![cluster.servers[learner].peer_url()];
+    root.must(MemberUpdateRequest { id, peer_ur_ls }).await;
+
+    let has_bug = OldBug::of_chosen_etcd().contains(&OldBug::UpdateHidesLearner);
+    assert_eq!(lists_learner(&cluster, OLD).await, !has_bug);
+    assert!(lists_learner(&cluster, PATCHED).await);
+    assert!(lists_learner(&cluster, STELE).await);
+
+    // The import reads the members of a database only if that has a storage version.
+    let wait = Wait::until("etcd has a storage version");
+    let expected = format!("3.{}.0", etcd_minor_version());
+    while expected != "3.5.0" && root.must(StatusRequest {}).await.storage_version != expected {
+        wait.again(()).await;
+    }
+    cluster.servers[OLD].stop().await;
+    start_as(&mut cluster.servers[OLD], Stele).await;
+    assert!(lists_learner(&cluster, OLD).await);
+}
+
+/// Before 3.5.16, etcd's hash of such a store includes the deletion that stele has kept for watchers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs two releases of etcd: make older-etcd"]
+async fn an_emptied_store_goes_back_without_stopping_stele() {
+    let mut cluster = Cluster::start(&[Etcd, Stele], settings()).await;
+    cluster.wait_for_version(etcd_minor_version()).await;
+    let root = cluster.root(1).await;
+    cluster.servers[0].stop().await;
+    start_as(&mut cluster.servers[0], Stele).await;
+    for key in ["a", "b"] {
+        root.must(put_request(&key.into(), &"".into(), 0)).await;
+        let deletion = root.must(delete_request(&key.into(), &"".into())).await;
+        if key == "a" {
+            root.compact(deletion.header.unwrap().revision).await;
+        }
+    }
+    cluster.assert_agreement().await;
+    cluster.servers[0].stop().await;
+    start_as(&mut cluster.servers[0], Etcd).await;
+
+    // A member compares the hashes every two seconds after its start, and stops at the second difference.
+    cluster.restart(1, None).await;
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    cluster.assert_running();
+    root.must(put_request(&"c".into(), &"".into(), 0)).await;
+    cluster.assert_agreement().await;
+}
+
+async fn lists_learner(cluster: &Cluster, number: usize) -> bool {
+    let members = cluster.members(&cluster.root(number).await).await;
+    members.iter().any(|member| member.is_learner)
 }
 
 /// The tokens are JWTs, because those keep the auth revision of their login.

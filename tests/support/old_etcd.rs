@@ -9,6 +9,8 @@ use super::process::etcd_release;
 pub enum OldBug {
     /// The NOSPACE alarm overlooks a put in a nested transaction.
     NestedPutIsFree,
+    /// A learner with new URLs is listed as a voter.
+    UpdateHidesLearner,
     /// A nested transaction needs no permission.
     NestedTxnIsUnchecked,
     /// In a transaction, a put's `prev_kv` and lease need no permission.
@@ -22,8 +24,9 @@ pub enum OldBug {
 }
 
 /// The first patch of 3.5, 3.6 and 3.7 without each bug.
-const CORRECTED_IN: [(OldBug, [u32; 3]); 6] = [
+const CORRECTED_IN: [(OldBug, [u32; 3]); 7] = [
     (OldBug::NestedPutIsFree, [33, 14, 1]),
+    (OldBug::UpdateHidesLearner, [31, 12, 0]),
     (OldBug::NestedTxnIsUnchecked, [28, 9, 0]),
     (OldBug::PutOptionsAreUnchecked, [30, 11, 0]),
     (OldBug::RevokeChecksAuthRevision, [10, 0, 0]),

@@ -42,8 +42,8 @@ pub enum Divergence {
     #[error(
         "at revision {revision} this member's keys differ from those of etcd (member \
          {etcd_member:x}); known causes are bugs of etcd: its compaction loses a key that one \
-         transaction has deleted and put again, 3.5 checks no permissions during an alarm, and an \
-         early patch release applies the requests differently that the log has warned of"
+         transaction has deleted and put again, 3.5 checks no permissions during an alarm, and \
+         early patch releases apply some requests differently (see the warning in the log)"
     )]
     Keys { revision: i64, etcd_member: u64 },
     #[error(
@@ -124,6 +124,7 @@ pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
 
 /// Returns the revision that was compared, and the result.
 async fn compare(subject: &Subject) -> (i64, Verdict) {
+    let was_empty = subject.store.keys_total() == 0;
     let own = match own_hash(&subject.store).await {
         Ok(found) => found,
         Err(error) => {
@@ -131,10 +132,16 @@ async fn compare(subject: &Subject) -> (i64, Verdict) {
             return (0, Verdict::Unknown);
         }
     };
+    let is_empty = was_empty || subject.store.keys_total() == 0;
     tokio::time::sleep(LAG).await;
     let mut answers = ask_others(subject, own).await;
     let (revision, own) = (own.at, own.answer);
     answers.retain(|_, answer| answer.compact_revision == own.compact_revision);
+    // Without a live key, etcd also hashes compacted rows that it still has. Before 3.5.16, that
+    // includes a deletion at the compacted revision, if its database came from a later release.
+    if is_empty && own.compact_revision > 0 {
+        answers.retain(|_, answer| answer.hash == own.hash);
+    }
     let mut is_equal: BTreeMap<u64, bool> = answers
         .iter()
         .map(|(id, answer)| (*id, answer.hash == own.hash))

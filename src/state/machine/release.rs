@@ -15,10 +15,14 @@ pub const LOWEST_SAFE: [Release; 3] = [
 ];
 
 /// The requests that earlier patches apply differently, each with the patches that corrected it.
-const CORRECTIONS: [(&str, &[Release]); 5] = [
+const CORRECTIONS: [(&str, &[Release]); 7] = [
     (
         "a put in a nested transaction during a NOSPACE alarm",
         &LOWEST_SAFE,
+    ),
+    (
+        "changing a learner's peer URLs",
+        &[Release::new(3, 5, 31), Release::new(3, 6, 12)],
     ),
     (
         "with authentication, a nested transaction, or a transaction whose user lacks the \
@@ -26,8 +30,11 @@ const CORRECTIONS: [(&str, &[Release]); 5] = [
         &[Release::new(3, 5, 30), Release::new(3, 6, 11)],
     ),
     (
-        "with authentication, a lease that expires or that root revokes while users or roles \
-         change, or with a JWT from before that change",
+        "etcd's corruption check of a compacted store that has no keys left",
+        &[Release::new(3, 5, 16)],
+    ),
+    (
+        "with authentication, changing users or roles just before a lease expires or root revokes it",
         &[Release::new(3, 5, 10)],
     ),
     (
@@ -35,7 +42,7 @@ const CORRECTIONS: [(&str, &[Release]); 5] = [
         &[Release::new(3, 5, 8)],
     ),
     (
-        "a login with a simple token, which then works only on members of the same kind",
+        "using the simple token of a login on the other kind of member",
         &[Release::new(3, 5, 3)],
     ),
 ];
@@ -156,16 +163,25 @@ mod tests {
 
     #[test]
     fn a_warning_names_only_the_requests_of_its_patch() {
-        let topics = ["NOSPACE", "prev_kv", "revokes", "empty range", "login"];
+        let topics = [
+            "NOSPACE",
+            "learner",
+            "prev_kv",
+            "no keys",
+            "revokes",
+            "empty range",
+            "login",
+        ];
         for (text, count) in [
-            ("3.5.2", 5),
-            ("3.5.7", 4),
-            ("3.5.8", 3),
-            ("3.5.10", 2),
-            ("3.5.30", 1),
+            ("3.5.2", 7),
+            ("3.5.3", 6),
+            ("3.5.8", 5),
+            ("3.5.10", 4),
+            ("3.5.16", 3),
+            ("3.5.30", 2),
             ("3.5.33", 0),
-            ("3.6.0", 2),
-            ("3.6.11", 1),
+            ("3.6.0", 3),
+            ("3.6.12", 1),
             ("3.7.0", 1),
             ("3.8.0", 0),
         ] {

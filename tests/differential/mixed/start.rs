@@ -10,8 +10,6 @@ use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::printed;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
-use crate::support::wait::Wait;
-use crate::support::web::fetch;
 
 /// Returns the cluster, and the minor version of its etcd members.
 pub async fn start(programs: &[Program], is_restored: bool) -> (Cluster, u32) {
@@ -39,16 +37,7 @@ pub async fn start(programs: &[Program], is_restored: bool) -> (Cluster, u32) {
     let minor = version.split('.').nth(1).and_then(|it| it.parse().ok());
     let minor = minor.expect("a version has three numbers");
     // The cluster version decides how stele applies an inverted range.
-    let wait = Wait::until("the cluster version is etcd's");
-    let expected = format!(r#""etcdcluster":"3.{minor}.0""#);
-    for server in &cluster.servers {
-        loop {
-            match fetch(&server.address(), "GET", "/version").await {
-                Ok((_, text)) if text.contains(&expected) => break,
-                answer => wait.again(answer).await,
-            }
-        }
-    }
+    cluster.wait_for_version(minor).await;
     (cluster, minor)
 }
 

@@ -18,6 +18,8 @@ use std::path::PathBuf;
 use super::client::{ATTEMPT, Client, PASSWORD, ROOT};
 use super::process::{Membership, Program, Server, Settings};
 use super::proxy::{Mode, Network};
+use super::wait::Wait;
+use super::web::fetch;
 
 pub struct Cluster {
     pub servers: Vec<Server>,
@@ -109,6 +111,20 @@ impl Cluster {
     pub async fn wait_until_ready(&mut self, number: usize) {
         if let Err(reason) = self.servers[number].wait_until_ready().await {
             panic!("member {number} does not start: {reason}");
+        }
+    }
+
+    /// Waits until all members know that the cluster version is 3.`minor`.
+    pub async fn wait_for_version(&self, minor: u32) {
+        let wait = Wait::until("the cluster version is decided");
+        let expected = format!(r#""etcdcluster":"3.{minor}.0""#);
+        for server in &self.servers {
+            loop {
+                match fetch(&server.address(), "GET", "/version").await {
+                    Ok((_, text)) if text.contains(&expected) => break,
+                    answer => wait.again(answer).await,
+                }
+            }
         }
     }
 

@@ -67,8 +67,8 @@ fn log(id: u64, release: Release, compatibility: Compatibility) {
             %lowest_safe,
             requests = release.differing_requests(),
             "a member runs a patch release of etcd that applies some entries differently; avoid \
-             the listed requests until that member is upgraded or converted, or the members' \
-             data will differ"
+             the listed requests until that member is upgraded or converted, or the members can \
+             disagree"
         ),
         Compatibility::Safe => {}
     }
