@@ -17,7 +17,7 @@
 //! keeps too many bytes.
 //!
 //! Backup jobs for etcd often copy only `member/snap/db`, and would succeed without saving
-//! anything. So opening that file causes a warning, unless `member/` has just been listed.
+//! anything. So opening that file causes a warning, unless the same copy also opens `member/FORMAT`.
 
 use std::ffi::{CStr, OsStr};
 use std::io;
@@ -81,6 +81,9 @@ struct Holder {
     format_watch: i32,
     placeholder_watch: i32,
     placeholder_warning: LogLimit<60>,
+    /// The first read of the placeholder that has not been judged yet.
+    placeholder_read_at: Option<Instant>,
+    format_read_at: Option<Instant>,
     /// The time of the last sign of each kind, while it counts.
     listed_at: Option<Instant>,
     read_at: Option<Instant>,
@@ -103,6 +106,8 @@ impl Holder {
             format_watch: watch(format)?,
             placeholder_watch: watch(placeholder)?,
             placeholder_warning: LogLimit::new(),
+            placeholder_read_at: None,
+            format_read_at: None,
             events: AsyncFd::with_interest(events, Interest::READABLE)?,
             listed_at: None,
             read_at: None,
@@ -113,7 +118,8 @@ impl Holder {
 
     async fn run(mut self) -> io::Result<()> {
         loop {
-            let is_active = self.listed_at.or(self.read_at).is_some();
+            let signs = [self.listed_at, self.read_at, self.placeholder_read_at];
+            let is_active = signs.iter().any(Option::is_some);
             tokio::select! {
                 ready = self.events.readable() => ready?.clear_ready(),
                 () = sleep(CHECK_INTERVAL), if is_active => {}
@@ -142,13 +148,10 @@ impl Holder {
             let name = event.file_name().map(CStr::to_bytes);
             if [self.format_watch, self.placeholder_watch].contains(&event.wd()) {
                 self.read_at = Some(now);
-                let is_read_alone =
-                    event.wd() == self.placeholder_watch && self.listed_at.is_none();
-                if is_read_alone && self.placeholder_warning.is_due() {
-                    warn!(
-                        "another program has opened member/snap/db, which holds no data; a copy \
-                         of that file alone is no backup, so use `etcdctl snapshot save`"
-                    );
+                if event.wd() == self.format_watch {
+                    self.format_read_at = Some(now);
+                } else {
+                    self.placeholder_read_at.get_or_insert(now);
                 }
             } else if event.wd() == self.member_watch {
                 // Events with a name are about subfolders, which the server opens too.
@@ -186,6 +189,13 @@ impl Holder {
         let length = RETRY_TIME + Duration::from_secs(store_bytes / SLOW_COPY_BYTES_PER_SECOND);
         for sign in [&mut self.listed_at, &mut self.read_at] {
             sign.take_if(|seen_at| seen_at.elapsed() > length);
+        }
+
+        if self.take_lone_read(Instant::now(), length) && self.placeholder_warning.is_due() {
+            warn!(
+                "another program has opened member/snap/db, which holds no data; a copy of that \
+                 file alone is no backup, so use `etcdctl snapshot save`"
+            );
         }
 
         let files_dir = self.engine.files_dir();
@@ -226,6 +236,15 @@ impl Holder {
         }
         Ok(())
     }
+
+    /// Whether the placeholder was read, but `FORMAT` not within `copy_time` before or after it.
+    fn take_lone_read(&mut self, now: Instant, copy_time: Duration) -> bool {
+        let Some(read_at) = self.placeholder_read_at.take_if(|at| *at + copy_time < now) else {
+            return false;
+        };
+        self.format_read_at
+            .is_none_or(|at| at + copy_time < read_at)
+    }
 }
 
 #[cfg(test)]
@@ -234,6 +253,32 @@ mod tests {
 
     use super::*;
     use crate::state::storage::{Batch, Column, Settings, open_data_dir};
+
+    #[tokio::test]
+    async fn only_a_copy_without_the_format_file_is_a_lone_read() {
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = open_data_dir(&root.path().join("data")).unwrap();
+        let engine = Arc::new(Engine::open(&data_dir.state_dir(), &Settings::default()).unwrap());
+        let [format, placeholder] = &data_dir.marker_files();
+        for (files, is_lone) in [
+            (vec![placeholder], true),
+            (vec![placeholder, format], false),
+            (vec![format, placeholder], false),
+        ] {
+            let mut holder = Holder::new(&data_dir, root.path().into(), engine.clone()).unwrap();
+            // A monitor's `du` must not hide a useless backup.
+            used_bytes(&data_dir.member_dir()).unwrap();
+            let begun = Instant::now();
+            for file in files {
+                fs::read(file).unwrap();
+                holder.read_events().unwrap();
+                assert!(!holder.take_lone_read(begun, RETRY_TIME));
+            }
+
+            let later = Instant::now() + 2 * RETRY_TIME;
+            assert_eq!(holder.take_lone_read(later, RETRY_TIME), is_lone);
+        }
+    }
 
     #[tokio::test]
     async fn only_a_reader_starts_a_hold_and_its_bytes_end_it() {
