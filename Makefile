@@ -1,6 +1,8 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
+# Checks come before the builds that they guard, and each build uses all cores by itself.
+.NOTPARALLEL:
 
 # CI discards the clone, so the build artifacts are kept outside it.
 ifeq ($(CI),true)
@@ -479,7 +481,7 @@ image: image-prerequisites $(if $(STELE_BINARY),,quick-server) ## the images ste
 
 .PHONY: image-prerequisites
 image-prerequisites:
-	@$(if $(STELE_BINARY),,$(wrap_image) --check)
+	@$(wrap_image) --check "$${STELE_BINARY:-}"
 	@scripts/build-reference.sh $(reference) etcdctl
 
 .PHONY: docker-test

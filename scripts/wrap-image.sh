@@ -3,8 +3,10 @@
 # whose Dockerfile it should use.
 #
 #   scripts/wrap-image.sh STELE ETCDCTL [NOTICES]
-#   scripts/wrap-image.sh --check      before the long build: tries Docker, and a small program of
-#                                      this machine's compiler in the base image
+#   scripts/wrap-image.sh --check [STELE]
+#
+# `--check` is for the time before a long build. It tries Docker, and runs that server in the base image,
+# or else a small program of this machine's compiler.
 #
 # The binaries are copied unchanged. NOTICES is a file of licences, by default from scripts/notices.py.
 # STELE_IMAGE and STELE_DROP_IN_IMAGE name the two images. If the latter is empty, that image is not
@@ -46,7 +48,7 @@ require_runs() {
     container=$(docker create --network none --entrypoint /program "$base" --version) ||
         die "cannot use the base image $base; RUNTIME_IMAGE chooses another one"
     # Unlike a mount, a copy also reaches a remote daemon.
-    docker cp "$1" "$container:/program" >/dev/null
+    docker cp --follow-link "$1" "$container:/program" >/dev/null
     if failure=$(docker start --attach "$container" 2>&1); then return; fi
 
     if [[ $failure =~ (GLIBC|CXXABI).*not\ found ]]; then
@@ -56,9 +58,14 @@ require_runs() {
     die "$2 does not run in the base image $base:" "$failure" "${advice[@]}"
 }
 
-if [[ ${1:-} == --check ]]; then
-    "$scripts/check-build.sh"
-    require_docker
+# scripts/notices.py needs both programs.
+require_notices() {
+    command -v cargo >/dev/null || die 'Cargo is not installed, and it lists the licences for the image; install Rust with rustup'
+    command -v python3 >/dev/null || install_packages python3
+}
+
+require_compiler_fits() {
+    local compiler
     "$scripts/install-build.sh"
     # Like RocksDB, it parses a number and copies a string. Both call newer functions on a newer system.
     read -ra compiler <<<"${CXX:-c++}"
@@ -69,7 +76,13 @@ std::string copy_of(const std::string& text) { return text; }
 int main(int, char** words) { return std::strtol(copy_of(words[1]).c_str(), nullptr, 10); }
 END
     require_runs "$context/probe" "a program of this machine's compiler"
-    command -v python3 >/dev/null || install_packages python3
+}
+
+if [[ ${1:-} == --check ]]; then
+    [[ -n ${2:-} ]] || "$scripts/check-build.sh"
+    require_docker
+    require_notices
+    if [[ -n ${2:-} ]]; then require_runs "$2" "$2"; else require_compiler_fits; fi
     exit
 fi
 
@@ -91,7 +104,7 @@ cp -r .cargo .dockerignore Cargo.{lock,toml} LICENSE Makefile build.rs docker pr
 if [[ -n $notices ]]; then
     cp "$notices" "$context/NOTICES"
 else
-    command -v python3 >/dev/null || install_packages python3
+    require_notices
     scripts/notices.py >"$context/NOTICES"
 fi
 options=(--file docker/Dockerfile --build-arg PREBUILT=prebuilt/stele --build-arg PREBUILT_ETCDCTL=prebuilt/etcdctl
