@@ -7,6 +7,7 @@ from nodes import Node
 from traffic import Api
 
 API_PORT = 6443
+KUBELET_SYNC_SECONDS = 10
 API_VERSION = "kubeadm.k8s.io/v1beta4"
 # A node has no cgroup controllers, and cannot read the kernel's configuration.
 IGNORED_CHECKS = "--ignore-preflight-errors=SystemVerification"
@@ -82,7 +83,15 @@ def upgrade(node: Node, version: str, is_first: bool) -> None:
     # These two checks fail in a cluster without CoreDNS.
     ignored = f"{IGNORED_CHECKS},CoreDNSUnsupportedPlugins,CoreDNSMigration"
     node.shell(f"kubeadm upgrade {action} {ignored}")
+
+    # A new kubelet may replace the static pods, and then reports them as not ready.
     node.shell("systemctl restart kubelet")
+    script = f"""
+        kubectl wait node/{node.name} --for jsonpath=.status.nodeInfo.kubeletVersion=v{version}
+        sleep {KUBELET_SYNC_SECONDS}
+        kubectl wait nodes,pods --namespace kube-system --selector '!job-name' --for condition=Ready
+    """
+    node.eventually(lambda: node.shell(script))
 
 
 def reset(node: Node) -> None:

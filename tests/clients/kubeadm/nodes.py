@@ -6,7 +6,9 @@ images, and node/boot.sh their files.
 
 import json
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
 from servers import Failure, NotYet, Processes
 
@@ -23,6 +25,8 @@ ENVIRONMENT = [
 ]
 # The longest command is an upgrade, which replaces four pods in turn.
 COMMAND_SECONDS = 900
+
+T = TypeVar("T")
 
 
 def run(*command: str | Path, text: str = "") -> str:
@@ -55,6 +59,17 @@ class Node:
     def shell(self, script: str, text: str = "") -> str:
         """Runs a script as the node's root, and returns its output. The first failure ends it."""
         return run(*self._inside("bash", "-euo", "pipefail", "-c", f"cd\n{script}"), text=text)
+
+    def eventually(self, check: Callable[[], T]) -> T:
+        """Repeats a check that can fail while this node's pods restart."""
+
+        def attempt() -> T:
+            try:
+                return check()
+            except Failure as failure:
+                raise NotYet(failure) from None
+
+        return self.processes.retry(attempt)
 
     def start(self, *command: str) -> None:
         """Starts a server that must run until the test ends."""

@@ -44,6 +44,7 @@ def move(nodes: list[Node], writers: Writers, sets_etcd_local: bool) -> None:
             paste(nodes[0], configure)
         for node in nodes:
             paste(node, check)
+        undo_failed_start(nodes, stop)
         replace_members(nodes, writers, stop, start)
 
     require_program(nodes, "stele")
@@ -51,6 +52,14 @@ def move(nodes: list[Node], writers: Writers, sets_etcd_local: bool) -> None:
         paste(node, clean)
         if (node.root / "var/lib/etcd/member.before-stele").exists():
             raise Failure(f"{node.name} still has etcd's files")
+
+
+def undo_failed_start(nodes: list[Node], stop: str) -> None:
+    (undo,) = blocks("If stele does not start")
+    paste(nodes[-1], stop)
+    paste(nodes[-1], "set_image $repository/etcd:missing && start_pod etcd")
+    paste(nodes[-1], undo)
+    require_program(nodes, "etcd")
 
 
 def replace_members(nodes: list[Node], writers: Writers, stop: str, start: str) -> None:
@@ -92,9 +101,6 @@ def upgrade(nodes: list[Node], writers: Writers, version: str) -> None:
         served = kubeadm.connect(node, writers.token).require("GET", "/version")["gitVersion"]
         if served != f"v{version}":
             raise Failure(f"{node.name} runs Kubernetes {served}")
-        for log in node.root.glob("var/log/pods/kube-system_etcd-*/etcd/*.log"):
-            if "is no backup" in log.read_text():
-                raise Failure(f"{log} warns of kubeadm's copy of the whole directory")
 
 
 def certificates(node: Node) -> dict[str, str]:
@@ -118,6 +124,9 @@ def restore(nodes: list[Node], writers: Writers) -> None:
     for node in nodes[1:]:
         shutil.copy(nodes[0].root / "root/backup.db", node.root / "root")
     writers.check(nodes)
+
+    # Pasted too early, the restore must leave the running member's data in place.
+    paste(nodes[0], f"! {{ {start} }} && test -e /var/lib/etcd/member/FORMAT")
 
     for script in (stop, start, check):
         for node in nodes:

@@ -48,7 +48,7 @@ class Writers:
     def names_on(self, node: Node) -> set[str]:
         api = connect(node, self.token)
         # Events have no cache in the API server, so this list comes from the node's member.
-        listed = node.processes.retry(lambda: api.require("GET", "events?labelSelector=writer"))
+        listed = node.eventually(lambda: api.require("GET", "events?labelSelector=writer"))
         return {item["metadata"]["name"] for item in listed["items"]}
 
     def longest_pause_since(self, begun: float) -> float:
