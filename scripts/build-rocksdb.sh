@@ -16,11 +16,12 @@ source scripts/memory.sh
 # With fewer units, the build takes less CPU time, but each compiler needs more memory.
 UNITS=8
 UNIT_MIB=1500
-# Optional parts that stele never calls. A call to one of them fails at link time.
+# Optional parts that stele never calls. A call to one of them fails at link time. Transactions
+# stay, because the core has a virtual call that GCC 16 speculatively binds to them.
 UNUSED='^(tools/|test_util/transaction|table/sst_file_dumper|db/(experimental|repair)|utilities/('
 UNUSED+='agg_merge|backup|blob_db|cache_dump|cassandra|debug|env_mirror|fault_injection|'
 UNUSED+='leveldb_options|option_change|persistent_cache|secondary_index|simulator_cache|sorted_run|'
-UNUSED+='transactions/(lock|optimistic|pessimistic|transaction_|write_)))'
+UNUSED+='transactions/lock/range))'
 
 read -ra compiler <<<"${CXX:-c++}"
 machine=$("${compiler[@]}" -dumpmachine)
