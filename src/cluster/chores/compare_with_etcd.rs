@@ -21,6 +21,7 @@ use tracing::{error, info, warn};
 use super::check_hash::{Subject, ask_others, own_hash};
 use crate::cluster::consensus::Consensus;
 use crate::state::machine::EtcdAuth;
+use crate::state::machine::release::HASHES_EMPTY_STORE;
 
 /// The pause before the first comparison. Also used after a comparison that was inconclusive or
 /// found this member's data to be wrong.
@@ -137,10 +138,11 @@ async fn compare(subject: &Subject) -> (i64, Verdict) {
     let mut answers = ask_others(subject, own).await;
     let (revision, own) = (own.at, own.answer);
     answers.retain(|_, answer| answer.compact_revision == own.compact_revision);
-    // Without a live key, etcd also hashes compacted rows that it still has. Before 3.5.16, that
-    // includes a deletion at the compacted revision, if its database came from a later release.
     if is_empty && own.compact_revision > 0 {
-        answers.retain(|_, answer| answer.hash == own.hash);
+        answers.retain(|&id, answer| {
+            let release = subject.peers.release_of(id);
+            answer.hash == own.hash || release.is_none_or(|release| release >= HASHES_EMPTY_STORE)
+        });
     }
     let mut is_equal: BTreeMap<u64, bool> = answers
         .iter()

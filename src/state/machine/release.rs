@@ -14,6 +14,10 @@ pub const LOWEST_SAFE: [Release; 3] = [
     Release::new(3, 7, 1),
 ];
 
+/// Without a live key, etcd also hashes the compacted rows that it still has. Before this release, that
+/// includes a deletion at the compacted revision, which only a database of a later release has.
+pub(crate) const HASHES_EMPTY_STORE: Release = Release::new(3, 5, 16);
+
 /// The requests that earlier patches apply differently, each with the patches that corrected it.
 const CORRECTIONS: [(&str, &[Release]); 7] = [
     (
@@ -31,7 +35,7 @@ const CORRECTIONS: [(&str, &[Release]); 7] = [
     ),
     (
         "etcd's corruption check of a compacted store that has no keys left",
-        &[Release::new(3, 5, 16)],
+        &[HASHES_EMPTY_STORE],
     ),
     (
         "with authentication, changing users or roles just before a lease expires or root revokes it",

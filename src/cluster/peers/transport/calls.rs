@@ -27,6 +27,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::peer::peer_client::PeerClient;
 use crate::proto::peer::peer_server::PeerServer;
 use crate::proto::peer::{ProgressRequest, RenewLeasesRequest, VersionRequest, VersionResponse};
+use crate::state::machine::release::Release;
 
 /// Limit on the size of a peer's response. It is gRPC's maximum, because the response to a
 /// forwarded client request may list all keys of a lease.
@@ -48,6 +49,11 @@ pub struct Peers {
 }
 
 impl Peers {
+    /// The release that a member has last named in etcd's protocol.
+    pub(crate) fn release_of(&self, member: u64) -> Option<Release> {
+        self.group.local.releases.of(member)
+    }
+
     /// Renews a lease on the leader. Returns its TTL in seconds, or 0 if it does not exist.
     pub async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };

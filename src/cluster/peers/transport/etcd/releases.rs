@@ -42,6 +42,10 @@ impl PeerReleases {
         Ok(())
     }
 
+    pub(in crate::cluster::peers::transport) fn of(&self, id: u64) -> Option<Release> {
+        self.noted.lock().get(&id).copied()
+    }
+
     fn is_news(&self, id: u64, release: Release) -> bool {
         let mut noted = self.noted.lock();
         if noted.len() >= MAX_NOTED && !noted.contains_key(&id) {
