@@ -42,7 +42,7 @@ put() {
 keep_writing() {
     while [[ -e writing ]]; do
         # A member may be down. `check` requires a write of each member that should serve.
-        put $((RANDOM % 3 + 1)) &>/dev/null || true
+        put $((RANDOM % 3 + 1)) >>background 2>&1 || true
         sleep 0.1
     done
 }
@@ -93,5 +93,6 @@ done
 
 rm writing
 wait $writer
+grep --quiet '^OK' background
 check "${MEMBERS[@]}"
 echo "all members have the $(wc -l <acknowledged) acknowledged keys"

@@ -63,11 +63,16 @@ def run_scenario(options: argparse.Namespace, cluster: Cluster, name: str) -> st
     except (Failure, NotYet) as failure:
         verdict = f"FAILED at '{release.current_step}': {failure}"
         release.say(verdict)
-        release.save_logs()
-        return verdict
-    finally:
+    else:
+        verdict = f"passed in {time.monotonic() - begun:.0f} s"
+
+    try:
+        if verdict.startswith("FAILED"):
+            release.save_logs()
         release.kubectl("delete", "namespace", name, "--wait=false")
-    return f"passed in {time.monotonic() - begun:.0f} s"
+    except (Failure, OSError) as error:
+        return f"FAILED to clean up: {error}; before that: {verdict}"
+    return verdict
 
 
 if __name__ == "__main__":

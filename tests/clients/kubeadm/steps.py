@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import time
 from pathlib import Path
 
 import kubeadm
@@ -12,6 +13,8 @@ from writers import Writers
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/operate/kubeadm.md"
 CERTIFICATES = ("server", "peer", "healthcheck-client")
+# Ten election timeouts, and one write that times out.
+MAX_PAUSE_SECONDS = 15
 
 
 def new_cluster(nodes: list[Node], version: str) -> None:
@@ -44,7 +47,7 @@ def move(nodes: list[Node], writers: Writers, sets_etcd_local: bool) -> None:
             paste(nodes[0], configure)
         for node in nodes:
             paste(node, check)
-        undo_failed_start(nodes, stop)
+        undo_failed_starts(nodes, stop, start)
         replace_members(nodes, writers, stop, start)
 
     require_program(nodes, "stele")
@@ -54,21 +57,27 @@ def move(nodes: list[Node], writers: Writers, sets_etcd_local: bool) -> None:
             raise Failure(f"{node.name} still has etcd's files")
 
 
-def undo_failed_start(nodes: list[Node], stop: str) -> None:
+def undo_failed_starts(nodes: list[Node], stop: str, start: str) -> None:
+    """The way out must work before and after the import."""
     (undo,) = blocks("If stele does not start")
-    paste(nodes[-1], stop)
-    paste(nodes[-1], "set_image $repository/etcd:missing && start_pod etcd")
-    paste(nodes[-1], undo)
-    require_program(nodes, "etcd")
+    for attempt in ("set_image $repository/etcd:missing && start_pod etcd", start):
+        for script in (stop, attempt, undo):
+            paste(nodes[-1], script)
+        require_program(nodes, "etcd")
 
 
 def replace_members(nodes: list[Node], writers: Writers, stop: str, start: str) -> None:
     """The two other members must have a quorum whenever the page stops one."""
+    begun = time.monotonic()
     for node in nodes:
         paste(node, stop)
         writers.check([other for other in nodes if other != node])
         paste(node, start)
     writers.check(nodes)
+
+    pause = writers.longest_pause_since(begun)
+    if pause > MAX_PAUSE_SECONDS:
+        raise Failure(f"no API server has taken a write for {pause:.0f} s")
 
 
 def rejoin(nodes: list[Node], writers: Writers) -> None:
@@ -125,10 +134,14 @@ def restore(nodes: list[Node], writers: Writers) -> None:
         shutil.copy(nodes[0].root / "root/backup.db", node.root / "root")
     writers.check(nodes)
 
-    # Pasted too early, the restore must leave the running member's data in place.
-    paste(nodes[0], f"! {{ {start} }} && test -e /var/lib/etcd/member/FORMAT")
+    # Pasted too early or without the file, the restore must leave the data in place.
+    refused = f"! {{ {start} }} && test -e /var/lib/etcd/member/FORMAT"
+    paste(nodes[0], refused)
+    for node in nodes:
+        paste(node, stop)
+    paste(nodes[0], f"cd /tmp\n{refused}")
 
-    for script in (stop, start, check):
+    for script in (start, check):
         for node in nodes:
             paste(node, script)
 
