@@ -14,7 +14,7 @@ HELD = "held"
 # kubeadm does not cache the cluster's own names, but other installers do.
 CACHED_NAMESPACE = "dns-cache"
 COREFILE = f""". {{
-    kubernetes cluster.local {{
+    kubernetes cluster.local in-addr.arpa {{
         kubeconfig /shared/admin.conf
         ttl 30
     }}
