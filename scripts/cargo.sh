@@ -19,6 +19,8 @@ export MAKEFLAGS="${MAKEFLAGS:-} STATIC_LIBS=lib/libjemalloc_pic.a C_SYMS= CC_MM
 export CFLAGS="-g0 ${CFLAGS:-}"
 # raft-proto's build fails if PROTOC names anything but protoc 3. Without it, it has a bundled one.
 unset PROTOC
+# Tests open many stores in one process, and a login's soft limit is usually 1,024 files.
+[[ ${1:-} != test ]] || ulimit -S -n hard
 
 if [[ -z ${CARGO_BUILD_JOBS:-} ]]; then
     case " $* " in

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Stdio;
 
+use rustix::process::{Signal, kill_process};
 use stele::proto::client::etcdserverpb::auth_client::AuthClient;
 use stele::proto::client::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
@@ -285,16 +286,11 @@ async fn a_watch_ends_if_its_password_is_refused_after_a_restart() {
     let request = AuthUserGrantRoleRequest { user, role };
     auth.user_grant_role(request).await.unwrap();
     server.kill();
-    let signal = |name: &str| {
-        Command::new("kill")
-            .args([name, &watch.0.id().to_string()])
-            .status()
-    };
-    assert!(signal("-STOP").unwrap().success());
+    kill_process(watch.0.pid(), Signal::STOP).unwrap();
     server.restart().await;
     let mut auth = AuthClient::new(server.channel());
     auth.auth_enable(AuthEnableRequest {}).await.unwrap();
-    assert!(signal("-CONT").unwrap().success());
+    kill_process(watch.0.pid(), Signal::CONT).unwrap();
     wait_for_text(&output, "Error: etcdserver: authentication failed").await;
 }
 
