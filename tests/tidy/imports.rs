@@ -136,6 +136,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::CommandError",
             "machine::Published",
             "machine::command",
+            "machine::release",
             "mvcc",
             "peers",
             "snapshot::parse_version",
