@@ -19,6 +19,8 @@ pub fn may_trigger(bug: OldBug, request: &Request, sender: Sender) -> bool {
         (OldBug::NestedPutIsFree, Request::Txn(txn)) => {
             has_put_at_any_depth(txn) && !ops(txn).any(|op| matches!(op, Op::RequestPut(_)))
         }
+        // Such a lease expires during the run, maybe while users change.
+        (OldBug::RevokeChecksAuthRevision, Request::LeaseGrant(grant)) => grant.ttl <= 1,
         _ if sender == Sender::WithoutAuth => false,
         (OldBug::NestedTxnIsUnchecked, Request::Txn(txn)) if is_user => ops(txn).any(is_nested),
         // Root's auth revision may be outdated, which the check of any other part would notice.

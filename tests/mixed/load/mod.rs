@@ -137,7 +137,9 @@ impl Load {
             clients.spawn(locks::contend(shared.clone(), number));
         }
         clients.spawn(keys::compact(shared.clone()));
-        clients.spawn(users::come_and_go(shared.clone()));
+        if users::may_change() {
+            clients.spawn(users::come_and_go(shared.clone()));
+        }
         let watcher = |number| watchers::watch(shared.clone(), number);
         Load {
             watchers: (0..WATCHERS).map(watcher).collect(),
@@ -221,11 +223,11 @@ impl Load {
             leases::RENEWALS,
             leases::EXPIRIES,
             locks::LOCKS,
-            users::USERS,
             watchers::RESUMPTIONS,
         ] {
             assert!(counts.contains_key(what), "there were no {what}");
         }
+        assert_eq!(counts.contains_key(users::USERS), users::may_change());
         if is_set("STELE_MIXED_TIMED") {
             assert!(outage <= LONGEST_OUTAGE, "no write for {outage:?}");
             assert_eq!(counts.get(leases::LAPSES), None, "{}", leases::LAPSES);

@@ -19,11 +19,17 @@ use super::Shared;
 use super::session::Session;
 use crate::accounts::{own_role_request, permission_request, user_request};
 use crate::support::client::{ROOT, Rpc};
+use crate::support::old_etcd::OldBug;
 use crate::support::requests::put_request;
 
 pub const USERS: &str = "checked users";
 
 const KEY: &str = "user";
+
+/// Leases end all the time. If users change meanwhile, an early etcd differs from its newest patch.
+pub fn may_change() -> bool {
+    !OldBug::of_chosen_etcd().contains(&OldBug::RevokeChecksAuthRevision)
+}
 
 pub async fn come_and_go(shared: Arc<Shared>) -> Result<()> {
     let mut root = Session::new(&shared.urls, ROOT, 0);
