@@ -393,7 +393,8 @@ fn options_are_checked_against_each_other() {
             "both --discovery-token and --discovery-endpoints must be set",
         ),
         (
-            "--discovery http://a:1",
+            // A member with data ignores it, and `make run` leaves data in the default directory.
+            "--discovery http://a:1 --data-dir no-such-directory",
             "--discovery: v2 discovery was removed, as in etcd 3.7; use --discovery-endpoints",
         ),
     ] {

@@ -217,7 +217,7 @@ async fn check_move_reports_on_a_running_member() {
         alarm: AlarmType::Nospace.into(),
     };
     server.client().call(alarm).await.unwrap();
-    let (code, text) = check(&["--discovery=x"]);
+    let (code, text) = check(&["--discovery=x", "--data-dir=no-such-directory"]);
     assert!(code == Some(1) && text.contains("fail  alarms"), "{text}");
     assert!(text.contains("fail  options"), "{text}");
 }
