@@ -59,7 +59,8 @@ fails_with "an uncommitted change in docker/" "Commit them" check
 commit
 check >/dev/null
 equals "the steps after a change in docker/" \
-    "lint test dist-test deb-test clients archive-alerts docker-test release-rehearsal chart" "$(cut -d ' ' -f 1 made | xargs)"
+    "lint test dist-test deb-test clients archive-alerts docker-test release-rehearsal kubeadm chart" \
+    "$(cut -d ' ' -f 1 made | xargs)"
 pass "a change in docker/ repeats the steps that read it"
 
 printf 'chart crash:\n\techo again >>docker/entry\n' >editing.mk
