@@ -59,8 +59,10 @@ async fn a_watch_gets_events_only_while_its_user_may_read() {
         last.cancel_reason.ends_with("permission denied"),
         "{last:?}"
     );
-    // The stream is half-closed, so it ends with its last watcher.
-    assert_eq!(responses.message().await.unwrap(), None);
+
+    // The stream stays open, although it is half-closed (WAT-16).
+    let next = tokio::time::timeout(std::time::Duration::from_millis(300), responses.message());
+    next.await.unwrap_err();
 }
 
 pub(crate) async fn post(

@@ -58,10 +58,9 @@ impl StreamHandle {
         self.update(|state, _| state.progress(self.stream));
     }
 
-    /// Call this after the client's last request. The stream then ends with its last watcher: see
-    /// [`Responses::recv_unread`].
-    pub(crate) fn half_close(&self) {
-        self.update(|state, _| state.half_close(self.stream));
+    /// Ends the stream after its queued responses, if it has no watcher. No request may follow.
+    pub(crate) fn complete_if_unused(&self) {
+        self.update(|state, _| state.complete_if_unused(self.stream));
     }
 
     /// Begins a round of periodic progress notifications, unless the last one is unfinished. Call
@@ -163,7 +162,7 @@ impl Responses {
 
     /// Like [`Responses::recv`], but reads nothing. If any of a response's events must be read from
     /// the store, all of them are returned separately. Returns `None` after the last response of a
-    /// half-closed stream that has no watchers.
+    /// stream that [`StreamHandle::complete_if_unused`] has ended.
     pub(crate) async fn recv_unread(
         &mut self,
     ) -> Result<Option<(Response, Option<UnreadEvents>)>, StreamEnd> {

@@ -93,8 +93,6 @@ struct StreamWatchers {
     behind: usize,
     /// The start revision and slot of each watcher that was created with a future start revision.
     future: BTreeSet<(i64, u32)>,
-    /// The client sends no further requests.
-    is_half_closed: bool,
 }
 
 impl HubState {
@@ -137,18 +135,17 @@ impl HubState {
             in_window: 0,
             behind: 0,
             future: BTreeSet::new(),
-            is_half_closed: false,
         };
         self.streams.insert(number, stream);
         metrics::DEBUGGING_MVCC_WATCH_STREAM_TOTAL.inc();
         number
     }
 
-    /// Notes that the stream gets no further requests.
-    pub(super) fn half_close(&mut self, number: u64) {
-        if let Some(stream) = self.streams.get_mut(&number) {
-            stream.is_half_closed = true;
-            stream.complete_if_unused();
+    pub(super) fn complete_if_unused(&self, number: u64) {
+        if let Some(stream) = self.streams.get(&number)
+            && stream.slots.is_empty()
+        {
+            stream.queue.complete();
         }
     }
 
@@ -283,8 +280,7 @@ impl HubState {
         }
     }
 
-    /// Removes a watcher from all indexes and frees its slot. Queue the watcher's last response
-    /// first, because a half-closed stream ends with its last watcher.
+    /// Removes a watcher from all indexes and frees its slot.
     pub(super) fn remove(&mut self, slot: u32) {
         if self.watchers[slot as usize].phase != Phase::Synced {
             self.set_phase(slot, Phase::Synced, 0);
@@ -299,7 +295,6 @@ impl HubState {
         stream.slots.remove(&watcher.id);
         stream.notified.remove(&watcher.id);
         stream.future.remove(&(watcher.progress_from, slot));
-        stream.complete_if_unused();
         self.unpark(watcher.stream);
     }
 
@@ -313,12 +308,6 @@ impl HubState {
 }
 
 impl StreamWatchers {
-    fn complete_if_unused(&self) {
-        if self.is_half_closed && self.slots.is_empty() {
-            self.queue.complete();
-        }
-    }
-
     /// Chooses the id of a new watcher. A refused request does not use up an id (WAT-3, WAT-4).
     fn choose_id(&mut self, wanted: i64) -> Result<i64, CreateError> {
         if wanted != 0 {

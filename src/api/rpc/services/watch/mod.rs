@@ -2,8 +2,7 @@
 //!
 //! A stream runs four loops in its connection's task: one passes requests to the hub, two trigger
 //! periodic and eager progress, and one sends the hub's responses. Watchers stay active after
-//! the client closes its sending side (WAT-16). Unlike in etcd, such a stream ends once it has no
-//! watcher, because it can never get another. `access::guarded_watch` checks the permissions.
+//! the client closes its sending side (WAT-16). `access::guarded_watch` checks the permissions.
 //!
 //! Instead of tonic's `impl Watch for ...`, the table in `src/proto/methods.rs` names each method's
 //! function, and `src/api/rpc/api.rs` dispatches the calls.
@@ -101,6 +100,7 @@ impl WatchService {
         pipe: &Pipe,
     ) -> Result<()> {
         let auditor = self.auditor.as_ref();
+        let mut has_cancelled = false;
         while let Some(WatchRequest { request_union }) = pipe.receive().await? {
             handle.room().await;
             match request_union {
@@ -127,7 +127,10 @@ impl WatchService {
                         entry.finish(outcome.as_ref().map(IntoReply::message));
                     }
                 }
-                Some(RequestUnion::CancelRequest(request)) => handle.cancel(request.watch_id),
+                Some(RequestUnion::CancelRequest(request)) => {
+                    has_cancelled = true;
+                    handle.cancel(request.watch_id);
+                }
                 Some(RequestUnion::ProgressRequest(_)) => {
                     handle.progress();
                     eager.record_request();
@@ -136,7 +139,12 @@ impl WatchService {
                 None => {}
             }
         }
-        handle.half_close();
+
+        // jetcd closes each watcher in this way, and etcd keeps those streams for ever. Other clients
+        // half-close at once, and would take the end of a cancelled watch for a success.
+        if has_cancelled {
+            handle.complete_if_unused();
+        }
         Ok(())
     }
 
