@@ -77,11 +77,8 @@ impl RunningMember {
         let location = data_dir.location(config.wal_dir.as_deref())?;
         let published = machine.published();
         let hub = Hub::start(Arc::new(store.clone()), settings::watch(config));
-        let lessor = Arc::new(Lessor::new(
-            machine.leases(),
-            config.election_timeout,
-            Instant::now(),
-        ));
+        let lessor = Lessor::new(machine.leases(), config.election_timeout, Instant::now());
+        let lessor = Arc::new(lessor.with_heartbeat(config.heartbeat));
 
         let tokens = Arc::new(Tokens::new(settings::tokens(config)?));
         let listeners = CommitListeners {

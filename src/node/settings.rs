@@ -37,7 +37,7 @@ pub(super) fn import(config: &Config) -> import::ImportSettings {
 
 pub(super) fn decoder(config: &Config) -> EntryDecoder {
     EntryDecoder {
-        min_ttl_seconds: Lessor::min_ttl_for(config.election_timeout),
+        min_ttl_seconds: Lessor::min_ttl_with(config.election_timeout, config.heartbeat),
         max_learners: config.cluster.max_learners,
         bcrypt_cost: config.auth.bcrypt_cost,
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::command_line::output_of;
 use crate::key_commands::{Running, check, shell, start, wait_for_text};
 use crate::support::child::Command;
-use crate::support::process::{Program, Server};
+use crate::support::process::{Program, Server, Settings};
 use crate::support::proxy::{Mode, Network, Proxy};
 use crate::support::wait::Wait;
 
@@ -217,4 +217,17 @@ async fn keep_alive_accepts_an_answer_after_more_than_a_third_of_the_ttl() {
 async fn keep_alive_leaves_a_silent_connection() {
     let line = second_line_of_keep_alive(21, Mode::Hold).await;
     assert!(line.contains("timed out; reconnecting"), "{line}");
+}
+
+/// The expected TTLs are etcd's (LEA-3).
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_minimum_ttl_counts_whole_heartbeats() {
+    for (heartbeat, election, ttl) in [(1000, 5000, 7), (1000, 6900, 9), (100, 5000, 8)] {
+        let settings = Settings::new(Program::Stele)
+            .argument(&format!("--heartbeat-interval={heartbeat}"))
+            .argument(&format!("--election-timeout={election}"));
+        let server = Server::start(settings).await;
+        let (_, text) = output_of(&mut shell(&server, "stele lease grant 1"));
+        assert!(text.contains(&format!("TTL({ttl}s)")), "{text}");
+    }
 }

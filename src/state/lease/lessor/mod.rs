@@ -85,6 +85,7 @@ pub struct Remaining {
 #[derive(Debug)]
 pub struct Lessor {
     election_timeout: Duration,
+    min_ttl_seconds: i64,
     state: Mutex<Deadlines>,
 }
 
@@ -201,10 +202,17 @@ impl Lessor {
     ) -> Lessor {
         let lessor = Lessor {
             election_timeout,
+            min_ttl_seconds: Lessor::min_ttl_for(election_timeout),
             state: Mutex::new(Deadlines::default()),
         };
         lessor.reset(leases, now);
         lessor
+    }
+
+    /// Lets the minimum TTL follow the member's heartbeat interval.
+    pub(crate) fn with_heartbeat(mut self, heartbeat: Duration) -> Lessor {
+        self.min_ttl_seconds = Lessor::min_ttl_with(self.election_timeout, heartbeat);
+        self
     }
 
     /// Replaces all leases, for example after a snapshot was installed. Wakes waiting keep-alives.
@@ -221,13 +229,20 @@ impl Lessor {
     /// Shorter TTLs are raised to this minimum before the grant is proposed, so that every lease
     /// lasts longer than an election (LEA-3).
     pub fn min_ttl_seconds(&self) -> i64 {
-        Lessor::min_ttl_for(self.election_timeout)
+        self.min_ttl_seconds
     }
 
-    /// [`Lessor::min_ttl_seconds`] of a member with this election timeout.
+    /// The highest [`Lessor::min_ttl_seconds`] of a member with this election timeout.
     pub fn min_ttl_for(election_timeout: Duration) -> i64 {
-        let seconds = (election_timeout * 3 / 2).as_secs_f64().ceil();
-        (seconds as i64).max(1)
+        Lessor::min_ttl_with(election_timeout, Duration::from_nanos(1))
+    }
+
+    /// etcd rounds down to whole heartbeats, and then up to whole seconds.
+    pub(crate) fn min_ttl_with(election_timeout: Duration, heartbeat: Duration) -> i64 {
+        let heartbeat_nanos = heartbeat.as_nanos().max(1);
+        let election_ticks = election_timeout.as_nanos() / heartbeat_nanos;
+        let nanos = election_ticks * 3 / 2 * heartbeat_nanos;
+        (nanos.div_ceil(1_000_000_000) as i64).max(1)
     }
 
     /// Updates the deadlines after the machine has applied a change.
