@@ -25,7 +25,7 @@ async fn must(server: &Server, call: &str, request: Value) {
     assert!(response["header"].is_object(), "{call}: {response}");
 }
 
-async fn enable_auth(server: &Server) {
+pub async fn enable_auth(server: &Server) {
     must(server, "user/add", json!({"name": "root", "password": "a"})).await;
     must(
         server,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tonic::transport::Endpoint;
 
+use crate::passwords::enable_auth;
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
@@ -99,6 +100,18 @@ async fn a_call_that_ends_while_it_waits_writes_nothing() {
     }
     assert!(swap(&loser, KEY, current).await);
     assert_eq!(rival.must(get_request(KEY)).await.kvs[0].version, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_without_a_token_is_refused_before_it_waits() {
+    let server = Server::start(with_long_turns().argument("--bcrypt-cost=4")).await;
+    assert!(!swap(&client_from("127.0.0.2", &server), KEY, 7).await);
+    enable_auth(&server).await;
+
+    let txn = put_if_unchanged(&KEY.into(), 7, &"".into());
+    let refusal = server.client().call(txn).await.unwrap_err();
+    assert_eq!(refusal.message(), "etcdserver: user name is empty");
+    assert_eq!(value(&server, "stele_turn_waits_total").await, 0.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -64,10 +64,14 @@ pub(crate) struct Swap {
     pub(crate) wait: Option<Wait>,
 }
 
-/// A swap's wait for its turn. It is counted when it is dropped, so also if the call ends.
+/// A swap's wait for its turn.
 pub(crate) struct Wait {
     queue: watch::Sender<Queue>,
     place: Place,
+}
+
+/// Counts a wait when it is dropped, so also if the call ends.
+struct WaitTimer {
     began: Instant,
 }
 
@@ -165,20 +169,19 @@ impl Turns {
 impl Wait {
     /// Returns `None` if no other client comes first.
     fn begin(queue: watch::Sender<Queue>, client: ClientTag) -> Option<Wait> {
-        let (place, began) = update(&queue, |queue, now| {
+        let place = update(&queue, |queue, now| {
             let place = queue.place(client, now);
             queue.wait_until(place, now)?;
-            Some((place, now))
+            Some(place)
         })?;
-        Some(Wait {
-            queue,
-            place,
-            began,
-        })
+        Some(Wait { queue, place })
     }
 
     /// Resolves when the swap may be proposed.
     pub(crate) async fn finish(self) {
+        let _timer = WaitTimer {
+            began: Instant::now(),
+        };
         let mut passes = self.queue.subscribe();
         while let Some(end) = update(&self.queue, |queue, now| queue.wait_until(self.place, now)) {
             tokio::select! {
@@ -190,7 +193,7 @@ impl Wait {
     }
 }
 
-impl Drop for Wait {
+impl Drop for WaitTimer {
     fn drop(&mut self) {
         metrics::STELE_TURN_WAITS_TOTAL.inc();
         metrics::STELE_TURN_WAIT_SECONDS_TOTAL.inc_by(self.began.elapsed().as_secs_f64());

@@ -1,5 +1,5 @@
-//! Recognises a swap: a transaction that requires a key's `mod_revision` to equal a revision that
-//! the client has read, and then puts or deletes that key.
+//! Recognises a swap: a transaction that requires a key's `mod_revision` or `version` to equal the
+//! one that the client has read, and then puts or deletes that key.
 //!
 //! A creation compares with 0, and a lock compares `create_revision`, so neither is a swap. Ranges
 //! and nested transactions do not count.
@@ -10,8 +10,10 @@ use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUn
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{Compare, TxnRequest};
 
-/// The first key with one of the prefixes that `txn` swaps. A swap waits for one key only, so two
-/// swaps never wait for each other.
+/// The smallest key with one of the prefixes that `txn` swaps. A retry may have its compares in
+/// another order, as in the STM of etcd's Go client, and must still use the turn of its loss.
+///
+/// Two clients that each have a turn on one key, and go on to the other's key, wait until a turn expires.
 pub(super) fn swapped_key<'a>(txn: &'a TxnRequest, prefixes: &[String]) -> Option<&'a [u8]> {
     let mut written = BTreeSet::new();
     for op in &txn.success {
@@ -28,17 +30,20 @@ pub(super) fn swapped_key<'a>(txn: &'a TxnRequest, prefixes: &[String]) -> Optio
         }
     }
 
-    for compare in &txn.compare {
-        if expects_revision(compare) && written.contains(&compare.key) {
-            return Some(&compare.key);
-        }
-    }
-    None
+    txn.compare
+        .iter()
+        .filter(|compare| expects_unchanged(compare) && written.contains(&compare.key))
+        .map(|compare| &*compare.key)
+        .min()
 }
 
-fn expects_revision(compare: &Compare) -> bool {
-    compare.target == CompareTarget::Mod as i32
+fn expects_unchanged(compare: &Compare) -> bool {
+    let target = match compare.target_union {
+        Some(TargetUnion::ModRevision(1..)) => CompareTarget::Mod,
+        Some(TargetUnion::Version(1..)) => CompareTarget::Version,
+        _ => return false,
+    };
+    compare.target == target as i32
         && compare.result == CompareResult::Equal as i32
         && compare.range_end.is_empty()
-        && matches!(compare.target_union, Some(TargetUnion::ModRevision(1..)))
 }

@@ -83,6 +83,46 @@ fn only_the_first_loss_in_a_turn_restarts_its_time() {
     assert_eq!(queue.advance(restarted + TURN), 1);
 }
 
+#[test]
+fn no_other_client_moves_the_end_of_a_turn() {
+    let began = Instant::now();
+    let mut queue = Queue::new(TURN, began);
+    queue.lost(client(1), began);
+
+    let later = began + TURN / 2;
+    queue.lost(client(2), later);
+    queue.lost(client(2), later);
+    queue.won(client(2), later);
+    queue.won(client(3), later);
+
+    assert_eq!(queue.advance(began + TURN - MILLISECOND), 0);
+    assert_eq!(queue.advance(began + TURN), 1);
+}
+
+#[test]
+fn the_next_turn_begins_at_the_expiry_even_if_nobody_looks() {
+    let began = Instant::now();
+    let mut queue = Queue::new(TURN, began);
+    queue.lost(client(1), began);
+    queue.lost(client(2), began);
+
+    assert_eq!(queue.advance(began + 2 * TURN - MILLISECOND), 1);
+    assert_eq!(queue.first(), Some(client(2)));
+    assert_eq!(queue.advance(began + 2 * TURN), 1);
+}
+
+#[test]
+fn the_number_of_rests_is_bounded() {
+    let mut now = Instant::now();
+    let mut queue = Queue::new(TURN, now);
+    for number in 0..=MAX_CLIENTS {
+        queue.lost(client(number), now);
+        now += TURN;
+        assert_eq!(queue.advance(now), 1);
+    }
+    assert_eq!(queue.sizes(), [0, MAX_CLIENTS]);
+}
+
 /// Lets client 1 lose until it has a turn, and lets that turn expire. Returns how many turns passed
 /// before it got the turn.
 fn turns_rested(queue: &mut Queue, now: &mut Instant) -> u32 {
@@ -345,6 +385,27 @@ fn a_swap_compares_a_revision_and_writes_the_same_key() {
         |txn| txn.failure = std::mem::take(&mut txn.success)
     ));
     assert!(!is_swap(|txn| *txn = swap_of("/b/1")));
+}
+
+#[test]
+fn a_compare_of_the_version_is_a_swap_unless_it_creates_the_key() {
+    for (version, expected) in [(3, true), (0, false)] {
+        let is_swap = is_swap(|txn| {
+            txn.compare[0].set_target(CompareTarget::Version);
+            txn.compare[0].target_union = Some(TargetUnion::Version(version));
+        });
+        assert_eq!(is_swap, expected);
+    }
+}
+
+#[test]
+fn the_smallest_swapped_key_decides_in_any_order() {
+    for [first, second] in [["/a/1", "/a/2"], ["/a/2", "/a/1"]] {
+        let mut txn = swap_of(first);
+        txn.compare.extend(swap_of(second).compare);
+        txn.success.push(put(second));
+        assert_eq!(swapped_key(&txn, &["/a/".to_owned()]).unwrap(), b"/a/1");
+    }
 }
 
 fn turns_of(turn: Duration) -> Turns {

@@ -62,7 +62,10 @@ impl KvService {
             && let Some(swap) = turns.arrived(write, caller.remote().map(|remote| remote.ip()))
         {
             admitted.client = Some(swap.client);
-            if let Some(wait) = swap.wait {
+            // A wait would tell a caller without permission that the key is contested.
+            if let Some(wait) = swap.wait
+                && matches!(Box::pin(self.writer(caller, write)).await, Ok(Some(_)))
+            {
                 Box::pin(wait.finish()).await;
                 CallStep::WaitedForTurn.done();
             }
