@@ -156,6 +156,7 @@ pub struct Node {
     fetched: value::Receiver<Option<Hold>>,
     hub: Arc<Hub>,
     has_eager_progress: bool,
+    stopping: CancellationToken,
     client_addrs: Vec<SocketAddr>,
     /// The clients' services, for a program that serves them on a port of its own.
     pub(crate) grpc: Arc<GrpcChannel>,
@@ -263,15 +264,17 @@ impl Node {
         let archive_age = archiving
             .as_ref()
             .map(|archiving| archiving.archiver.shown_age());
-        let faults = settings::faults(&config);
         let has_eager_progress = config.private().has_eager_progress;
-        let (grpc, peer_service) = rpc::build_services(
-            handles,
-            config.memory.total_bytes,
-            faults,
+        let stopping = listeners.shutdown.child_token();
+        let options = rpc::ServiceOptions {
+            memory_bytes: config.memory.total_bytes,
+            faults: settings::faults(&config),
             archive_age,
             has_eager_progress,
-        );
+            reports_health: config.private().reports_health,
+            stopping: stopping.clone(),
+        };
+        let (grpc, peer_service) = rpc::build_services(handles, options);
         let (peer_grpc, etcd_protocol) = member
             .peers
             .routes(peer_service.clone(), member.incoming.clone());
@@ -340,6 +343,7 @@ impl Node {
             store: member.store,
             fetched,
             hub: member.hub,
+            stopping,
             has_eager_progress,
             client_addrs,
             grpc: Arc::new(GrpcChannel::new(grpc)),
@@ -396,6 +400,7 @@ impl Node {
 
     /// Hands over leadership, finishes the accepted requests and closes the store.
     pub async fn stop(self) {
+        self.stopping.cancel();
         if let Some(archiving) = &self.archiving {
             archiving.begin_stop();
         }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use crate::api::rpc::faults::FaultPlan;
-use crate::api::rpc::{FaultSettings, GrpcServices, Handles, LocalPeerCalls, build_services};
+use crate::api::rpc::{
+    FaultSettings, GrpcServices, Handles, LocalPeerCalls, ServiceOptions, build_services,
+};
 
 /// Builds the services for clients and for peers. Must be called on the runtime.
 pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
@@ -24,7 +26,13 @@ pub fn services_with(
     memory_bytes: Option<usize>,
     faults: Option<FaultSettings>,
 ) -> (GrpcServices, Arc<LocalPeerCalls>) {
-    let faults = faults.zip(Some(FaultPlan::default()));
-    let has_eager_progress = true;
-    build_services(handles, memory_bytes, faults, None, has_eager_progress)
+    let options = ServiceOptions {
+        memory_bytes,
+        faults: faults.zip(Some(FaultPlan::default())),
+        archive_age: None,
+        has_eager_progress: true,
+        reports_health: false,
+        stopping: handles.shutdown.clone(),
+    };
+    build_services(handles, options)
 }

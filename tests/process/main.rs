@@ -3,6 +3,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod bursts;
 mod calls;
 mod command_line;
 mod connections;
@@ -16,6 +17,7 @@ mod first_start;
 #[path = "../support/frames.rs"]
 #[allow(dead_code, reason = "other tests share the file")]
 mod frames;
+mod grpc_health;
 mod health;
 mod hosts;
 mod isolation;

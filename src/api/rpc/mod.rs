@@ -137,26 +137,35 @@ pub struct Handles {
     pub shutdown: CancellationToken,
 }
 
+/// What the services need besides [`Handles`], which is released and cannot get another field.
+pub(crate) struct ServiceOptions {
+    /// The member's memory limit.
+    pub(crate) memory_bytes: Option<usize>,
+    pub(crate) faults: Option<(FaultSettings, FaultPlan)>,
+    /// `None` without an archive.
+    pub(crate) archive_age: Option<watch::Receiver<Duration>>,
+    pub(crate) has_eager_progress: bool,
+    pub(crate) reports_health: bool,
+    /// Cancelled when a stop begins. A leader hands over between this and [`Handles::shutdown`].
+    pub(crate) stopping: CancellationToken,
+}
+
 /// Builds the services for clients and for peers. Must be called on the runtime.
-///
-/// `memory_bytes` is the member's memory limit. `archive_age` is `None` without an archive.
 pub(crate) fn build_services(
     handles: Handles,
-    memory_bytes: Option<usize>,
-    faults: Option<(FaultSettings, FaultPlan)>,
-    archive_age: Option<watch::Receiver<Duration>>,
-    has_eager_progress: bool,
+    options: ServiceOptions,
 ) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for (method, _) in api::METHODS.iter() {
-        if faults.is_some() || !method.path.starts_with("/stele.faults.") {
+        if options.faults.is_some() || !method.path.starts_with("/stele.faults.") {
             // Registers the metrics, so that they appear before the first call.
             method.counters();
             method.seconds();
         }
     }
     tasks::spawn(access::cancel_suspended(Arc::downgrade(&handles.hub)));
+    let memory_bytes = options.memory_bytes;
     let max_tasks = max_turns(memory_bytes);
-    let api = Arc::new(handles.api(max_tasks, faults, archive_age, has_eager_progress));
+    let api = Arc::new(handles.api(max_tasks, options));
     let for_peers = LocalPeerCalls {
         times: api.lease.times.clone(),
         cluster: api.cluster.clone(),
@@ -168,13 +177,15 @@ pub(crate) fn build_services(
 
 impl Handles {
     /// `max_tasks` is how many long tasks of one kind may run at once.
-    fn api(
-        &self,
-        max_tasks: usize,
-        faults: Option<(FaultSettings, FaultPlan)>,
-        archive_age: Option<watch::Receiver<Duration>>,
-        has_eager_progress: bool,
-    ) -> Api {
+    fn api(&self, max_tasks: usize, options: ServiceOptions) -> Api {
+        let ServiceOptions {
+            faults,
+            archive_age,
+            has_eager_progress,
+            reports_health,
+            stopping,
+            ..
+        } = options;
         let settings = &self.settings;
         let max_message_bytes = settings
             .max_request_bytes
@@ -268,6 +279,9 @@ impl Handles {
                 published: self.published.clone(),
             },
             health: HealthService {
+                reports_health,
+                consensus: self.consensus.clone(),
+                stopping,
                 shutdown: self.shutdown.clone(),
             },
             reflection: ReflectionService::new(Builder::build_v1, has_faults),

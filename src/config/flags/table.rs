@@ -403,7 +403,10 @@ flags! {
         STELE_EAGER_PROGRESS: bool = flag("stele-eager-progress", "true");
         /// Comma-separated prefixes of keys on which clients take turns: a compare-and-swap waits
         /// while another client has been losing that key for longer. Set it on every member.
-        STELE_TAKE_TURNS: String = flag("stele-take-turns", "");
+        STELE_TAKE_TURNS: Vec<String> = flag("stele-take-turns", "");
+        /// Report NOT_SERVING in gRPC's health service while this member cannot serve, so that
+        /// generated clients use the others. No liveness probe may then use that service.
+        STELE_REPORT_HEALTH: bool = flag("stele-report-health", "false");
         /// The HTTP/2 server of the client and metrics ports: own, or tonic for tonic's stack
         /// (hyper and h2), which has fewer limits on clients.
         STELE_HTTP2_SERVER: String = flag("stele-http2-server", "own");

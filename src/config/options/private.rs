@@ -23,6 +23,7 @@ pub(crate) struct PrivateOptions {
     pub(crate) adopted_line: String,
     pub(crate) applies_before_sync: bool,
     pub(crate) has_eager_progress: bool,
+    pub(crate) reports_health: bool,
     /// Empty without `--stele-take-turns`.
     pub(crate) turn_prefixes: Vec<String>,
     pub(crate) http2_server: Http2Server,
@@ -45,6 +46,7 @@ impl PrivateOptions {
             adopted_line: values.get(flags::STELE_ARCHIVE_ADOPT_LINE),
             applies_before_sync: values.get(flags::STELE_APPLY_BEFORE_SYNC),
             has_eager_progress: values.get(flags::STELE_EAGER_PROGRESS),
+            reports_health: values.get(flags::STELE_REPORT_HEALTH),
             turn_prefixes: turns::prefixes(values)?,
             http2_server: http2_server(values)?,
             fault_plan: FaultPlan {

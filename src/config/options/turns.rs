@@ -4,34 +4,28 @@
 //! refused.
 
 use crate::config::sources::precedence::FlagValues;
+use crate::config::value::split_list;
 use crate::config::{ConfigError, flags, invalid};
 
 const SWITCH_VALUES: [&str; 8] = ["true", "false", "on", "off", "yes", "no", "1", "0"];
 
-/// Empty without the option.
+/// Empty if the option is missing or empty.
 pub(super) fn prefixes(values: &FlagValues) -> Result<Vec<String>, ConfigError> {
-    if !values.is_given(flags::STELE_TAKE_TURNS.flag) {
-        return Ok(Vec::new());
-    }
-
-    let text = values.get(flags::STELE_TAKE_TURNS);
-    let mut prefixes = Vec::new();
-    for prefix in text.split(',').map(str::trim) {
+    let text = values.get(flags::STELE_TAKE_TURNS).join(",");
+    let prefixes = split_list(&text);
+    for prefix in &prefixes {
         if let Some(mistake) = mistake_in(prefix) {
             return invalid(format!(
                 "--stele-take-turns is {text:?}, but {mistake}; give the beginnings of keys, \
                  separated by commas, such as /registry/resourcequotas/, or leave the option out"
             ));
         }
-        prefixes.push(prefix.to_owned());
     }
     Ok(prefixes)
 }
 
 fn mistake_in(prefix: &str) -> Option<&'static str> {
-    if prefix.is_empty() {
-        Some("a prefix must not be empty")
-    } else if SWITCH_VALUES.contains(&prefix.to_ascii_lowercase().as_str()) {
+    if SWITCH_VALUES.contains(&prefix.to_ascii_lowercase().as_str()) {
         Some("the option is not a switch")
     } else if prefix.starts_with("--") {
         Some("that is another option")
@@ -51,7 +45,11 @@ mod tests {
     use crate::config::{Action, read};
 
     fn prefixes(text: &str) -> Result<Vec<String>, String> {
-        match read([format!("--stele-take-turns={text}")], []) {
+        read_prefixes(format!("--stele-take-turns={text}"))
+    }
+
+    fn read_prefixes(argument: String) -> Result<Vec<String>, String> {
+        match read([argument], []) {
             Ok(Action::Serve(config)) => Ok(config.private().turn_prefixes.clone()),
             other => Err(other.unwrap_err().to_string()),
         }
@@ -64,11 +62,31 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_text_is_no_prefix() {
+        assert!(prefixes("").unwrap().is_empty());
+        assert_eq!(prefixes("/a/, ,/b/,").unwrap(), ["/a/", "/b/"]);
+    }
+
+    #[test]
+    fn a_file_may_have_a_list_or_a_text() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (yaml, expected) in [
+            ("[/a/, /b/]", &["/a/", "/b/"][..]),
+            ("\n  - /a/\n  - ''", &["/a/"]),
+            ("/a/,/b/", &["/a/", "/b/"]),
+            ("2027", &["2027"]),
+            ("[]", &[]),
+            ("''", &[]),
+        ] {
+            std::fs::write(&file, format!("stele-take-turns: {yaml}\n")).unwrap();
+            let argument = format!("--config-file={}", file.path().display());
+            assert_eq!(read_prefixes(argument).unwrap(), expected, "{yaml}");
+        }
+    }
+
+    #[test]
     fn a_malformed_prefix_is_refused() {
         for (text, mistake) in [
-            ("", "must not be empty"),
-            ("/a/,", "must not be empty"),
-            ("/a/, ,/b/", "must not be empty"),
             ("true", "not a switch"),
             ("On", "not a switch"),
             ("--name=a", "another option"),

@@ -31,6 +31,7 @@ pub struct ActiveCall {
     reader: MessageReader,
     content_type: Cow<'static, [u8]>,
     deadline: Option<Instant>,
+    shares_frames: bool,
     /// Resolves when the stream must end. Set only for streams that require a leader (GEN-19).
     leader_lost: Option<BoxFuture<Refusal>>,
     /// The request, for as long as the call may be sent to another member.
@@ -90,6 +91,7 @@ impl ActiveCall {
             deadline: metadata
                 .timeout
                 .and_then(|timeout| now.checked_add(timeout)),
+            shares_frames: !method.is_unary() && metadata.is_of_tonic(),
             leader_lost: follows_leader
                 .then(|| api.faults.or_outage(leader_lost(api.consensus.clone()))),
             detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
@@ -192,7 +194,12 @@ impl ActiveCall {
                             self.send_encoded(encoded, transport, tally);
                             CallStage::Finished
                         }
-                        CallReply::Streaming(streaming) => CallStage::Sending(streaming),
+                        CallReply::Streaming(streaming) => {
+                            if self.shares_frames {
+                                streaming.share_frames();
+                            }
+                            CallStage::Sending(streaming)
+                        }
                     }
                 }
                 CallStage::Sending(streaming) => {
@@ -249,7 +256,10 @@ fn admit(
     tally: &mut Tally,
 ) -> Result<(), Refusal> {
     let group = api.consensus.status();
-    if group.is_learner && !record.method.is_served_by_learners() {
+    if group.is_learner
+        && !record.method.is_served_by_learners()
+        && !api.health.answers_on_learner(record.method.path)
+    {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     tally.client_version(record.method, metadata.client_api_version)?;

@@ -33,6 +33,7 @@ pub(super) trait CallIo {
     /// Sends a message, or the first piece of a long one. It begins a frame, as in etcd, because
     /// some clients take only one message from each frame.
     fn begin_message(&mut self, data: Bytes);
+    /// Sends data that may share a frame with the data before it.
     fn continue_message(&mut self, data: Bytes);
     fn finish(&mut self, trailers: &Headers<'_>);
     /// Resets the stream. Used at the deadline, and when a message is only partly sent, because the

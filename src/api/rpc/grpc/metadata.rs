@@ -126,12 +126,18 @@ impl<'h> CallMetadata<'h> {
 
     /// Whether the call comes from etcd's Go client. A generated Go client sends no API version.
     pub(super) fn is_of_go_client(&self) -> bool {
-        let mut products = self
-            .user_agent
-            .unwrap_or_default()
-            .split(|byte| *byte == b' ');
-        self.client_api_version.is_some()
-            && products.any(|product| product.starts_with(b"grpc-go/"))
+        self.client_api_version.is_some() && self.has_product(b"grpc-go/")
+    }
+
+    pub(super) fn is_of_tonic(&self) -> bool {
+        self.has_product(b"tonic/")
+    }
+
+    /// Libraries add their own name to the user agent that a program has set.
+    fn has_product(&self, prefix: &[u8]) -> bool {
+        let user_agent = self.user_agent.unwrap_or_default();
+        let mut products = user_agent.split(|byte| *byte == b' ');
+        products.any(|product| product.starts_with(prefix))
     }
 
     pub(super) fn is_gzip(&self) -> bool {

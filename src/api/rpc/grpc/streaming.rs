@@ -6,7 +6,8 @@
 //! task.
 //!
 //! As in etcd, the headers are sent with the first message, so a call that ends before that has only
-//! trailers. The exception is [`HEADERS_DELAY`].
+//! trailers. The exception is [`HEADERS_DELAY`]. Each message also begins a frame, except with
+//! [`Streaming::share_frames`].
 
 use std::future::poll_fn;
 use std::mem::take;
@@ -60,11 +61,14 @@ pub(in crate::api::rpc) struct Pipe {
 
 #[derive(Default)]
 struct PipeState {
-    /// The pending output, and its size.
+    /// The pending output is `chunks`, followed by the small messages in `tail`.
     chunks: Vec<Chunk>,
-    pending_bytes: usize,
-    /// Whether the next chunk is the first of its message.
-    is_at_message_start: bool,
+    tail: Vec<u8>,
+    /// The size of `chunks`.
+    chunk_bytes: usize,
+    /// How many messages begin in the next chunk.
+    messages: usize,
+    shares_frames: bool,
     /// How many bytes of the current long message are still unwritten. The call's status must wait
     /// until this is zero.
     missing_bytes: usize,
@@ -76,10 +80,11 @@ struct PipeState {
     request: Option<Result<Option<RawMessage>>>,
 }
 
-/// A whole message, or a piece of a long one.
+/// Whole messages, or a piece of a long one.
 struct Chunk {
     data: Bytes,
-    begins_message: bool,
+    /// How many messages begin in it.
+    messages: usize,
 }
 
 impl Streaming {
@@ -122,6 +127,13 @@ impl Streaming {
     pub(in crate::api::rpc) fn sharing(mut self, memory: Arc<SharedReservation>) -> Streaming {
         self.memory = Some(memory);
         self
+    }
+
+    /// Lets messages that are ready together share a frame, for tonic's clients. Their library h2
+    /// closes a connection that has some thousand small frames unread. etcd rarely sends so many,
+    /// because its watchers fall behind in a burst, and then get many events in one message.
+    pub(super) fn share_frames(&self) {
+        self.state.lock().shares_frames = true;
     }
 
     pub(super) fn is_inside_message(&self) -> bool {
@@ -172,13 +184,12 @@ impl Streaming {
             let polled = self.task.as_mut().poll(cx);
             let state = &mut *self.state.lock();
 
-            if !state.chunks.is_empty() && !transport.has_begun() {
-                head.send(self.memory.take(), transport);
-            }
             for chunk in state.take_chunks() {
-                let messages = usize::from(chunk.begins_message);
-                tally.sent(reader.method, messages, chunk.data.len());
-                if chunk.begins_message {
+                if !transport.has_begun() {
+                    head.send(self.memory.take(), transport);
+                }
+                tally.sent(reader.method, chunk.messages, chunk.data.len());
+                if chunk.messages > 0 && !state.shares_frames {
                     transport.begin_message(chunk.data);
                 } else {
                     transport.continue_message(chunk.data);
@@ -243,12 +254,12 @@ impl Pipe {
 
     /// Calls the closure `write`, which must append one whole message with its gRPC prefix.
     pub(in crate::api::rpc) fn write_message<T>(&self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
-        let mut message = Vec::new();
-        let result = write(&mut message);
-
         let mut state = self.state.lock();
-        state.is_at_message_start = true;
-        state.push(message.into());
+        let result = write(&mut state.tail);
+        state.messages += 1;
+        if !state.shares_frames {
+            state.close_tail();
+        }
         result
     }
 
@@ -256,7 +267,8 @@ impl Pipe {
     pub(in crate::api::rpc) fn begin_long_message(&self, len: usize) -> Result<Vec<u8>> {
         let prefix = prefix(len)?;
         let mut state = self.state.lock();
-        state.is_at_message_start = true;
+        state.close_tail();
+        state.messages += 1;
         state.missing_bytes = prefix.len() + len;
         Ok(prefix.into())
     }
@@ -278,7 +290,8 @@ impl Pipe {
     pub(in crate::api::rpc) fn writable(&self) -> impl Future<Output = ()> {
         poll_fn(|_| {
             let mut state = self.state.lock();
-            if state.is_transport_flushed && state.pending_bytes < GATHER_BYTES {
+            let pending_bytes = state.chunk_bytes + state.tail.len();
+            if state.is_transport_flushed && pending_bytes < GATHER_BYTES {
                 return Poll::Ready(());
             }
             state.wants_to_write = true;
@@ -292,15 +305,21 @@ impl PipeState {
         if data.is_empty() {
             return;
         }
-        self.pending_bytes += data.len();
+        self.chunk_bytes += data.len();
         self.chunks.push(Chunk {
             data,
-            begins_message: take(&mut self.is_at_message_start),
+            messages: take(&mut self.messages),
         });
     }
 
+    fn close_tail(&mut self) {
+        let tail = take(&mut self.tail);
+        self.push(tail.into());
+    }
+
     fn take_chunks(&mut self) -> Vec<Chunk> {
-        self.pending_bytes = 0;
+        self.close_tail();
+        self.chunk_bytes = 0;
         take(&mut self.chunks)
     }
 }

@@ -1,5 +1,6 @@
-//! gRPC's health service. As in etcd, a reachable server always reports `SERVING`, and individual
-//! services have no status.
+//! gRPC's health service. As in etcd, a reachable server reports `SERVING`, and individual services
+//! have no status. *With `--stele-report-health`, a member is `NOT_SERVING` while it redirects
+//! clients, is a learner, or is stopping.*
 //!
 //! The table in `src/proto/methods.rs` names each method's function, and `src/api/rpc/api.rs`
 //! dispatches the calls.
@@ -8,8 +9,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Result, Status};
 
 use crate::api::rpc::access::Call;
-use crate::api::rpc::grpc::Streaming;
+use crate::api::rpc::grpc::{Pipe, Streaming};
 use crate::api::rpc::status;
+use crate::cluster::consensus::Consensus;
 use crate::proto::health::health_check_response::ServingStatus;
 use crate::proto::health::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
@@ -18,8 +20,22 @@ use crate::proto::health::{
 /// The empty service name refers to the whole server.
 const SERVER: &str = "";
 
+#[derive(Clone)]
 pub(crate) struct HealthService {
+    /// `--stele-report-health`.
+    pub(crate) reports_health: bool,
+    pub(crate) consensus: Consensus,
+    /// Cancelled before `shutdown`, or with it.
+    pub(crate) stopping: CancellationToken,
     pub(crate) shutdown: CancellationToken,
+}
+
+/// The reasons for clients to use another member.
+#[derive(Clone, Copy)]
+struct Obstacles {
+    redirects_clients: bool,
+    is_learner: bool,
+    is_stopping: bool,
 }
 
 impl HealthService {
@@ -28,31 +44,94 @@ impl HealthService {
         call: Call<HealthCheckRequest>,
     ) -> Result<HealthCheckResponse> {
         match call.message.service.as_str() {
-            SERVER => Ok(health_of(SERVER)),
+            SERVER => Ok(self.health_of(SERVER)),
             _ => Err(Status::not_found("unknown service")),
         }
     }
 
     pub(crate) async fn list(&self, _: Call<HealthListRequest>) -> Result<HealthListResponse> {
-        let statuses = [(SERVER.to_owned(), health_of(SERVER))].into();
+        let statuses = [(SERVER.to_owned(), self.health_of(SERVER))].into();
         Ok(HealthListResponse { statuses })
     }
 
-    /// The status does not change until the server stops.
     pub(crate) async fn watch(&self, call: Call<HealthCheckRequest>) -> Result<Streaming> {
-        let shutdown = self.shutdown.clone();
+        let health = self.clone();
+        let service = call.message.service;
         Ok(Streaming::new(|pipe| async move {
-            pipe.send(&health_of(&call.message.service)).await?;
-            shutdown.cancelled().await;
+            if health.reports_health && service == SERVER {
+                health.send_changes(&pipe).await?;
+            } else {
+                pipe.send(&health.health_of(&service)).await?;
+            }
+            health.shutdown.cancelled().await;
             Err(status::STOPPED.into())
         }))
     }
+
+    /// Whether a learner answers the method with this path. Without the option it refuses health
+    /// checks, as in etcd.
+    pub(crate) fn answers_on_learner(&self, path: &str) -> bool {
+        self.reports_health && path.starts_with("/grpc.health.v1.Health/")
+    }
+
+    /// Sends the status, and then each change, until the member is stopping.
+    async fn send_changes(&self, pipe: &Pipe) -> Result<()> {
+        let mut sent = None;
+        loop {
+            let obstacles = self.obstacles();
+            let status = obstacles.status();
+            if sent != Some(status) {
+                pipe.send(&response(status)).await?;
+                sent = Some(status);
+            }
+
+            if obstacles.is_stopping {
+                return Ok(());
+            }
+            self.wait_for_change(obstacles).await;
+        }
+    }
+
+    async fn wait_for_change(&self, from: Obstacles) {
+        let redirection_changed = self
+            .consensus
+            .wait_for_serving_state(|state| state.redirects_clients != from.redirects_clients);
+        tokio::select! {
+            () = redirection_changed => {}
+            () = self.consensus.learner_changed(from.is_learner) => {}
+            () = self.stopping.cancelled() => {}
+        }
+    }
+
+    fn health_of(&self, service: &str) -> HealthCheckResponse {
+        response(match service {
+            SERVER if self.reports_health => self.obstacles().status(),
+            SERVER => ServingStatus::Serving,
+            _ => ServingStatus::ServiceUnknown,
+        })
+    }
+
+    fn obstacles(&self) -> Obstacles {
+        Obstacles {
+            redirects_clients: self.consensus.serving_state().redirects_clients,
+            is_learner: self.consensus.status().is_learner,
+            is_stopping: self.stopping.is_cancelled(),
+        }
+    }
 }
 
-fn health_of(service: &str) -> HealthCheckResponse {
-    let status = match service {
-        SERVER => ServingStatus::Serving.into(),
-        _ => ServingStatus::ServiceUnknown.into(),
-    };
-    HealthCheckResponse { status }
+impl Obstacles {
+    fn status(self) -> ServingStatus {
+        if self.redirects_clients || self.is_learner || self.is_stopping {
+            ServingStatus::NotServing
+        } else {
+            ServingStatus::Serving
+        }
+    }
+}
+
+fn response(status: ServingStatus) -> HealthCheckResponse {
+    HealthCheckResponse {
+        status: status.into(),
+    }
 }

@@ -445,6 +445,12 @@ impl Consensus {
         self.inner.shared.serving_state.wait_for(is_wanted).await;
     }
 
+    /// Resolves when [`GroupStatus::is_learner`] differs from `was_learner`.
+    pub(crate) async fn learner_changed(&self, was_learner: bool) {
+        let membership = &self.inner.shared.membership;
+        membership.learner_changed(was_learner).await;
+    }
+
     /// Resolves when this member is removed from the cluster. It should then be stopped (CLU-8).
     pub async fn removed(&self) {
         self.inner.shared.membership.removed().await;

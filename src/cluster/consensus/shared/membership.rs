@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::metrics;
 use crate::state::machine::Conf;
@@ -15,6 +15,7 @@ pub(in crate::cluster::consensus) struct Membership {
     is_alone: AtomicBool,
     /// The latest term whose first entry has been applied, or 0 if this member has peers.
     alone_term: AtomicU64,
+    changed: Notify,
     removed: watch::Sender<bool>,
 }
 
@@ -25,6 +26,7 @@ impl Membership {
             is_learner: AtomicBool::new(false),
             is_alone: AtomicBool::new(false),
             alone_term: AtomicU64::new(0),
+            changed: Notify::new(),
             removed: watch::Sender::new(false),
         };
         membership.set(conf, 0);
@@ -44,6 +46,7 @@ impl Membership {
         let is_learner = conf.learners.contains(&self.member_id);
         self.is_learner.store(is_learner, Ordering::Release);
         metrics::SERVER_IS_LEARNER.set(i64::from(is_learner));
+        self.changed.notify_waiters();
     }
 
     /// Whether this is the only member in the state machine's member list.
@@ -57,6 +60,16 @@ impl Membership {
 
     pub(super) fn is_learner(&self) -> bool {
         self.is_learner.load(Ordering::Acquire)
+    }
+
+    pub(in crate::cluster::consensus) async fn learner_changed(&self, was_learner: bool) {
+        loop {
+            let changed = self.changed.notified();
+            if self.is_learner() != was_learner {
+                return;
+            }
+            changed.await;
+        }
     }
 
     pub(in crate::cluster::consensus) fn set_removed(&self) {

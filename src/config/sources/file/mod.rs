@@ -100,7 +100,9 @@ fn value_of(kind: FlagKind, node: &YamlNode) -> Result<Option<FlagValue>, String
         // An empty string for a list of URLs or a choice leaves the default in place.
         (FlagKind::Urls | FlagKind::Choice(_), _) if node.as_text() == Some("") => return Ok(None),
         // YAML reads an unquoted 1h as text but 1 as a number.
-        (FlagKind::Text, YamlNode::Number(number)) => FlagValue::Text(number.to_string()),
+        (FlagKind::Text | FlagKind::List, YamlNode::Number(number)) => {
+            kind.parse(&number.to_string())?
+        }
         (FlagKind::Text, YamlNode::Bool(value)) => FlagValue::Text(value.to_string()),
         (FlagKind::Text | FlagKind::Choice(_), _) => kind.parse(text("a string")?)?,
         (FlagKind::Urls, _) => kind.parse(text("a string of URLs separated by commas")?)?,

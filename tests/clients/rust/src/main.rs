@@ -3,6 +3,8 @@
 //! `STELE_ENDPOINT` names the server (default 127.0.0.1:2379). The program panics at the first
 //! difference from etcd's behaviour.
 
+mod bursts;
+
 use std::time::Duration;
 
 use etcd_client::{
@@ -30,7 +32,8 @@ async fn run(client: &mut Client) {
     compaction(client).await.expect("compaction");
     lease(client).await.expect("lease");
     maintenance(client).await.expect("maintenance");
-    println!("rust client: 6 of 6 passed");
+    bursts::run(client).await.expect("bursts");
+    println!("rust client: 7 of 7 passed");
 }
 
 async fn put_get_delete(client: &mut Client) -> Result<(), Error> {
