@@ -29,6 +29,9 @@ import (
 // etcd reads its whole database before it serves, and a join copies all of it.
 const startPatience = 20 * time.Minute
 
+// Enough for the largest profile with its history and a neighbour.
+const largeQuotaFlag = "--quota-backend-bytes=68719476736"
+
 type cluster struct {
 	target target
 	size   int
@@ -43,11 +46,13 @@ type cluster struct {
 	logStem string
 	// Ends the run, if a member exits by itself.
 	abort context.CancelCauseFunc
-	// The members, and then any API servers.
+	// The members, and then any API servers or busy loops.
 	running []*process
-	// Both are nil without --conditions. Each member has its own disk.
+	// Both are nil without simulated delays. Each member has its own disk.
 	link  *link
 	disks []disk
+	// The directory of each member's cgroup, or nil.
+	cgroups []string
 }
 
 type process struct {
@@ -57,8 +62,7 @@ type process struct {
 }
 
 func serverFlags(o options, p profile, t target) []string {
-	// Enough for the largest profile with its history and a neighbour.
-	flags := []string{"--quota-backend-bytes=68719476736"}
+	flags := []string{largeQuotaFlag}
 	if t.isStele() {
 		flags = append(flags, p.steleFlags...)
 	}
@@ -145,6 +149,9 @@ func (c *cluster) spawn(member, size int, state string) error {
 		"--initial-cluster=" + strings.Join(everyone, ","),
 		"--initial-cluster-state=" + state,
 	}, c.flags...)...)
+	if c.cgroups != nil {
+		command = inCgroup(c.cgroups[member], command)
+	}
 	if c.disks != nil {
 		return c.launch(memberName(member), command, &c.disks[member])
 	}

@@ -36,6 +36,8 @@ var conditions = []condition{
 	{"regions-140", 140 * time.Millisecond, (*trial).largePuts},
 	{"join-30", 30 * time.Millisecond, (*trial).join},
 	{"join-140", 140 * time.Millisecond, (*trial).join},
+	{"busy-host", 0, (*trial).busyHost},
+	{"half-cpu", 0, (*trial).halfCPU},
 }
 
 // The conditions of `make bench-turns`. They are not part of "all".

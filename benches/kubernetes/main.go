@@ -9,6 +9,7 @@
 //	    figures, costs, tables, chart       the report
 //	    conditions ─┬─ link, disk           instead of run: delayed packets and syncs
 //	                ├─ slow_disk, distance  the measurements under these conditions
+//	                ├─ scarce_cpu           a busy host and half a CPU, without delays
 //	                ├─ race ─┬─ quota       races for one key: of API servers,
 //	                │        └─ contest     and of plain clients
 //	                └─ findings, goals      their report

@@ -61,6 +61,10 @@ make bench-conditions delays the packets and syncs of three members without TLS.
       zones-2, zones-20        500 gets and 500 puts a second, at a round trip of so many ms
       regions-30, regions-140  150 puts of 100 KB in flight
       join-30, join-140        a new member copies the profile's objects, with random values
+      busy-host          without delays, beside four busy loops a core: lists and deletions of
+                         9,000 keys, and then 3,000 swaps in flight
+      half-cpu           the same calls, with half a CPU for each member. It needs root, or a
+                         writable cpu cgroup in STELE_BENCH_CGROUP.
 
 make bench-turns lets clients race for one key, in the same way. Its defaults are --conditions races,
 --target etcd,stele,turns and --duration 5s for each round. It fails if the target turns misses a goal.
