@@ -11,6 +11,7 @@ use stele::proto::health::health_client::HealthClient;
 use stele::proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListRequest};
 use tonic::{Result, Streaming};
 
+use crate::calls::stele;
 use crate::passwords::enable_auth;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
@@ -106,6 +107,9 @@ async fn a_learner_serves_from_its_promotion_on() {
     assert_eq!(check(&cluster.servers[learner]).await.unwrap(), NotServing);
     let mut statuses = watch(&cluster.servers[learner], "").await;
     assert_eq!(next(&mut statuses).await.unwrap(), NotServing);
+
+    let endpoints = [learner, 0].map(|number| cluster.servers[number].url());
+    stele(&endpoints.join(","), "put key value").unwrap();
 
     cluster.promote(learner, 0).await;
     assert_eq!(next(&mut statuses).await.unwrap(), Serving);

@@ -53,6 +53,7 @@ use crate::net::tls::{ClientTls, KeyPair, Trust};
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
 use crate::proto::client::etcdserverpb::{AuthenticateRequest, Member};
 use crate::proto::health::HealthCheckRequest;
+use crate::proto::health::health_check_response::ServingStatus;
 use crate::proto::health::health_client::HealthClient;
 
 /// etcdctl's default for `--command-timeout`, which applies to the commands of one call.
@@ -322,10 +323,10 @@ impl ClientOptions {
         }
     }
 
-    /// Dials the first endpoint that answers. A learner serves few calls, so it is the last choice.
+    /// Dials the first endpoint that answers. One that does not serve, such as a learner, is the last choice.
     async fn choose_endpoint(&self, dialer: &Dialer) -> Result<(Url, Dialed), CallError> {
         let mut failure = CallError::other("no endpoints");
-        let mut learner = None;
+        let mut last_choice = None;
         let mut endpoints = self.named_endpoints().peekable();
         while let Some(endpoint) = endpoints.next() {
             let url = self.url(endpoint)?;
@@ -336,18 +337,18 @@ impl ClientOptions {
                     continue;
                 }
             };
-            if endpoints.peek().is_none() && learner.is_none() {
+            if endpoints.peek().is_none() && last_choice.is_none() {
                 return Ok((url, dialed));
             }
             match self.probe(&mut dialed).await {
-                Some(Err(status)) if status.message() == IS_LEARNER => {
-                    learner.get_or_insert((url, dialed));
+                Some(ServingStatus::NotServing) => {
+                    last_choice.get_or_insert((url, dialed));
                 }
                 Some(_) => return Ok((url, dialed)),
                 None => {}
             }
         }
-        learner.ok_or(failure)
+        last_choice.ok_or(failure)
     }
 
     fn named_endpoints(&self) -> impl Iterator<Item = &String> {
@@ -355,13 +356,18 @@ impl ClientOptions {
     }
 
     /// The kernel accepts connections for a paused member too, so only a response shows that it runs.
-    async fn probe(&self, (link, connection): &mut Dialed) -> Option<tonic::Result<()>> {
+    async fn probe(&self, (link, connection): &mut Dialed) -> Option<ServingStatus> {
         let mut client = HealthClient::new(link.clone());
         let check = client.check(HealthCheckRequest::default());
-        tokio::select! {
-            answered = tokio::time::timeout(self.dial_timeout, check) => Some(answered.ok()?.map(drop)),
-            _ = connection => None,
-        }
+        let answered = tokio::select! {
+            answered = tokio::time::timeout(self.dial_timeout, check) => answered.ok()?,
+            _ = connection => return None,
+        };
+        Some(match answered {
+            Ok(response) => response.get_ref().status(),
+            Err(status) if status.message() == IS_LEARNER => ServingStatus::NotServing,
+            Err(_) => ServingStatus::Unknown,
+        })
     }
 
     /// Returns the user name and password, if a user is configured.
