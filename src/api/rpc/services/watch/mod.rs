@@ -100,9 +100,10 @@ impl WatchService {
         pipe: &Pipe,
     ) -> Result<()> {
         let auditor = self.auditor.as_ref();
-        let mut has_cancelled = false;
+        let mut last_was_cancel = false;
         while let Some(WatchRequest { request_union }) = pipe.receive().await? {
             handle.room().await;
+            last_was_cancel = matches!(request_union, Some(RequestUnion::CancelRequest(_)));
             match request_union {
                 Some(RequestUnion::CreateRequest(request)) => {
                     let entry = auditor.and_then(|auditor| auditor.begin(PATH, caller, &request));
@@ -127,10 +128,7 @@ impl WatchService {
                         entry.finish(outcome.as_ref().map(IntoReply::message));
                     }
                 }
-                Some(RequestUnion::CancelRequest(request)) => {
-                    has_cancelled = true;
-                    handle.cancel(request.watch_id);
-                }
+                Some(RequestUnion::CancelRequest(request)) => handle.cancel(request.watch_id),
                 Some(RequestUnion::ProgressRequest(_)) => {
                     handle.progress();
                     eager.record_request();
@@ -142,7 +140,7 @@ impl WatchService {
 
         // jetcd closes each watcher in this way, and etcd keeps those streams for ever. Other clients
         // half-close at once, and would take the end of a cancelled watch for a success.
-        if has_cancelled {
+        if last_was_cancel {
             handle.complete_if_unused();
         }
         Ok(())
