@@ -76,7 +76,7 @@ impl FileOptions {
                 self.add_section(&inner, &entry.value)?;
                 continue;
             };
-            let value = value_of(flag.kind, &entry.value);
+            let value = value_of(flag, &entry.value);
             let value = value.map_err(|reason| format!("{key}: {reason}"))?;
             self.values.extend(value.map(|value| (flag.name, value)));
         }
@@ -90,7 +90,8 @@ impl FileOptions {
 
 /// In a file, a duration without a unit is in nanoseconds, and lists may be arrays. Null counts as
 /// unset.
-fn value_of(kind: FlagKind, node: &YamlNode) -> Result<Option<FlagValue>, String> {
+fn value_of(flag: &Flag, node: &YamlNode) -> Result<Option<FlagValue>, String> {
+    let kind = flag.kind;
     let must_be = |what: &str| format!("must be {what}");
     let text = |what| node.as_text().ok_or_else(|| must_be(what));
     // YAML 1.1 has numbers, such as `1_000`, that the parser returns as text.
@@ -100,8 +101,9 @@ fn value_of(kind: FlagKind, node: &YamlNode) -> Result<Option<FlagValue>, String
         // An empty string for a list of URLs or a choice leaves the default in place.
         (FlagKind::Urls | FlagKind::Choice(_), _) if node.as_text() == Some("") => return Ok(None),
         // YAML reads an unquoted 1h as text but 1 as a number.
-        (FlagKind::Text | FlagKind::List, YamlNode::Number(number)) => {
-            kind.parse(&number.to_string())?
+        (FlagKind::Text, YamlNode::Number(number)) => FlagValue::Text(number.to_string()),
+        (_, YamlNode::Number(prefix)) if flag.name == flags::STELE_TAKE_TURNS.flag.name => {
+            FlagValue::List(vec![prefix.to_string()])
         }
         (FlagKind::Text, YamlNode::Bool(value)) => FlagValue::Text(value.to_string()),
         (FlagKind::Text | FlagKind::Choice(_), _) => kind.parse(text("a string")?)?,
