@@ -1,4 +1,5 @@
-//! Runs the collections of the store's garbage, with rests that leave the disk to the clients.
+//! Runs the collections of the store's garbage and the merges of its small files, with rests that
+//! leave the disk to the clients.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +11,9 @@ use super::limit::AnyError;
 use crate::limits::tasks;
 use crate::metrics;
 use crate::state::mvcc::Store;
-use crate::state::storage::Collection;
+use crate::state::storage::{Collection, RewriteError};
 
-/// Garbage appears only after a compaction, and is never urgent.
+/// Neither garbage nor small files are urgent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// After each piece of work, the collector rests this many times as long. On a slow or busy disk
@@ -29,22 +30,30 @@ pub(crate) async fn collect_garbage(store: Store) {
             Ok(true) => {}
             Ok(false) => sleep(CHECK_INTERVAL).await,
             Err(error) => {
-                warn!(%error, "failed to free the space of deleted values, will retry");
+                warn!(%error, "failed to free the space of deleted values or small files, will retry");
                 sleep(RETRY_PAUSE).await;
             }
         }
     }
 }
 
-/// Runs one collection. Returns false if none is needed.
+/// Merges some tables, and runs one collection. Returns false if neither is needed.
 async fn collect(store: &Store) -> Result<bool, AnyError> {
-    let begin = {
-        let store = store.clone();
-        move || Collection::begin(store.engine())
+    let began = Instant::now();
+    let owned = store.clone();
+    let begin = move || -> Result<_, RewriteError> {
+        let engine = owned.engine();
+        let has_merged = engine.merge_small_tables()?;
+        Ok((has_merged, Collection::begin(engine)?))
     };
-    let Some(mut collection) = tasks::spawn_blocking(begin).await?? else {
-        return Ok(false);
+    let (has_merged, collection) = tasks::spawn_blocking(begin).await??;
+    if has_merged {
+        sleep(began.elapsed() * REST_PER_WORK).await;
+    }
+    let Some(mut collection) = collection else {
+        return Ok(has_merged);
     };
+
     loop {
         let (store, began) = (store.clone(), Instant::now());
         let moved;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use fail::fail_point;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rocksdb::WriteOptions;
 
 use super::data_dir::{StateDirs, remove_dir};
@@ -365,11 +365,16 @@ impl Engine {
         outcome
     }
 
+    /// The right to run a manual compaction. `None` while another one runs, and in a closed engine.
+    pub(super) fn try_compacting(&self) -> Option<MutexGuard<'_, bool>> {
+        self.compacting.try_lock().filter(|is_closed| !**is_closed)
+    }
+
     /// Flushes and merges the `Current` column to speed up lists, if lists have read it and the work
     /// is within its budget. Runs on the caller's thread, for up to a second, or a few seconds on
     /// a tight disk.
     pub fn merge_if_listed(&self) -> Result<(), StorageError> {
-        let Some(_compacting) = self.compacting.try_lock().filter(|is_closed| !**is_closed) else {
+        let Some(_compacting) = self.try_compacting() else {
             return Ok(());
         };
         let generation = self.generation();

@@ -25,6 +25,7 @@ mod options;
 mod read;
 mod rewrite;
 mod sizes;
+mod small_files;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

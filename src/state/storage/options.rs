@@ -57,7 +57,7 @@ impl Settings {
         self.block_cache_bytes / if cfg!(test) { 2048 } else { 2 }
     }
 
-    fn memtable_limit_bytes(&self) -> usize {
+    pub(super) fn memtable_limit_bytes(&self) -> usize {
         self.memtable_bytes.min(self.block_cache_bytes / 2)
     }
 
@@ -239,6 +239,9 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // the same compression on every level, files move down without being rewritten,
             // which saves a tenth of a put's CPU time.
             table.set_block_size(32 << 10);
+            // Because of the column's filter, RocksDB would rewrite each file after 30 days, without
+            // a look at the disk.
+            options.set_periodic_compaction_seconds(0);
         }
         Column::Values => {
             table.set_block_size(8 << 10);

@@ -11,11 +11,9 @@ use std::io;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 use thiserror::Error;
 
-use super::disk::{DiskBudget, DiskUse, SPARE_BYTES};
+use super::disk::{DiskBudget, DiskUse, SLICES_PER_ROOM, SPARE_BYTES};
+use super::small_files::are_too_many;
 use super::{Column, Generation, StorageError, keys};
-
-/// A slice normally takes this fraction of the room, which leaves the rest to concurrent writes.
-const SLICES_PER_ROOM: u64 = 4;
 
 /// More than a tombstone usually takes in a file, where keys share their prefixes.
 const TOMBSTONE_BYTES: u64 = 64;
@@ -196,7 +194,8 @@ impl Rewrite<'_> {
     }
 
     /// First drops the references to dead values, which deletes the blob files without a live one.
-    /// Then moves the live values of the other files to new ones, oldest file first.
+    /// Then moves the live values of the other files to new ones, oldest file first, while they have
+    /// garbage or are too many.
     fn values(&self) -> Result<(), RewriteError> {
         self.tables(Column::Values)?;
         let outcome = self.blob_files();
@@ -213,7 +212,7 @@ impl Rewrite<'_> {
         let mut left = blobs.files;
         while let blobs = self.generation.blobs()
             && left > 0
-            && blobs.garbage_bytes > tolerated_bytes
+            && (blobs.garbage_bytes > tolerated_bytes || are_too_many(blobs.files, blobs.bytes))
         {
             let budget = (self.budget)();
             let room_bytes = budget.room_for(DiskUse::Rewrite);

@@ -26,6 +26,9 @@ const WRITE_STOPPED: &CStr = c"rocksdb.is-write-stopped";
 const DELAYED_WRITE_RATE: &CStr = c"rocksdb.actual-delayed-write-rate";
 const OLDEST_SNAPSHOT: &CStr = c"rocksdb.oldest-snapshot-sequence";
 
+/// RocksDB's default number of levels.
+const LEVELS: usize = 7;
+
 /// RocksDB's own statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EngineStats {
@@ -76,6 +79,12 @@ impl Generation {
     /// RocksDB counts the errors of all columns in its default column.
     pub(super) fn background_errors(&self) -> u64 {
         self.property(Column::Meta, properties::BACKGROUND_ERRORS)
+    }
+
+    /// The number of a column's table files.
+    pub(super) fn tables(&self, column: Column) -> u64 {
+        let names = (0..LEVELS).map(properties::num_files_at_level);
+        names.map(|name| self.property(column, &name)).sum()
     }
 
     pub(super) fn table_bytes(&self, column: Column) -> u64 {

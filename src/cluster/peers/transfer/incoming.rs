@@ -45,8 +45,8 @@ use crate::state::machine::Machine;
 use crate::state::storage::data_dir::FORMAT_VERSION;
 use crate::state::storage::{SpaceReserve, StorageError};
 
-/// Limit on the number of files in a snapshot. RocksDB's files are 32 MB or larger, so no real
-/// snapshot comes close to it.
+/// Limit on the number of files in a snapshot. A store has about one file for every 2 MiB at most, so
+/// no real snapshot comes close to it.
 const MAX_FILES: usize = 1 << 20;
 
 /// Delay between attempts while raft's inbox is full.

@@ -33,17 +33,21 @@ pub(crate) const ROOMY_BYTES: u64 = 2 << 30;
 /// before the member notices that it is full.
 pub(crate) const MIN_FREE_BYTES: u64 = 64 << 20;
 
+/// A slice of a rewrite normally takes this fraction of the room, which leaves the rest to concurrent
+/// writes.
+pub(super) const SLICES_PER_ROOM: u64 = 4;
+
 /// A deletion leaves a quarter of the space, within these bounds. The least is for the raft log and a
 /// flush, and the rest keeps the next deletion possible.
 const MIN_LEFT_BYTES: u64 = 4 << 20;
 const MAX_LEFT_BYTES: u64 = 16 << 20;
 
-/// What space is needed for. Only the two steps of deleting data may use the reserve.
+/// What space is needed for. Only work that frees space may use the reserve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DiskUse {
     /// The history's record of deleted keys.
     Deletion,
-    /// The second copy of files that are rewritten without their garbage.
+    /// The second copy of files that are rewritten without their garbage, or merged because they are small.
     Rewrite,
     /// Work that can wait or be left out.
     Optional,

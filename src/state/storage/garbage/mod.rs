@@ -2,7 +2,8 @@
 //!
 //! RocksDB deletes a blob file when all its values are dead. For the other files the rule is:
 //! **while more than a fifth of their bytes are garbage, empty the file with the largest share of
-//! garbage.** Values that never change therefore stay where they are.
+//! garbage.** Values that never change therefore stay where they are, once their file is no
+//! longer [small](super::small_files).
 //!
 //! To empty a file, a [`Collection`] puts its live values again, under the same keys. The next flush
 //! writes them to a new file, and a merge drops the references to the old one. The state is the
@@ -11,12 +12,14 @@
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::disk::{DiskBudget, DiskReservation, DiskUse};
-use super::generation::blob_files::BlobFile;
-use super::{Batch, Column, Engine, Generation, RewriteError, RewriteScope, StorageError};
+use super::generation::blob_files::{BlobContents, BlobFile};
+use super::{
+    Batch, Column, Engine, Generation, RewriteError, RewriteScope, StorageError, small_files,
+};
 
 /// One byte in this many may be garbage.
 const BYTES_PER_GARBAGE_BYTE: u64 = 5;
@@ -24,11 +27,14 @@ const BYTES_PER_GARBAGE_BYTE: u64 = 5;
 /// Less garbage is not worth a flush and a merge.
 const MIN_GARBAGE_BYTES: u64 = if cfg!(test) { 1 } else { 4 << 20 };
 
-/// A collection keeps its files open until it ends.
+/// A collection frees no space until it ends.
 const MAX_FILES: usize = 32;
 
 /// Moved values are on disk twice until a collection ends.
 const MAX_MOVED_BYTES: u64 = 128 << 20;
+
+/// The smallest slice of a rewrite has about two tables.
+const MAX_TABLE_BYTES: u64 = 64 << 20;
 
 /// A step writes this much. The apply thread may have to wait for that write.
 const STEP_BYTES: usize = 256 << 10;
@@ -39,39 +45,66 @@ const STEP_KEYS: usize = 1024;
 /// The emptying of some blob files.
 pub(crate) struct Collection {
     generation: Arc<Generation>,
+    purpose: DiskUse,
     room: DiskReservation,
     waiting: Vec<BlobFile>,
     /// The keys of the last opened file that are still to be moved.
     keys: Vec<Vec<u8>>,
-    /// These stay open to the end. Closing a file that still exists is a sign of a live copy.
-    opened: Vec<(u64, File)>,
+    /// The numbers of the files whose keys were read.
+    opened: BTreeSet<u64>,
     /// The lowest and the highest key of the opened files.
     span: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Collection {
-    /// Chooses the files to empty. `None` if there is little garbage, or little free space. A tight
-    /// disk needs a rewrite, which measures before each slice. Also `None` during a live copy, which
-    /// keeps the emptied files.
+    /// Chooses the files to empty: those with much garbage, or else small ones. Garbage on a tight
+    /// disk needs a rewrite, which measures before each slice. `None` during a live copy, which keeps
+    /// the emptied files.
     pub(crate) fn begin(engine: &Engine) -> Result<Option<Collection>, RewriteError> {
-        let generation = engine.generation();
-        let blobs = generation.blobs();
-        let is_useful = is_too_much(blobs.garbage_bytes, blobs.bytes) && !engine.is_log_held();
-        if !is_useful {
+        if engine.is_log_held() {
             return Ok(None);
         }
-        let waiting = choose(generation.blob_files()?);
-        let moved_bytes = waiting.iter().map(BlobFile::live_bytes).sum();
-        let room = engine.disk_budget().reserve(DiskUse::Optional, moved_bytes);
-        let room = room.filter(|_| !waiting.is_empty());
-        Ok(room.map(|room| Collection {
-            generation,
+
+        let generation = engine.generation();
+        let blobs = generation.blobs();
+        if is_too_much(blobs.garbage_bytes, blobs.bytes) {
+            let files = choose(generation.blob_files()?);
+            let collection = Collection::of(engine, &generation, files, DiskUse::Optional);
+            if collection.is_some() {
+                return Ok(collection);
+            }
+        }
+
+        let files = small_files::blobs::choose(engine, &generation)?;
+        Ok(Collection::of(engine, &generation, files, DiskUse::Rewrite))
+    }
+
+    /// `None` without files, or without room for their values.
+    fn of(
+        engine: &Engine,
+        generation: &Arc<Generation>,
+        waiting: Vec<BlobFile>,
+        purpose: DiskUse,
+    ) -> Option<Collection> {
+        if waiting.is_empty() {
+            return None;
+        }
+
+        // The old files stay if `finish` has no room for a table, so nothing would be gained.
+        let table_bytes = generation.table_bytes(Column::Values).min(MAX_TABLE_BYTES);
+        let moved_bytes: u64 = waiting.iter().map(BlobFile::live_bytes).sum();
+        let room = engine
+            .disk_budget()
+            .reserve(purpose, moved_bytes + table_bytes)?;
+        Some(Collection {
+            generation: generation.clone(),
+            purpose,
             room,
             waiting,
             keys: Vec::new(),
-            opened: Vec::new(),
+            opened: BTreeSet::new(),
             span: None,
-        }))
+        })
     }
 
     /// Opens the next file, or moves a few values. Returns the moved bytes, or `None` at the end.
@@ -85,7 +118,7 @@ impl Collection {
         engine: &Engine,
         budget: DiskBudget,
     ) -> Result<Option<u64>, RewriteError> {
-        if !self.is_current(engine) || budget.lasting_room_for(DiskUse::Optional) == 0 {
+        if !self.is_current(engine) || budget.lasting_room_for(self.purpose) == 0 {
             self.span = None;
             return Ok(None);
         }
@@ -96,11 +129,11 @@ impl Collection {
         let Some(blob) = self.waiting.pop() else {
             return Ok(None);
         };
-        if let Some((file, keys)) = self.generation.open_blob_file(&blob)? {
+        if let Some(BlobContents { keys, .. }) = self.generation.read_blob_file(&blob)? {
             let ends = self.span.take().map(<[_; 2]>::from);
             let all = || keys.iter().chain(ends.iter().flatten()).cloned();
             self.span = all().min().zip(all().max());
-            self.opened.push((blob.number, file));
+            self.opened.insert(blob.number);
             self.keys = keys;
         }
         Ok(Some(0))
@@ -119,7 +152,7 @@ impl Collection {
         drop(self.room);
         engine.with_rewrite(RewriteScope::Garbage, u64::MAX, |rewrite| {
             rewrite.tables_in(Column::Values, first, &last)?;
-            let is_opened = |blob: &BlobFile| self.opened.iter().any(|it| it.0 == blob.number);
+            let is_opened = |blob: &BlobFile| self.opened.contains(&blob.number);
             let is_current = Arc::ptr_eq(&self.generation, &engine.present());
             match is_current && self.generation.blob_files()?.iter().any(is_opened) {
                 true => Err(RewriteError::Failed),

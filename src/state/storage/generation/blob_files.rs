@@ -3,6 +3,7 @@
 //! RocksDB's C interface offers neither. We read the sizes from its description of the column, and
 //! the keys from the file, whose format is in RocksDB's `db/blob/blob_log_format.h`.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read as _};
 
@@ -17,7 +18,25 @@ const RECORD_HEADER_BYTES: usize = 32;
 /// The keys of `Values` are revisions, so a longer key means that the file is damaged.
 const MAX_KEY_BYTES: u64 = 64;
 
-type Keys = Vec<Vec<u8>>;
+/// A compressed value begins with its original length, as a varint of at most this size.
+const MAX_VARINT_BYTES: usize = 5;
+
+/// What a blob file has, including its garbage.
+#[derive(Default)]
+pub(in crate::state::storage) struct BlobContents {
+    pub(in crate::state::storage) keys: Vec<Vec<u8>>,
+    /// The size of the values before their compression.
+    pub(in crate::state::storage) value_bytes: u64,
+}
+
+/// What the search for small files has found, so that it reads no file again in vain.
+#[derive(Default)]
+pub(in crate::state::storage) struct MeasuredBlobs {
+    /// The numbers of the files that are small only by compression.
+    pub(in crate::state::storage) large: BTreeSet<u64>,
+    /// The count and the size of all blob files when few were last found to be small.
+    pub(in crate::state::storage) settled_totals: (u64, u64),
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::state::storage) struct BlobFile {
@@ -41,16 +60,20 @@ impl Generation {
             .collect()
     }
 
-    /// Opens a blob file and reads its keys. `None` if RocksDB has deleted the file meanwhile.
-    pub(in crate::state::storage) fn open_blob_file(
+    /// `None` if RocksDB has deleted the file meanwhile.
+    pub(in crate::state::storage) fn read_blob_file(
         &self,
         blob: &BlobFile,
-    ) -> Result<Option<(File, Keys)>, StorageError> {
+    ) -> Result<Option<BlobContents>, StorageError> {
         let path = self.db.path().join(format!("{:06}.blob", blob.number));
-        let read = |file| blob.read_keys(&file).map(|keys| Some((file, keys)));
-        match File::open(&path).and_then(read) {
+        // Nothing is written. But closing a file that was opened only for reading would look like
+        // another program's copy to `node::live_copy`.
+        let file = File::options().read(true).write(true).open(&path);
+        let file = file.or_else(|_| File::open(&path));
+        match file.and_then(|file| blob.read(file)) {
+            Ok(contents) => Ok(Some(contents)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            opened => opened.map_err(|error| StorageError::files(&path, &error)),
+            Err(error) => Err(StorageError::files(&path, &error)),
         }
     }
 }
@@ -74,10 +97,12 @@ impl BlobFile {
     }
 
     /// Verifies no checksum, because the keys serve only to look values up.
-    fn read_keys(&self, file: &File) -> io::Result<Keys> {
+    fn read(&self, file: File) -> io::Result<BlobContents> {
         let mut file = BufReader::with_capacity(64 << 10, file);
         file.seek_relative(FILE_HEADER_BYTES)?;
-        let read_key = |_| {
+
+        let mut contents = BlobContents::default();
+        for _ in 0..self.records {
             let mut header = [0; RECORD_HEADER_BYTES];
             file.read_exact(&mut header)?;
             let (fields, _) = header.as_chunks();
@@ -85,10 +110,28 @@ impl BlobFile {
             if key_bytes > MAX_KEY_BYTES || value_bytes > self.bytes {
                 return Err(io::Error::other("the header of a record is damaged"));
             }
+
             let mut key = vec![0; key_bytes as usize];
             file.read_exact(&mut key)?;
-            file.seek_relative(value_bytes as i64).map(|()| key)
-        };
-        (0..self.records).map(read_key).collect()
+            contents.keys.push(key);
+
+            // The file's footer follows even the shortest value.
+            let mut start = [0; MAX_VARINT_BYTES];
+            file.read_exact(&mut start)?;
+            contents.value_bytes += original_bytes(start);
+            file.seek_relative(value_bytes as i64 - MAX_VARINT_BYTES as i64)?;
+        }
+        Ok(contents)
     }
+}
+
+fn original_bytes(start: [u8; MAX_VARINT_BYTES]) -> u64 {
+    let mut bytes = 0;
+    for (position, byte) in start.into_iter().enumerate() {
+        bytes |= u64::from(byte & 0x7f) << (7 * position);
+        if byte < 0x80 {
+            break;
+        }
+    }
+    bytes
 }

@@ -9,6 +9,7 @@ pub(super) mod damage;
 pub(super) mod flush_gate;
 mod flush_listener;
 pub(super) mod gaps;
+mod joining;
 mod merges;
 mod soundness;
 mod trash;
@@ -16,6 +17,7 @@ mod trash;
 use super::disk::free_bytes;
 use super::options::{self, Memory};
 use super::{Column, StorageError};
+use blob_files::MeasuredBlobs;
 use damage::DamageMark;
 use gaps::Gaps;
 use merges::{AMPLE_BYTES, Merges, PAUSABLE};
@@ -34,6 +36,7 @@ pub(crate) struct Generation {
     pub(super) trash: Trash,
     pub(super) damage: DamageMark,
     pub(super) gaps: Gaps,
+    pub(super) measured_blobs: Mutex<MeasuredBlobs>,
     droppable: Mutex<Droppable>,
     last_dead_log_key: LastDeadKey,
     merges: Mutex<Merges>,
@@ -146,6 +149,7 @@ impl Generation {
             trash,
             damage: DamageMark::default(),
             gaps: Gaps::default(),
+            measured_blobs: Mutex::default(),
             droppable: Mutex::default(),
             last_dead_log_key,
             merges: Mutex::default(),

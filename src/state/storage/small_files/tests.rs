@@ -1,0 +1,187 @@
+//! Tests the limit on the number of files, against a real RocksDB.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, RngCore as _, SeedableRng as _};
+
+use super::*;
+use crate::state::storage::tests::{open, put, wait_for_compactions};
+use crate::state::storage::{
+    Batch, Collection, Column, Engine, HeldFiles, Lookup as _, RewriteScope, Settings,
+};
+
+/// 2 KB that do not compress.
+fn value(number: u64) -> Vec<u8> {
+    let mut value = vec![0; 2000];
+    StdRng::seed_from_u64(number).fill_bytes(&mut value);
+    value
+}
+
+/// Makes a table in each column, and a blob file.
+fn flush_row(engine: &Engine, number: u64) {
+    for column in Column::ALL {
+        put(engine, column, &number.to_be_bytes(), &value(number));
+    }
+    engine.flush().unwrap();
+}
+
+fn flush_rows(engine: &Engine, count: u64) {
+    for number in 0..count {
+        flush_row(engine, number);
+    }
+}
+
+/// Works as the chore does, until nothing is due. Returns the bytes of the moved values.
+fn settle(engine: &Engine) -> u64 {
+    let mut moved_bytes = 0;
+    for _ in 0..100 {
+        wait_for_compactions(engine);
+        if engine.merge_small_tables().unwrap() {
+            continue;
+        }
+        let Some(mut collection) = Collection::begin(engine).unwrap() else {
+            return moved_bytes;
+        };
+        while let Some(bytes) = collection.step(engine).unwrap() {
+            moved_bytes += bytes;
+        }
+        collection.finish(engine).unwrap();
+    }
+    panic!("the merges do not end");
+}
+
+fn assert_few_files_with_rows(engine: &Engine, count: u64) {
+    let generation = engine.generation();
+    assert!(generation.blobs().files <= FIXED_FILES);
+    for column in Column::ALL {
+        assert!((1..=FIXED_FILES).contains(&generation.tables(column)));
+        for number in 0..count {
+            let found = engine.get(column, &number.to_be_bytes());
+            assert_eq!(found, Ok(Some(value(number))));
+        }
+    }
+}
+
+#[test]
+fn a_merge_leaves_out_a_file_that_is_larger_than_the_others_together() {
+    for (sizes, expected) in [
+        (&[90, 9, 1, 2, 1][..], &[1, 2, 1][..]),
+        (&[1, 1, 2, 9], &[1, 1, 2]),
+        (&[1, 9, 1], &[1, 9, 1]),
+        (&[90, 9, 1], &[9, 1]),
+    ] {
+        assert_eq!(without_large_ends(sizes, |bytes| *bytes), expected);
+    }
+}
+
+#[test]
+fn a_growing_store_keeps_few_files_and_rewrites_little() {
+    const ROUNDS: u64 = 200;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let mut moved_bytes = 0;
+    for number in 0..ROUNDS {
+        flush_row(&engine, number);
+        moved_bytes += settle(&engine);
+        assert_few_files_with_rows(&engine, 1);
+    }
+
+    assert_few_files_with_rows(&engine, ROUNDS);
+    // Merging all small files each time would move each value more than four times.
+    assert!(moved_bytes < 3 * ROUNDS * 2000, "{moved_bytes}");
+}
+
+#[test]
+fn a_store_with_many_files_heals_unless_it_is_copied_or_has_no_room() {
+    let dir = tempfile::tempdir().unwrap();
+    flush_rows(&open(dir.path()), 70);
+    let engine = open(dir.path());
+
+    let hold = engine.hold(HeldFiles::RaftLog).unwrap();
+    assert_eq!(settle(&engine), 0);
+    drop(hold);
+    let full = DiskBudget::with_free(0);
+    assert!(!tables::merge_once(&engine.generation(), Column::Log, &full).unwrap());
+    assert!(engine.generation().tables(Column::Log) > FIXED_FILES);
+
+    settle(&engine);
+    drop(engine);
+    assert_few_files_with_rows(&open(dir.path()), 70);
+}
+
+#[test]
+fn a_rewrite_merges_blob_files_without_garbage() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    flush_rows(&engine, 30);
+    engine.rewrite(RewriteScope::All, u64::MAX).unwrap();
+    assert_few_files_with_rows(&engine, 30);
+}
+
+#[test]
+fn merges_on_level_0_keep_the_newest_row_of_each_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    engine.generation().fit_merges(0).unwrap();
+    let mut random = StdRng::seed_from_u64(1);
+    let mut expected = BTreeMap::new();
+    for round in 0..100 {
+        let key = [random.random_range(0..40_u8)];
+        let value = random.random_bool(0.6).then(|| value(round).repeat(4));
+        let mut batch = Batch::new();
+        match &value {
+            Some(value) => batch.put(Column::Current, &key, value),
+            None => batch.delete(Column::Current, &key),
+        }
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        expected.insert(key, value);
+
+        settle(&engine);
+        assert!(engine.generation().tables(Column::Current) <= FIXED_FILES);
+        for (key, value) in &expected {
+            assert_eq!(&engine.get(Column::Current, key).unwrap(), value);
+        }
+    }
+}
+
+#[test]
+fn files_that_are_small_only_by_compression_stay() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = Settings {
+        memtable_bytes: 1 << 20,
+        ..Settings::default()
+    };
+    let engine = Engine::open(dir.path(), &settings).unwrap();
+    for number in 0..30 {
+        put(&engine, Column::Values, &[number], &vec![0; 1 << 20]);
+        engine.flush().unwrap();
+    }
+    assert_eq!(settle(&engine), 0);
+    assert_eq!(engine.generation().blobs().files, 30);
+}
+
+#[test]
+fn tables_that_are_gone_are_no_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    flush_rows(&engine, 2);
+    let generation = engine.generation();
+    let mut tables = generation.db.live_files().unwrap();
+    tables.retain(|table| table.column_family_name == Column::Log.name());
+    assert_eq!(generation.join_tables(Column::Log, &tables), Ok(true));
+    assert_eq!(generation.join_tables(Column::Log, &tables), Ok(false));
+}
+
+#[test]
+fn rocksdb_rewrites_no_column_because_of_its_age() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path()));
+    let paths = fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path());
+    let files = paths.filter(|path| path.to_string_lossy().contains("/OPTIONS-"));
+    let options = fs::read_to_string(files.max().unwrap()).unwrap();
+    let turned_off = options.matches("periodic_compaction_seconds=0\n");
+    assert_eq!(turned_off.count(), Column::ALL.len());
+}
