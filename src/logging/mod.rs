@@ -3,10 +3,11 @@
 //! fields are separated by tabs. On a terminal, errors are plain text.
 //!
 //! All code logs through `tracing`. This file filters and formats the events and chooses their
-//! outputs. [`outbox`] writes the lines without letting a stalled reader block the server.
+//! outputs. [`outbox`] writes the lines on a thread of its own, and [`ending`] waits for the last ones.
 //! [`rotation`] rotates log files. [`audit`] is a separate log of client calls.
 
 mod audit;
+mod ending;
 mod escape;
 mod outbox;
 #[path = "../released/logging.rs"]
@@ -17,6 +18,7 @@ use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde_json::Value;
 use thiserror::Error;
@@ -31,6 +33,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::state::storage::data_dir::pinned::with_real_paths;
 pub use audit::{AuditClass, AuditLog, AuditSettings};
+pub(crate) use ending::flush;
 pub(crate) use escape::{escape_controls, is_control_or_direction};
 use outbox::Outbox;
 #[doc(hidden)]
@@ -41,8 +44,8 @@ pub use rotation::Rotation;
 /// The `tracing` target for errors that end the process. They get the level `fatal`, as in etcd.
 pub const FATAL: &str = "stele::fatal";
 
-/// Limit on one output's queued lines: about a megabyte, or a few seconds of heavy logging.
-const MAX_LINES: usize = 4096;
+/// Limit on one output's queued lines: a few megabytes. All calls in flight can be slow at once.
+const MAX_LINES: usize = 16_384;
 
 /// What to log, how and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,19 +112,14 @@ pub enum OpenLogError {
 /// Installs the global logger and a hook that logs panics. Only the first call takes effect,
 /// because tests start several servers in one process.
 pub fn init(settings: &LogSettings) -> Result<(), OpenLogError> {
-    if subscriber(settings)?.try_init().is_ok() {
-        let default_hook = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            tracing::error!(panic = %panic, "a thread panicked");
-            default_hook(panic);
-        }));
+    let outboxes = start_outboxes(settings)?;
+    if subscriber(settings, outboxes.clone()).try_init().is_ok() {
+        ending::install(outboxes);
     }
     Ok(())
 }
 
-fn subscriber(
-    settings: &LogSettings,
-) -> Result<impl Subscriber + Send + Sync + use<>, OpenLogError> {
+fn start_outboxes(settings: &LogSettings) -> Result<Arc<[Outbox]>, OpenLogError> {
     let mut outboxes = Vec::new();
     for output in settings.outputs.clone() {
         let mut sink: Box<dyn Write + Send> = match output {
@@ -134,6 +132,13 @@ fn subscriber(
         let outbox = Outbox::start(MAX_LINES, move |line| _ = sink.write_all(line.as_bytes()));
         outboxes.push(outbox.map_err(OpenLogError::Thread)?);
     }
+    Ok(outboxes.into())
+}
+
+fn subscriber(
+    settings: &LogSettings,
+    outboxes: Arc<[Outbox]>,
+) -> impl Subscriber + Send + Sync + use<> {
     let layer = LineLayer {
         format: settings.format,
         is_terminal: match settings.outputs[..] {
@@ -155,7 +160,7 @@ fn subscriber(
         .with_default(settings.level.min(Level::WARN))
         .with_target("rustls", rustls)
         .with_target("stele", settings.level);
-    Ok(tracing_subscriber::registry().with(targets).with(layer))
+    tracing_subscriber::registry().with(targets).with(layer)
 }
 
 fn open_file(path: &Path, rotation: Option<Rotation>) -> io::Result<Box<dyn Write + Send>> {
@@ -175,7 +180,7 @@ struct LineLayer {
     /// Whether the only output is a terminal.
     is_terminal: bool,
     /// One for each output, so that a stalled output does not stall the others.
-    outboxes: Vec<Outbox>,
+    outboxes: Arc<[Outbox]>,
 }
 
 impl<S: Subscriber> Layer<S> for LineLayer {
@@ -185,7 +190,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
             _ => Line::of(event).format(self.format),
         };
         let line = escape_controls(&line);
-        for outbox in &self.outboxes {
+        for outbox in self.outboxes.iter() {
             let lost = outbox.take_lost();
             if lost > 0 {
                 let report = Line {
@@ -195,9 +200,13 @@ impl<S: Subscriber> Layer<S> for LineLayer {
                         .to_owned(),
                     fields: vec![("lines", lost.into())],
                 };
-                outbox.send(report.format(self.format));
+                outbox.offer(report.format(self.format));
             }
-            outbox.send(line.to_string());
+            if *event.metadata().level() == Level::ERROR {
+                outbox.offer_error(line.to_string());
+            } else {
+                outbox.offer(line.to_string());
+            }
         }
     }
 }
@@ -322,7 +331,8 @@ mod tests {
             outputs: vec![LogOutput::File(file.path().into())],
             ..LogSettings::default()
         };
-        tracing::subscriber::with_default(subscriber(&settings).unwrap(), log);
+        let outboxes = start_outboxes(&settings).unwrap();
+        tracing::subscriber::with_default(subscriber(&settings, outboxes), log);
         let text = fs::read_to_string(file).unwrap();
         let (head, rest) = text.split_at(text.find(".rs:").map_or(0, |at| at + ".rs:000".len()));
         head.replace(char::is_numeric, "0") + rest
@@ -383,7 +393,8 @@ mod tests {
             outputs: paths.map(LogOutput::File).into(),
             ..LogSettings::default()
         };
-        tracing::subscriber::with_default(subscriber(&settings).unwrap(), move || {
+        let outboxes = start_outboxes(&settings).unwrap();
+        tracing::subscriber::with_default(subscriber(&settings, outboxes), move || {
             // Closing the pipe at the end releases its writer.
             let _unread = unread;
             warn!("{}", "more than a pipe holds".repeat(50_000));

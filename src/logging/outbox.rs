@@ -1,20 +1,19 @@
 //! A queue of log lines, and the thread that writes them in order.
 //!
-//! A full pipe or a stalled disk must not block the threads that log, because one of them sends
-//! raft's heartbeats. But without any wait, an error that is logged just before the process dies
-//! would be lost. So a caller waits until its line is written, for at most [`MAX_WAIT`]. After a
-//! timeout, lines are queued without waiting. When the queue is full, new lines are dropped and
-//! counted.
+//! *No thread waits for its line.* A full pipe or a stalled disk would block raft's heartbeats. And on
+//! a busy host, even a short wait costs a connection its core, which makes further calls slow, and
+//! these log too. When the queue is full, new lines are dropped and counted. Errors have further room,
+//! so that a flood of warnings cannot hide why the process has ended.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
-/// How long a caller waits for its line. Delaying a heartbeat this long is harmless.
-const MAX_WAIT: Duration = Duration::from_millis(100);
+/// Errors may exceed the limits by one part in this many.
+const ERROR_SHARE: usize = 8;
 
 /// Limit on the total size of the queued lines.
 const MAX_BYTES: usize = 16 << 20;
@@ -24,9 +23,15 @@ const MAX_REPORT_BYTES: usize = 1 << 10;
 
 /// Dropping the outbox waits until all queued lines are written.
 pub(super) struct Outbox {
-    max_lines: usize,
+    limits: QueueLimits,
     shared: Arc<OutboxQueue>,
     thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Clone, Copy)]
+struct QueueLimits {
+    lines: usize,
+    bytes: usize,
 }
 
 #[derive(Default)]
@@ -43,9 +48,6 @@ struct QueuedLines {
     taken: u64,
     written: u64,
     lost: u64,
-    /// True after a caller has timed out. Later callers skip the wait, until the writer thread
-    /// completes a line.
-    is_stuck: bool,
     is_closed: bool,
 }
 
@@ -66,7 +68,10 @@ impl Outbox {
         };
         let thread = std::thread::Builder::new().name("stele-lines".into());
         Ok(Outbox {
-            max_lines,
+            limits: QueueLimits {
+                lines: max_lines,
+                bytes: MAX_BYTES,
+            },
             shared,
             thread: Some(thread.spawn(run)?),
         })
@@ -74,46 +79,55 @@ impl Outbox {
 
     /// Queues a line without waiting. Returns false if the queue is full.
     pub(super) fn offer(&self, line: String) -> bool {
-        self.enqueue(line).is_some()
+        self.enqueue(line, self.limits)
     }
 
-    /// Queues a line, and waits up to `MAX_WAIT` for it to be written.
-    pub(super) fn send(&self, line: String) {
-        let Some(number) = self.enqueue(line) else {
-            return;
+    /// Like [`Outbox::offer`], but also uses the room that is kept for errors.
+    pub(super) fn offer_error(&self, line: String) -> bool {
+        let limits = QueueLimits {
+            lines: self.limits.lines + self.limits.lines / ERROR_SHARE,
+            bytes: self.limits.bytes + self.limits.bytes / ERROR_SHARE,
         };
-        let (mut lines, changed) = (self.shared.state.lock(), &self.shared.has_changed);
-        let is_pending = |lines: &mut QueuedLines| lines.written < number && !lines.is_stuck;
-        changed.wait_while_for(&mut lines, is_pending, MAX_WAIT);
-        lines.is_stuck |= lines.written < number;
+        self.enqueue(line, limits)
+    }
+
+    /// Waits until the lines that are queued now are written, or until the deadline.
+    pub(super) fn flush(&self, deadline: Instant) {
+        let mut lines = self.shared.state.lock();
+        let taken = lines.taken;
+        let changed = &self.shared.has_changed;
+        changed.wait_while_until(&mut lines, |lines| lines.written < taken, deadline);
     }
 
     /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because a
     /// log line that reports the loss would be dropped too.
     pub(super) fn take_lost(&self) -> u64 {
         let mut lines = self.shared.state.lock();
-        match self.has_room(&lines, MAX_REPORT_BYTES) {
+        match lines.has_room(MAX_REPORT_BYTES, self.limits) {
             true => std::mem::take(&mut lines.lost),
             false => 0,
         }
     }
 
-    fn has_room(&self, lines: &QueuedLines, bytes: usize) -> bool {
-        lines.waiting.len() < self.max_lines && lines.waiting_bytes + bytes <= MAX_BYTES
-    }
-
-    /// Queues a line and returns its sequence number, or `None` if the queue is full.
-    fn enqueue(&self, line: String) -> Option<u64> {
+    fn enqueue(&self, line: String, limits: QueueLimits) -> bool {
         let mut lines = self.shared.state.lock();
-        if !self.has_room(&lines, line.len()) {
+        if !lines.has_room(line.len(), limits) {
             lines.lost += 1;
-            return None;
+            return false;
         }
         lines.waiting_bytes += line.len();
         lines.waiting.push_back(line);
         lines.taken += 1;
+        drop(lines);
+
         self.shared.has_changed.notify_all();
-        Some(lines.taken)
+        true
+    }
+}
+
+impl QueuedLines {
+    fn has_room(&self, bytes: usize, limits: QueueLimits) -> bool {
+        self.waiting.len() < limits.lines && self.waiting_bytes + bytes <= limits.bytes
     }
 }
 
@@ -129,9 +143,7 @@ impl OutboxQueue {
     }
 
     fn written(&self) {
-        let mut lines = self.state.lock();
-        lines.written += 1;
-        lines.is_stuck = false;
+        self.state.lock().written += 1;
         self.has_changed.notify_all();
     }
 }
@@ -171,7 +183,7 @@ mod tests {
     fn a_stalled_reader_does_not_block_callers() {
         let (outbox, go, lines) = outbox();
         for number in 0..MAX_LINES + 10 {
-            outbox.send(number.to_string());
+            outbox.offer(number.to_string());
         }
         // The writer thread may already have taken one line.
         let lost = outbox.shared.state.lock().lost as usize;
@@ -194,11 +206,26 @@ mod tests {
     }
 
     #[test]
+    fn an_error_follows_a_flood_and_a_flush_waits_for_it() {
+        let (outbox, go, lines) = outbox();
+        while outbox.offer("warning".to_owned()) {}
+        for error in ["first", "last"] {
+            assert!(outbox.offer_error(error.to_owned()));
+        }
+        outbox.flush(Instant::now());
+        assert_eq!(lines.try_iter().count(), 0);
+
+        drop(go);
+        outbox.flush(Instant::now() + std::time::Duration::from_secs(120));
+        assert_eq!(lines.try_iter().last().unwrap(), "last");
+    }
+
+    #[test]
     fn queued_lines_are_written_on_drop() {
         let (outbox, go, lines) = outbox();
         drop(go);
-        outbox.send("one".to_owned());
-        outbox.send("two".to_owned());
+        outbox.offer("one".to_owned());
+        outbox.offer("two".to_owned());
         drop(outbox);
         assert_eq!(lines.iter().collect::<Vec<_>>(), ["one", "two"]);
     }

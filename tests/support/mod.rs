@@ -10,6 +10,7 @@ pub mod child;
 pub mod client;
 pub mod cluster;
 pub mod history;
+mod log_writer;
 pub mod old_etcd;
 pub mod operation;
 pub mod ports;

@@ -244,7 +244,10 @@ async fn run_node(
             && node.ready().await.is_ok()
         {
             // A paused terminal must not keep the server from stopping.
-            tasks::spawn_blocking(move || std::io::stderr().write_all(text.as_bytes()));
+            tasks::spawn_blocking(move || {
+                logging::flush();
+                std::io::stderr().write_all(text.as_bytes())
+            });
         }
         std::future::pending().await
     };

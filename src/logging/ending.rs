@@ -1,0 +1,43 @@
+//! Writes the queued lines before the process exits, and after a panic. Only these two wait for the
+//! log. A kill loses the lines of the last moment.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::outbox::Outbox;
+
+/// Enough for a full queue on a busy host. An output that nobody reads delays the exit by this much.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+
+/// The outputs of the global logger.
+static OUTBOXES: OnceLock<Arc<[Outbox]>> = OnceLock::new();
+
+/// Call this once, for the global logger.
+#[allow(unsafe_code, reason = "the standard library has no `atexit`")]
+pub(super) fn install(outboxes: Arc<[Outbox]>) {
+    OUTBOXES.get_or_init(|| outboxes);
+
+    let default_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        tracing::error!(panic = %panic, "a thread panicked");
+        flush();
+        default_hook(panic);
+    }));
+
+    // This also covers a program that uses our logger, and has its own `main`.
+    // SAFETY: `flush` does not unwind, and uses only a static that is never dropped.
+    if unsafe { libc::atexit(flush) } != 0 {
+        tracing::warn!("cannot register an exit handler, so the log may lack its last lines");
+    }
+}
+
+/// Waits until the lines that were logged so far are written.
+pub(crate) extern "C" fn flush() {
+    let Some(outboxes) = OUTBOXES.get() else {
+        return;
+    };
+    let deadline = Instant::now() + MAX_WAIT;
+    for outbox in outboxes.iter() {
+        outbox.flush(deadline);
+    }
+}
