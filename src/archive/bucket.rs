@@ -19,6 +19,7 @@ use prost::Message;
 use super::ArchiveError;
 use super::directory::ArchiveDirectory;
 use super::format::{ArchiveKey, Opener, RunName, Sealer, SegmentName, pack, unpack};
+use super::object_file::ObjectFile;
 use super::store_url::{ConnectedStore, connect};
 use crate::limits::tasks;
 
@@ -179,24 +180,32 @@ impl Bucket {
     }
 
     pub(super) async fn put(&self, name: &str, stored: Bytes) -> Result<(), ArchiveError> {
-        self.admit(name).await?;
+        if self.directory.is_some() {
+            let write = move |dir: &ArchiveDirectory, name: &str| {
+                let mut file = dir.create(name)?;
+                file.append(&stored)?;
+                dir.complete(file)
+            };
+            return self.in_directory("write", name, write).await;
+        }
         let outcome = self.store.put(&name.into(), stored.into()).await;
         outcome.map(drop).map_err(self.failed("write", name))
     }
 
     pub(super) async fn begin_upload(&self, name: String) -> Result<Upload<'_>, ArchiveError> {
-        self.admit(&name).await?;
-        let parts = self.store.put_multipart(&name.as_str().into()).await;
+        let create = |dir: &ArchiveDirectory, name: &str| dir.create(name).map(Some);
+        let file = self.in_directory("write", &name, create).await?;
+        let mut parts = None;
+        if file.is_none() {
+            let begun = self.store.put_multipart(&name.as_str().into()).await;
+            parts = Some(begun.map_err(self.failed("write", &name))?);
+        }
         Ok(Upload {
-            parts: Some(parts.map_err(self.failed("write", &name))?),
             bucket: self,
             name,
+            file,
+            parts,
         })
-    }
-
-    async fn admit(&self, name: &str) -> Result<(), ArchiveError> {
-        self.in_directory("write", name, ArchiveDirectory::admit)
-            .await
     }
 
     /// Reads any object but a base.
@@ -330,22 +339,44 @@ impl Bucket {
     }
 }
 
-/// An object that is written in parts. If it is dropped unfinished, its parts are deleted.
+/// An object that is written in parts. If it is dropped unfinished, its parts are deleted. It cannot
+/// continue after an error.
 pub(super) struct Upload<'a> {
     bucket: &'a Bucket,
     name: String,
+    /// Set for a directory.
+    file: Option<ObjectFile>,
+    /// Set for an object store.
     parts: Option<Box<dyn MultipartUpload>>,
 }
 
 impl Upload<'_> {
     pub(super) async fn put(&mut self, part: Vec<u8>) -> Result<(), ArchiveError> {
-        self.bucket.admit(&self.name).await?;
+        if let Some(mut file) = self.file.take() {
+            let append = move |dir: &ArchiveDirectory, _: &str| {
+                dir.admit()?;
+                file.append(&part)?;
+                Ok(Some(file))
+            };
+            self.file = self
+                .bucket
+                .in_directory("write", &self.name, append)
+                .await?;
+            return Ok(());
+        }
         let parts = self.parts.as_mut().expect("only the end takes them");
         let outcome = parts.put_part(part.into()).await;
         outcome.map_err(self.bucket.failed("write", &self.name))
     }
 
     pub(super) async fn finish(mut self) -> Result<(), ArchiveError> {
+        if let Some(file) = self.file.take() {
+            let complete = |dir: &ArchiveDirectory, _: &str| dir.complete(file);
+            return self
+                .bucket
+                .in_directory("write", &self.name, complete)
+                .await;
+        }
         let parts = self.parts.as_mut().expect("only the end takes them");
         let outcome = parts.complete().await;
         outcome.map_err(self.bucket.failed("write", &self.name))?;
@@ -356,9 +387,13 @@ impl Upload<'_> {
 
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
-        if let Some(mut parts) = self.parts.take()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+            return;
+        };
+        if let Some(file) = self.file.take() {
+            tasks::spawn_blocking(move || drop(file));
+        }
+        if let Some(mut parts) = self.parts.take() {
             tasks::spawn_on(&runtime, async move {
                 if let Err(error) = parts.abort().await {
                     tracing::debug!(%error, "cannot delete the parts of an unfinished base");

@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use tracing::warn;
 
+use super::object_file::ObjectFile;
 use crate::state::storage::data_dir::sync_dir;
 use crate::state::storage::{free_bytes, may_share_space};
 
@@ -18,6 +19,10 @@ const MIN_FREE_BYTES: u64 = 4 << 30;
 /// On the member's disk, the archive leaves this many inodes free, or half of them.
 const MIN_FREE_INODES: u64 = 50_000;
 
+/// The archive and its runs are private. Below them, the umask decides.
+const PRIVATE_MODE: u32 = 0o700;
+const DEFAULT_MODE: u32 = 0o777;
+
 pub(super) struct ArchiveDirectory {
     pub(super) path: PathBuf,
     /// Set once a writer has found or created the directory.
@@ -25,7 +30,9 @@ pub(super) struct ArchiveDirectory {
 }
 
 struct ArchiveVolume {
-    is_mount_point: bool,
+    /// The nearest one, which may be the directory itself. A device's number can change at a
+    /// remount, and an open folder would block `umount`, so neither is kept.
+    mount_point: Option<PathBuf>,
     member_dirs: Vec<PathBuf>,
 }
 
@@ -40,9 +47,12 @@ impl ArchiveDirectory {
         if self.volume.get().is_some() {
             return self.check_present();
         }
-        create_private(&self.path)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(PRIVATE_MODE)
+            .create(&self.path)?;
         let volume = ArchiveVolume {
-            is_mount_point: self.is_mount_point()?,
+            mount_point: nearest_mount_point(&self.path)?,
             member_dirs: member_dirs.to_vec(),
         };
         self.volume.get_or_init(|| volume);
@@ -57,13 +67,13 @@ impl ArchiveDirectory {
     }
 
     pub(super) fn check_present(&self) -> io::Result<()> {
-        let was_mounted = self
-            .volume
-            .get()
-            .is_some_and(|volume| volume.is_mount_point);
+        let volume = self.volume.get();
+        let mount_point = volume.and_then(|volume| volume.mount_point.as_ref());
         let problem = if !self.path.try_exists()? {
             "the directory is missing; mount its volume, or create it"
-        } else if was_mounted && !self.is_mount_point()? {
+        } else if let Some(path) = mount_point
+            && !is_mount_point(path)?
+        {
             "its volume is no longer mounted"
         } else {
             return Ok(());
@@ -71,23 +81,34 @@ impl ArchiveDirectory {
         Err(io::Error::other(problem))
     }
 
-    /// Checks that `object` may be written now.
-    ///
-    /// Only a run's `start` may create its folder. The library would create all missing parents,
-    /// and so write to the disk underneath a volume that is not mounted.
-    pub(super) fn admit(&self, object: &str) -> io::Result<()> {
+    /// Checks that something may be written now.
+    pub(super) fn admit(&self) -> io::Result<()> {
         self.check_present()?;
-        self.check_free_space()?;
-        match object.split_once('/') {
-            Some((run, "start")) => {
-                create_private(&self.path.join(run))?;
-                sync_dir(&self.path)
-            }
-            Some((run, _)) if self.path.join(run).try_exists()? => Ok(()),
-            _ => Err(io::Error::other(
-                "its folder is missing; check that the volume is mounted",
-            )),
-        }
+        self.check_free_space()
+    }
+
+    /// Begins to write an object, and creates its own folder but none above. So only a run's `start`
+    /// creates the run's folder, and nothing creates the archive underneath an unmounted volume.
+    pub(super) fn create(&self, object: &str) -> io::Result<ObjectFile> {
+        self.admit()?;
+        let path = self.path.join(object);
+        let folder = path.parent().expect("an object is in a run");
+        let created = match object.split_once('/') {
+            Some((_, "start")) => create_folder(folder, PRIVATE_MODE),
+            Some((_, name)) if name.contains('/') => create_folder(folder, DEFAULT_MODE),
+            _ => Ok(()),
+        };
+
+        let file = unless_missing(created.and_then(|()| ObjectFile::create(path)))?;
+        file.ok_or_else(|| {
+            io::Error::other("its folder is missing; check that the volume is mounted")
+        })
+    }
+
+    /// The volume may have gone since the last check. The object then does not count as written.
+    pub(super) fn complete(&self, file: ObjectFile) -> io::Result<()> {
+        file.complete()?;
+        self.check_present()
     }
 
     fn shares_space_with_member(&self) -> bool {
@@ -128,10 +149,20 @@ impl ArchiveDirectory {
     pub(super) fn remove_run(&self, run: &str) -> io::Result<()> {
         unless_missing(fs::remove_dir_all(self.path.join(run))).map(drop)
     }
+}
 
-    fn is_mount_point(&self) -> io::Result<bool> {
-        Ok(device(&self.path)? != device(&self.path.join(".."))?)
+/// `None` on the root file system.
+fn nearest_mount_point(path: &Path) -> io::Result<Option<PathBuf>> {
+    for folder in path.ancestors() {
+        if is_mount_point(folder)? {
+            return Ok(Some(folder.to_owned()));
+        }
     }
+    Ok(None)
+}
+
+fn is_mount_point(path: &Path) -> io::Result<bool> {
+    Ok(device(path)? != device(&path.join(".."))?)
 }
 
 fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
@@ -141,10 +172,63 @@ fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn create_private(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
+    match DirBuilder::new().mode(mode).create(path) {
+        Ok(()) => sync_dir(&path.join("..")),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 fn device(path: &Path) -> io::Result<u64> {
     Ok(fs::metadata(path)?.dev())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn prepared(root: &Path) -> ArchiveDirectory {
+        let directory = ArchiveDirectory::new(root.join("archive"));
+        directory.prepare(&[]).unwrap();
+        directory
+    }
+
+    #[test]
+    fn only_a_start_creates_the_folder_of_its_run() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = prepared(root.path());
+        for object in ["run/heartbeat", "run/log/1"] {
+            assert!(directory.create(object).is_err(), "{object}");
+        }
+        for object in ["run/start", "run/heartbeat", "run/log/1"] {
+            directory
+                .complete(directory.create(object).unwrap())
+                .unwrap();
+            assert_eq!(directory.size_of(object).unwrap(), Some(0));
+        }
+    }
+
+    #[test]
+    fn a_write_that_is_under_way_does_not_bring_the_directory_back() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = prepared(root.path());
+        let file = directory.create("run/start").unwrap();
+        fs::rename(&directory.path, root.path().join("away")).unwrap();
+        directory.complete(file).unwrap_err();
+        assert!(!directory.path.exists());
+    }
+
+    #[test]
+    fn an_object_underneath_an_unmounted_volume_does_not_count() {
+        let nearest = nearest_mount_point("/proc/self/fd".as_ref()).unwrap();
+        assert_eq!(nearest, Some("/proc".into()));
+
+        let root = tempfile::tempdir().unwrap();
+        let mut directory = prepared(root.path());
+        let file = directory.create("run/start").unwrap();
+        directory.volume.get_mut().unwrap().mount_point = Some(root.path().into());
+        let error = directory.complete(file).unwrap_err();
+        assert_eq!(error.to_string(), "its volume is no longer mounted");
+    }
 }

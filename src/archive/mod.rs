@@ -27,6 +27,7 @@ mod bucket;
 mod directory;
 mod error;
 mod format;
+mod object_file;
 mod reading;
 mod removal;
 mod store_url;

@@ -183,7 +183,7 @@ fn is_url(endpoint: &str) -> bool {
 fn directory(path: &str) -> Result<ConnectedStore, Box<dyn Error>> {
     // Only a path that exists can have its `..` and its links resolved.
     let path = std::fs::canonicalize(path).or_else(|_| resolved(Path::new(path)))?;
-    let files = LocalFileSystem::new().with_fsync(true);
+    let files = LocalFileSystem::new();
     let store = PrefixStore::new(files, ObjectPath::from_absolute_path(&path)?);
     Ok(ConnectedStore {
         store: Arc::new(store),

@@ -181,3 +181,22 @@ async fn an_empty_cluster_does_not_replace_a_line_whose_last_run_is_bare() {
             .contains("several lines fit")
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_leaderships_without_a_segment_make_no_new_line() {
+    let place = Place::directory();
+    let mut server = Server::start(place.settings()).await;
+    write_and_stop(&place, &mut server, "before", 1).await;
+
+    let run = fs::read_dir(place.path("archive")).unwrap().next().unwrap();
+    let run = run.unwrap().path().display().to_string();
+    let (time_and_cluster, _) = run.rsplit_once('-').unwrap();
+    let empty_runs = (0..200).map(|number| format!("{time_and_cluster}-ffffffffffff{number:04}"));
+    for folder in empty_runs {
+        fs::create_dir(folder).unwrap();
+    }
+
+    server.restart().await;
+    let state = write_and_stop(&place, &mut server, "after", 1).await;
+    assert_eq!(place.restore(&[]), Ok(state));
+}

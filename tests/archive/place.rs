@@ -1,12 +1,9 @@
 //! An archive of a test: the settings of its writers, and the tools that read it.
 
+use std::fs;
 use std::ops::RangeBounds;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use std::{fs, thread};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 use stele::formats::snapshot::{self, SnapshotFile};
 use stele::proto::client::etcdserverpb::HashKvRequest;
@@ -151,17 +148,10 @@ impl Place {
     /// Takes the directory away, as a lost volume does, or brings it back.
     pub fn set_away(&self, is_away: bool) {
         let (dir, away) = (self.path("archive"), self.path("away"));
-        if !is_away {
-            fs::rename(away, dir).unwrap();
-            return;
+        match is_away {
+            true => fs::rename(dir, away).unwrap(),
+            false => fs::rename(away, dir).unwrap(),
         }
-
-        // A write that has just found the directory present would create it again. So a broken
-        // link holds the name until such a write has failed.
-        symlink("nowhere", &away).unwrap();
-        renameat_with(CWD, &dir, CWD, &away, RenameFlags::EXCHANGE).unwrap();
-        thread::sleep(Duration::from_millis(300));
-        fs::remove_file(dir).unwrap();
     }
 }
 

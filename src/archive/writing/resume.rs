@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
+use futures_util::stream::select_all;
 use tracing::warn;
 
 use super::history::LocalHistory;
@@ -23,7 +24,8 @@ use crate::limits::tasks;
 /// leader's run, unless clocks differ much or another cluster has the same id.
 const RUNS_PER_GROUP: usize = 8;
 
-/// Limits the time that a new line needs to begin.
+/// Limits the time that a new line needs to begin. Groups without a segment do not count, because each
+/// short leadership leaves an empty run.
 const MAX_GROUPS: usize = 16;
 
 /// A deposed leader may still upload entries that the new one has not observed. A run with more such
@@ -93,7 +95,8 @@ pub(super) async fn find(
 ) -> Result<Option<Resumed>, ArchiveError> {
     let oldest = history.oldest_index();
     let applied = history.observed.borrow().index;
-    for group in runs.rchunks(RUNS_PER_GROUP).take(MAX_GROUPS) {
+    let mut counted_groups = 0;
+    for group in runs.rchunks(RUNS_PER_GROUP) {
         let listings = group
             .iter()
             .map(|run| last_segment(bucket, run, (oldest, applied)));
@@ -114,8 +117,18 @@ pub(super) async fn find(
                 Err(error) => warn!(error, "cannot continue a run of the archive"),
             }
         }
+
+        counted_groups += usize::from(has_segment(bucket, group).await?);
+        if counted_groups == MAX_GROUPS {
+            break;
+        }
     }
     Ok(None)
+}
+
+async fn has_segment(bucket: &Bucket, runs: &[RunName]) -> Result<bool, ArchiveError> {
+    let mut segments = select_all(runs.iter().map(|run| bucket.list_segments(run, 0)));
+    Ok(segments.try_next().await?.is_some())
 }
 
 /// The run's last segment that ends within this member's log, up to entry `applied`.
