@@ -83,6 +83,13 @@ impl PrivateSettings {
     pub(super) fn queue_bytes(&self) -> usize {
         self.memory_bytes.map_or(usize::MAX, |bytes| bytes / 8)
     }
+
+    /// The leader's window, in full messages. A follower drops appends beyond its `queue_bytes`, and
+    /// each drop costs it two syncs. Members usually have equal memory, so half of that share fits.
+    pub(super) fn inflight_messages(&self) -> usize {
+        let messages = self.queue_bytes() / 2 / MAX_MESSAGE_BYTES as usize;
+        messages.clamp(1, MAX_INFLIGHT_MESSAGES)
+    }
 }
 
 impl ConsensusSettings {
@@ -120,6 +127,22 @@ impl ConsensusSettings {
             pre_vote: self.pre_vote,
             max_committed_size_per_ready: COMMITTED_BYTES_PER_READY,
             ..raft::Config::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_member_with_little_memory_has_a_smaller_window() {
+        for (mebibytes, messages) in [(None, 32), (Some(512), 32), (Some(128), 8), (Some(1), 1)] {
+            let settings = PrivateSettings {
+                memory_bytes: mebibytes.map(|mebibytes| mebibytes << 20),
+                ..PrivateSettings::default()
+            };
+            assert_eq!(settings.inflight_messages(), messages);
         }
     }
 }

@@ -70,7 +70,8 @@ pub(crate) fn start_on(
     links: Links,
     on_effects: Box<dyn FnMut(&Effects) + Send>,
 ) -> Result<(Consensus, Threads), ConsensusStartError> {
-    let config = settings.raft_config(machine.last_applied().index);
+    let mut config = settings.raft_config(machine.last_applied().index);
+    config.max_inflight_msgs = private.inflight_messages();
     let parts = MemberParts {
         machine,
         log: log.clone(),
