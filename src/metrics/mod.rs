@@ -10,6 +10,7 @@
 mod budgets;
 mod extensive;
 mod identity;
+mod peers;
 mod process;
 mod scrape;
 mod spec;
@@ -24,6 +25,7 @@ use prometheus::{
 pub(crate) use budgets::{budget_of_permits, register_budget};
 pub use extensive::{is_extensive, set_extensive};
 pub use identity::set_identity;
+pub(crate) use peers::forget_peer;
 pub use scrape::render;
 use spec::{Spec, metric, metrics, register};
 

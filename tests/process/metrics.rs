@@ -24,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::support::client::Client;
+use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{delete_request, get_request, put_request};
 use crate::support::wait::Wait;
@@ -356,4 +357,22 @@ async fn maintenance(client: &Client) -> Result<(), Status> {
     let list = MemberListRequest { linearizable: true };
     client.call(list).await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_member_leaves_no_series() {
+    let mut cluster = Cluster::start(&[Program::Stele], Settings::new(Program::Stele)).await;
+    let learner = cluster.reserve();
+    cluster.join(learner, Program::Stele, 0).await;
+    let id = cluster.id(learner, &cluster.root(0).await).await;
+    let label = format!("\"{id:x}\"");
+    let address = cluster.servers[0].address();
+    let page = async || fetch(&address, "GET", "/metrics").await.unwrap().1;
+    assert!(page().await.contains(&label));
+
+    cluster.remove(learner, 0).await;
+    let wait = Wait::until("the member's series are gone");
+    while let Some(line) = page().await.lines().find(|line| line.contains(&label)) {
+        wait.again(line).await;
+    }
 }

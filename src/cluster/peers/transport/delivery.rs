@@ -131,7 +131,7 @@ impl PeerGroup {
     }
 
     /// The metrics label of a caller. Unknown ids share one label, because a caller can claim any
-    /// id and labels are never removed.
+    /// id and only the labels of members are removed.
     fn label(&self, from: u64) -> String {
         match self.knows(from) {
             true => format!("{from:x}"),

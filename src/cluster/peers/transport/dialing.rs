@@ -54,10 +54,6 @@ const START_TIME: Duration = Duration::from_secs(10);
 /// How often the round trip is measured.
 const PING_PERIOD: Duration = Duration::from_secs(3);
 
-/// As in etcd, a warning is logged if a peer's clock differs from ours by more than this. The
-/// difference does not affect leases, but it makes the members' logs hard to compare.
-const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
-
 /// The reason that is logged for a peer of another cluster.
 const OTHER_CLUSTER: &str = "cluster ID mismatch";
 
@@ -359,8 +355,10 @@ impl Dialing {
         self.remote.set_round_trip(spent);
         let theirs = Duration::from_nanos(unix_nanos.try_into().unwrap_or(0));
         let ours = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let difference = ours.abs_diff(theirs);
-        if difference > MAX_CLOCK_DIFFERENCE + spent {
+        let ahead_seconds = ours.as_secs_f64() - theirs.as_secs_f64();
+        let mut drift = self.remote.clock_drift.lock();
+        if drift.is_warning_due(ahead_seconds, spent, Instant::now()) {
+            let difference = ours.abs_diff(theirs);
             let member = format!("{:x}", self.remote.id);
             warn!(
                 member,

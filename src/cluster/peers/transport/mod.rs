@@ -28,6 +28,7 @@
 //! `calls` sends, and `transfer` moves the data of snapshots.
 
 mod calls;
+mod clock_drift;
 mod delivery;
 mod dialing;
 mod disconnect;
@@ -212,9 +213,15 @@ impl PeerGroup {
         *removed = removed_ids.iter().copied().collect();
         for (id, remote) in known.extract_if(|id, _| removed.contains(id)) {
             unlisted.remove(&id);
+            let local_id = self.local.settings.member_id;
+            let removed_ids = removed_ids.to_vec();
             tasks::spawn_on(&self.local.runtime, async move {
                 tokio::time::sleep(LINGER).await;
                 remote.close();
+                // A transfer that has outlasted an earlier removal has brought a series back.
+                for id in removed_ids {
+                    crate::metrics::forget_peer(local_id, id);
+                }
             });
         }
         for peer in peers {

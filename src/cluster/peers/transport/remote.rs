@@ -12,6 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::warn;
 
+use super::clock_drift::ClockDrift;
 use super::etcd::{self, EtcdLink, Withheld};
 use super::lane::{LaneKind, LaneReceiver, LaneSender};
 use super::reverse::ReverseStreams;
@@ -43,6 +44,7 @@ pub(super) struct Remote {
     round_trip: Mutex<Option<Duration>>,
     /// The index of the last uncommitted entry that was withheld. It is logged once.
     last_withheld: AtomicU64,
+    pub(super) clock_drift: Mutex<ClockDrift>,
     pub(super) closing: CancellationToken,
     pub(super) metrics: PeerMetrics,
 }
@@ -67,7 +69,6 @@ pub(super) enum OwnLink {
 
 pub(super) struct PeerMetrics {
     active: prometheus::IntGauge,
-    known: prometheus::IntGauge,
     pub(super) dial_failing: prometheus::IntGauge,
     disconnected: prometheus::IntCounter,
     pub(super) sent_bytes: prometheus::IntCounter,
@@ -80,9 +81,9 @@ impl PeerMetrics {
         let (local, remote) = (format!("{local:x}"), format!("{remote:x}"));
         let pair = [local.as_str(), remote.as_str()];
         let to = [remote.as_str()];
+        metrics::NETWORK_KNOWN_PEERS.with_label_values(&pair).set(1);
         PeerMetrics {
             active: metrics::NETWORK_ACTIVE_PEERS.with_label_values(&pair),
-            known: metrics::NETWORK_KNOWN_PEERS.with_label_values(&pair),
             dial_failing: metrics::STELE_PEER_DIAL_FAILING.with_label_values(&to),
             disconnected: metrics::NETWORK_DISCONNECTED_PEERS_TOTAL.with_label_values(&pair),
             sent_bytes: metrics::NETWORK_PEER_SENT_BYTES_TOTAL.with_label_values(&to),
@@ -101,7 +102,6 @@ impl Remote {
     ) -> Remote {
         let [fast, bulk] = lanes;
         let metrics = PeerMetrics::new(local.settings.member_id, id);
-        metrics.known.set(1);
         Remote {
             id,
             inbox: local.inbox.clone(),
@@ -113,6 +113,7 @@ impl Remote {
             last_report: Mutex::new(None),
             round_trip: Mutex::new(None),
             last_withheld: AtomicU64::new(0),
+            clock_drift: Mutex::default(),
             closing: local.closing.child_token(),
             metrics,
         }
@@ -130,7 +131,6 @@ impl Remote {
     /// Closes the connection and stops the sending task.
     pub(super) fn close(&self) {
         self.closing.cancel();
-        self.metrics.known.set(0);
     }
 
     pub(super) fn send(&self, message: Message) {
