@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Runs the README's Compose command on a copy of its file in another folder, and prints how long it
-# takes. The members must serve the four calls, survive a kill, and leave nothing after `down`.
+# takes. The members must serve the four calls, survive a kill and a cut, and leave nothing after `down`.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
+source tests/support/page.sh
 
 reference=${CARGO_TARGET_DIR:-$PWD/target}/reference
 [[ -x $reference/grpcurl ]] || scripts/build-reference.sh "$reference" grpcurl
@@ -61,6 +62,23 @@ compose kill stele1
 in_time 'a put without stele1' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeting again
 compose up --wait
 expect 'stele1 has caught up' again "$(etcdctl get greeting --print-value-only)"
+
+compose down
+ETCD_STELE_REPORT_HEALTH=true ETCD_STELE_TAKE_TURNS=/counters/ compose up --wait
+expect 'the prefix of turns' /counters/ "$(compose exec -T stele1 printenv ETCD_STELE_TAKE_TURNS)"
+
+run_block() {
+    local commands
+    commands=$(code_block docs/start/containers.md 'A cluster for tests' "$1")
+    eval "${commands//stele-test-cluster/$COMPOSE_PROJECT_NAME}"
+}
+has_health() { [[ $(grpcurl -plaintext -max-time 5 127.0.0.1:2379 grpc.health.v1.Health/Check) == *\"$1\"* ]]; }
+run_block 2
+in_time 'stele1 reports the cut' has_health NOT_SERVING
+in_time 'a put during the cut' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeting cut
+run_block 3
+in_time 'stele1 serves again' has_health SERVING
+expect 'stele1 has caught up after the cut' cut "$(etcdctl get greeting --print-value-only)"
 
 compose down
 expect 'containers, networks and volumes' "$before" "$(everything)"
