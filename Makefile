@@ -364,6 +364,10 @@ failover: $(chosen_server) etcd failover-client ## what etcd's Go client feels w
 failover-short: $(chosen_server) failover-client ## 20 killed leaders cause no error and no wrong counter, in about a minute
 	STELE_FAILOVER_SHORT=1 $(conditions) failover::kills
 
+.PHONY: failover-generated
+failover-generated: $(chosen_server) etcd ## as root: generated clients in four languages while members fail, in 15 minutes; OPTIONS=--help
+	@CARGO_TARGET_DIR=$(target) $(real_servers) tests/clients/generated/failover/main.sh $(reference) $(OPTIONS)
+
 .PHONY: failover-client
 failover-client:
 	$(failover_go) build -o '$(failover_client)' .
@@ -459,7 +463,7 @@ lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts an
 	scripts/lint-scripts.sh $(target)/tools
 	tests/clients/console/lint.sh $(target)/tools
 	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes tests/clients/go/failover \
-	    tests/clients/kubernetes/storage | diff /dev/null -
+	    tests/clients/kubernetes/storage tests/clients/generated examples/generated-client | diff /dev/null -
 	$(kubeload_go) vet .
 	$(kubeload_go) test .
 	$(failover_go) vet .

@@ -6,7 +6,8 @@ tools=$(realpath -m "${1:?the folder for the linters}")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source scripts/apt.sh
 ACTIONLINT=github.com/rhysd/actionlint/cmd/actionlint@v1.7.7
-PYTHON_LINTERS=(ruff==0.14.0 mypy==1.18.2)
+PYTHON_LINTERS=(ruff==0.14.0 mypy==1.18.2 mypy-protobuf==5.1.0 types-grpcio==1.85.0.20261028
+    types-protobuf==7.37.0.20261227 --requirement tests/clients/generated/requirements.txt)
 
 packages=()
 command -v shellcheck >/dev/null || packages+=(shellcheck)
@@ -28,4 +29,13 @@ for folder in tests/clients/{kubeadm,chart}; do
     MYPYPATH=tests/clients/kubernetes:tests/clients/kubeadm \
         "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" "$folder"/*.py
 done
+
+mkdir -p "$tools/stubs"
+PATH=$tools/python/bin:$PATH python -m grpc_tools.protoc -I proto --mypy_out="quiet:$tools/stubs" \
+    --mypy_grpc_out="quiet:$tools/stubs" mvccpb/kv.proto authpb/auth.proto etcdserverpb/rpc.proto
+MYPYPATH=$tools/stubs "$tools/python/bin/mypy" --strict --follow-imports=silent --cache-dir "$tools/mypy" \
+    examples/generated-client/*.py tests/clients/generated/{,probes/}*.py
+MYPYPATH=tests/clients/kubernetes \
+    "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/clients/generated/failover/*.py
+
 "$tools/bin/actionlint" .github/workflows/*

@@ -16,8 +16,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 OWN_BUILD_STEPS=(portable lint deny test sim promise dist-test deb-test portable-test robustness fuzz)
 # These get the portable binary for this machine in STELE_BINARY.
 RELEASE_STEPS=(crash upgrade power-loss archive compat older-etcd clients space scale neighbours hosts
-    repair conditions failover archive-alerts docker-test release-rehearsal kubeadm chart envtest
-    kubernetes kubernetes-storage etcd-robustness etcd-tests control-plane)
+    repair conditions failover failover-generated archive-alerts docker-test release-rehearsal kubeadm chart
+    envtest kubernetes kubernetes-storage etcd-robustness etcd-tests control-plane)
 STEPS=("${OWN_BUILD_STEPS[@]}" "${RELEASE_STEPS[@]}")
 # These read docker/. The packages contain its alerts and dashboard, and unit tests check them.
 DOCKER_STEPS=(lint test dist-test deb-test clients archive-alerts docker-test release-rehearsal kubeadm chart)

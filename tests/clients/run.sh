@@ -133,7 +133,8 @@ run_java() {
     # Capture Maven's output, because it prints colour codes even with --quiet.
     said=$(again mvn --quiet --batch-mode --file "$project/pom.xml" dependency:copy-dependencies \
         -DoutputDirectory="$output/lib" 2>&1) || { echo "$said" >&2 && return 1; }
-    javac -d "$output/classes" -cp "$output/lib/*" "$project"/*.java &&
+    # The probe runs only outside CI, but must still compile.
+    javac -d "$output/classes" -cp "$output/lib/*" "$project"/*.java "$here/generated/probes/Probe.java" &&
         java -cp "$output/classes:$output/lib/*" Main
 }
 run_client() {

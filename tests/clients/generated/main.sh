@@ -1,21 +1,30 @@
 #!/usr/bin/env bash
-# Generates a Go client with the commands of docs/use/clients.md, and runs examples/generated-client with it.
+# Generates a Go and a Python client with the commands of docs/use/clients.md, and runs
+# examples/generated-client with each, on a healthy server. failover/main.py adds the faults.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cd "$here/../../.."
-source tests/support/page.sh
+source "$here/../check.sh"
+source "$here/build.sh"
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
-run_block() {
-    local commands
-    commands=$(code_block docs/use/clients.md 'Generate a Go client' "$1")
-    eval "${commands//\/tmp\/app/$scratch}"
-}
-run_block 1
+python3 "$here/service_config.py"
+pass 'the service config repeats no write'
+
+run_go_block 1 "$scratch"
 
 # The page generates only etcd's main files. All others must have a Go package too.
 mkdir "$scratch/_all"
 find proto -name '*.proto' -exec protoc -I proto --go_out="$scratch/_all" --go-grpc_out="$scratch/_all" {} +
 
-run_block 2
+run_go_block 2 "$scratch" | tee "$scratch/output"
+add_go_probe "$scratch"
+go -C "$scratch" vet . ./probe
+
+generate_python "$scratch"
+commands=$(code_block docs/use/clients.md 'Use three members' 2)
+commands=${commands//127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379/$STELE_ENDPOINTS}
+commands=${commands//STELE_SECONDS=60/STELE_SECONDS=1}
+eval "${commands//\/tmp\/client/$scratch}" | diff "$scratch/output" -
+pass 'the twin in Python'

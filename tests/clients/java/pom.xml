@@ -11,6 +11,17 @@
       <artifactId>jetcd-core</artifactId>
       <version>0.8.5</version>
     </dependency>
+    <!-- These two are for ../generated/probes/Probe.java: gRPC's health check, and a JSON parser. -->
+    <dependency>
+      <groupId>io.grpc</groupId>
+      <artifactId>grpc-services</artifactId>
+      <version>1.70.0</version>
+    </dependency>
+    <dependency>
+      <groupId>com.google.code.gson</groupId>
+      <artifactId>gson</artifactId>
+      <version>2.11.0</version>
+    </dependency>
     <!-- Without this, SLF4J warns that it has no logger. -->
     <dependency>
       <groupId>org.slf4j</groupId>

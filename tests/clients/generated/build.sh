@@ -1,0 +1,30 @@
+# Generates clients with the commands of docs/use/clients.md. Source it in the repository's root.
+# shellcheck shell=bash
+source tests/support/page.sh
+
+venv=$(realpath -m "${CARGO_TARGET_DIR:-target}")/clients/generated
+export PYTHONDONTWRITEBYTECODE=1
+
+# run_go_block NUMBER FOLDER: runs a block of the Go recipe, with that folder in place of the page's.
+run_go_block() {
+    local commands
+    commands=$(code_block docs/use/clients.md 'Generate a Go client' "$1")
+    eval "${commands//\/tmp\/app/$2}"
+}
+
+# generate_python FOLDER: also puts a Python with gRPC on the PATH. Unlike the page's, its packages are
+# pinned, and kept for the next run.
+generate_python() {
+    local commands
+    [[ -x $venv/bin/pip ]] || python3 -m venv "$venv"
+    PATH=$venv/bin:$PATH
+    pip install --quiet --disable-pip-version-check --requirement tests/clients/generated/requirements.txt
+    commands=$(code_block docs/use/clients.md 'Generate a client' 1 | sed -n '/grpc_tools.protoc/,$p')
+    eval "${commands//\/tmp\/client/$1}"
+}
+
+# add_go_probe FOLDER: adds the package ./probe to the example's module in that folder.
+add_go_probe() {
+    mkdir "$1/probe"
+    cp tests/clients/generated/probes/probe.go examples/generated-client/connect.go proto/service-config.json "$1/probe"
+}

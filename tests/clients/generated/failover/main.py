@@ -1,0 +1,87 @@
+"""Tests the recipe "Use three members" of docs/use/clients.md. Each case has a new cluster.
+
+calls-*      Clients in Go, Python, Java and Node run while a member has a fault for 30 s. No call may
+             fail that begins 3 s or more after the fault, or after the pings' timeout if the member is
+             frozen. Node must meet the first bound only if it watches the health itself.
+             Without any member, calls must wait for their deadline.
+examples-*   Both examples keep their counter exact, miss no event and keep their lease.
+elections    Twenty killed leaders never make both survivors NOT_SERVING.
+etcd-*       The examples run on a healthy etcd. Its cuts are measured, and not judged.
+
+The suite judges times, so it needs an idle machine. main.sh starts it in namespaces of its own.
+"""
+
+import argparse
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import calls
+import counters
+import elections
+from members import Members, cut, freeze, kill, set_up_network, stall, stop
+from servers import Failure
+
+CASES: dict[str, Callable[[Members], object]] = {
+    "calls-follower-cut": partial(calls.survive, fault=cut, hits_leader=False),
+    "calls-leader-cut": partial(calls.survive, fault=cut, hits_leader=True),
+    "calls-leader-stalled": partial(calls.survive, fault=stall, hits_leader=True),
+    "calls-leader-frozen": partial(calls.survive, fault=freeze, hits_leader=True),
+    "calls-no-member": calls.wait_without_members,
+    "examples-cut": partial(counters.survive, fault=cut, seconds=counters.BEYOND_TTL_SECONDS),
+    "examples-frozen": partial(counters.survive, fault=freeze, seconds=counters.BEYOND_TTL_SECONDS),
+    "examples-killed": partial(counters.survive, fault=kill, seconds=3),
+    "examples-restarted": partial(counters.survive, fault=stop, seconds=0),
+    "examples-unknown-outcomes": counters.survive_unknown_outcomes,
+    "elections": elections.kill_leaders,
+    "etcd-follower-cut": partial(calls.measure, fault=cut, hits_leader=False),
+    "etcd-leader-cut": partial(calls.measure, fault=cut, hits_leader=True),
+    "etcd-examples": counters.run_without_faults,
+}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    for option in "--built", "--stele", "--reference":
+        parser.add_argument(option, type=Path, required=True, help=argparse.SUPPRESS)
+    parser.add_argument("--without-health", action="store_true", help="omit --stele-report-health, to see cases fail")
+    parser.add_argument("prefixes", nargs="*", default=[""], help=f"select from: {', '.join(CASES)}")
+    arguments = parser.parse_args()
+    for prefix in arguments.prefixes:
+        if not any(name.startswith(prefix) for name in CASES):
+            parser.error(f"no case begins with {prefix}")
+    if os.getpid() != 1:
+        parser.error("this program changes the firewall, so start it with main.sh")
+
+    set_up_network()
+    selected = [name for name in CASES if name.startswith(tuple(arguments.prefixes))]
+    if failed := [name for name in selected if not passes(name, arguments)]:
+        sys.exit(f"FAILED: {' '.join(failed)}")
+    print("all cases have passed")
+
+
+def passes(name: str, arguments: argparse.Namespace) -> bool:
+    print(f"-- {name}")
+    is_etcd = name.startswith("etcd-")
+    server = arguments.reference / "etcd" if is_etcd else arguments.stele
+    with (
+        tempfile.TemporaryDirectory() as work,
+        Members(Path(work), arguments.built, server, arguments.reference / "etcdctl") as members,
+    ):
+        if not is_etcd and not arguments.without_health:
+            members.options.append("--stele-report-health")
+        try:
+            CASES[name](members)
+        except Failure as failure:
+            subprocess.run(["tail", *sorted(members.work.glob("*.log"))], check=False)
+            print(f"FAILED: {failure}")
+            return False
+    return True
+
+
+if __name__ == "__main__":
+    main()
