@@ -63,22 +63,22 @@ in_time 'a put without stele1' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeti
 compose up --wait
 expect 'stele1 has caught up' again "$(etcdctl get greeting --print-value-only)"
 
-compose down
-ETCD_STELE_REPORT_HEALTH=true ETCD_STELE_TAKE_TURNS=/counters/ compose up --wait
-expect 'the prefix of turns' /counters/ "$(compose exec -T stele1 printenv ETCD_STELE_TAKE_TURNS)"
-
 run_block() {
     local commands
     commands=$(code_block docs/start/containers.md 'A cluster for tests' "$1")
     eval "${commands//stele-test-cluster/$COMPOSE_PROJECT_NAME}"
 }
 has_health() { [[ $(grpcurl -plaintext -max-time 5 127.0.0.1:2379 grpc.health.v1.Health/Check) == *\"$1\"* ]]; }
-run_block 2
+
+compose down
+ETCD_STELE_REPORT_HEALTH=true ETCD_STELE_TAKE_TURNS=/counters/ run_block 2
+expect 'the prefix of turns' /counters/ "$(compose exec -T stele1 printenv ETCD_STELE_TAKE_TURNS)"
+run_block 3
 in_time 'stele1 reports the cut' has_health NOT_SERVING
 in_time 'a put during the cut' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeting cut
-run_block 3
+run_block 4
 in_time 'stele1 serves again' has_health SERVING
 expect 'stele1 has caught up after the cut' cut "$(etcdctl get greeting --print-value-only)"
 
-compose down
+compose -f docker/test-cluster-peers.yaml down
 expect 'containers, networks and volumes' "$before" "$(everything)"
