@@ -259,6 +259,10 @@ hosts: $(chosen_server) etcd ## stele and etcd with many cores, huge pages and a
 hosts-short: $(chosen_server) etcd ## as root or with sudo: the same job without qemu and cgroups, in under 30 seconds
 	$(real_servers) tests/hosts/run.sh local
 
+.PHONY: age
+age: $(chosen_server) reference ## simulated years, and stores with thousands of small files; OPTIONS='year-idle heal' for some
+	STELE_BINARY=$${STELE_BINARY:-$(server)} tests/age/run.sh '$(target)' $(OPTIONS)
+
 .PHONY: archive
 archive: $(chosen_server) ## the continuous backup with a real S3 server, Azurite and faults; tests/archive/main.rs lists the settings
 	STELE_MINIO=$$(CARGO_TARGET_DIR=$(target) scripts/install-s3.sh) STELE_BINARY=$${STELE_BINARY:-$(server)} \
@@ -420,7 +424,7 @@ bench-kubernetes: $(chosen_server) etcd ## the load of a Kubernetes cluster on e
 	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/kubernetes' $(OPTIONS)
 
 .PHONY: bench-conditions
-bench-conditions: $(chosen_server) etcd ## one slow disk, zones and regions, on etcd and stele: 15 minutes; OPTIONS=--help
+bench-conditions: $(chosen_server) etcd ## one slow disk, zones, regions and little CPU time, on etcd and stele: 17 minutes; OPTIONS=--help
 	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
 	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) unshare --net $$([[ $$EUID == 0 ]] || echo --map-root-user) \
 	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/conditions' --conditions all $(OPTIONS)

@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
 # Builds the former release from git's history, once, and prints the path of its binary.
 #
-#   scripts/build-former.sh TARGET_DIRECTORY
+#   scripts/build-former.sh TARGET_DIRECTORY [COMMIT]
 #
+# COMMIT selects an older release than that of scripts/former.sh.
 # The build uses the same directory, profile and features as `make test`, so that it shares the
 # compiled dependencies.
 set -euo pipefail
 target=$(realpath -m "${1:?the target directory}")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source scripts/former.sh
+FORMER=${2:-$FORMER}
 binary=$target/former/stele-${FORMER:0:7}
 if [[ -x $binary ]]; then
     echo "$binary"

@@ -15,7 +15,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # These make targets need failpoints, no server, or the packages.
 OWN_BUILD_STEPS=(portable lint deny test sim promise dist-test deb-test portable-test robustness fuzz)
 # These get the portable binary for this machine in STELE_BINARY.
-RELEASE_STEPS=(crash upgrade power-loss archive compat older-etcd clients space scale neighbours hosts
+RELEASE_STEPS=(crash upgrade power-loss archive compat older-etcd clients space scale neighbours hosts age
     repair conditions failover failover-generated archive-alerts docker-test release-rehearsal kubeadm chart
     envtest kubernetes kubernetes-storage etcd-robustness etcd-tests control-plane)
 STEPS=("${OWN_BUILD_STEPS[@]}" "${RELEASE_STEPS[@]}")
