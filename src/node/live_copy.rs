@@ -11,7 +11,7 @@
 //!
 //! inotify does not name the process that reads. But the server never reopens the marker files, and
 //! it closes a data file of the state only to delete it, unless it is short of descriptors. A copy
-//! reaches one or the other early, in any order.
+//! reaches one or the other early, in any order. With too few descriptors, only the markers count.
 //!
 //! The end of a copy cannot be detected, so a hold ends some time after the last sign, or when it
 //! keeps too many bytes.
@@ -180,7 +180,7 @@ impl Holder {
         let is_due = |(_, closed_at): &mut (PathBuf, Instant)| closed_at.elapsed() > DELETION_TIME;
         for (file, closed_at) in self.closed.extract_if(.., is_due) {
             // The server would have deleted the file by now, so another program has closed it.
-            if file.exists() {
+            if file.exists() && !self.engine.is_short_of_descriptors() {
                 self.read_at = self.read_at.max(Some(closed_at));
             }
         }

@@ -542,7 +542,7 @@ impl Server {
         self.root.path().join("data")
     }
 
-    /// The file has all lines that the server has logged before this call.
+    /// The file has all lines that the server has logged before this call, unless it was killed.
     pub fn log_path(&self) -> PathBuf {
         if let Some(id) = self.process_id() {
             super::log_writer::wait_until_idle(id);

@@ -11,7 +11,7 @@ use super::limit::AnyError;
 use crate::limits::tasks;
 use crate::metrics;
 use crate::state::mvcc::Store;
-use crate::state::storage::{Collection, RewriteError};
+use crate::state::storage::Collection;
 
 /// Neither garbage nor small files are urgent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -23,10 +23,15 @@ const REST_PER_WORK: u32 = 4;
 /// A failed collection may have moved its values in vain, so it is not repeated soon.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
-/// Runs until it is dropped.
+/// Runs until it is dropped. A collection can wait long for a read, so the tables do not wait for it.
 pub(crate) async fn collect_garbage(store: Store) {
+    tokio::join!(repeat(|| collect(&store)), repeat(|| merge_tables(&store)));
+}
+
+/// `work` returns false if it has found nothing to do.
+async fn repeat<F: Future<Output = Result<bool, AnyError>>>(work: impl Fn() -> F) {
     loop {
-        match collect(&store).await {
+        match work().await {
             Ok(true) => {}
             Ok(false) => sleep(CHECK_INTERVAL).await,
             Err(error) => {
@@ -37,23 +42,25 @@ pub(crate) async fn collect_garbage(store: Store) {
     }
 }
 
-/// Merges some tables, and runs one collection. Returns false if neither is needed.
-async fn collect(store: &Store) -> Result<bool, AnyError> {
+async fn merge_tables(store: &Store) -> Result<bool, AnyError> {
+    let store = store.clone();
     let began = Instant::now();
-    let owned = store.clone();
-    let begin = move || -> Result<_, RewriteError> {
-        let engine = owned.engine();
-        let has_merged = engine.merge_small_tables()?;
-        Ok((has_merged, Collection::begin(engine)?))
-    };
-    let (has_merged, collection) = tasks::spawn_blocking(begin).await??;
+    let has_merged = tasks::spawn_blocking(move || store.engine().merge_small_tables()).await??;
     if has_merged {
         sleep(began.elapsed() * REST_PER_WORK).await;
     }
-    let Some(mut collection) = collection else {
-        return Ok(has_merged);
-    };
+    Ok(has_merged)
+}
 
+/// Runs one collection. Returns false if none is needed.
+async fn collect(store: &Store) -> Result<bool, AnyError> {
+    let begin = {
+        let store = store.clone();
+        move || Collection::begin(store.engine())
+    };
+    let Some(mut collection) = tasks::spawn_blocking(begin).await?? else {
+        return Ok(false);
+    };
     loop {
         let (store, began) = (store.clone(), Instant::now());
         let moved;

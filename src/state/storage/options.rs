@@ -117,6 +117,12 @@ impl Memory {
         }
     }
 
+    /// Each RocksDB instance gets half of the descriptors, because two instances are open while a
+    /// raft snapshot is installed.
+    pub(super) fn max_open_files(&self) -> u64 {
+        self.descriptors / 2
+    }
+
     /// Returns a function that tells the most that a flush could write.
     pub(super) fn flush_bytes(&self) -> impl Fn() -> u64 + use<> {
         let write_buffers = self.write_buffers.clone();
@@ -167,9 +173,7 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     options.set_allow_concurrent_memtable_write(false);
     // Sync files incrementally. Syncing a whole file at once would delay the raft log's syncs.
     options.set_bytes_per_sync(1 << 20);
-    // Each RocksDB instance gets half of the descriptors, because two instances are open while a
-    // raft snapshot is installed.
-    limit_open_files(&mut options, memory.descriptors / 2);
+    limit_open_files(&mut options, memory.max_open_files());
     if settings.is_stepped {
         // A simulation opens thousands of tiny stores. Threads that open files and the text log
         // would take much of its time.

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 
 use super::manifest::{self, Verdict};
 use crate::state::storage::data_dir::{StateDirs, create_dir_durably, refused, remove_dir};
-use crate::state::storage::{Engine, Generation, OpenError, Settings, StorageError};
+use crate::state::storage::{Column, Engine, Generation, OpenError, Settings, StorageError};
 
 const WAY_OUT: &str = "restore a snapshot, or remove this member and add it again";
 
@@ -62,6 +62,15 @@ impl Engine {
     /// The folder with the files of the current state.
     pub(crate) fn files_dir(&self) -> PathBuf {
         self.generation().db.path().to_owned()
+    }
+
+    /// Whether RocksDB may close a file only to open another. Its limit is divided among shards,
+    /// which fill unevenly, so half of that limit counts.
+    pub(crate) fn is_short_of_descriptors(&self) -> bool {
+        let generation = self.generation();
+        let tables = Column::ALL.map(|column| generation.tables(column));
+        let files = tables.iter().sum::<u64>() + generation.blobs().files;
+        files > self.memory.max_open_files() / 2
     }
 }
 

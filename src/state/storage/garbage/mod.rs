@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::disk::{DiskBudget, DiskReservation, DiskUse};
-use super::generation::blob_files::{BlobContents, BlobFile};
+use super::generation::blob_files::BlobFile;
 use super::{
     Batch, Column, Engine, Generation, RewriteError, RewriteScope, StorageError, small_files,
 };
@@ -48,7 +48,7 @@ pub(crate) struct Collection {
     purpose: DiskUse,
     room: DiskReservation,
     waiting: Vec<BlobFile>,
-    /// The keys of the last opened file that are still to be moved.
+    /// The keys of the last opened files that are still to be moved.
     keys: Vec<Vec<u8>>,
     /// The numbers of the files whose keys were read.
     opened: BTreeSet<u64>,
@@ -75,7 +75,7 @@ impl Collection {
             }
         }
 
-        let files = small_files::blobs::choose(engine, &generation)?;
+        let files = small_files::blobs::choose(engine, &generation, table_bytes(&generation))?;
         Ok(Collection::of(engine, &generation, files, DiskUse::Rewrite))
     }
 
@@ -90,12 +90,10 @@ impl Collection {
             return None;
         }
 
-        // The old files stay if `finish` has no room for a table, so nothing would be gained.
-        let table_bytes = generation.table_bytes(Column::Values).min(MAX_TABLE_BYTES);
         let moved_bytes: u64 = waiting.iter().map(BlobFile::live_bytes).sum();
         let room = engine
             .disk_budget()
-            .reserve(purpose, moved_bytes + table_bytes)?;
+            .reserve(purpose, moved_bytes + table_bytes(generation))?;
         Some(Collection {
             generation: generation.clone(),
             purpose,
@@ -107,7 +105,7 @@ impl Collection {
         })
     }
 
-    /// Opens the next file, or moves a few values. Returns the moved bytes, or `None` at the end.
+    /// Opens the next files, or moves a few values. Returns the moved bytes, or `None` at the end.
     /// The collection is abandoned if the disk has filled up since it began.
     pub(crate) fn step(&mut self, engine: &Engine) -> Result<Option<u64>, RewriteError> {
         self.step_within(engine, engine.disk_budget())
@@ -126,17 +124,30 @@ impl Collection {
             let values = self.read_values(engine)?;
             return Ok(Some(self.put_values(engine, values)?));
         }
-        let Some(blob) = self.waiting.pop() else {
+        if self.waiting.is_empty() {
             return Ok(None);
-        };
-        if let Some(BlobContents { keys, .. }) = self.generation.read_blob_file(&blob)? {
-            let ends = self.span.take().map(<[_; 2]>::from);
-            let all = || keys.iter().chain(ends.iter().flatten()).cloned();
-            self.span = all().min().zip(all().max());
-            self.opened.insert(blob.number);
-            self.keys = keys;
         }
+        self.read_keys()?;
         Ok(Some(0))
+    }
+
+    /// Takes one file, or a step's worth of small ones.
+    fn read_keys(&mut self) -> Result<(), StorageError> {
+        let mut bytes = 0;
+        while bytes < STEP_BYTES as u64
+            && let Some(blob) = self.waiting.pop()
+        {
+            bytes += blob.bytes;
+            if let Some(contents) = self.generation.read_blob_file(&blob)? {
+                self.opened.insert(blob.number);
+                self.keys.extend(contents.keys);
+            }
+        }
+
+        let ends = self.span.take().map(<[_; 2]>::from);
+        let all = || self.keys.iter().chain(ends.iter().flatten()).cloned();
+        self.span = all().min().zip(all().max());
+        Ok(())
     }
 
     /// Flushes the moved values and drops their old references, on the caller's thread. Reads that
@@ -148,6 +159,17 @@ impl Collection {
         let Some((first, last)) = self.span.clone().filter(|_| self.is_current(engine)) else {
             return Ok(());
         };
+        // Small files are not worth a stop at a damaged table.
+        if self.purpose == DiskUse::Rewrite {
+            let mut tables = self.generation.db.live_files()?;
+            tables.retain(|table| {
+                table.column_family_name == Column::Values.name()
+                    && table.start_key.as_ref() <= Some(&last)
+                    && table.end_key.as_ref() >= Some(&first)
+            });
+            engine.verify_inputs(&tables)?;
+        }
+
         // The moved values are written, and the rewrite reserves its own room.
         drop(self.room);
         engine.with_rewrite(RewriteScope::Garbage, u64::MAX, |rewrite| {
@@ -205,6 +227,11 @@ struct LiveValues {
     deletions: u64,
     batch: Batch,
     keys: usize,
+}
+
+/// The room that [`Collection::finish`] needs. Without it the old files stay, and nothing is gained.
+fn table_bytes(generation: &Generation) -> u64 {
+    generation.table_bytes(Column::Values).min(MAX_TABLE_BYTES)
 }
 
 fn is_too_much(garbage_bytes: u64, bytes: u64) -> bool {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::io::{self, BufReader, Read as _};
 
 use super::Generation;
@@ -73,6 +74,10 @@ impl Generation {
         match file.and_then(|file| blob.read(file)) {
             Ok(contents) => Ok(Some(contents)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) if [InvalidData, UnexpectedEof].contains(&error.kind()) => {
+                let error = StorageError::damaged(&path, "has a bad record, or is truncated");
+                Err(self.damage.note(error))
+            }
             Err(error) => Err(StorageError::files(&path, &error)),
         }
     }
@@ -108,7 +113,7 @@ impl BlobFile {
             let (fields, _) = header.as_chunks();
             let [key_bytes, value_bytes] = [fields[0], fields[1]].map(u64::from_le_bytes);
             if key_bytes > MAX_KEY_BYTES || value_bytes > self.bytes {
-                return Err(io::Error::other("the header of a record is damaged"));
+                return Err(InvalidData.into());
             }
 
             let mut key = vec![0; key_bytes as usize];

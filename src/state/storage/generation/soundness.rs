@@ -4,6 +4,7 @@
 //! check is end to end, also after a transfer. Files of earlier releases have checksums only for
 //! their blocks and values, which RocksDB can verify only for the whole state at once.
 
+use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +13,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use rocksdb::AsRawPtr as _;
+use rocksdb::{AsRawPtr as _, LiveFile};
 use rustix::fs::OFlags;
 
 use super::Generation;
@@ -93,6 +94,24 @@ impl Engine {
             Err(error) if self.files()?.contains(file) => Err(generation.damage.note(error)),
             verified => Ok(verified.unwrap_or(0)),
         }
+    }
+
+    /// Call this before a merge that could be left out. If a merge meets damage, RocksDB takes no more
+    /// writes, whereas a member that only knows of the damage keeps serving.
+    pub(in crate::state::storage) fn verify_inputs(
+        &self,
+        tables: &[LiveFile],
+    ) -> Result<(), StorageError> {
+        let names = tables
+            .iter()
+            .map(|table| table.name.trim_start_matches('/'));
+        let names = BTreeSet::from_iter(names);
+        for file in self.files()? {
+            if names.contains(&*file.name) {
+                self.verify_file(&file)?;
+            }
+        }
+        Ok(())
     }
 
     /// Verifies the files that [`Engine::files`] leaves out.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{FIXED_FILES, SMALL_BYTES, are_too_many, max_merged_bytes, without_large_ends};
 use crate::state::storage::generation::blob_files::BlobFile;
-use crate::state::storage::{Engine, Generation, StorageError};
+use crate::state::storage::{DiskUse, Engine, Generation, StorageError};
 
 /// Measuring this many files takes some tens of milliseconds.
 const MAX_FILES: usize = 1024;
@@ -15,15 +15,23 @@ const MAX_FILES: usize = 1024;
 /// A flush takes at least this many small files' worth of values.
 const SMALL_FILES_PER_MEMTABLE: u64 = 4;
 
-/// Returns no files if the rule holds, or if the disk has no room.
+/// Returns no files if the rule holds, if the store is damaged, or if the disk has no room.
+/// `table_bytes` is what a collection needs besides the values.
 pub(in crate::state::storage) fn choose(
     engine: &Engine,
     generation: &Generation,
+    table_bytes: u64,
 ) -> Result<Vec<BlobFile>, StorageError> {
     let blobs = generation.blobs();
     let mut measured = generation.measured_blobs.lock();
     let totals = (blobs.files, blobs.bytes);
     if !are_too_many(blobs.files, blobs.bytes) || measured.settled_totals == totals {
+        return Ok(Vec::new());
+    }
+
+    let budget = engine.disk_budget();
+    let mut room_bytes = max_merged_bytes(&budget);
+    if room_bytes + table_bytes >= budget.room_for(DiskUse::Rewrite) || engine.damage().is_some() {
         return Ok(Vec::new());
     }
 
@@ -36,7 +44,6 @@ pub(in crate::state::storage) fn choose(
     }
 
     small.sort_by_key(|small| small.value_bytes);
-    let mut room_bytes = max_merged_bytes(&engine.disk_budget());
     let mut fitting = 0;
     while let Some(next) = small.get(fitting)
         && next.value_bytes <= room_bytes

@@ -5,7 +5,7 @@
 //! [`BYTES_PER_FILE`], and so may the blob files. Beyond that, small ones are merged.**
 //!
 //! A merge leaves out a file that is larger than the others together. So the file of a byte about
-//! doubles with each merge, and no byte is written more than about a dozen times. A merge takes
+//! doubles with each merge, unless a flush splits the values while they move. A merge takes
 //! its space like a slice of a rewrite, because it frees blocks and inodes.
 
 pub(super) mod blobs;

@@ -5,23 +5,24 @@
 use rocksdb::LiveFile;
 
 use super::{SMALL_BYTES, are_too_many, max_merged_bytes, without_large_ends};
-use crate::state::storage::{Column, DiskBudget, DiskUse, Engine, Generation, StorageError};
+use crate::state::storage::{Column, DiskBudget, DiskUse, Engine, StorageError};
 
 /// A merge on level 0 has all its files open at once.
 const MAX_FILES: usize = 64;
 
 impl Engine {
     /// Runs one merge in each column that has too many tables, on the caller's thread. Returns
-    /// whether it has merged any. It does nothing during a rewrite or a live copy.
+    /// whether it has merged any. It does nothing during a rewrite or a live copy, or in a damaged store.
     pub(crate) fn merge_small_tables(&self) -> Result<bool, StorageError> {
         let generation = self.generation();
         let mut has_merged = false;
         for column in Column::ALL {
             if are_too_many(generation.tables(column), generation.table_bytes(column))
                 && !self.is_log_held()
+                && self.damage().is_none()
                 && let Some(_compacting) = self.try_compacting()
             {
-                has_merged |= merge_once(&generation, column, &self.disk_budget())?;
+                has_merged |= merge_once(self, column, &self.disk_budget())?;
             }
         }
         Ok(has_merged)
@@ -29,10 +30,11 @@ impl Engine {
 }
 
 pub(super) fn merge_once(
-    generation: &Generation,
+    engine: &Engine,
     column: Column,
     budget: &DiskBudget,
 ) -> Result<bool, StorageError> {
+    let generation = engine.generation();
     // RocksDB lists the files level by level: those of level 0 by age, and the others by key.
     let mut tables = generation.db.live_files()?;
     tables.retain(|table| table.column_family_name == column.name());
@@ -41,6 +43,8 @@ pub(super) fn merge_once(
     if run.len() < 2 {
         return Ok(false);
     }
+
+    engine.verify_inputs(run)?;
     match budget.reserve(DiskUse::Rewrite, run.iter().map(bytes_of).sum()) {
         Some(_room) => generation.join_tables(column, run),
         None => Ok(false),

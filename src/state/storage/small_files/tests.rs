@@ -9,7 +9,7 @@ use rand::{Rng as _, RngCore as _, SeedableRng as _};
 use super::*;
 use crate::state::storage::tests::{open, put, wait_for_compactions};
 use crate::state::storage::{
-    Batch, Collection, Column, Engine, HeldFiles, Lookup as _, RewriteScope, Settings,
+    Batch, Collection, Column, Engine, HeldFiles, Lookup as _, RewriteError, RewriteScope, Settings,
 };
 
 /// 2 KB that do not compress.
@@ -33,6 +33,19 @@ fn flush_rows(engine: &Engine, count: u64) {
     }
 }
 
+/// Runs one collection if it is due, and returns the bytes of the moved values.
+fn collect(engine: &Engine) -> Result<Option<u64>, RewriteError> {
+    let Some(mut collection) = Collection::begin(engine)? else {
+        return Ok(None);
+    };
+    let mut moved_bytes = 0;
+    while let Some(bytes) = collection.step(engine)? {
+        moved_bytes += bytes;
+    }
+    collection.finish(engine)?;
+    Ok(Some(moved_bytes))
+}
+
 /// Works as the chore does, until nothing is due. Returns the bytes of the moved values.
 fn settle(engine: &Engine) -> u64 {
     let mut moved_bytes = 0;
@@ -41,13 +54,10 @@ fn settle(engine: &Engine) -> u64 {
         if engine.merge_small_tables().unwrap() {
             continue;
         }
-        let Some(mut collection) = Collection::begin(engine).unwrap() else {
-            return moved_bytes;
-        };
-        while let Some(bytes) = collection.step(engine).unwrap() {
-            moved_bytes += bytes;
+        match collect(engine).unwrap() {
+            Some(bytes) => moved_bytes += bytes,
+            None => return moved_bytes,
         }
-        collection.finish(engine).unwrap();
     }
     panic!("the merges do not end");
 }
@@ -103,7 +113,7 @@ fn a_store_with_many_files_heals_unless_it_is_copied_or_has_no_room() {
     assert_eq!(settle(&engine), 0);
     drop(hold);
     let full = DiskBudget::with_free(0);
-    assert!(!tables::merge_once(&engine.generation(), Column::Log, &full).unwrap());
+    assert!(!tables::merge_once(&engine, Column::Log, &full).unwrap());
     assert!(engine.generation().tables(Column::Log) > FIXED_FILES);
 
     settle(&engine);
@@ -164,6 +174,45 @@ fn files_that_are_small_only_by_compression_stay() {
 }
 
 #[test]
+fn a_damaged_file_ends_the_merges_but_not_the_writes() {
+    for column in [Some(Column::Log), Some(Column::Values), None] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        flush_rows(&engine, 28);
+        wait_for_compactions(&engine);
+        let generation = engine.generation();
+        let mut tables = generation.db.live_files().unwrap();
+        tables.retain(|table| Some(&*table.column_family_name) == column.map(Column::name));
+        let name = match tables.get(14) {
+            Some(table) => table.name.replace('/', ""),
+            None => format!("{:06}.blob", generation.blob_files().unwrap()[14].number),
+        };
+        let mut bytes = fs::read(dir.path().join(&name)).unwrap();
+        bytes[..40].fill(0xff);
+        fs::write(dir.path().join(&name), bytes).unwrap();
+
+        match column {
+            Some(Column::Log) => assert!(engine.merge_small_tables().is_err()),
+            Some(_) => assert!(collect(&engine).is_err()),
+            None => assert!(Collection::begin(&engine).is_err()),
+        }
+        assert!(engine.damage().is_some(), "{name}");
+        assert_eq!(settle(&engine), 0);
+        flush_row(&engine, 28);
+    }
+}
+
+#[test]
+fn a_store_knows_when_its_files_outnumber_its_descriptors() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = Engine::open(dir.path(), &Settings::default()).unwrap();
+    flush_rows(&engine, 2);
+    assert!(!engine.is_short_of_descriptors());
+    engine.memory.descriptors = 40;
+    assert!(engine.is_short_of_descriptors());
+}
+
+#[test]
 fn tables_that_are_gone_are_no_error() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
@@ -176,7 +225,7 @@ fn tables_that_are_gone_are_no_error() {
 }
 
 #[test]
-fn rocksdb_rewrites_no_column_because_of_its_age() {
+fn no_column_has_periodic_rewrites() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     let paths = fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path());
