@@ -48,20 +48,50 @@ impl Window {
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// After each heartbeat response, raft sends an append even beyond the window, in case the others
-    /// were lost. One entry is enough to find that out. Each read causes a heartbeat, so full
-    /// messages would flood a slow link, or the memory of a follower whose disk hangs.
+    /// were lost. As in etcd, an append without entries finds that out. Each read causes a heartbeat,
+    /// so entries would flood a slow link, or exceed what a follower with a slow disk keeps. A
+    /// repeated probe has one entry.
     pub(in crate::cluster::consensus::replica) fn step_with_small_retry(
         &mut self,
         heartbeat_response: Message,
     ) {
         let raft = &mut self.node.raft;
         let max_bytes = raft.max_msg_size;
-        let progress = raft.prs().get(heartbeat_response.from);
-        if progress.is_some_and(Progress::is_paused) {
+        let follower = heartbeat_response.from;
+        let progress = raft.prs().get(follower);
+        let is_paused = progress.is_some_and(Progress::is_paused);
+        if is_paused {
             raft.max_msg_size = 0;
         }
+        let queued_before = raft.msgs.len();
         self.step_raft(heartbeat_response);
         self.node.raft.max_msg_size = max_bytes;
+
+        if is_paused {
+            self.take_back_entries(follower, queued_before);
+        }
+    }
+
+    /// Empties the append that raft has just queued beyond the follower's window.
+    fn take_back_entries(&mut self, follower: u64, queued_before: usize) {
+        let raft = &mut self.node.raft;
+        let progress = raft.prs().get(follower);
+        if progress.is_none_or(|progress| progress.state != ProgressState::Replicate) {
+            return;
+        }
+        let Some(append) = raft.msgs.get_mut(queued_before) else {
+            return;
+        };
+        if append.msg_type != MessageType::MsgAppend || append.to != follower {
+            return;
+        }
+
+        append.entries.clear();
+        let next_index = append.index + 1;
+        if let Some(progress) = raft.mut_prs().get_mut(follower) {
+            progress.next_idx = next_index;
+        }
+        self.recount_slots(follower);
     }
 
     /// Call this for every outgoing message.
@@ -69,12 +99,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if message.msg_type != MessageType::MsgAppend || message.entries.is_empty() {
             return;
         }
-        let raft = &mut self.node.raft;
+        let raft = &self.node.raft;
         let slot_bytes = raft.max_msg_size.max(MESSAGE_BYTES);
         let window = self.windows.entry(message.to).or_default();
         window.add(message, slot_bytes, raft.max_inflight);
+        self.recount_slots(message.to);
+    }
 
-        if let Some(progress) = raft.mut_prs().get_mut(message.to)
+    fn recount_slots(&mut self, follower: u64) {
+        let window = self.windows.entry(follower).or_default();
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(follower)
             && progress.state == ProgressState::Replicate
         {
             window.slots.retain(|index| *index > progress.matched);

@@ -23,11 +23,26 @@ fn the_appends_in_flight_are_limited_by_their_bytes() {
 
         group.ticks(1, 5);
         let received = group.at(3).writes.iter().flat_map(|write| &write.entries);
-        assert_eq!(received.count(), bytes / entry_bytes + 5);
+        assert_eq!(received.count(), bytes / entry_bytes);
 
         group.tick_with_syncs(&[0, 0, 0], 1);
         assert_eq!(group.at(3).commands.len(), 200);
     }
+}
+
+#[test]
+fn a_whole_window_that_is_lost_is_sent_again() {
+    let mut group = Group::led(3);
+    group.at(1).replica.node.raft.max_msg_size = 1;
+    group.cut = vec![3];
+    for id in 0..40 {
+        group.at(1).propose(id, "lost");
+        group.settle();
+    }
+
+    group.cut.clear();
+    group.tick_all(ELECTION_TICKS);
+    assert_eq!(group.at(3).commands.len(), 40);
 }
 
 #[test]
