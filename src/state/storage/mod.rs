@@ -28,8 +28,6 @@ mod sizes;
 mod small_files;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod work;
 pub(crate) mod workers;
 
 pub use batch::{Batch, MetaRows};
@@ -60,6 +58,6 @@ pub use sizes::EngineStats;
 #[cfg(test)]
 pub(crate) use {
     generation::damage::DamageMark,
+    tests::work::rows_touched,
     tests::{MemoryRows, copy_dir},
-    work::rows_touched,
 };

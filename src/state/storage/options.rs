@@ -151,7 +151,7 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     #[cfg(not(test))]
     let mut options = Options::default();
     #[cfg(test)]
-    let mut options = super::work::counting_options();
+    let mut options = super::tests::work::counting_options();
     // Callers flush before they close the engine. RocksDB's own flush while closing cannot report
     // an error, and sleeps for a second after one.
     options = options.get_options_from_string("avoid_flush_during_shutdown=true")?;

@@ -68,6 +68,8 @@ fn a_stalled_follower_is_unfit_but_still_confirms_reads() {
 fn a_full_backlog_refuses_entries_and_catches_up_later() {
     let large: &str = "x".repeat(32 << 20).leak();
     let mut group = Group::led(3);
+    // This leader's window exceeds the follower's limit, as etcd's does.
+    group.at(1).replica.node.raft.max_msg_size = 8 << 20;
     group.at(3).is_disk_fast = false;
     for id in 0..12 {
         group.at(1).propose(id, large);

@@ -15,7 +15,7 @@ thread_local! {
 }
 
 /// Default options, with which a database reports to this thread's counters.
-pub(super) fn counting_options() -> Options {
+pub(in crate::state::storage) fn counting_options() -> Options {
     COUNTING.with(Options::clone)
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn rows_touched(work: impl FnOnce()) -> u64 {
 }
 
 /// Runs `work` and counts the bytes that it reads from table files.
-pub(super) fn bytes_read(work: impl FnOnce()) -> u64 {
+pub(in crate::state::storage) fn bytes_read(work: impl FnOnce()) -> u64 {
     let tickers = [Ticker::LastLevelReadBytes, Ticker::NonLastLevelReadBytes];
     growth(&tickers, work)
 }

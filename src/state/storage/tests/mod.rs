@@ -1,5 +1,7 @@
 //! Tests of the engine against a real RocksDB, and fixtures for the modules that use it.
 
+pub(super) mod work;
+
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::Path;
