@@ -76,7 +76,7 @@ async fn start(program: Program) -> Server {
     let wait = Wait::until("the versions are known");
     loop {
         let (_, versions) = fetch(&server.address(), "GET", "/version").await.unwrap();
-        if !versions.contains("not_decided") && !versions.contains("unknown") {
+        if !versions.contains("not_decided") && versions.contains(r#""storage":"3.7.0""#) {
             return server;
         }
         wait.again(versions).await;
