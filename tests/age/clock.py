@@ -58,7 +58,8 @@ class ClockedProcesses(Processes):
             waited = time.monotonic() - begun
             if waited > PATIENCE_SECONDS:
                 raise Failure(f"not true after {PATIENCE_SECONDS} s: {claim}")
-            time.sleep(0.001 + waited / 10)
+            # A check may advance the clock, and the member rests for four times the checks that its work took.
+            time.sleep(min(0.001 + waited / 10, 0.01))
 
     def _wake_unfinished(self) -> bool:
         """Returns true if all members have finished their checks."""
