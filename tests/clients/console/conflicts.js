@@ -22,6 +22,8 @@ inBothSetups("a conflict shows what the winning write changed", {}, async ({ tab
 
   await tab.open("conflicts");
   await tab.sees("3 failed and 0 succeeded");
+  const titles = await tab.texts(".card > h2");
+  assert.deepEqual(titles, ["Last conflicts of this member", "Hot keys of this member in the last minute"]);
   await tab.sees("1/quota", "[aria-label='Most failed compares'] tr");
   await tab.sees("3/quota", "[aria-label='Most writes'] tr");
   await tab.sees("39 B/quota", "[aria-label='Most bytes written'] tr");

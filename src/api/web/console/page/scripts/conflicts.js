@@ -21,8 +21,8 @@ export function conflictsView({ prefix, signal }) {
   controls.append(button("Refresh", refresh));
   return [
     controls,
-    card("Hot keys of this member in the last minute", hot.element),
     card("Last conflicts of this member", conflicts.element),
+    card("Hot keys of this member in the last minute", hot.element),
   ];
 }
 
