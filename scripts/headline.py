@@ -10,7 +10,7 @@ from itertools import dropwhile, takewhile
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
-WIDTH, ROW_HEIGHT, BAR_LEFT, BAR_WIDTH = 800, 56, 370, 290
+WIDTH, ROW_HEIGHT, BAR_LEFT, BAR_WIDTH = 820, 56, 400, 290
 COLOURS = {"etcd": "#8c959f", "stele": "#0969da"}
 
 
@@ -22,7 +22,7 @@ def read_rows() -> list[list[str]]:
 
 def draw_row(top: int, name: str, link: str, figures: list[str]) -> list[str]:
     values = [float(figure.split()[0].replace(",", "")) for figure in figures]
-    condition = link.removeprefix("[").partition("]")[0]
+    condition = link.removeprefix("[").partition("]")[0].replace("`", "")
     shapes = [
         f'<text x="16" y="{top + 15}">{escape(name)}</text>',
         f'<text x="16" y="{top + 33}" font-size="12" fill="#59636e">{escape(condition)}</text>',
