@@ -16,10 +16,10 @@ start_documented() {
     wait_until_healthy "$container"
 }
 
-# Runs that code block of the section "With Compose".
+# Runs that code block of the section "A lasting cluster".
 run_compose_block() {
     local commands
-    commands=$(code_block "$page" 'With Compose' "$1")
+    commands=$(code_block "$page" 'A lasting cluster' "$1")
     eval "${commands//-p stele-cluster/-p $COMPOSE_PROJECT_NAME}"
     in_time "three members after block $1" etcdctl endpoint health --cluster
 }
