@@ -6,8 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::outbox::Outbox;
 
-/// Enough for a full queue on a busy host. An output that nobody reads delays the exit by this much.
+/// Enough for a full queue on a busy host.
 const MAX_WAIT: Duration = Duration::from_secs(2);
+
+/// The further wait for the errors alone. An output that nobody reads delays the exit by both times.
+const MAX_WAIT_FOR_ERRORS: Duration = Duration::from_secs(1);
 
 /// The outputs of the global logger.
 static OUTBOXES: OnceLock<Arc<[Outbox]>> = OnceLock::new();
@@ -20,24 +23,43 @@ pub(super) fn install(outboxes: Arc<[Outbox]>) {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         tracing::error!(panic = %panic, "a thread panicked");
-        flush();
+        flush_at_end();
         default_hook(panic);
     }));
 
     // This also covers a program that uses our logger, and has its own `main`.
-    // SAFETY: `flush` does not unwind, and uses only a static that is never dropped.
-    if unsafe { libc::atexit(flush) } != 0 {
+    // SAFETY: The function does not unwind, and uses only a static that is never dropped.
+    if unsafe { libc::atexit(flush_at_end) } != 0 {
         tracing::warn!("cannot register an exit handler, so the log may lack its last lines");
     }
 }
 
 /// Waits until the lines that were logged so far are written.
-pub(crate) extern "C" fn flush() {
-    let Some(outboxes) = OUTBOXES.get() else {
-        return;
-    };
+pub(crate) fn flush() {
     let deadline = Instant::now() + MAX_WAIT;
-    for outbox in outboxes.iter() {
+    for outbox in outboxes() {
         outbox.flush(deadline);
     }
+}
+
+extern "C" fn flush_at_end() {
+    flush_or_keep_errors(outboxes(), MAX_WAIT, MAX_WAIT_FOR_ERRORS);
+}
+
+/// An output that is too slow for all lines gets the errors, because they say why the process ends.
+pub(super) fn flush_or_keep_errors(outboxes: &[Outbox], wait: Duration, wait_for_errors: Duration) {
+    let deadline = Instant::now() + wait;
+    for outbox in outboxes {
+        if !outbox.flush(deadline) {
+            outbox.keep_only_errors();
+        }
+    }
+
+    for outbox in outboxes {
+        outbox.flush(deadline + wait_for_errors);
+    }
+}
+
+fn outboxes() -> &'static [Outbox] {
+    OUTBOXES.get().map_or(&[], |outboxes| outboxes)
 }

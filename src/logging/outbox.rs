@@ -40,12 +40,18 @@ struct OutboxQueue {
     has_changed: Condvar,
 }
 
+struct QueuedLine {
+    text: String,
+    is_error: bool,
+}
+
 #[derive(Default)]
 struct QueuedLines {
-    waiting: VecDeque<String>,
+    waiting: VecDeque<QueuedLine>,
     waiting_bytes: usize,
     /// Total number of lines accepted so far.
     taken: u64,
+    /// How many of them have been written, or dropped from the queue.
     written: u64,
     lost: u64,
     is_closed: bool,
@@ -78,25 +84,40 @@ impl Outbox {
     }
 
     /// Queues a line without waiting. Returns false if the queue is full.
-    pub(super) fn offer(&self, line: String) -> bool {
-        self.enqueue(line, self.limits)
+    pub(super) fn offer(&self, text: String) -> bool {
+        let is_error = false;
+        self.enqueue(QueuedLine { text, is_error }, self.limits)
     }
 
     /// Like [`Outbox::offer`], but also uses the room that is kept for errors.
-    pub(super) fn offer_error(&self, line: String) -> bool {
+    pub(super) fn offer_error(&self, text: String) -> bool {
         let limits = QueueLimits {
             lines: self.limits.lines + self.limits.lines / ERROR_SHARE,
             bytes: self.limits.bytes + self.limits.bytes / ERROR_SHARE,
         };
-        self.enqueue(line, limits)
+        let is_error = true;
+        self.enqueue(QueuedLine { text, is_error }, limits)
     }
 
-    /// Waits until the lines that are queued now are written, or until the deadline.
-    pub(super) fn flush(&self, deadline: Instant) {
+    /// Waits until the lines that are queued now are written. Returns false at the deadline.
+    pub(super) fn flush(&self, deadline: Instant) -> bool {
         let mut lines = self.shared.state.lock();
         let taken = lines.taken;
         let changed = &self.shared.has_changed;
         changed.wait_while_until(&mut lines, |lines| lines.written < taken, deadline);
+        lines.written >= taken
+    }
+
+    /// Drops the other queued lines, and counts them as lost.
+    pub(super) fn keep_only_errors(&self) {
+        let mut lines = self.shared.state.lock();
+        let queued = lines.waiting.len();
+        lines.waiting.retain(|line| line.is_error);
+        lines.waiting_bytes = lines.waiting.iter().map(|line| line.text.len()).sum();
+
+        let dropped = (queued - lines.waiting.len()) as u64;
+        lines.written += dropped;
+        lines.lost += dropped;
     }
 
     /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because a
@@ -109,13 +130,13 @@ impl Outbox {
         }
     }
 
-    fn enqueue(&self, line: String, limits: QueueLimits) -> bool {
+    fn enqueue(&self, line: QueuedLine, limits: QueueLimits) -> bool {
         let mut lines = self.shared.state.lock();
-        if !lines.has_room(line.len(), limits) {
+        if !lines.has_room(line.text.len(), limits) {
             lines.lost += 1;
             return false;
         }
-        lines.waiting_bytes += line.len();
+        lines.waiting_bytes += line.text.len();
         lines.waiting.push_back(line);
         lines.taken += 1;
         drop(lines);
@@ -138,8 +159,8 @@ impl OutboxQueue {
         let is_idle = |lines: &mut QueuedLines| lines.waiting.is_empty() && !lines.is_closed;
         self.has_changed.wait_while(&mut lines, is_idle);
         let line = lines.waiting.pop_front()?;
-        lines.waiting_bytes -= line.len();
-        Some(line)
+        lines.waiting_bytes -= line.text.len();
+        Some(line.text)
     }
 
     fn written(&self) {
@@ -162,8 +183,10 @@ impl Drop for Outbox {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+    use std::time::Duration;
 
     use super::*;
+    use crate::logging::ending::flush_or_keep_errors;
 
     const MAX_LINES: usize = 100;
 
@@ -216,8 +239,26 @@ mod tests {
         assert_eq!(lines.try_iter().count(), 0);
 
         drop(go);
-        outbox.flush(Instant::now() + std::time::Duration::from_secs(120));
+        outbox.flush(Instant::now() + Duration::from_secs(120));
         assert_eq!(lines.try_iter().last().unwrap(), "last");
+    }
+
+    #[test]
+    fn a_slow_reader_gets_the_errors_at_the_end() {
+        let (outbox, go, lines) = outbox();
+        for error in ["first", "last"] {
+            outbox.offer_error(error.to_owned());
+            for _ in 0..MAX_LINES / 4 {
+                outbox.offer("warning".to_owned());
+            }
+        }
+
+        let outboxes = [outbox];
+        flush_or_keep_errors(&outboxes, Duration::ZERO, Duration::ZERO);
+        drop(go);
+        assert!(outboxes[0].flush(Instant::now() + Duration::from_secs(120)));
+        assert_eq!(lines.try_iter().collect::<Vec<_>>(), ["first", "last"]);
+        assert_eq!(outboxes[0].take_lost(), MAX_LINES as u64 / 2);
     }
 
     #[test]
