@@ -91,6 +91,15 @@ impl Generation {
         self.property(column, properties::LIVE_SST_FILES_SIZE)
     }
 
+    /// The size of the blob files that format 1 has left in the column. A merge may move all their
+    /// values into its table.
+    pub(super) fn former_blob_bytes(&self, column: Column) -> u64 {
+        match column {
+            Column::Values => 0,
+            _ => self.property(column, LIVE_BLOB_FILE_SIZE),
+        }
+    }
+
     pub(super) fn blobs(&self) -> Blobs {
         let values = |property| self.property(Column::Values, property);
         Blobs {

@@ -75,7 +75,9 @@ impl Collection {
             }
         }
 
-        let files = small_files::blobs::choose(engine, &generation, table_bytes(&generation))?;
+        let budget = engine.disk_budget();
+        let table_bytes = table_bytes(&generation);
+        let files = small_files::blobs::choose(engine, &generation, &budget, table_bytes)?;
         Ok(Collection::of(engine, &generation, files, DiskUse::Rewrite))
     }
 

@@ -35,8 +35,10 @@ pub(in crate::state::storage) struct BlobContents {
 pub(in crate::state::storage) struct MeasuredBlobs {
     /// The numbers of the files that are small only by compression.
     pub(in crate::state::storage) large: BTreeSet<u64>,
-    /// The count and the size of all blob files when few were last found to be small.
-    pub(in crate::state::storage) settled_totals: (u64, u64),
+    /// The count and the size of all blob files at the last search.
+    pub(in crate::state::storage) totals: (u64, u64),
+    /// The room that the smallest merge of those files needs. `u64::MAX` if few of them are small.
+    pub(in crate::state::storage) needed_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{FIXED_FILES, SMALL_BYTES, are_too_many, max_merged_bytes, without_large_ends};
 use crate::state::storage::generation::blob_files::BlobFile;
-use crate::state::storage::{DiskUse, Engine, Generation, StorageError};
+use crate::state::storage::{DiskBudget, DiskUse, Engine, Generation, StorageError};
 
 /// Measuring this many files takes some tens of milliseconds.
 const MAX_FILES: usize = 1024;
@@ -20,39 +20,47 @@ const SMALL_FILES_PER_MEMTABLE: u64 = 4;
 pub(in crate::state::storage) fn choose(
     engine: &Engine,
     generation: &Generation,
+    budget: &DiskBudget,
     table_bytes: u64,
 ) -> Result<Vec<BlobFile>, StorageError> {
     let blobs = generation.blobs();
-    let mut measured = generation.measured_blobs.lock();
-    let totals = (blobs.files, blobs.bytes);
-    if !are_too_many(blobs.files, blobs.bytes) || measured.settled_totals == totals {
+    if !are_too_many(blobs.files, blobs.bytes) {
         return Ok(Vec::new());
     }
 
-    let budget = engine.disk_budget();
-    let mut room_bytes = max_merged_bytes(&budget);
+    let mut room_bytes = max_merged_bytes(budget);
     if room_bytes + table_bytes >= budget.room_for(DiskUse::Rewrite) || engine.damage().is_some() {
+        return Ok(Vec::new());
+    }
+
+    // An idle member must not read the same files again and again.
+    let mut measured = generation.measured_blobs.lock();
+    let totals = (blobs.files, blobs.bytes);
+    if measured.totals == totals && room_bytes < measured.needed_bytes {
         return Ok(Vec::new());
     }
 
     let memtable_bytes = engine.memory.settings.memtable_limit_bytes() as u64;
     let small_bytes = SMALL_BYTES.min(memtable_bytes / SMALL_FILES_PER_MEMTABLE);
     let mut small = find_small(generation, small_bytes, &mut measured.large)?;
-    if small.len() as u64 <= FIXED_FILES {
-        measured.settled_totals = totals;
+    small.sort_by_key(|small| small.value_bytes);
+
+    measured.totals = totals;
+    measured.needed_bytes = if small.len() as u64 > FIXED_FILES {
+        small[0].value_bytes + small[1].value_bytes
+    } else {
+        u64::MAX
+    };
+    if room_bytes < measured.needed_bytes {
         return Ok(Vec::new());
     }
 
-    small.sort_by_key(|small| small.value_bytes);
     let mut fitting = 0;
     while let Some(next) = small.get(fitting)
         && next.value_bytes <= room_bytes
     {
         room_bytes -= next.value_bytes;
         fitting += 1;
-    }
-    if fitting < 2 {
-        return Ok(Vec::new());
     }
 
     let chosen = without_large_ends(&small[..fitting], |small| small.value_bytes);

@@ -45,7 +45,8 @@ pub(super) fn merge_once(
     }
 
     engine.verify_inputs(run)?;
-    match budget.reserve(DiskUse::Rewrite, run.iter().map(bytes_of).sum()) {
+    let bytes = run.iter().map(bytes_of).sum::<u64>() + generation.former_blob_bytes(column);
+    match budget.reserve(DiskUse::Rewrite, bytes) {
         Some(_room) => generation.join_tables(column, run),
         None => Ok(false),
     }

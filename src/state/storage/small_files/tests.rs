@@ -122,6 +122,26 @@ fn a_store_with_many_files_heals_unless_it_is_copied_or_has_no_room() {
 }
 
 #[test]
+fn files_that_do_not_fit_are_read_again_only_with_more_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    flush_rows(&engine, 28);
+    let generation = engine.generation();
+    let tight = DiskBudget::with_free(20_000);
+    let chosen = blobs::choose(&engine, &generation, &tight, 0);
+    assert_eq!(chosen, Ok(Vec::new()));
+
+    // From here on, a search fails if it reads the files.
+    let number = generation.blob_files().unwrap()[0].number;
+    fs::write(dir.path().join(format!("{number:06}.blob")), "").unwrap();
+    let chosen = blobs::choose(&engine, &generation, &tight, 0);
+    assert_eq!(chosen, Ok(Vec::new()));
+
+    let roomy = DiskBudget::with_free(1 << 20);
+    blobs::choose(&engine, &generation, &roomy, 0).unwrap_err();
+}
+
+#[test]
 fn a_rewrite_merges_blob_files_without_garbage() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
