@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use tracing::warn;
 
 use super::object_file::ObjectFile;
@@ -30,9 +31,9 @@ pub(super) struct ArchiveDirectory {
 }
 
 struct ArchiveVolume {
-    /// The nearest one, which may be the directory itself. A device's number can change at a
-    /// remount, and an open folder would block `umount`, so neither is kept.
-    mount_point: Option<PathBuf>,
+    /// The nearest one that was ever seen, which may be the directory itself. A device's number can
+    /// change at a remount, and an open folder would block `umount`, so neither is kept.
+    mount_point: Mutex<Option<PathBuf>>,
     member_dirs: Vec<PathBuf>,
 }
 
@@ -52,7 +53,7 @@ impl ArchiveDirectory {
             .mode(PRIVATE_MODE)
             .create(&self.path)?;
         let volume = ArchiveVolume {
-            mount_point: nearest_mount_point(&self.path)?,
+            mount_point: Mutex::new(nearest_mount_point(&self.path)?),
             member_dirs: member_dirs.to_vec(),
         };
         self.volume.get_or_init(|| volume);
@@ -67,18 +68,22 @@ impl ArchiveDirectory {
     }
 
     pub(super) fn check_present(&self) -> io::Result<()> {
-        let volume = self.volume.get();
-        let mount_point = volume.and_then(|volume| volume.mount_point.as_ref());
-        let problem = if !self.path.try_exists()? {
-            "the directory is missing; mount its volume, or create it"
-        } else if let Some(path) = mount_point
-            && !is_mount_point(path)?
-        {
-            "its volume is no longer mounted"
-        } else {
+        if !self.path.try_exists()? {
+            let problem = "the directory is missing; mount its volume, or create it";
+            return Err(io::Error::other(problem));
+        }
+        let Some(volume) = self.volume.get() else {
             return Ok(());
         };
-        Err(io::Error::other(problem))
+
+        // A folder sorts before the paths below it. So a volume may come late, but may not go.
+        let nearest = nearest_mount_point(&self.path)?;
+        let mut known = volume.mount_point.lock();
+        if nearest < *known {
+            return Err(io::Error::other("its volume is no longer mounted"));
+        }
+        *known = nearest;
+        Ok(())
     }
 
     /// Checks that something may be written now.
@@ -227,8 +232,25 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let mut directory = prepared(root.path());
         let file = directory.create("run/start").unwrap();
-        directory.volume.get_mut().unwrap().mount_point = Some(root.path().into());
+        directory.volume.get_mut().unwrap().mount_point = Some(root.path().into()).into();
         let error = directory.complete(file).unwrap_err();
+        assert_eq!(error.to_string(), "its volume is no longer mounted");
+    }
+
+    #[test]
+    fn a_volume_that_came_late_must_stay() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = prepared(root.path());
+        let underneath = root.path().join("underneath");
+
+        // A link to another file system counts as a mount point, and needs no privilege.
+        fs::rename(&directory.path, &underneath).unwrap();
+        std::os::unix::fs::symlink("/proc", &directory.path).unwrap();
+        directory.check_present().unwrap();
+
+        fs::remove_file(&directory.path).unwrap();
+        fs::rename(&underneath, &directory.path).unwrap();
+        let error = directory.check_present().unwrap_err();
         assert_eq!(error.to_string(), "its volume is no longer mounted");
     }
 }
