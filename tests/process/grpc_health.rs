@@ -12,6 +12,7 @@ use stele::proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListRe
 use tonic::{Result, Streaming};
 
 use crate::calls::stele;
+use crate::health::damage_tables;
 use crate::passwords::enable_auth;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
@@ -86,6 +87,29 @@ async fn only_a_member_with_the_option_reports_that_it_is_cut_off() {
     for statuses in &mut watches {
         assert_eq!(next(statuses).await.unwrap(), Serving);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_member_sends_clients_to_a_sound_one() {
+    let settings = Settings::new(Program::Stele)
+        .argument(OPTION)
+        .argument("--stele-scrub-period=1s")
+        .argument("--stele-max-repairs=0");
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    // No byte repeats, so compression leaves the value as it is.
+    let value = Vec::from_iter(0..=u8::MAX);
+    cluster.servers[0].client().put("a", value.clone()).await;
+
+    // A restart writes the tables.
+    cluster.servers[0].stop().await;
+    cluster.restart(0, None).await;
+    let damaged = &cluster.servers[0];
+    let mut statuses = watch(damaged, "").await;
+    while next(&mut statuses).await.unwrap() != Serving {}
+
+    damage_tables(&damaged.data_dir(), &value[100..116]);
+    assert_eq!(next(&mut statuses).await.unwrap(), NotServing);
+    assert_eq!(check(&cluster.servers[1]).await.unwrap(), Serving);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

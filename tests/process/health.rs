@@ -50,7 +50,7 @@ async fn the_exit_code_follows_the_members_health() {
 }
 
 /// Flips a bit of `part` in each table below `dir` that contains it.
-fn damage_tables(dir: &Path, part: &[u8]) {
+pub(crate) fn damage_tables(dir: &Path, part: &[u8]) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {

@@ -34,6 +34,8 @@ pub(crate) struct HealthService {
 #[derive(Clone, Copy)]
 struct Obstacles {
     redirects_clients: bool,
+    /// A damaged member redirects clients too, but only while another voter is sound.
+    prefers_others: bool,
     is_learner: bool,
     is_stopping: bool,
 }
@@ -98,6 +100,7 @@ impl HealthService {
             .wait_for_serving_state(|state| state.redirects_clients != from.redirects_clients);
         tokio::select! {
             () = redirection_changed => {}
+            () = self.consensus.preference_changed(from.prefers_others) => {}
             () = self.consensus.learner_changed(from.is_learner) => {}
             () = self.stopping.cancelled() => {}
         }
@@ -114,6 +117,7 @@ impl HealthService {
     fn obstacles(&self) -> Obstacles {
         Obstacles {
             redirects_clients: self.consensus.serving_state().redirects_clients,
+            prefers_others: self.consensus.prefers_others(),
             is_learner: self.consensus.status().is_learner,
             is_stopping: self.stopping.is_cancelled(),
         }
@@ -122,7 +126,7 @@ impl HealthService {
 
 impl Obstacles {
     fn status(self) -> ServingStatus {
-        if self.redirects_clients || self.is_learner || self.is_stopping {
+        if self.redirects_clients || self.prefers_others || self.is_learner || self.is_stopping {
             ServingStatus::NotServing
         } else {
             ServingStatus::Serving

@@ -26,11 +26,21 @@ impl Consensus {
     }
 
     pub(crate) fn prefer_others(&self, prefers_others: bool) {
-        self.inner
-            .shared
-            .damage
-            .prefers_others
-            .store(prefers_others, Relaxed);
+        let damage = &self.inner.shared.damage;
+        if damage.prefers_others.swap(prefers_others, Relaxed) != prefers_others {
+            damage.preference_changed.notify_waiters();
+        }
+    }
+
+    /// Resolves when [`Consensus::prefers_others`] differs from `preferred_others`.
+    pub(crate) async fn preference_changed(&self, preferred_others: bool) {
+        loop {
+            let changed = self.inner.shared.damage.preference_changed.notified();
+            if self.prefers_others() != preferred_others {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Describes a peer's proof that this member has lost its log or a part of it. The caller should
