@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 	_ "google.golang.org/grpc/health" // Without this import, gRPC skips the health check.
 	"google.golang.org/grpc/keepalive"
@@ -20,7 +21,12 @@ var serviceConfig string
 
 // connect takes a gRPC target, or the members' addresses with commas between them.
 func connect(target string) (*grpc.ClientConn, error) {
+	// By default, gRPC waits up to two minutes before it tries a member again, which outlasts a lease.
+	reconnects := backoff.DefaultConfig
+	reconnects.MaxDelay = 3 * time.Second
+
 	options := []grpc.DialOption{
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnects, MinConnectTimeout: 20 * time.Second}),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultServiceConfig(serviceConfig),
 		// A frozen member cannot report its health. Only an unanswered ping reveals it.

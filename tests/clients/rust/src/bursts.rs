@@ -13,7 +13,7 @@ pub async fn run(client: &mut Client) -> Result<(), Error> {
     let lease = client.lease_grant(600, None).await?;
     let (mut keeper, mut renewals) = client.lease_keep_alive(lease.id()).await?;
 
-    for (watchers, writers) in [(50, 50), (20, 50), (200, 100)] {
+    for (watchers, writers) in [(50, 50), (20, 50), (200, 100), (200, 1)] {
         burst(client, watchers, writers).await?;
         keeper.keep_alive().await?;
         let renewal = renewals.message().await?.expect("the stream goes on");
