@@ -38,6 +38,10 @@ incremental := $(if $(filter true,$(CI)),,--config profile.quick.package.stele.i
 # Many tests wait for timers and disks, so two run per core.
 cargo_test := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCESSORS_ONLN)))} \
     $(cargo) test $(cargo_flags) $(test_features) $(test_profile) $(incremental)
+# A test program that fails must not hide the later ones. Cargo refuses this flag if it is given twice.
+keep_going := $(if $(findstring --no-fail-fast,$(OPTIONS)),,--no-fail-fast)
+# PROGRAM_MINUTES stops a test program that hangs. It has no default, because long runs use `make test` too.
+program_limit := $(if $(PROGRAM_MINUTES),--config 'target."cfg(unix)".runner="timeout --foreground --kill-after=30 $(PROGRAM_MINUTES)m"')
 # For `stele --version`.
 git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/null)}
 server := $(target)/release/stele
@@ -85,7 +89,7 @@ run: quick-server ## build, then serve on 127.0.0.1:2379 with the data in ./defa
 .PHONY: quick-server
 quick-server: prerequisites
 	$(git_sha) $(cargo) build $(cargo_flags) --bin stele
-	install -D '$(target)/quick/stele' '$(quick_server)'
+	install -D --compare '$(target)/quick/stele' '$(quick_server)'
 
 .PHONY: server
 server: checked_profile := release
@@ -106,6 +110,13 @@ portable: ## the packages' servers, which need only an old glibc: portable/ARCHI
 	@scripts/install-toolchain.sh
 	for architecture in $(ARCHITECTURES); do $(git_sha) scripts/build-portable.sh '$(portable)' $$architecture; done
 
+# The release check tests a copy, which later builds leave alone.
+.PHONY: portable-server
+portable-server:
+	architecture=$$(dpkg --print-architecture); \
+	$(MAKE) portable ARCHITECTURES=$$architecture; \
+	install -D --compare '$(portable)'/$$architecture/stele '$(target)/release-check/stele'
+
 .PHONY: dist
 dist: $(if $(STELE_BINARY),prerequisites,portable) ## tar archives, .debs, SBOMs and checksums, in dist/ of the target directory; ARCHITECTURES=amd64 for one
 	rm -rf '$(target)/dist'
@@ -117,7 +128,6 @@ dist: $(if $(STELE_BINARY),prerequisites,portable) ## tar archives, .debs, SBOMs
 dist-test: dist ## check the output of `make dist` and `make install`
 	tests/package/files.sh '$(target)/dist'
 	tests/package/build.sh
-	tests/package/release_check.sh
 	$(if $(STELE_BINARY),@echo 'NOT RUN for STELE_BINARY: tests/package/portable.sh',tests/package/portable.sh '$(target)/dist')
 
 # The skipped tests and further rounds of transfers need failpoints, which no release has.
@@ -135,7 +145,7 @@ portable-test: prerequisites portable etcd ## scripts, crashes, tours and an exc
 	tests/package/exchange.sh '$(portable)'/{$(lastword $(ARCHITECTURES)),$(firstword $(ARCHITECTURES))}/wrapped
 
 .PHONY: release-check
-release-check: ## as root: every suite, on the packages' binary, for hours; resumes; OPTIONS=--status, or some steps
+release-check: ## as root: all steps of .ci/steps.md, on the packages' binary, for hours; resumes; OPTIONS=--status, or some steps
 	@scripts/release-check.sh '$(target)' $(OPTIONS)
 
 .PHONY: release-rehearsal
@@ -160,7 +170,7 @@ prerequisites: ## check the system, install missing compilers and build RocksDB,
 
 .PHONY: test
 test: prerequisites ## the Rust tests that need no root, network or etcd; OPTIONS='--lib mvcc' for some
-	$(cargo_test) $(OPTIONS)
+	scripts/with-totals.sh env $(cargo_test) $(keep_going) $(program_limit) $(OPTIONS)
 
 .PHONY: reference
 reference: ## etcdctl and grpcurl, in reference/ of the target directory; installs Go if needed

@@ -25,6 +25,7 @@ git ls-files -z '*.py' | xargs -0 "$tools/python/bin/ruff" check --no-cache
     tests/clients/kubernetes/control_plane/*.py benches/kubernetes/samples/*.py
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/promise/*.py tests/clients/alerts/*.py
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/hosts/*.py
+"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" .ci/runner/*.py
 MYPYPATH=tests/clients/kubernetes:tests/hosts "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/age/*.py
 for folder in tests/clients/{kubeadm,chart}; do
     MYPYPATH=tests/clients/kubernetes:tests/clients/kubeadm \

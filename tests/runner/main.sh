@@ -1,0 +1,217 @@
+#!/usr/bin/env bash
+# Tests .ci/run, the release check and the end of `make test`, in a small repository with planted faults.
+set -Eeuo pipefail
+repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+source "$repository/tests/clients/check.sh"
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+trap 'echo "FAILED in line $LINENO: $BASH_COMMAND" >&2' ERR
+unset STELE_BINARY STELE_SEED STELE_TARGET MAKEFLAGS
+export CARGO_TARGET_DIR=$scratch/target
+
+commit() {
+    git add .ci docker scripts src Cargo.* Makefile
+    git -c user.name=test -c user.email=test@localhost commit --quiet --no-gpg-sign --message test
+}
+
+# change FILE: commits a change of the file, and creates it if necessary.
+change() {
+    mkdir -p "$(dirname "$1")"
+    echo '// changed' >>"$1"
+    commit
+}
+
+# The steps of the small repository append their names to this file.
+export RAN=$scratch/ran
+ci() { : >"$RAN" && .ci/run "$@"; }
+release() { : >"$RAN" && scripts/release-check.sh "$CARGO_TARGET_DIR" "$@"; }
+steps_run() { cut -d ' ' -f 1 "$RAN" | xargs; }
+
+# result STEP REPORT: prints the step's result and commit.
+result() { sed -nE "s/^$1  +([A-Za-z]+( OUT| run)?) *([^ ]*).*/\1 \3/p" <<<"$2" | xargs; }
+
+# failing COMMAND...: prints the output of a command that must fail.
+failing() {
+    if "$@" 2>&1; then
+        echo "succeeded: $*" >&2
+        return 1
+    fi
+}
+
+real_table() {
+    local name command target
+    python3 -B "$repository/.ci/runner/main.py" --list >/dev/null
+    while IFS='|' read -r _ name _ _ _ _ command _; do
+        [[ $command == *'make '* ]] || continue
+        read -r target _ <<<"${command#*make }"
+        grep -q "^${target%\`}:" "$repository/Makefile" || { echo "the step $name has no make target" >&2 && exit 1; }
+    done < <(sed '1,/^## Steps/d' "$repository/.ci/steps.md")
+    pass "the table is valid, and its make targets exist"
+}
+
+create_repository() {
+    mkdir -p "$scratch/repository"/{.ci,scripts,src/store,docker}
+    cd "$scratch/repository"
+    cp -r "$repository"/.ci/{run,runner} .ci
+    cp "$repository"/scripts/{release-check.sh,with-totals.sh,test-summary.awk} scripts
+    cp "$repository/Makefile" .
+    touch .ci/environment docker/entry src/store/mod.rs
+    printf '[package]\nname = "stele"\nedition = "2024"\n[profile.quick]\ninherits = "dev"\n' >Cargo.toml
+    echo '#[test] fn passes() {}' >src/lib.rs
+    cargo generate-lockfile --offline --quiet
+
+    cat >scripts/step <<'END'
+#!/bin/sh
+echo "$1 ${STELE_BINARY##*/target/} seed=$STELE_SEED short=$STELE_SPACE_SHORT" >>"$RAN"
+[ ! -e "$RAN.$1.hangs" ] || { sleep 600 & echo $! >"$RAN.sleeper"; wait; }
+[ ! -e "$RAN.$1.edits" ] || echo edited >>docker/entry
+[ ! -e "$RAN.$1.fails" ]
+END
+    chmod +x scripts/step
+    cat >.ci/steps.md <<'END'
+
+## Steps
+| step | tier | minutes | runs | server | command | covers |
+|---|---|---|---|---|---|---|
+| lint | change | 1 | | | `scripts/step lint` | . |
+| quick-server | change | 1 | | | `scripts/step quick-server` | . |
+| portable | release | 1 | | | `scripts/step portable` | src |
+| crash | change | 1 | | yes | `scripts/step crash` | . |
+| space | night | 1 | | yes | `scripts/step space` | src/store |
+| chart | night | 1 | | yes | `scripts/step chart` | docker |
+END
+    git init --quiet
+    commit
+}
+
+tiers() {
+    ci >/dev/null
+    equals "the steps of CI" "lint quick-server crash" "$(steps_run)"
+    contains "the server of CI" "crash bin/stele seed= " "$(<"$RAN")"
+    contains "a step without a server" "lint  seed= " "$(<"$RAN")"
+    ci >/dev/null
+    equals "the steps of a second run" "lint quick-server crash" "$(steps_run)"
+    pass ".ci/run always runs the tier change"
+
+    equals "the night's jobs" '["space", "chart"]' "$(python3 -B .ci/runner/main.py --list --tiers night)"
+    fails_with "a misspelt step" "unknown step spice" ci spice
+    ci space >/dev/null
+    equals "the steps of one job" "quick-server space" "$(steps_run)"
+    pass "a named step runs after the build of its server"
+
+    local first
+    first=$(grep ^space "$RAN")
+    ci space >/dev/null
+    [[ $(grep ^space "$RAN") != "$first" ]]
+    pass "each run of a night's step has a fresh seed"
+
+    touch "$RAN.quick-server.fails"
+    fails_with "a failed build" "crash: not run" ci
+    equals "the steps after a failed build" "lint quick-server" "$(steps_run)"
+    rm "$RAN.quick-server.fails"
+    pass "no step tests an old server"
+}
+
+resuming() {
+    local report failed
+    touch "$RAN.space.fails"
+    report=$(STELE_SPACE_SHORT=1 failing release)
+    equals "the steps of the release check" "lint quick-server portable crash space chart" "$(steps_run)"
+    failed=$(grep -x 'space release-check/stele seed=[0-9]* short=' "$RAN")
+    pass "a failure does not stop the later steps"
+
+    report=$(release --status)
+    equals "the steps of --status" "" "$(steps_run)"
+    equals "the status" "FAILED $(git rev-parse --short HEAD)" "$(result space "$report")"
+
+    rm "$RAN.space.fails"
+    report=$(release)
+    equals "the resumed steps" "portable space" "$(steps_run)"
+    equals "the seed of the second attempt" "$failed" "$(grep ^space "$RAN")"
+    equals "the second attempt" "flaky $(git rev-parse --short HEAD)" "$(result space "$report")"
+    pass "only the failed step is repeated, with its seed, and its pass is flaky"
+}
+
+repairs() {
+    local report file before
+    before=$(git rev-parse --short HEAD)
+    for file in src/store/tests.rs src/store/tests/slow/mod.rs docker/README.md docker/compose/README.md src/other.rs; do
+        change $file
+        release >/dev/null
+        equals "the steps after a change of $file" "lint quick-server portable crash" "$(steps_run)"
+    done
+    pass "a change that no long step covers repeats only the tier change"
+
+    change src/store/testing.rs
+    report=$(release)
+    equals "the steps after a repair" "lint quick-server portable crash space" "$(steps_run)"
+    equals "the repeated step" "passed $(git rev-parse --short HEAD)" "$(result space "$report")"
+    equals "the other step" "passed $before" "$(result chart "$report")"
+    pass "a repair repeats the steps that cover it, and the report has each step's commit"
+
+    echo '# changed' >>Cargo.toml
+    fails_with "an uncommitted change" "Commit them" release
+    commit
+    release >/dev/null
+    equals "the steps after a new dependency" "lint quick-server portable crash space chart" "$(steps_run)"
+    pass "a change of the dependencies repeats all steps"
+
+    touch "$RAN.chart.edits"
+    report=$(failing release chart)
+    contains "a change during a step" outdated "$(result chart "$report")"
+    rm "$RAN.chart.edits"
+    git checkout --quiet docker
+    pass "a change during a step discards its result"
+
+    report=$(STELE_BINARY=/bin/true release)
+    contains "a trial" "does not count" "$report"
+    contains "the server of a trial" "space $(realpath /bin/true) " "$(<"$RAN")"
+    pass "a trial has results of its own"
+
+    git mv docker images
+    fails_with "a renamed folder" "git has no such path" ci
+    git mv images docker
+    pass "a step cannot cover a path that is gone"
+}
+
+# Runs the real recipe of `make test` on a crate with one failing test and one that hangs.
+planted_faults() {
+    local report
+    echo '#[test] fn hangs() { loop { std::thread::park(); } }' >src/lib.rs
+    mkdir tests
+    echo '#[test] fn fails() { panic!(); } #[test] fn passes() {} #[test] #[ignore] fn waits() {}' >tests/later.rs
+    cat >>.ci/steps.md <<'END'
+| hang | change | 0.05 | beside | | `scripts/step hang` | . |
+| test | change | 2 | | | `RUST_TEST_THREADS=1 make test -o prerequisites cargo=cargo test_features= PROGRAM_MINUTES=0.1` | . |
+| last | change | 1 | alone | | `scripts/step last` | . |
+END
+    touch "$RAN.hang.hangs"
+    report=$(failing ci)
+
+    contains "the end of make test" $'\ntotal: 1 passed, 2 failed, 1 skipped\n' "$report"
+    contains "the test that hangs" "test: did not finish: hangs" "$report"
+    contains "the test that fails" "test: failed: fails" "$report"
+    contains "the step that hangs" "TIMED OUT" "$(result hang "$report")"
+    contains "the last step" passed "$(result last "$report")"
+    fails_with "the process of the step that hangs" "" grep -s sleep "/proc/$(<"$RAN.sleeper")/cmdline"
+    pass "hangs and a failure appear in one report"
+
+    report=$(awk -f scripts/test-summary.awk <<'END'
+running 3 tests
+test slow has been running for over 60 seconds
+test hangs has been running for over 60 seconds
+test quick ... ok
+test slow ... ok
+END
+    )
+    equals "a hang among several threads" $'did not finish: hangs\ntotal: 0 passed, 1 failed, 0 skipped' "$report"
+    pass "a slow test does not count as a hang"
+}
+
+real_table
+create_repository
+tiers
+resuming
+repairs
+planted_faults
+echo "runner: $passed passed, 0 failed"
