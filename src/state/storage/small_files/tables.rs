@@ -44,12 +44,13 @@ pub(super) fn merge_once(
         return Ok(false);
     }
 
-    engine.verify_inputs(run)?;
     let bytes = run.iter().map(bytes_of).sum::<u64>() + generation.former_blob_bytes(column);
-    match budget.reserve(DiskUse::Rewrite, bytes) {
-        Some(_room) => generation.join_tables(column, run),
-        None => Ok(false),
-    }
+    let Some(_room) = budget.reserve(DiskUse::Rewrite, bytes) else {
+        return Ok(false);
+    };
+
+    engine.verify_inputs(run)?;
+    generation.join_tables(column, run)
 }
 
 /// The most neighbours that one merge can take.
