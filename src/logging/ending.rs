@@ -9,8 +9,8 @@ use super::outbox::Outbox;
 /// Enough for a full queue on a busy host.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
-/// The further wait for the errors alone. An output that nobody reads delays the exit by both times.
-const MAX_WAIT_FOR_ERRORS: Duration = Duration::from_secs(1);
+/// The wait for a shortened queue. An output that nobody reads delays the exit by both times.
+const MAX_FURTHER_WAIT: Duration = Duration::from_secs(1);
 
 /// The outputs of the global logger.
 static OUTBOXES: OnceLock<Arc<[Outbox]>> = OnceLock::new();
@@ -43,20 +43,20 @@ pub(crate) fn flush() {
 }
 
 extern "C" fn flush_at_end() {
-    flush_or_keep_errors(outboxes(), MAX_WAIT, MAX_WAIT_FOR_ERRORS);
+    flush_or_shorten(outboxes(), MAX_WAIT, MAX_FURTHER_WAIT);
 }
 
-/// An output that is too slow for all lines gets the errors, because they say why the process ends.
-pub(super) fn flush_or_keep_errors(outboxes: &[Outbox], wait: Duration, wait_for_errors: Duration) {
+/// An output that is too slow for all lines still gets those that say why the process ends.
+pub(super) fn flush_or_shorten(outboxes: &[Outbox], wait: Duration, further_wait: Duration) {
     let deadline = Instant::now() + wait;
     for outbox in outboxes {
         if !outbox.flush(deadline) {
-            outbox.keep_only_errors();
+            outbox.shorten();
         }
     }
 
     for outbox in outboxes {
-        outbox.flush(deadline + wait_for_errors);
+        outbox.flush(deadline + further_wait);
     }
 }
 

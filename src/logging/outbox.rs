@@ -18,6 +18,9 @@ const ERROR_SHARE: usize = 8;
 /// Limit on the total size of the queued lines.
 const MAX_BYTES: usize = 16 << 20;
 
+/// Enough for the lines of a shutdown, without which the end of the log would look like a kill.
+const LAST_LINES: usize = 16;
+
 /// The line that reports lost lines is shorter than this.
 const MAX_REPORT_BYTES: usize = 1 << 10;
 
@@ -108,11 +111,13 @@ impl Outbox {
         lines.written >= taken
     }
 
-    /// Drops the other queued lines, and counts them as lost.
-    pub(super) fn keep_only_errors(&self) {
+    /// Drops the queued lines except for the errors and the last few, and counts them as lost.
+    pub(super) fn shorten(&self) {
         let mut lines = self.shared.state.lock();
         let queued = lines.waiting.len();
+        let last_lines = lines.waiting.split_off(queued.saturating_sub(LAST_LINES));
         lines.waiting.retain(|line| line.is_error);
+        lines.waiting.extend(last_lines);
         lines.waiting_bytes = lines.waiting.iter().map(|line| line.text.len()).sum();
 
         let dropped = (queued - lines.waiting.len()) as u64;
@@ -186,7 +191,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::logging::ending::flush_or_keep_errors;
+    use crate::logging::ending::flush_or_shorten;
 
     const MAX_LINES: usize = 100;
 
@@ -244,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_gets_the_errors_at_the_end() {
+    fn a_slow_reader_gets_the_errors_and_the_last_lines() {
         let (outbox, go, lines) = outbox();
         for error in ["first", "last"] {
             outbox.offer_error(error.to_owned());
@@ -252,13 +257,19 @@ mod tests {
                 outbox.offer("warning".to_owned());
             }
         }
+        outbox.offer("stopped".to_owned());
 
         let outboxes = [outbox];
-        flush_or_keep_errors(&outboxes, Duration::ZERO, Duration::ZERO);
+        flush_or_shorten(&outboxes, Duration::ZERO, Duration::ZERO);
         drop(go);
         assert!(outboxes[0].flush(Instant::now() + Duration::from_secs(120)));
-        assert_eq!(lines.try_iter().collect::<Vec<_>>(), ["first", "last"]);
-        assert_eq!(outboxes[0].take_lost(), MAX_LINES as u64 / 2);
+
+        let mut written: Vec<_> = lines.try_iter().collect();
+        assert_eq!(written.len(), 2 + LAST_LINES);
+        written.dedup();
+        assert_eq!(written, ["first", "last", "warning", "stopped"]);
+        let lost = MAX_LINES / 2 + 1 - LAST_LINES;
+        assert_eq!(outboxes[0].take_lost(), lost as u64);
     }
 
     #[test]
