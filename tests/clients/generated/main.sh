@@ -6,8 +6,10 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cd "$here/../../.."
 source "$here/../check.sh"
 source "$here/build.sh"
+source scripts/servers.sh
 scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
+use_servers "$scratch" 0
+trap 'kill_servers; rm -rf "$scratch"' EXIT
 
 python3 "$here/service_config.py"
 pass 'the service config repeats no write'
@@ -23,8 +25,20 @@ add_go_probe "$scratch"
 go -C "$scratch" vet . ./probe
 
 generate_python "$scratch"
-commands=$(code_block docs/use/clients.md 'Use three members' 2)
-commands=${commands//127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379/$STELE_ENDPOINTS}
-commands=${commands//STELE_SECONDS=60/STELE_SECONDS=1}
-eval "${commands//\/tmp\/client/$scratch}" | diff "$scratch/output" -
+
+# run_twin ADDRESSES
+run_twin() {
+    local commands
+    commands=$(code_block docs/use/clients.md 'Use three members' 2)
+    commands=${commands//127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379/$1}
+    commands=${commands//STELE_SECONDS=60/STELE_SECONDS=1}
+    eval "${commands//\/tmp\/client/$scratch}" | diff "$scratch/output" -
+}
+
+run_twin "$STELE_ENDPOINTS"
 pass 'the twin in Python'
+
+# This server refuses a list of addresses as the authority.
+ETCD_STELE_HTTP2_SERVER=tonic start_server 0 "$STELE_SERVER"
+run_twin "127.0.0.1:$(client_port 0),localhost:$(client_port 0)"
+pass "the twin in Python, with host names and on tonic's server"
