@@ -253,7 +253,7 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 fn acknowledging_before_the_sync_is_found() {
     // This fault also makes raft panic when a follower loses acknowledged entries. Skip those runs,
     // and look for a loss that clients can see.
-    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 193);
+    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 227);
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn a_read_without_read_index_is_found() {
 
 #[test]
 fn a_read_by_the_clock_is_found() {
-    find(Fault::LeaseReads, "had been shown", 347);
+    find(Fault::LeaseReads, "had been shown", 383);
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn a_deposed_leaders_revocation_is_found() {
 
 #[test]
 fn an_unconfirmed_renewal_is_found() {
-    find(Fault::RenewUnconfirmed, "lease", 1016);
+    find(Fault::RenewUnconfirmed, "lease", 1070);
 }
 
 #[test]
@@ -298,12 +298,12 @@ fn the_vote_of_a_wiped_member_is_found() {
 
 #[test]
 fn a_withdrawn_write_that_is_applied_is_found() {
-    find(Fault::WithdrawAtDeadline, "refused", 0);
+    find(Fault::WithdrawAtDeadline, "refused", 10);
 }
 
 #[test]
 fn a_leader_that_cannot_commit_is_found() {
-    find(Fault::HideLateDisk, "takes no write", 315);
+    find(Fault::HideLateDisk, "takes no write", 349);
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn a_flush_before_the_log_is_found() {
     find(
         Fault::FlushBeforeLog,
         "lacks entries that the store has applied",
-        43,
+        171,
     );
 }
 
