@@ -4,8 +4,10 @@
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 source "$repository/tests/clients/check.sh"
+source "$repository/scripts/servers.sh"
 scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
+use_servers "$scratch" 0
+trap 'kill_servers; rm -rf "$scratch"' EXIT
 
 "$repository/scripts/install-build.sh"
 git clone --quiet "$repository" "$scratch/stele"
@@ -14,18 +16,14 @@ unset CARGO_TARGET_DIR STELE_BINARY PROTOC
 # The usual limit of a login.
 ulimit -S -n 1024
 
-cargo build --locked
-port=$(scripts/free-ports.sh 2)
-client=http://127.0.0.1:$port
-cargo run -- --listen-client-urls "$client" --advertise-client-urls "$client" \
-    --listen-peer-urls "http://127.0.0.1:$((port + 1))" --stele-exit-with-parent &
-server=$!
+cargo_run() { exec cargo run -- "$@"; }
 
-# The command waits until the server listens.
-put=$(target/debug/stele put key value --endpoints "$client" --dial-timeout 2m --command-timeout 2m)
+# The build takes longer than a start may.
+cargo build --locked
+start_server 0 cargo_run
+put=$(target/debug/stele put key value --endpoints "$(client_url 0)")
 equals "a put" OK "$put"
-kill $server
-wait $server || [[ $? == 143 ]]
+stop_server 0
 pass "cargo run serves"
 
 scripts/with-totals.sh cargo test --no-fail-fast
