@@ -9,7 +9,8 @@ use super::outbox::Outbox;
 /// Enough for a full queue on a busy host.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
-/// The wait for a shortened queue. An output that nobody reads delays the exit by both times.
+/// The extra time to write the errors and the last lines, after the other lines are dropped. If
+/// nobody reads the output, the exit waits for `MAX_WAIT` plus this time.
 const MAX_FURTHER_WAIT: Duration = Duration::from_secs(1);
 
 /// The outputs of the global logger.
