@@ -39,4 +39,4 @@ export "BINDGEN_EXTRA_CLANG_ARGS_$suffix=--sysroot='$("$tools-gcc" -print-sysroo
 [[ $cpu == "$(uname -m)" ]] || export "CARGO_TARGET_${suffix^^}_LINKER=$tools-gcc"
 
 scripts/cargo.sh rustc --release --locked --bin stele --target "$triple" --target-dir "$folder/build" -- "${link[@]}"
-install -D "$folder/build/$triple/release/stele" "$folder/stele"
+install -D --compare "$folder/build/$triple/release/stele" "$folder/stele"

@@ -3,28 +3,23 @@
 import fcntl
 import os
 import random
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from history import FAILED, PASSED, TIMED_OUT, Attempt, History
+import processes
+from history import FAILED, PASSED, TIMED_OUT, UNFINISHED, Attempt, History
 from steps import Step, git
-
-# The time that a stopped step has to remove its mounts, containers and servers.
-CLEANUP_SECONDS = 60
-# The statuses of timeout(1), after SIGTERM and after SIGKILL.
-TIMEOUT_STATUSES = (124, -9)
 
 
 @dataclass(frozen=True)
 class Server:
     binary: Path
-    # The name of the step that builds it, or None for a ready binary.
-    step: str | None
+    # The step that builds it, or None for a ready binary.
+    step: Step | None
 
 
 class Runner:
@@ -32,25 +27,24 @@ class Runner:
         self.results = results
         self.server = server
         self.prints_logs = prints_logs
-        self.passed: set[str] = set()
-        self.processes: list[subprocess.Popen[bytes]] = []
+        # The fingerprint of each step that has passed in this run.
+        self.passed: dict[str, str] = {}
+        self.running: set[processes.Process] = set()
+        self.is_stopping = False
 
     def run_all(self, steps: list[Step]) -> None:
         try:
             self.run_in_order(steps)
         finally:
-            # After a signal, steps are still running. timeout(1) passes this on to all their processes.
-            for process in self.processes:
-                process.terminate()
+            # After a signal, a step may still run in the background.
+            self.is_stopping = True
+            for process in self.running.copy():
+                processes.end(process)
 
     def run_in_order(self, steps: list[Step]) -> None:
         """At most one step runs in the background."""
         background = None
         for step in steps:
-            if step.needs_server and not self.has_server():
-                print(f"\n== {step.name}: not run, because {self.server.step} has not passed", flush=True)
-                continue
-
             if background and (step.is_beside or step.is_alone):
                 background.join()
 
@@ -63,53 +57,55 @@ class Runner:
         if background:
             background.join()
 
-    def has_server(self) -> bool:
-        return self.server.step is None or self.server.step in self.passed
-
     def run(self, step: Step) -> None:
-        with self.machine_lock(step):
+        (self.results / step.name).mkdir(exist_ok=True)
+        # Other runners may use the same results.
+        with (
+            locked(self.results / step.name / "lock", is_exclusive=True, waiter=step),
+            locked(self.results / "lock", is_exclusive=step.is_alone, waiter=step),
+        ):
             history = History(self.results, step)
+            if step.needs_server and not self.has_current_server():
+                print(f"\n== {step.name}: not run, because no server was built from today's sources", flush=True)
+                return
             attempt = self.attempt(step, history)
-            history.add(attempt)
 
         if attempt.outcome == PASSED:
-            self.passed.add(step.name)
+            self.passed[step.name] = attempt.fingerprint
 
         output = Path(attempt.log).read_text(errors="replace") if self.prints_logs else ""
         print(f"{output}== {step.name}: {attempt.outcome} after {attempt.seconds} s", flush=True)
 
-    @contextmanager
-    def machine_lock(self, step: Step) -> Iterator[None]:
-        """Keeps a step that runs alone apart from the steps of other runners."""
-        with (self.results / "lock").open("a") as file:
-            fcntl.flock(file, fcntl.LOCK_EX if step.is_alone else fcntl.LOCK_SH)
-            yield
+    def has_passed(self, step: Step) -> bool:
+        """Whether the step has passed in this run, and on the sources as they are now."""
+        return self.passed.get(step.name) == step.fingerprint()
+
+    def has_current_server(self) -> bool:
+        return self.server.step is None or self.has_passed(self.server.step)
 
     def attempt(self, step: Step, history: History) -> Attempt:
         commit = git("describe", "--always", "--dirty", "--exclude=*")
         seed = choose_seed(step, history)
-        environment = self.environment(step, history, seed)
-
-        history.folder.mkdir(exist_ok=True)
         log = history.folder / f"{len(history.attempts) + 1}.log"
         with_seed = f", with STELE_SEED={seed}" if seed else ""
         print(f"\n== {step.name}: {step.command}{with_seed}; the log is {log}", flush=True)
 
-        limit = ["timeout", f"--kill-after={CLEANUP_SECONDS}", f"{step.limit_minutes}m"]
-        begun = time.monotonic()
-        with log.open("wb") as file:
-            process = subprocess.Popen(
-                [*limit, "bash", "-c", step.command],
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=file,
-                stderr=subprocess.STDOUT,
-            )
-        self.processes.append(process)
-        status = process.wait()
+        attempt = Attempt(history.fingerprint, commit, seed, UNFINISHED, 0, str(log))
+        history.record(attempt)
 
-        seconds = round(time.monotonic() - begun)
-        return Attempt(history.fingerprint, commit, seed, outcome_of(status), seconds, str(log))
+        begun = time.monotonic()
+        process = processes.start(step, self.environment(step, history, seed), log)
+        self.running.add(process)
+        try:
+            status = process.wait()
+        finally:
+            processes.end(process)
+            self.running.remove(process)
+
+        if not self.is_stopping:
+            attempt = replace(attempt, outcome=outcome_of(status), seconds=round(time.monotonic() - begun))
+            history.record(attempt)
+        return attempt
 
     def environment(self, step: Step, history: History, seed: str) -> dict[str, str]:
         environment = dict(os.environ)
@@ -122,11 +118,24 @@ class Runner:
 
         if seed:
             environment["STELE_SEED"] = seed
+            environment["PROPTEST_RNG_SEED"] = seed
         else:
             # An unrelated change must not fail on a new random case. The crash and fault tests still draw seeds.
             environment["STELE_DIFF_FIRST"] = "1"
             environment["PROPTEST_RNG_SEED"] = "1"
         return environment
+
+
+@contextmanager
+def locked(path: Path, is_exclusive: bool, waiter: Step) -> Iterator[None]:
+    kind = fcntl.LOCK_EX if is_exclusive else fcntl.LOCK_SH
+    with path.open("a") as file:
+        try:
+            fcntl.flock(file, kind | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print(f"\n== {waiter.name}: waiting for another runner, which holds {path}", flush=True)
+            fcntl.flock(file, kind)
+        yield
 
 
 def choose_seed(step: Step, history: History) -> str:
@@ -139,6 +148,6 @@ def choose_seed(step: Step, history: History) -> str:
 def outcome_of(status: int) -> str:
     if status == 0:
         return PASSED
-    if status in TIMEOUT_STATUSES:
+    if status in processes.TIMEOUT_STATUSES:
         return TIMED_OUT
     return FAILED

@@ -1,7 +1,7 @@
 """Keeps the attempts of a step, and derives the step's result from them.
 
-Each step has a folder with one log and one line of attempts.jsonl for each attempt. An attempt counts
-only for the sources on which it began.
+Each step has a folder with one log for each attempt. attempts.jsonl gets one line when an attempt begins,
+and one when it ends. An attempt counts only for the sources on which it began.
 """
 
 import json
@@ -13,6 +13,7 @@ from steps import Step
 PASSED = "passed"
 FAILED = "FAILED"
 TIMED_OUT = "TIMED OUT"
+UNFINISHED = "unfinished"
 FLAKY = "flaky"
 OUTDATED = "outdated"
 NOT_RUN = "not run"
@@ -28,6 +29,9 @@ class Attempt:
     seconds: int
     log: str
 
+    def has_failed(self) -> bool:
+        return self.outcome in (FAILED, TIMED_OUT)
+
 
 class History:
     """The attempts of one step, as seen from today's sources."""
@@ -38,18 +42,19 @@ class History:
         self.file = self.folder / "attempts.jsonl"
 
         lines = self.file.read_text().splitlines() if self.file.exists() else []
-        self.attempts = [Attempt(**json.loads(line)) for line in lines]
+        records = [Attempt(**json.loads(line)) for line in lines]
+        last_records = {record.log: record for record in records}
+        self.attempts = list(last_records.values())
 
-    def add(self, attempt: Attempt) -> None:
+    def record(self, attempt: Attempt) -> None:
         with self.file.open("a") as file:
             file.write(json.dumps(asdict(attempt)) + "\n")
-        self.attempts.append(attempt)
 
     def current(self) -> list[Attempt]:
         return [attempt for attempt in self.attempts if attempt.fingerprint == self.fingerprint]
 
     def failures(self) -> list[Attempt]:
-        return [attempt for attempt in self.current() if attempt.outcome != PASSED]
+        return [attempt for attempt in self.current() if attempt.has_failed()]
 
     def result(self) -> str:
         current = self.current()
@@ -65,7 +70,7 @@ class History:
         return self.result() in (PASSED, FLAKY)
 
     def failed_seed(self) -> str:
-        """The seed of the last attempt, if that has failed. A pass with another seed would hide the failure."""
+        """The seed of the last attempt, unless that has passed. A pass with another seed would hide the failure."""
         if self.attempts and self.attempts[-1].outcome != PASSED:
             return self.attempts[-1].seed
         return ""

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from execution import Runner, Server
 from history import History
-from report import print_report
+from report import print_all_failures, print_report
 from steps import TIERS, Step, read_steps
 
 
@@ -26,6 +26,9 @@ def main() -> int:
         print(json.dumps([step.name for step in chosen]))
         return 0
 
+    if options.resume:
+        print_all_failures(options.results, chosen)
+
     if options.status:
         print_report(options.results, chosen)
         return 0
@@ -35,24 +38,27 @@ def main() -> int:
         due = [step for step in chosen if not History(options.results, step).has_passed()]
 
     # make rebuilds the server only if its sources have changed.
-    server = Server(options.binary, options.server_step)
+    by_name = {step.name: step for step in table}
+    build = by_name[options.server_step] if options.server_step else None
     needs_server = any(step.needs_server for step in due)
-    due = [step for step in table if step in due or (needs_server and step.name == server.step)]
+    due = [step for step in table if step in due or (needs_server and step == build)]
 
     options.results.mkdir(parents=True, exist_ok=True)
-    runner = Runner(options.results, server, prints_logs=not options.resume)
+    runner = Runner(options.results, Server(options.binary, build), prints_logs=not options.resume)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda received, _: sys.exit(128 + received))
+        # nohup ignores SIGHUP.
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda received, _: sys.exit(128 + received))
     runner.run_all(due)
 
     reported = [step for step in table if step in chosen or step in due]
     print_report(options.results, reported)
-    passed = [step for step in reported if History(options.results, step).has_passed()]
-    print(f"steps: {len(passed)} passed, {len(reported) - len(passed)} failed")
 
     # An earlier pass does not excuse a step that could not run now.
-    has_run_all = len(runner.passed) == len(due)
-    return 0 if has_run_all and passed == reported else 1
+    failed = [step for step in due if not runner.has_passed(step)]
+    failed += [step for step in chosen if step not in due and not History(options.results, step).has_passed()]
+    print(f"steps: {len(reported) - len(failed)} passed, {len(failed)} failed")
+    return 1 if failed else 0
 
 
 def parse_options() -> argparse.Namespace:

@@ -26,6 +26,14 @@ def print_report(results: Path, steps: list[Step]) -> None:
             print_row(name, history.result(), "", "")
 
 
+def print_all_failures(results: Path, steps: list[Step]) -> None:
+    """Includes those of earlier sources, because any commit resets the results of the tier "change"."""
+    for step in steps:
+        for attempt in History(results, step).attempts:
+            if attempt.has_failed():
+                print(f"failure: {step.name} on {attempt.commit}; see {attempt.log}")
+
+
 def print_row(step: str, result: str, commit: str, seconds: str) -> None:
     print(f"{step:20} {result:10} {commit:15} {seconds:>7}".rstrip())
 
@@ -39,7 +47,7 @@ def print_failure(name: str, attempt: Attempt) -> None:
         print(f"    {line}")
 
     summary = subprocess.run(
-        ["awk", "-f", "scripts/test-summary.awk", attempt.log], check=True, stdout=subprocess.PIPE, text=True
+        ["awk", "-f", "scripts/test-summary.awk", attempt.log], check=True, stdout=subprocess.PIPE, errors="replace"
     )
     for line in summary.stdout.splitlines():
         if not line.startswith("total:"):

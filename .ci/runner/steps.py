@@ -10,7 +10,17 @@ TABLE = Path(".ci/steps.md")
 TIERS = ("change", "night", "release")
 
 # Both are lists of git's pathspecs.
-COVERED_BY_ALL = (".cargo", "Cargo.toml", "Cargo.lock", "build.rs", "proto", "scripts/build-rocksdb.sh", "scripts/cargo.sh")
+COVERED_BY_ALL = (
+    ".cargo",
+    "Cargo.toml",
+    "Cargo.lock",
+    "build.rs",
+    "proto",
+    "scripts/build-portable.sh",
+    "scripts/build-rocksdb.sh",
+    "scripts/cargo.sh",
+    "scripts/install-toolchain.sh",
+)
 NOT_PRODUCT = (":(exclude,glob)src/**/tests.rs", ":(exclude,glob)src/**/tests/**", ":(exclude,glob)docker/**/*.md")
 
 
@@ -42,7 +52,7 @@ class Step:
 
 def read_steps() -> list[Step]:
     _, _, table = TABLE.read_text().partition("\n## Steps\n")
-    rows = [line for line in table.splitlines() if line.startswith("|")]
+    rows = [line for line in table.splitlines() if line.strip()]
     # The first two rows are the heading and its rule.
     steps = [parse_row(row) for row in rows[2:]]
 
@@ -62,6 +72,10 @@ def parse_row(row: str) -> Step:
     require_among(name, runs, ("", "beside", "alone"))
     require_among(name, server, ("", "yes"))
 
+    command = command.strip("`")
+    if not command or not covers or float(minutes) <= 0:
+        raise SystemExit(f"{TABLE}: the step {name} needs a time limit, a command and the paths that it covers")
+
     # After a rename, a step would otherwise never be repeated.
     for path in covers.split():
         if not tracked_files(path):
@@ -74,7 +88,7 @@ def parse_row(row: str) -> Step:
         is_beside=runs == "beside",
         is_alone=runs == "alone",
         needs_server=server == "yes",
-        command=command.strip("`"),
+        command=command,
         covers=tuple(covers.split()),
     )
 

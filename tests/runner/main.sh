@@ -65,6 +65,9 @@ create_repository() {
 echo "$1 ${STELE_BINARY##*/target/} seed=$STELE_SEED short=$STELE_SPACE_SHORT" >>"$RAN"
 [ ! -e "$RAN.$1.hangs" ] || { sleep 600 & echo $! >"$RAN.sleeper"; wait; }
 [ ! -e "$RAN.$1.edits" ] || echo edited >>docker/entry
+[ ! -e "$RAN.$1.repairs" ] || echo repaired >>src/store/mod.rs
+[ ! -e "$RAN.$1.leaves" ] || { sleep 600 & echo $! >"$RAN.sleeper"; }
+[ ! -e "$RAN.$1.works" ] || { mkdir "$RAN.$1.busy" && sleep 1 && rmdir "$RAN.$1.busy"; } || exit 1
 [ ! -e "$RAN.$1.fails" ]
 END
     chmod +x scripts/step
@@ -74,7 +77,7 @@ END
 | step | tier | minutes | runs | server | command | covers |
 |---|---|---|---|---|---|---|
 | lint | change | 1 | | | `scripts/step lint` | . |
-| quick-server | change | 1 | | | `scripts/step quick-server` | . |
+| quick-server | change | 1 | | | `scripts/step quick-server` | src |
 | portable | release | 1 | | | `scripts/step portable` | src |
 | crash | change | 1 | | yes | `scripts/step crash` | . |
 | space | night | 1 | | yes | `scripts/step space` | src/store |
@@ -135,11 +138,14 @@ resuming() {
 repairs() {
     local report file before
     before=$(git rev-parse --short HEAD)
-    for file in src/store/tests.rs src/store/tests/slow/mod.rs docker/README.md docker/compose/README.md src/other.rs; do
+    for file in src/store/tests.rs src/store/tests/slow/mod.rs docker/README.md docker/compose/README.md; do
         change $file
         release >/dev/null
-        equals "the steps after a change of $file" "lint quick-server portable crash" "$(steps_run)"
+        equals "the steps after a change of $file" "lint portable crash" "$(steps_run)"
     done
+    change src/other.rs
+    release >/dev/null
+    equals "the steps after a change of other code" "lint quick-server portable crash" "$(steps_run)"
     pass "a change that no long step covers repeats only the tier change"
 
     change src/store/testing.rs
@@ -163,6 +169,12 @@ repairs() {
     git checkout --quiet docker
     pass "a change during a step discards its result"
 
+    touch "$RAN.crash.repairs"
+    fails_with "a repair after the build" "space: not run" release crash space
+    rm "$RAN.crash.repairs"
+    git checkout --quiet src
+    pass "no step passes on sources that its server lacks"
+
     report=$(STELE_BINARY=/bin/true release)
     contains "a trial" "does not count" "$report"
     contains "the server of a trial" "space $(realpath /bin/true) " "$(<"$RAN")"
@@ -172,6 +184,49 @@ repairs() {
     fails_with "a renamed folder" "git has no such path" ci
     git mv images docker
     pass "a step cannot cover a path that is gone"
+}
+
+several_runners() {
+    local other
+    touch "$RAN.portable.works"
+    release space >/dev/null &
+    other=$!
+    release chart >/dev/null
+    wait $other
+    rm "$RAN.portable.works"
+    pass "two runners take turns at the server's build"
+}
+
+has_no_sleeper() { fails_with "$1" "" grep -s sleep "/proc/$(<"$RAN.sleeper")/cmdline"; }
+
+interruptions() {
+    local runner status=0
+    touch "$RAN.chart.hangs"
+    nohup scripts/release-check.sh "$CARGO_TARGET_DIR" chart &>/dev/null &
+    runner=$!
+    until [[ -s $RAN.sleeper ]]; do
+        kill -0 $runner
+        sleep 0.05
+    done
+
+    kill -HUP $runner
+    sleep 0.5
+    kill -TERM $runner
+    wait $runner || status=$?
+    rm "$RAN.chart.hangs"
+    equals "the status after an ignored SIGHUP and a SIGTERM" 143 $status
+    has_no_sleeper "the process of the stopped step"
+    contains "the stopped step" unfinished "$(result chart "$(release --status)")"
+    pass "a signal ends the step and its earlier pass, but nohup protects both"
+
+    touch "$RAN.chart.leaves"
+    contains "the step after an interruption" passed "$(result chart "$(release chart)")"
+    rm "$RAN.chart.leaves"
+    has_no_sleeper "the process that a step has left"
+    pass "no process outlives its step"
+
+    contains "a failure on earlier sources" "failure: space on " "$(release --status)"
+    pass "the release check lists failures that later commits have outdated"
 }
 
 # Runs the real recipe of `make test` on a crate with one failing test and one that hangs.
@@ -193,7 +248,7 @@ END
     contains "the test that fails" "test: failed: fails" "$report"
     contains "the step that hangs" "TIMED OUT" "$(result hang "$report")"
     contains "the last step" passed "$(result last "$report")"
-    fails_with "the process of the step that hangs" "" grep -s sleep "/proc/$(<"$RAN.sleeper")/cmdline"
+    has_no_sleeper "the process of the step that hangs"
     pass "hangs and a failure appear in one report"
 
     report=$(awk -f scripts/test-summary.awk <<'END'
@@ -213,5 +268,7 @@ create_repository
 tiers
 resuming
 repairs
+several_runners
+interruptions
 planted_faults
 echo "runner: $passed passed, 0 failed"
