@@ -478,7 +478,7 @@ lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts an
 	tests/clients/console/lint.sh $(target)/tools
 	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes tests/clients/go/failover \
 	    tests/clients/kubernetes/storage tests/clients/generated examples/generated-client | diff /dev/null -
-	$(kubeload_go) vet .
+	$(kubeload_go) vet . stele.dev/launcher
 	$(kubeload_go) test .
 	$(failover_go) vet .
 	$(failover_go) test .

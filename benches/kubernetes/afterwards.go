@@ -27,7 +27,7 @@ type afterwards struct {
 
 func measureAfterwards(ctx context.Context, c *cluster, acknowledged int64, isCold bool) (*afterwards, error) {
 	a := &afterwards{}
-	if err := c.stop(0, syscall.SIGKILL); err != nil {
+	if err := c.Stop(0, syscall.SIGKILL); err != nil {
 		return nil, err
 	}
 	if isCold {
@@ -90,7 +90,7 @@ func (a *afterwards) join(ctx context.Context, c *cluster, client *clientv3.Clie
 		return err
 	}
 	a.JoinSeconds = time.Since(begun).Seconds()
-	if err := errors.Join(c.stop(joiner, syscall.SIGKILL), os.RemoveAll(c.dataDir(joiner))); err != nil {
+	if err := errors.Join(c.Stop(joiner, syscall.SIGKILL), os.RemoveAll(c.dataDir(joiner))); err != nil {
 		return err
 	}
 	_, err = client.MemberRemove(ctx, added.Member.ID)
@@ -114,7 +114,7 @@ func (c *cluster) addLearner(ctx context.Context, client *clientv3.Client) (*cli
 
 func (a *afterwards) compact(ctx context.Context, c *cluster) error {
 	// A start removes the snapshot that stele has kept from the join, which would count as store.
-	if err := c.stop(0, syscall.SIGKILL); err != nil {
+	if err := c.Stop(0, syscall.SIGKILL); err != nil {
 		return err
 	}
 	if err := c.start(ctx); err != nil {

@@ -67,7 +67,7 @@ func (c *cluster) startAPIServer(ctx context.Context, number int, endpoints []st
 		"--service-account-key-file="+files.certFile,
 		"--service-account-signing-key-file="+files.keyFile,
 	)
-	if err := c.launch(name, command, nil); err != nil {
+	if err := c.Launch(name, command); err != nil {
 		return nil, err
 	}
 

@@ -1,29 +1,24 @@
-// Starts and stops the servers of one run. They listen on loopback or on the simulated link, and end
-// with this program.
+// The servers of one run, which listen on loopback or on the simulated link, and their clients.
 
 package main
 
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
-	"os"
+	"net/url"
 	"os/exec"
 	"path/filepath"
-	"slices"
-	"strings"
-	"sync/atomic"
-	"syscall"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"stele.dev/launcher"
 )
 
 // etcd reads its whole database before it serves, and a join copies all of it.
@@ -42,23 +37,15 @@ type cluster struct {
 	clientFlags []string
 	// Has one data directory for each member.
 	dir string
-	// A member's log file is this path with the member's name added.
-	logStem string
-	// Ends the run, if a member exits by itself.
+	// Ends the run.
 	abort context.CancelCauseFunc
 	// The members, and then any API servers or busy loops.
-	running []*process
+	launcher.Group
 	// Both are nil without simulated delays. Each member has its own disk.
 	link  *link
 	disks []disk
 	// The directory of each member's cgroup, or nil.
 	cgroups []string
-}
-
-type process struct {
-	*os.Process
-	isStopping atomic.Bool
-	exited     chan struct{}
 }
 
 func serverFlags(o options, p profile, t target) []string {
@@ -76,11 +63,6 @@ func serverFlags(o options, p profile, t target) []string {
 		flags = append(flags, "--serve-nothing", fmt.Sprint("--keys=", p.pods), fmt.Sprint("--value-bytes=", p.podBytes))
 	}
 	return flags
-}
-
-// environment leaves out the variables of etcd and etcdctl, which would change the servers.
-func environment() []string {
-	return slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "ETCD") })
 }
 
 func memberName(member int) string { return fmt.Sprint("member-", member) }
@@ -104,12 +86,14 @@ func (c *cluster) peerListenAddress(member int) string {
 	return fmt.Sprint("127.0.0.1:", c.peerPort(member))
 }
 
-func (c *cluster) url(address string) string {
+func (c *cluster) scheme() string {
 	if c.tls != nil {
-		return "https://" + address
+		return "https"
 	}
-	return "http://" + address
+	return "http"
 }
+
+func (c *cluster) url(address string) string { return c.scheme() + "://" + address }
 
 // start returns when every member has answered a linearizable get.
 func (c *cluster) start(ctx context.Context) error {
@@ -127,85 +111,31 @@ func (c *cluster) start(ctx context.Context) error {
 }
 
 func (c *cluster) spawn(member, size int, state string) error {
-	// Otherwise the load could reach a server that this program did not start.
-	for _, address := range []string{c.clientAddress(member), c.peerListenAddress(member)} {
-		listener, err := net.Listen("tcp", address)
-		if err != nil {
-			return fmt.Errorf("%w; choose other ports with --port", err)
-		}
-		listener.Close()
-	}
-	var everyone []string
+	var all []launcher.Member
 	for other := range size {
-		everyone = append(everyone, memberName(other)+"="+c.url(c.peerAddress(other)))
+		all = append(all, launcher.Member{
+			Name:          memberName(other),
+			DataDir:       c.dataDir(other),
+			ClientURL:     url.URL{Scheme: c.scheme(), Host: c.clientAddress(other)},
+			PeerURL:       url.URL{Scheme: c.scheme(), Host: c.peerAddress(other)},
+			ListenPeerURL: url.URL{Scheme: c.scheme(), Host: c.peerListenAddress(other)},
+		})
 	}
-	command := exec.Command(c.target.binary, append([]string{
-		"--name=" + memberName(member),
-		"--data-dir=" + c.dataDir(member),
-		"--listen-client-urls=" + c.url(c.clientAddress(member)),
-		"--advertise-client-urls=" + c.url(c.clientAddress(member)),
-		"--listen-peer-urls=" + c.url(c.peerListenAddress(member)),
-		"--initial-advertise-peer-urls=" + c.url(c.peerAddress(member)),
-		"--initial-cluster=" + strings.Join(everyone, ","),
-		"--initial-cluster-state=" + state,
-	}, c.flags...)...)
+	flags := append([]string{"--initial-cluster-state=" + state}, c.flags...)
+	command, err := all[member].Command(c.target.binary, all, flags...)
+	if err != nil {
+		return err
+	}
+
 	if c.cgroups != nil {
 		command = inCgroup(c.cgroups[member], command)
 	}
-	if c.disks != nil {
-		return c.launch(memberName(member), command, &c.disks[member])
+	if c.disks == nil {
+		return c.Launch(memberName(member), command)
 	}
-	return c.launch(memberName(member), command, nil)
-}
-
-// launch starts a server that ends with the cluster. If the disk is nil, syncs are not delayed.
-func (c *cluster) launch(name string, command *exec.Cmd, d *disk) error {
-	log, err := os.OpenFile(c.logStem+"-"+name+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-	command.Env, command.Stdout, command.Stderr = environment(), log, log
-	// In its own process group, the server does not get the terminal's Ctrl-C.
-	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	exited := make(chan struct{})
-	if d != nil {
-		err = d.start(command, exited, c.abort)
-	} else {
-		err = command.Start()
-	}
-	if err != nil {
-		return err
-	}
-	p := &process{Process: command.Process, exited: exited}
-	c.running = append(c.running, p)
-	go func() {
-		if err := command.Wait(); !p.isStopping.Load() {
-			c.abort(fmt.Errorf("%s has exited (%v); see %s", name, err, log.Name()))
-		}
-		close(p.exited)
-	}()
-	return nil
-}
-
-// stop ends the members from this one on.
-func (c *cluster) stop(first int, signal syscall.Signal) error {
-	var failure error
-	for _, p := range c.running[first:] {
-		p.isStopping.Store(true)
-		if err := p.Signal(signal); err != nil && !errors.Is(err, os.ErrProcessDone) {
-			failure = err
-		}
-	}
-	for _, p := range c.running[first:] {
-		select {
-		case <-p.exited:
-		case <-time.After(2 * time.Minute):
-			failure = errors.Join(fmt.Errorf("process %d ignores the signal %q", p.Pid, signal), p.Kill())
-		}
-	}
-	c.running = c.running[:first]
-	return failure
+	return c.LaunchWith(memberName(member), command, func(command *exec.Cmd, exited <-chan struct{}) error {
+		return c.disks[member].start(command, exited, c.abort)
+	})
 }
 
 // connect opens a connection to each of the members. The client's calls end with the context.

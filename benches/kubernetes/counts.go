@@ -45,7 +45,7 @@ type counts struct {
 func startCounts(ctx context.Context, c *cluster, hasTracepoints bool) *counts {
 	all := &counts{missing: map[string]string{}}
 	var pids, peerPorts []int
-	for member, p := range c.running {
+	for member, p := range c.Running {
 		pids, peerPorts = append(pids, p.Pid), append(peerPorts, c.peerPort(member))
 	}
 	for name, tracepoints := range map[string][]string{

@@ -7,7 +7,10 @@ require (
 	go.etcd.io/etcd/client/v3 v3.7.3
 	go.uber.org/zap v1.27.1
 	google.golang.org/protobuf v1.36.11
+	stele.dev/launcher v0.0.0
 )
+
+replace stele.dev/launcher => ./launcher
 
 require golang.org/x/net v0.61.0 // indirect
 

@@ -13,6 +13,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"stele.dev/launcher"
 )
 
 const (
@@ -32,7 +33,7 @@ func (c *cluster) limitNeighbour(ctx context.Context, rate string) error {
 		command := exec.CommandContext(ctx, c.target.binary, "quota", "set", neighbourPrefix,
 			"--write-rate", rate, "--endpoints", c.url(c.clientAddress(0)))
 		command.Args = append(command.Args, c.clientFlags...)
-		command.Env = environment()
+		command.Env = launcher.Environment()
 		if output, err := command.CombinedOutput(); err != nil {
 			return fmt.Errorf("%v: %w: %s", command, err, output)
 		}

@@ -91,7 +91,7 @@ func loadAndStop(ctx context.Context, c *cluster, d *dataset) error {
 	if err := c.awaitIdle(ctx); err != nil {
 		return err
 	}
-	return c.stop(0, syscall.SIGTERM)
+	return c.Stop(0, syscall.SIGTERM)
 }
 
 // pushOutOfLog makes etcd take a raft snapshot, which it does every 10,000 entries. Until then it

@@ -48,7 +48,8 @@ func run(ctx context.Context, o options, p profile, t target, out *result) error
 func withCluster(ctx context.Context, o options, p profile, t target, name string, use func(context.Context, *cluster) error) (err error) {
 	ctx, abort := context.WithCancelCause(ctx)
 	c := &cluster{target: t, size: o.members, port: o.port, flags: serverFlags(o, p, t), abort: abort}
-	c.logStem = filepath.Join(o.out, name)
+	c.LogStem = filepath.Join(o.out, name)
+	c.OnExit = abort
 	dir, err := os.MkdirTemp(o.data, "kubeload-")
 	if err != nil {
 		abort(nil)
@@ -59,7 +60,7 @@ func withCluster(ctx context.Context, o options, p profile, t target, name strin
 			err = context.Cause(ctx)
 		}
 		abort(nil)
-		err = errors.Join(err, c.stop(0, syscall.SIGKILL), os.RemoveAll(dir))
+		err = errors.Join(err, c.Stop(0, syscall.SIGKILL), os.RemoveAll(dir))
 	}()
 	// --keep copies this folder, so the certificates are outside of it.
 	c.dir = filepath.Join(dir, "members")

@@ -40,7 +40,7 @@ func (t *trial) busyHost(ctx context.Context) error {
 	limit := t.options.duration + 10*time.Minute
 	script := fmt.Sprintf("while ((SECONDS < %.0f)); do :; done", limit.Seconds())
 	for range busyLoopsPerCore * runtime.NumCPU() {
-		if err := t.cluster.launch("busy-loop", exec.Command("bash", "-c", script), nil); err != nil {
+		if err := t.cluster.Launch("busy-loop", exec.Command("bash", "-c", script)); err != nil {
 			return err
 		}
 	}
@@ -51,7 +51,7 @@ func (t *trial) halfCPU(ctx context.Context) (err error) {
 	c := t.cluster
 	defer func() {
 		// Only an empty cgroup can be removed.
-		err = errors.Join(err, c.stop(0, syscall.SIGKILL))
+		err = errors.Join(err, c.Stop(0, syscall.SIGKILL))
 		for _, group := range c.cgroups {
 			err = errors.Join(err, os.Remove(group))
 		}

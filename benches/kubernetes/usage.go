@@ -76,7 +76,7 @@ func (c *cluster) readCounters() (counters, error) {
 	now := counters{at: time.Now(), threads: map[int]thread{}}
 	now.clientSeconds = r.cpuSeconds(os.Getpid())
 	now.diskBytes = r.number("/proc/vmstat", "\npgpgout ", 0) * 1024
-	for _, p := range c.running {
+	for _, p := range c.Running {
 		io := fmt.Sprintf("/proc/%d/io", p.Pid)
 		now.serverSeconds += r.cpuSeconds(p.Pid)
 		now.dirtiedBytes += r.number(io, "\nwrite_bytes:", 0)
@@ -138,7 +138,7 @@ func parseThread(status, schedstat string) (thread, error) {
 func (c *cluster) takePeakMemory() (float64, error) {
 	var r procReader
 	var total float64
-	for _, p := range c.running {
+	for _, p := range c.Running {
 		total += r.number(fmt.Sprintf("/proc/%d/status", p.Pid), "VmHWM:", 0) * 1024
 		r.err = cmp.Or(r.err, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", p.Pid), []byte("5"), 0))
 	}

@@ -1,4 +1,4 @@
-// Starts and stops three members. They listen on loopback, and end with this program.
+// The three members of one run, which listen on loopback.
 
 package main
 
@@ -7,17 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
-	"os/exec"
+	"net/url"
 	"path/filepath"
 	"slices"
-	"strings"
-	"sync"
-	"syscall"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"stele.dev/launcher"
 )
 
 const (
@@ -31,11 +28,7 @@ type cluster struct {
 	port   int
 	// Has one data directory for each member.
 	dir string
-	// A member's log file is this path with the member's name added.
-	logStem string
-	// Ends the run, if a member exits by itself.
-	abort   context.CancelCauseFunc
-	running sync.WaitGroup
+	launcher.Group
 }
 
 func memberName(member int) string { return fmt.Sprint("member-", member) }
@@ -43,15 +36,19 @@ func memberName(member int) string { return fmt.Sprint("member-", member) }
 func (c *cluster) clientAddress(member int) string { return fmt.Sprint("127.0.0.1:", c.port+2*member) }
 func (c *cluster) peerAddress(member int) string   { return fmt.Sprint("127.0.0.1:", c.port+2*member+1) }
 
-// start returns the members' client URLs, with the leader's first. The members are killed when the
-// context ends.
+// start returns the members' client URLs, with the leader's first.
 func (c *cluster) start(ctx context.Context) ([]string, error) {
+	all := c.members()
 	var urls []string
-	for member := range members {
-		if err := c.spawn(ctx, member); err != nil {
+	for _, member := range all {
+		command, err := member.Command(c.target.binary, all, c.target.flags...)
+		if err != nil {
 			return nil, err
 		}
-		urls = append(urls, "http://"+c.clientAddress(member))
+		if err := c.Launch(member.Name, command); err != nil {
+			return nil, err
+		}
+		urls = append(urls, member.ClientURL.String())
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
@@ -75,55 +72,19 @@ func (c *cluster) start(ctx context.Context) ([]string, error) {
 	return slices.Concat(urls[leader:], urls[:leader]), nil
 }
 
-func (c *cluster) spawn(ctx context.Context, member int) error {
-	// Otherwise the load could reach a server that this program did not start.
-	for _, address := range []string{c.clientAddress(member), c.peerAddress(member)} {
-		listener, err := net.Listen("tcp", address)
-		if err != nil {
-			return fmt.Errorf("%w; choose other ports with --port", err)
-		}
-		if err := listener.Close(); err != nil {
-			return err
-		}
+func (c *cluster) members() []launcher.Member {
+	var all []launcher.Member
+	for member := range members {
+		peerURL := url.URL{Scheme: "http", Host: c.peerAddress(member)}
+		all = append(all, launcher.Member{
+			Name:          memberName(member),
+			DataDir:       filepath.Join(c.dir, memberName(member)),
+			ClientURL:     url.URL{Scheme: "http", Host: c.clientAddress(member)},
+			PeerURL:       peerURL,
+			ListenPeerURL: peerURL,
+		})
 	}
-	log, err := os.Create(c.logStem + "-" + memberName(member) + ".log")
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-
-	command := exec.CommandContext(ctx, c.target.binary, c.flags(member)...)
-	// etcd's variables would change the servers.
-	command.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "ETCD") })
-	command.Stdout = log
-	command.Stderr = log
-	// In its own process group, the server does not get the terminal's Ctrl-C.
-	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	if err := command.Start(); err != nil {
-		return err
-	}
-	c.running.Go(func() {
-		if err := command.Wait(); ctx.Err() == nil {
-			c.abort(fmt.Errorf("%s has exited (%v); see %s", memberName(member), err, log.Name()))
-		}
-	})
-	return nil
-}
-
-func (c *cluster) flags(member int) []string {
-	var peers []string
-	for other := range members {
-		peers = append(peers, memberName(other)+"=http://"+c.peerAddress(other))
-	}
-	return append([]string{
-		"--name=" + memberName(member),
-		"--data-dir=" + filepath.Join(c.dir, memberName(member)),
-		"--listen-client-urls=http://" + c.clientAddress(member),
-		"--advertise-client-urls=http://" + c.clientAddress(member),
-		"--listen-peer-urls=http://" + c.peerAddress(member),
-		"--initial-advertise-peer-urls=http://" + c.peerAddress(member),
-		"--initial-cluster=" + strings.Join(peers, ","),
-	}, c.target.flags...)
+	return all
 }
 
 // awaitListener saves the second that gRPC would wait after a refused connection.

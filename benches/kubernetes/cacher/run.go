@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 )
 
@@ -25,15 +26,15 @@ func run(ctx context.Context, o options, t target, number int, out results) (err
 		return err
 	}
 	ctx, abort := context.WithCancelCause(ctx)
-	logStem := filepath.Join(o.out, fmt.Sprint(t.name, "-run", number))
-	c := &cluster{target: t, port: o.port, dir: dir, logStem: logStem, abort: abort}
+	c := &cluster{target: t, port: o.port, dir: dir}
+	c.LogStem = filepath.Join(o.out, fmt.Sprint(t.name, "-run", number))
+	c.OnExit = abort
 	defer func() {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 		abort(nil)
-		c.running.Wait()
-		err = errors.Join(err, os.RemoveAll(dir))
+		err = errors.Join(err, c.Stop(0, syscall.SIGKILL), os.RemoveAll(dir))
 	}()
 	urls, err := c.start(ctx)
 	if err != nil {

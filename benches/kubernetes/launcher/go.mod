@@ -1,0 +1,3 @@
+module stele.dev/launcher
+
+go 1.26.0
