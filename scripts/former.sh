@@ -17,4 +17,9 @@ unpack_former() {
     # With the same names, cargo would mix up the outputs of this package and of the current one.
     sed -i 's/^name = "stele"$/name = "stele-former"/' "$1"/Cargo.{toml,lock}
     sed -i 's/^\[lib\]$/&\nname = "stele"/' "$1/Cargo.toml"
+
+    # With today's settings for the dependencies, both builds share them.
+    local settings='/^\[profile\.quick\.package\]/,/^$/'
+    sed -i "${settings}d" "$1/Cargo.toml"
+    sed -n "${settings}p" Cargo.toml >>"$1/Cargo.toml"
 }
