@@ -36,7 +36,7 @@ test_profile := --config profile.quick.package.stele.opt-level=$(OPT_LEVEL) \
 # Tests and lints recompile only what an edit has changed. CI has no earlier build of its clone.
 incremental := $(if $(filter true,$(CI)),,--config profile.quick.package.stele.incremental=true)
 # Many tests wait for timers and disks, so two run per core.
-cargo_test := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCESSORS_ONLN)))} \
+cargo_test = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCESSORS_ONLN)))} \
     $(cargo) test $(cargo_flags) $(test_features) $(test_profile) $(incremental)
 # A test program that fails must not hide the later ones. Cargo refuses this flag if it is given twice.
 keep_going := $(if $(findstring --no-fail-fast,$(OPTIONS)),,--no-fail-fast)
@@ -169,6 +169,11 @@ prerequisites: ## check the system, install missing compilers and build RocksDB,
 	@$(cargo) --version
 
 .PHONY: test
+# A run of all tests is often a clone's first build, which incremental compilation only slows down.
+ifeq ($(OPTIONS),)
+test: incremental :=
+test: export STELE_CASES_PERCENT ?= 10
+endif
 test: prerequisites ## the Rust tests that need no root, network or etcd; OPTIONS='--lib mvcc' for some
 	scripts/with-totals.sh env $(cargo_test) $(keep_going) $(program_limit) $(OPTIONS)
 

@@ -48,3 +48,7 @@ pub use released::*;
 #[cfg(test)]
 #[path = "../tests/support/fuzz.rs"]
 mod fuzz;
+#[cfg(test)]
+#[path = "../tests/support/settings.rs"]
+#[allow(dead_code, unreachable_pub, reason = "other tests share the file")]
+mod test_settings;

@@ -13,7 +13,7 @@ use rand::seq::IndexedRandom as _;
 use crate::clock::{Clock, DAY};
 use crate::place::{Place, State, age, newest, state, wait_for_age};
 use crate::support::process::Server;
-use crate::support::settings::{pick, random, seed, setting};
+use crate::support::settings::{pick, random, seed, setting, share_of};
 use crate::support::wait::Wait;
 
 /// The writer trusts a check for 0.8 s, and the metric can be half a second old. The rest is slack
@@ -41,7 +41,7 @@ async fn a_small_age_means_that_a_restore_gives_the_live_state() {
     let mut server = Server::start(settings.argument("--stele-archive-retention=1h")).await;
     place.wait_for(1).await;
     let mut ahead_seconds = 0;
-    for round in 0..setting("STELE_ARCHIVE_ROUNDS", 12) {
+    for round in 0..setting("STELE_ARCHIVE_ROUNDS", share_of(12)) {
         for _ in 0..random.random_range(0..3) {
             place
                 .wait_for(server.client().put(round.to_string(), "").await)

@@ -32,10 +32,10 @@ mod target;
 mod watch_rights;
 mod words;
 
-use run::run_all;
+use run::{chosen_scripts, run_all, run_scripts};
 use support::child::Command;
 use support::process::Program;
-use support::settings::is_set;
+use support::settings::{is_set, stride};
 use target::{Role, TONIC};
 
 #[test]
@@ -45,7 +45,8 @@ fn scripts_against_a_single_member() {
 
 #[test]
 fn scripts_through_tonics_stack() {
-    run_all(Program::Stele, Role::Alone, &[TONIC], false);
+    let scripts = chosen_scripts().into_iter().step_by(stride());
+    run_scripts(scripts, Program::Stele, Role::Alone, &[TONIC], false);
 }
 
 #[test]

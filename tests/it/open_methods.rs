@@ -70,7 +70,6 @@ const FIELDS: &str = r#"{
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_listed_methods_are_open() {
     let flags = [
-        "--bcrypt-cost=4",
         "--unsafe-no-fsync",
         "--stele-console=write",
         "--stele-faults",

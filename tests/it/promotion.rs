@@ -8,7 +8,7 @@ use crate::watch_rights::post;
 /// The member does not exist, so a request that passes the check gets 404, as in etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forwarded_promotion_needs_the_token_of_root() {
-    let server = Target::single(&["--bcrypt-cost=4", "--unsafe-no-fsync"]).await;
+    let server = Target::single(&["--unsafe-no-fsync"]).await;
     let status_with = async |token: Option<&str>| {
         let mut web = Web::connect(&server.peer_address()).await.unwrap();
         let header = token.map(|token| ("authorization".to_owned(), token.to_owned()));

@@ -86,10 +86,21 @@ fn matches(pattern: &str, name: &str) -> bool {
 /// Runs the selected scripts and panics with a report if any fails. If `record` is true, it writes
 /// the output into the scripts instead. The servers get `flags` in addition to a script's own.
 pub(crate) fn run_all(program: Program, role: Role, flags: &'static [&str], record: bool) {
+    run_scripts(chosen_scripts(), program, role, flags, record);
+}
+
+/// Like [`run_all`], for the given scripts.
+pub(crate) fn run_scripts(
+    scripts: impl IntoIterator<Item = PathBuf>,
+    program: Program,
+    role: Role,
+    flags: &'static [&str],
+    record: bool,
+) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     let turns = Arc::new(Semaphore::new(SERVERS_AT_A_TIME));
     let mut running = JoinSet::new();
-    for path in chosen_scripts() {
+    for path in scripts {
         let (turns, shown) = (turns.clone(), relative(&path));
         if alone::is_exempt(&name(&path), program, role) {
             continue;

@@ -53,6 +53,8 @@ impl Target {
         let mut settings = Settings::new(program)
             .argument("--warning-apply-duration=1h")
             .argument("--warning-unary-request-duration=1h");
+        // At the default cost, each password takes as much CPU time as a server's start.
+        settings = settings.argument("--bcrypt-cost=4");
         if program == Program::Etcd {
             // Without fsync, etcd gives the same responses and a run takes a third of the time.
             settings = settings.argument("--unsafe-no-fsync");

@@ -19,7 +19,7 @@ const ANN: &str = r#"{"name":"ann","password":"p"}"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_gets_events_only_while_its_user_may_read() {
-    let server = Target::single(&["--bcrypt-cost=4", "--unsafe-no-fsync"]).await;
+    let server = Target::single(&["--unsafe-no-fsync"]).await;
     let mut anonymous = watch(&server, None).await;
     for (path, body) in [
         ("auth/user/add", ROOT),

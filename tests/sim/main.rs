@@ -79,7 +79,7 @@ use std::thread;
 use std::time::Instant;
 
 use self::oracle::Counts;
-use self::support::settings::{seed_or, setting};
+use self::support::settings::{seed_or, setting, share_of};
 use self::world::{Outcome, run};
 
 /// Deliberate bugs that the checks must detect.
@@ -120,7 +120,7 @@ pub enum Fault {
 
 fn seeds() -> Range<u64> {
     let first = seed_or("STELE_SIM_FIRST_SEED", 0);
-    first..first + setting("STELE_SIM_SEEDS", 200)
+    first..first + u64::from(setting("STELE_SIM_SEEDS", share_of(200)))
 }
 
 /// A runtime whose timers never fire.

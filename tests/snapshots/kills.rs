@@ -13,7 +13,7 @@ use crate::support::child::Child;
 use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
-use crate::support::settings::setting;
+use crate::support::settings::{setting, share_of};
 use crate::tools::{Tool, run, spawn, try_run};
 use crate::workload::Workload;
 
@@ -65,7 +65,7 @@ async fn a_restore_that_was_killed_can_be_repeated() {
     let expected = content(&server).await;
     save(Tool::Stele, &server, &file);
     drop(server);
-    for _ in 0..setting("STELE_SNAPSHOT_KILLS", 4) {
+    for _ in 0..setting("STELE_SNAPSHOT_KILLS", share_of(4)) {
         let server = restored(Tool::Stele, &file, &[]).await;
         assert_eq!(content(&server).await, expected);
     }
@@ -124,7 +124,7 @@ async fn an_interrupted_save_leaves_no_partial_file() {
     let took = begun.elapsed();
 
     let mut acknowledged = 0;
-    for round in 0..setting("STELE_SNAPSHOT_KILLS", 4) {
+    for round in 0..setting("STELE_SNAPSHOT_KILLS", share_of(4)) {
         let writing = write(server.client(), acknowledged);
         let file = dir.path().join(format!("{round}.db"));
         let path = file.to_str().expect("a path of our own");

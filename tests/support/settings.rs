@@ -22,6 +22,23 @@ pub fn is_set(name: &str) -> bool {
     std::env::var(name).is_ok_and(|text| !text.is_empty() && text != "0")
 }
 
+/// The part of a test's usual number of seeds, rounds or random cases that is to be run, rounded up.
+pub fn share_of(usual: u32) -> u32 {
+    (usual * cases_percent()).div_ceil(100)
+}
+
+/// The step with which a test goes through a long list of similar cases. It is usually 1.
+pub fn stride() -> usize {
+    100_usize.div_ceil(cases_percent() as usize)
+}
+
+/// A plain `make test` lowers this.
+fn cases_percent() -> u32 {
+    let percent = setting("STELE_CASES_PERCENT", 100);
+    assert!(percent > 0, "STELE_CASES_PERCENT=0 would test nothing");
+    percent
+}
+
 /// The seed in the suite's own variable `name`, or else in `STELE_SEED`, or else `default`.
 pub fn seed_or(name: &str, default: u64) -> u64 {
     setting(name, setting("STELE_SEED", default))

@@ -6,7 +6,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::LazyLock;
 
+#[derive(Clone)]
 pub(crate) struct Source {
     /// `src`, `benches` or `tests`.
     pub(crate) root: &'static str,
@@ -29,12 +31,13 @@ pub(crate) struct Import {
 
 /// Every file of the crate, sorted by path.
 pub(crate) fn read_sources() -> Vec<Source> {
-    read_below("src")
+    static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| read_below("src"));
+    SOURCES.clone()
 }
 
 /// Like `read_sources`, but includes the benchmarks, which follow the same style rules.
 pub(crate) fn read_all_sources() -> Vec<Source> {
-    let mut sources = read_below("src");
+    let mut sources = read_sources();
     sources.extend(read_below("benches"));
     sources
 }

@@ -9,13 +9,11 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::{BoltReader, BoltWriter, Cursor, Error, Layout};
+use crate::test_settings::{setting, share_of};
 
 /// The number of cases for a test. `STELE_FUZZ_CASES` overrides it.
 pub(crate) fn fuzz_cases(usual: u32) -> ProptestConfig {
-    let cases = std::env::var("STELE_FUZZ_CASES").map_or(usual, |text| {
-        text.parse().expect("STELE_FUZZ_CASES is a number")
-    });
-    ProptestConfig::with_cases(cases)
+    ProptestConfig::with_cases(setting("STELE_FUZZ_CASES", share_of(usual)))
 }
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;

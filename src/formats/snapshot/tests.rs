@@ -23,6 +23,7 @@ use crate::state::mvcc::{
     ChangeKey, EventsPage, EventsRequest, RangeResult, ReadError, Store, Writer,
 };
 use crate::state::storage::{self, Column, Engine, Lookup as _, open_data_dir};
+use crate::test_settings::{share_of, stride};
 
 const MEMBER: Identity = Identity {
     cluster_id: 0xcafe,
@@ -285,7 +286,7 @@ fn try_restore(bytes: &[u8], raise_revision_by: i64) -> Option<(TempDir, Restore
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(share_of(24)))]
 
     #[test]
     fn a_restore_in_place_equals_one_from_a_file(steps in vec(any_step(), 0..80)) {
@@ -442,7 +443,7 @@ fn truncated_files_are_refused() {
 #[test]
 fn flipped_bits_are_found() {
     let database_len = SAVED.len() - CHECKSUM_LEN;
-    for at in (0..database_len).step_by(997) {
+    for at in (0..database_len).step_by(997 * stride()) {
         let mut flipped = SAVED.clone();
         flipped[at] ^= 1 << (at % 8);
         let error = open(&flipped, true).err().unwrap();

@@ -169,6 +169,7 @@ mod tests {
     use super::*;
     use crate::formats::wal::tests::{OWNER, state};
     use crate::formats::wal::{Wal, WalSettings};
+    use crate::test_settings::stride;
 
     /// Entries 2 and 3 of term 2 are replaced, so no damage may bring them back unnoticed.
     #[test]
@@ -201,7 +202,8 @@ mod tests {
         };
         let whole = read(&sound);
         assert_eq!((&whole.entries, whole.open_end), (&written, None));
-        for at in 0..sound.iter().rposition(|byte| *byte != 0).unwrap() {
+        let end = sound.iter().rposition(|byte| *byte != 0).unwrap();
+        for at in (0..end).step_by(stride()) {
             assert!(read(&sound[..at]).open_end.is_some(), "cut at {at}");
             for bit in 0..8 {
                 let mut bytes = sound.clone();

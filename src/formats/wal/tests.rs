@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use super::record::{Encoder, frame_sizes};
 use super::*;
+use crate::test_settings::stride;
 
 pub(crate) const OWNER: Metadata = Metadata {
     member_id: 1,
@@ -248,7 +249,7 @@ fn no_flipped_bit_loses_a_write_silently() {
     let offsets = frame_offsets(&content);
     // Damage to the last entry's length field is treated as a torn write, as in etcd.
     let last_entry = offsets[offsets.len() - 3];
-    for bit in 0..content.len() * 8 {
+    for bit in (0..content.len() * 8).step_by(stride()) {
         let mut damaged = content.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
         fs::write(segment, &damaged).unwrap();

@@ -15,6 +15,7 @@ use crate::support::operation::Change;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
 use crate::support::requests::{delete_request, op, txn_request};
+use crate::support::settings::stride;
 
 /// Puts per transaction.
 const PUTS: usize = 100;
@@ -57,7 +58,7 @@ fn settings() -> Settings {
 async fn crash_during_deletions(is_by_lease: bool) {
     let mut server = Server::start(settings()).await;
     let undisturbed = Server::start(settings()).await;
-    for batches in EARLIER_BATCHES {
+    for batches in EARLIER_BATCHES.into_iter().step_by(stride()) {
         let lease = if is_by_lease { batches + 1 } else { 0 };
         let set = KeySet { lease };
         set.put(&undisturbed.client()).await;

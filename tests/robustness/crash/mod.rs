@@ -24,7 +24,7 @@ use crate::check::leases;
 use crate::plan::{Plan, first_seed};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
-use crate::support::settings::{random, setting};
+use crate::support::settings::{random, setting, share_of};
 use crate::support::wait::Wait;
 use crate::support::web::fetch;
 use crate::trial::Trial;
@@ -54,7 +54,9 @@ async fn nothing_acknowledged_is_lost() {
         1 | 2 => Crash::KillTwice,
         _ => Crash::Kill,
     };
-    let crashes: Vec<_> = (0..setting("STELE_CRASH_ROUNDS", 24)).map(draw).collect();
+    let crashes: Vec<_> = (0..setting("STELE_CRASH_ROUNDS", share_of(24)))
+        .map(draw)
+        .collect();
     for (seed, crashes) in (first..).zip(crashes.chunks(ROUNDS_PER_TRIAL)) {
         run(Trial::start(plan(seed)).await, crashes).await;
     }
@@ -73,7 +75,8 @@ async fn nothing_is_lost_between_log_and_reply() {
         "wal_write",
         "wal_sync",
     ];
-    let (rounds, mut writes) = (2, 0);
+    let rounds = share_of(2) as usize;
+    let mut writes = 0;
     for (seed, point) in (first_seed()..).zip(POINTS) {
         let mut plan = plan(seed);
         plan.programs = vec![Program::Stele];
@@ -87,7 +90,7 @@ async fn nothing_is_lost_between_log_and_reply() {
 /// a kill.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_new_cluster_survives_a_kill() {
-    for seed in (first_seed()..).take(setting("STELE_CRASH_FORCED_ROUNDS", 2)) {
+    for seed in (first_seed()..).take(setting("STELE_CRASH_FORCED_ROUNDS", share_of(2) as usize)) {
         let mut plan = plan(seed);
         plan.members = 3;
         let mut cluster = plan.start_cluster().await;

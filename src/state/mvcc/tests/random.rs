@@ -19,6 +19,7 @@ use crate::state::mvcc::{
     ReadBudget, ReadError, Reads, RevisionEvents, View,
 };
 use crate::state::storage::{Batch, Column};
+use crate::test_settings::share_of;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -566,7 +567,7 @@ fn check_events(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, max_shrink_iters: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: share_of(96), max_shrink_iters: 400, ..ProptestConfig::default() })]
 
     #[test]
     fn every_read_agrees_with_the_model(

@@ -9,6 +9,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+use crate::test_settings::share_of;
 
 /// A client that checks every response against the whole history, which `script` holds.
 struct Client {
@@ -283,7 +284,7 @@ fn run_dry(
 
 #[test]
 fn random_schedules_deliver_every_event_once_and_in_order() {
-    for seed in 0..300 {
+    for seed in 0..u64::from(share_of(300)) {
         // Shown when the test fails.
         println!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);

@@ -26,9 +26,6 @@ mod oracle;
 mod raft;
 mod repair;
 mod run;
-#[path = "../../../../../tests/support/settings.rs"]
-#[allow(dead_code, unreachable_pub, reason = "other tests share the file")]
-mod settings;
 mod space;
 mod start;
 mod troubles;
@@ -37,13 +34,13 @@ mod world;
 use std::collections::BTreeMap;
 
 use crate::node::repair::planted::PlantedFault;
+use crate::test_settings::{seed_or, setting, share_of};
 use journal::Event;
 use run::run;
-use settings::{seed_or, setting};
 use world::Fault;
 
 /// Enough to reach each event, and to find each planted fault, several times.
-const DEFAULT_SEEDS: u64 = 2000;
+const DEFAULT_SEEDS: u32 = 2000;
 
 #[test]
 fn no_seed_violates_anything() {
@@ -55,7 +52,7 @@ fn no_seed_violates_anything() {
     }
 
     let first = seed_or("STELE_SIM_FIRST_SEED", 0);
-    let count = setting("STELE_SIM_SEEDS", DEFAULT_SEEDS);
+    let count = u64::from(setting("STELE_SIM_SEEDS", share_of(DEFAULT_SEEDS)));
     let mut failed = Vec::new();
     let mut totals = BTreeMap::<Event, u64>::new();
     for seed in first..first + count {
@@ -74,7 +71,7 @@ fn no_seed_violates_anything() {
         "violations in seeds {failed:?}; STELE_SIM_SEED=<seed> shows the steps"
     );
 
-    if count >= DEFAULT_SEEDS {
+    if count >= DEFAULT_SEEDS.into() {
         assert_eq!(totals.len(), Event::KINDS, "a kind of event never occurs");
         assert!(
             totals[&Event::NeedsPerson] < count / 5,
@@ -125,7 +122,7 @@ fn a_member_that_cannot_catch_up_and_reports_room_is_found() {
 
 /// Looks for a seed that fails with the planted fault, and passes without it.
 fn find(fault: Fault, expected: &str) {
-    for seed in 0..DEFAULT_SEEDS {
+    for seed in 0..u64::from(DEFAULT_SEEDS) {
         if let Some(violation) = run(seed, Some(fault)).violation
             && violation.contains(expected)
             && run(seed, None).violation.is_none()
