@@ -50,6 +50,8 @@ TOOLCHAIN=stele-test-rust
 scratch=$(mktemp -d)
 finish() {
     local code=$?
+    # make repeats a SIGTERM that its process group has received.
+    trap '' TERM
     stop_daemon
     rm -rf "$scratch"
     exit "$code"

@@ -39,7 +39,7 @@ class Runner:
             # After a signal, a step may still run in the background.
             self.is_stopping = True
             for process in self.running.copy():
-                processes.end(process)
+                processes.stop(process)
 
     def run_in_order(self, steps: list[Step]) -> None:
         """At most one step runs in the background."""
@@ -97,9 +97,10 @@ class Runner:
         process = processes.start(step, self.environment(step, history, seed), log)
         self.running.add(process)
         try:
-            status = process.wait()
+            status = processes.wait(process)
         finally:
-            processes.end(process)
+            # After a signal, the locks must outlast the step.
+            processes.stop(process)
             self.running.remove(process)
 
         if not self.is_stopping:

@@ -42,7 +42,11 @@ class History:
         self.file = self.folder / "attempts.jsonl"
 
         lines = self.file.read_text().splitlines() if self.file.exists() else []
-        records = [Attempt(**json.loads(line)) for line in lines]
+        try:
+            records = [Attempt(**json.loads(line)) for line in lines]
+        except json.JSONDecodeError as error:
+            raise SystemExit(f"{self.file} has a damaged line; remove it: {error.doc}") from error
+
         last_records = {record.log: record for record in records}
         self.attempts = list(last_records.values())
 

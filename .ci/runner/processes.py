@@ -1,4 +1,4 @@
-"""Starts the command of a step with a time limit, and ends all of its processes."""
+"""Starts the command of a step with a time limit, and ends its process group."""
 
 import os
 import signal
@@ -13,13 +13,15 @@ from steps import Step
 CLEANUP_SECONDS = 60
 # The statuses of timeout(1), after SIGTERM and after SIGKILL.
 TIMEOUT_STATUSES = (124, -9)
+# Its statuses after it has passed on a SIGTERM.
+TERMINATED_STATUSES = (-signal.SIGTERM, 128 + signal.SIGTERM)
 
 Process = subprocess.Popen[bytes]
 
 
 def start(step: Step, environment: dict[str, str], log: Path) -> Process:
-    """The process is timeout(1), which leads a new process group."""
-    limit = ["timeout", f"--kill-after={CLEANUP_SECONDS}", f"{step.limit_minutes}m"]
+    """The process is timeout(1), which leads a new process group. It also stops if the runner is killed."""
+    limit = ["setpriv", "--pdeathsig", "TERM", "timeout", f"--kill-after={CLEANUP_SECONDS}", f"{step.limit_minutes}m"]
     with log.open("wb") as file:
         return subprocess.Popen(
             [*limit, "bash", "-c", step.command],
@@ -30,18 +32,33 @@ def start(step: Step, environment: dict[str, str], log: Path) -> Process:
         )
 
 
-def end(process: Process) -> None:
-    """Stops the command if it still runs. Anything that it has left behind would disturb later steps."""
+def stop(process: Process) -> None:
+    """Interrupts a step. timeout(1) passes the signal on to its group."""
     process.terminate()
     process.wait()
+    wait_for_group(process.pid)
 
+
+def wait(process: Process) -> int:
+    """Returns the step's status. Anything that it has left behind would disturb later steps."""
+    status = process.wait()
+
+    # A stopped step has had its SIGTERM, and a second one would abort the cleanup of a script.
+    was_stopped = status in TIMEOUT_STATUSES or status in TERMINATED_STATUSES
+    if not was_stopped:
+        for member in living_members(process.pid):
+            send(member, signal.SIGTERM)
+
+    wait_for_group(process.pid)
+    return status
+
+
+def wait_for_group(group: int) -> None:
     deadline = time.monotonic() + CLEANUP_SECONDS
-    for member in living_members(process.pid):
-        send(member, signal.SIGTERM)
-    while living_members(process.pid) and time.monotonic() < deadline:
+    while living_members(group) and time.monotonic() < deadline:
         time.sleep(0.1)
 
-    for member in living_members(process.pid):
+    for member in living_members(group):
         send(member, signal.SIGKILL)
 
 

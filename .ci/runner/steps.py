@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import re
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -73,8 +74,10 @@ def parse_row(row: str) -> Step:
     require_among(name, server, ("", "yes"))
 
     command = command.strip("`")
-    if not command or not covers or float(minutes) <= 0:
-        raise SystemExit(f"{TABLE}: the step {name} needs a time limit, a command and the paths that it covers")
+    if not command or not covers:
+        raise SystemExit(f"{TABLE}: the step {name} needs a command and the paths that it covers")
+    if not re.fullmatch(r"\d+(\.\d+)?", minutes) or float(minutes) == 0:
+        raise SystemExit(f"{TABLE}: the step {name} has {minutes!r} minutes, but needs a number above 0")
 
     # After a rename, a step would otherwise never be repeated.
     for path in covers.split():

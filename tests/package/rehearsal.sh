@@ -53,6 +53,8 @@ forget_images() {
 }
 finish() {
     local code=$?
+    # make repeats a SIGTERM that its process group has received.
+    trap '' TERM
     stop_server 0
     forget_images || code=1
     stop_daemon

@@ -65,6 +65,7 @@ create_repository() {
 echo "$1 ${STELE_BINARY##*/target/} seed=$STELE_SEED short=$STELE_SPACE_SHORT" >>"$RAN"
 [ ! -e "$RAN.$1.hangs" ] || { sleep 600 & echo $! >"$RAN.sleeper"; wait; }
 [ ! -e "$RAN.$1.edits" ] || echo edited >>docker/entry
+[ ! -e "$RAN.$1.cleans" ] || bash -c 'trap "sleep 1; touch $RAN.clean" EXIT; sleep 600'
 [ ! -e "$RAN.$1.repairs" ] || echo repaired >>src/store/mod.rs
 [ ! -e "$RAN.$1.leaves" ] || { sleep 600 & echo $! >"$RAN.sleeper"; }
 [ ! -e "$RAN.$1.works" ] || { mkdir "$RAN.$1.busy" && sleep 1 && rmdir "$RAN.$1.busy"; } || exit 1
@@ -186,6 +187,16 @@ repairs() {
     pass "a step cannot cover a path that is gone"
 }
 
+typos() {
+    local row
+    for row in '| typo | change | 1O | | | `true` | . |' '| typo | change | 1 | | | | . |' 'typo | change | 1 |'; do
+        echo "$row" >>.ci/steps.md
+        fails_with "the row $row" ".ci/steps.md: " ci
+        git checkout --quiet .ci/steps.md
+    done
+    pass "a mistyped row is refused"
+}
+
 several_runners() {
     local other
     touch "$RAN.portable.works"
@@ -199,8 +210,9 @@ several_runners() {
 
 has_no_sleeper() { fails_with "$1" "" grep -s sleep "/proc/$(<"$RAN.sleeper")/cmdline"; }
 
-interruptions() {
-    local runner status=0
+# Starts a release check whose step hangs, and sets `runner` to its process ID.
+start_hanging() {
+    rm -f "$RAN.sleeper"
     touch "$RAN.chart.hangs"
     nohup scripts/release-check.sh "$CARGO_TARGET_DIR" chart &>/dev/null &
     runner=$!
@@ -208,12 +220,22 @@ interruptions() {
         kill -0 $runner
         sleep 0.05
     done
+    rm "$RAN.chart.hangs"
+}
 
+interruptions() {
+    local runner status=0
+    start_hanging
+    kill -KILL $runner
+    wait $runner 2>/dev/null || true
+    timeout 60 bash -c "while grep -qs sleep /proc/$(<"$RAN.sleeper")/cmdline; do sleep 0.05; done"
+    pass "a step does not outlive a killed runner"
+
+    start_hanging
     kill -HUP $runner
     sleep 0.5
     kill -TERM $runner
     wait $runner || status=$?
-    rm "$RAN.chart.hangs"
     equals "the status after an ignored SIGHUP and a SIGTERM" 143 $status
     has_no_sleeper "the process of the stopped step"
     contains "the stopped step" unfinished "$(result chart "$(release --status)")"
@@ -237,10 +259,11 @@ planted_faults() {
     echo '#[test] fn fails() { panic!(); } #[test] fn passes() {} #[test] #[ignore] fn waits() {}' >tests/later.rs
     cat >>.ci/steps.md <<'END'
 | hang | change | 0.05 | beside | | `scripts/step hang` | . |
+| cleanup | change | 0.02 | | | `scripts/step cleanup; true` | . |
 | test | change | 2 | | | `RUST_TEST_THREADS=1 make test -o prerequisites cargo=cargo test_features= PROGRAM_MINUTES=0.1` | . |
 | last | change | 1 | alone | | `scripts/step last` | . |
 END
-    touch "$RAN.hang.hangs"
+    touch "$RAN.hang.hangs" "$RAN.cleanup.cleans"
     report=$(failing ci)
 
     contains "the end of make test" $'\ntotal: 1 passed, 2 failed, 1 skipped\n' "$report"
@@ -250,6 +273,9 @@ END
     contains "the last step" passed "$(result last "$report")"
     has_no_sleeper "the process of the step that hangs"
     pass "hangs and a failure appear in one report"
+
+    [[ -e $RAN.clean ]]
+    pass "a step that has timed out can clean up"
 
     report=$(awk -f scripts/test-summary.awk <<'END'
 running 3 tests
@@ -268,6 +294,7 @@ create_repository
 tiers
 resuming
 repairs
+typos
 several_runners
 interruptions
 planted_faults

@@ -27,9 +27,10 @@ pub fn share_of(usual: u32) -> u32 {
     (usual * cases_percent()).div_ceil(100)
 }
 
-/// The step with which a test goes through a long list of similar cases. It is usually 1.
+/// The step with which a test goes through a long list of similar cases. It is usually 1, and
+/// always odd, so that a walk over bits reaches each position in a byte.
 pub fn stride() -> usize {
-    100_usize.div_ceil(cases_percent() as usize)
+    100_usize.div_ceil(cases_percent() as usize) | 1
 }
 
 /// A plain `make test` lowers this.

@@ -48,6 +48,8 @@ prepare() {
 }
 
 finish() {
+    # make repeats a SIGTERM that its process group has received.
+    trap '' TERM
     stop_daemon
     # After a signal, the nodes may still run.
     echo 1 >"$cgroup/cgroup.kill"
