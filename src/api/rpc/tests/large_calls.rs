@@ -47,6 +47,21 @@ async fn answer_in_place<T>(call: impl Future<Output = Result<Response<T>, Statu
     (call.await.unwrap().into_inner(), false)
 }
 
+/// Like [`answer_in_place`]. A new store is flushed in the background, and during that flush and once
+/// after it, even a short read needs the pool. So a short read is repeated.
+async fn answer_when_cached<T>(
+    is_short: bool,
+    mut call: impl AsyncFnMut() -> Result<Response<T>, Status>,
+) -> (T, bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let (answer, is_in_place) = answer_in_place(call()).await;
+        if is_in_place || !is_short || Instant::now() > deadline {
+            return (answer, is_in_place);
+        }
+    }
+}
+
 #[test]
 fn only_short_reads_run_on_the_thread_that_serves_the_call() {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -78,13 +93,15 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
             ("old revision", txn(at(2), 1), false, 100_000),
             ("compares", compares, false, 0),
         ] {
-            let (answer, is_in_place) = answer_in_place(kv.txn(request)).await;
+            let call = async || kv.txn(request.clone()).await;
+            let (answer, is_in_place) = answer_when_cached(is_short, call).await;
             assert_eq!(is_in_place, is_short, "{name}");
             assert!(answer.succeeded, "{name}");
             assert!(answer.encoded_len() > min_bytes, "{name}");
         }
         for (revision, is_short) in [(0, true), (300, true), (2, false)] {
-            let (answer, is_in_place) = answer_in_place(kv.range(at(revision))).await;
+            let call = async || kv.range(at(revision)).await;
+            let (answer, is_in_place) = answer_when_cached(is_short, call).await;
             assert_eq!((answer.count, is_in_place), (1, is_short), "{revision}");
         }
         let mut long_request = serializable();
