@@ -99,7 +99,7 @@ class Runner:
         try:
             status = processes.wait(process)
         finally:
-            # After a signal, the locks must outlast the step.
+            # The locks must outlast the step's processes, also after a signal.
             processes.stop(process)
             self.running.remove(process)
 

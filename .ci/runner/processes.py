@@ -33,14 +33,14 @@ def start(step: Step, environment: dict[str, str], log: Path) -> Process:
 
 
 def stop(process: Process) -> None:
-    """Interrupts a step. timeout(1) passes the signal on to its group."""
+    """Returns when the step's group has ended. A step that still runs gets SIGTERM through timeout(1)."""
     process.terminate()
     process.wait()
     wait_for_group(process.pid)
 
 
 def wait(process: Process) -> int:
-    """Returns the step's status. Anything that it has left behind would disturb later steps."""
+    """Returns the step's status, and tells the processes that it has left behind to end."""
     status = process.wait()
 
     # A stopped step has had its SIGTERM, and a second one would abort the cleanup of a script.
@@ -49,7 +49,6 @@ def wait(process: Process) -> int:
         for member in living_members(process.pid):
             send(member, signal.SIGTERM)
 
-    wait_for_group(process.pid)
     return status
 
 
