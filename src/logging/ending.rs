@@ -9,8 +9,8 @@ use super::outbox::Outbox;
 /// Enough for a full queue on a busy host.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
-/// The extra time to write the errors and the last lines, after the other lines are dropped. If
-/// nobody reads the output, the exit waits for `MAX_WAIT` plus this time.
+/// After `MAX_WAIT`, only the errors and the last lines stay in the queue. They get this much more
+/// time. So a blocked output delays the exit by three seconds in all.
 const MAX_FURTHER_WAIT: Duration = Duration::from_secs(1);
 
 /// The outputs of the global logger.

@@ -47,8 +47,8 @@ async fn answer_in_place<T>(call: impl Future<Output = Result<Response<T>, Statu
     (call.await.unwrap().into_inner(), false)
 }
 
-/// Like [`answer_in_place`]. A new store is flushed in the background, and during that flush and once
-/// after it, even a short read needs the pool. So a short read is repeated.
+/// Like [`answer_in_place`], but repeats a short read until it is cached. A new store is flushed in
+/// the background, and that flush can cause a cache miss.
 async fn answer_when_cached<T>(
     is_short: bool,
     mut call: impl AsyncFnMut() -> Result<Response<T>, Status>,
