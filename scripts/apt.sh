@@ -17,9 +17,11 @@ install_packages() {
         as_root=(sudo)
     fi
     echo "Installing: $*" >&2
+    # apt-get fails while another one runs, so concurrent scripts wait for a lock on the program.
+    local locked=(flock --close "$(command -v apt-get)")
     # Write to stderr, because some callers print their result on stdout.
-    "${as_root[@]}" apt-get -o Acquire::Retries=3 update --quiet --quiet >&2
-    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
+    "${locked[@]}" "${as_root[@]}" apt-get -o Acquire::Retries=3 update --quiet --quiet >&2
+    "${locked[@]}" "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
         apt-get -o Acquire::Retries=3 install --yes --quiet --no-install-recommends "$@" >&2 </dev/null
 }
 

@@ -42,7 +42,12 @@ def print_failure(name: str, attempt: Attempt) -> None:
     with_seed = f", with STELE_SEED={attempt.seed}" if attempt.seed else ""
     print(f"\n== {name}: {attempt.outcome} on {attempt.commit}{with_seed}. The end of {attempt.log}:")
 
-    lines = Path(attempt.log).read_text(errors="replace").splitlines()
+    log = Path(attempt.log)
+    if not log.exists():
+        print("    (the log has been deleted)")
+        return
+
+    lines = log.read_text(errors="replace").splitlines()
     for line in lines[-LAST_LINES:]:
         print(f"    {line}")
 

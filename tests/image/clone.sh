@@ -30,7 +30,7 @@ command=$(code_block docs/start/containers.md 'A lasting cluster' 1)
 command=${command//-p stele-cluster/-p $COMPOSE_PROJECT_NAME}
 # Without buildx, Compose warns of this machine's Docker, regardless of the files.
 docker buildx version &>/dev/null || export DOCKER_BUILDKIT=0
-timeout 300 bash -ec "$command" 2>&1 | tee "$scratch/output"
+setpriv --pdeathsig TERM timeout 300 bash -ec "$command" 2>&1 | tee "$scratch/output"
 expect 'pulls' '' "$(grep -i pull "$scratch/output")"
 expect 'builds' 1 "$(grep --count -E 'Successfully tagged|naming to .* done' "$scratch/output")"
 expect "Compose's warnings" '' "$(grep -i warn "$scratch/output")"

@@ -25,7 +25,7 @@ expect 'the project' 'name: stele-test-cluster' \
 
 command=$(grep '^docker compose ' README.md)
 began=$(date +%s%3N)
-env --chdir "$scratch" timeout 300 bash -ec "$command"
+env --chdir "$scratch" setpriv --pdeathsig TERM timeout 300 bash -ec "$command"
 echo "the command took $(($(date +%s%3N) - began)) ms"
 
 for number in 1 2 3; do

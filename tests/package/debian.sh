@@ -34,7 +34,7 @@ WorkingDirectory=/root
 ExecStart=/root/service.sh
 StandardOutput=file:/root/log
 END
-timeout 600 systemd-nspawn --directory "$root" --private-network --register=no --keep-unit \
+timeout --foreground 600 systemd-nspawn --directory "$root" --private-network --register=no --keep-unit \
     --console=passive --boot systemd.unit=package-test.service
 cat "$root/root/log"
 grep -qx 'the package passed' "$root/root/log"

@@ -134,6 +134,10 @@ resuming() {
     equals "the seed of the second attempt" "$failed" "$(grep ^space "$RAN")"
     equals "the second attempt" "flaky $(git rev-parse --short HEAD)" "$(result space "$report")"
     pass "only the failed step is repeated, with its seed, and its pass is flaky"
+
+    rm "$CARGO_TARGET_DIR/release-check/space/1.log"
+    contains "a failure without its log" flaky "$(result space "$(release --status)")"
+    pass "the report does not need old logs"
 }
 
 repairs() {
@@ -206,6 +210,31 @@ several_runners() {
     wait $other
     rm "$RAN.portable.works"
     pass "two runners take turns at the server's build"
+
+    touch "$RAN.space.works"
+    : >"$RAN"
+    .ci/run space chart >/dev/null &
+    other=$!
+    .ci/run space chart >/dev/null
+    wait $other
+    rm "$RAN.space.works"
+    equals "the steps of two runs" "quick-server space chart quick-server space chart" "$(steps_run)"
+    pass "a second .ci/run does not replace the server of the first"
+}
+
+# Like the real apt-get, this one fails while another is running.
+several_installations() {
+    local other install="source '$repository/scripts/apt.sh' && install_packages something"
+    mkdir "$scratch/bin"
+    printf '#!/bin/sh\nmkdir "$RAN.apt" && sleep 0.3 && rmdir "$RAN.apt"\n' >"$scratch/bin/apt-get"
+    printf '#!/bin/sh\nexec "$@"\n' >"$scratch/bin/sudo"
+    chmod +x "$scratch"/bin/*
+
+    PATH=$scratch/bin:$PATH bash -ec "$install" 2>/dev/null &
+    other=$!
+    PATH=$scratch/bin:$PATH bash -ec "$install" 2>/dev/null
+    wait $other
+    pass "two steps can install packages at once"
 }
 
 has_no_sleeper() { fails_with "$1" "" grep -s sleep "/proc/$(<"$RAN.sleeper")/cmdline"; }
@@ -296,6 +325,7 @@ resuming
 repairs
 typos
 several_runners
+several_installations
 interruptions
 planted_faults
 echo "runner: $passed passed, 0 failed"
