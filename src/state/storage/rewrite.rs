@@ -6,6 +6,7 @@
 //! slice, because a running read can keep old files there. A slice that does not fit is skipped and
 //! reported.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
@@ -125,7 +126,7 @@ impl Rewrite<'_> {
         if bytes <= MAX_CROWDED_BYTES
             && let Some(_room) = (self.budget)().reserve(DiskUse::Optional, bytes)
         {
-            self.compact(column, Some((from, to)))?;
+            self.compact(column, Some(from), Some(to))?;
         }
         Ok(())
     }
@@ -185,7 +186,7 @@ impl Rewrite<'_> {
             let fitting = ends.partition_point(|to| size(to) <= room_bytes / SLICES_PER_ROOM);
             let to = ends[fitting.saturating_sub(1)];
             match budget.reserve(DiskUse::Rewrite, size(to)) {
-                Some(_room) => self.compact(column, Some((&from, to)))?,
+                Some(_room) => self.slice(column, &from, to)?,
                 None => outcome = Err(no_room(size(to), room_bytes)),
             }
             from = keys::successor(to);
@@ -218,31 +219,88 @@ impl Rewrite<'_> {
             let room_bytes = budget.room_for(DiskUse::Rewrite);
             let live_bytes = blobs.bytes.saturating_sub(blobs.garbage_bytes);
             let (mut files, mut bytes) = (0, 0);
+            let mut last_number = 0;
             for file in self.generation.blob_files()?.iter().take(left as usize) {
                 let more = live_bytes.min(bytes + file.bytes);
                 if files > 0 && more > room_bytes / SLICES_PER_ROOM {
                     break;
                 }
                 (files, bytes) = (files + 1, more);
+                last_number = file.number;
             }
             let references = self.generation.table_bytes(Column::Values);
             let reserved = budget.reserve(DiskUse::Rewrite, bytes + references);
             let _room = reserved.ok_or(no_room(bytes + references, room_bytes))?;
-            // RocksDB rounds the number of files down.
-            let part = (files as f64 + 0.5) / blobs.files as f64;
-            self.generation.set_blob_gc_age_cutoff(part.min(1.0))?;
-            self.compact(Column::Values, None)?;
+            self.empty_blob_files(last_number)?;
             left = left.saturating_sub(files.max(1));
         }
         Ok(())
     }
 
-    /// Compacts the files that overlap a range, or all files.
-    fn compact(&self, column: Column, range: Option<(&[u8], &[u8])>) -> Result<(), RewriteError> {
+    /// Moves the live values of the blob files up to this number.
+    fn empty_blob_files(&self, last_number: u64) -> Result<(), RewriteError> {
+        self.until_rewritten(Column::Values, None, |from| {
+            // The cutoff is a share of the files that exist now. RocksDB rounds their number down.
+            let files = self.generation.blob_files()?;
+            let chosen = files.partition_point(|file| file.number <= last_number);
+            let part = (chosen as f64 + 0.5) / files.len() as f64;
+            self.generation.set_blob_gc_age_cutoff(part.min(1.0))?;
+
+            self.compact(Column::Values, from, None)
+        })
+    }
+
+    fn slice(&self, column: Column, from: &[u8], to: &[u8]) -> Result<(), RewriteError> {
+        self.until_rewritten(column, Some((from, to)), |from| {
+            self.compact(column, from, Some(to))
+        })
+    }
+
+    /// Compacts from the start of the range, and then again from the first table that is left.
+    ///
+    /// On the last level, RocksDB should skip the tables that were written during a compaction. But
+    /// it can stop at one that follows old tables, and at a long run of them. Its mode `Force` does
+    /// not stop, but always writes the new tables twice. Here that happens only to those after a stop.
+    fn until_rewritten(
+        &self,
+        column: Column,
+        range: Option<(&[u8], &[u8])>,
+        compact_from: impl Fn(Option<&[u8]>) -> Result<(), RewriteError>,
+    ) -> Result<(), RewriteError> {
+        let (from, to) = range.unzip();
+        let mut from = from.map(<[u8]>::to_vec);
+
+        let mut left = self.files(column)?;
+        left.retain(|file| file.start_key >= from);
+        if to.is_some() {
+            left.retain(|file| file.start_key.as_deref() <= to);
+        }
+
+        loop {
+            compact_from(from.as_deref())?;
+
+            let live = BTreeSet::from_iter(self.files(column)?.into_iter().map(|file| file.name));
+            left.retain(|file| live.contains(&file.name));
+            let next = left.iter().filter_map(|file| file.start_key.clone()).min();
+            // No table is left, or RocksDB makes no progress because it is closing.
+            if next <= from {
+                return Ok(());
+            }
+            from = next;
+        }
+    }
+
+    /// Takes the keys `from..=to` down to the last level. It may leave some old tables there.
+    fn compact(
+        &self,
+        column: Column,
+        from: Option<&[u8]>,
+        to: Option<&[u8]>,
+    ) -> Result<(), RewriteError> {
         let mut compaction = CompactOptions::default();
         compaction.set_exclusive_manual_compaction(false);
         compaction.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        let (generation, (from, to)) = (self.generation, range.unzip());
+        let generation = self.generation;
         // RocksDB's C interface returns no status here, but the database counts its errors.
         let errors = generation.background_errors();
         let handle = generation.handle(column);
@@ -270,11 +328,15 @@ impl Rewrite<'_> {
                 tombstone_bytes: deletions * entry_bytes.min(TOMBSTONE_BYTES),
             }
         };
-        let files = self.generation.db.live_files()?.into_iter();
-        let files = files.filter(|file| file.column_family_name == column.name());
-        let mut tables: Vec<_> = files.map(table).collect();
+        let mut tables: Vec<_> = self.files(column)?.into_iter().map(table).collect();
         tables.sort_by_key(|table| table.level);
         Ok(tables)
+    }
+
+    fn files(&self, column: Column) -> Result<Vec<LiveFile>, RewriteError> {
+        let mut files = self.generation.db.live_files()?;
+        files.retain(|file| file.column_family_name == column.name());
+        Ok(files)
     }
 }
 
@@ -417,6 +479,30 @@ mod tests {
         drop(engine.generation().snapshot());
         wait_for_compactions(&engine);
         assert_eq!(files_of(&engine, Column::Log), files);
+    }
+
+    #[test]
+    fn a_rewrite_continues_after_the_tables_with_new_rows() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        let write_table = |key| {
+            put(&engine, Column::Values, &[key], b"value");
+            engine.flush().unwrap();
+            wait_for_compactions(&engine);
+        };
+        // RocksDB moves these to the last level, four at a time.
+        (0..8).for_each(write_table);
+        write_table(2);
+        write_table(5);
+        let old = files_of(&engine, Column::Values);
+        assert_eq!(old.len(), 10);
+
+        // With so little room, RocksDB rewrites no table by itself.
+        rewrite(&engine, &|| 20 * MIB).unwrap();
+
+        let mut left = files_of(&engine, Column::Values);
+        left.retain(|name| old.contains(name));
+        assert!(left.is_empty(), "not rewritten: {left:?}");
     }
 
     #[test]
