@@ -12,7 +12,7 @@ use stele::proto::client::etcdserverpb::{
 use crate::load::Load;
 use crate::membership::assert_writes_are_read;
 use crate::support::cluster::Cluster;
-use crate::support::cluster::agreement::printed;
+use crate::support::cluster::agreement::{compare, printed};
 use crate::support::ports::free_port;
 use crate::support::process::Program::{self, Etcd, Stele};
 use crate::support::process::{Server, etcd_minor_version};
@@ -161,7 +161,13 @@ async fn an_emptied_store_is_imported_after_its_peers_have_compacted() {
     }
     root.must(compaction(4)).await;
     let deleted = root.must(delete_request(&"a".into(), &"z".into())).await;
-    cluster.assert_agreement().await;
+
+    // Without keys, etcd also hashes the rows that a follower's compaction has not yet removed.
+    let wait = Wait::until("the members of etcd agree");
+    while let Err(difference) = compare(&cluster.urls()).await {
+        wait.again(difference).await;
+    }
+
     cluster.servers[2].stop().await;
     root.must(compaction(deleted.header.unwrap().revision))
         .await;
