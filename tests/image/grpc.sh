@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Uses docker/cluster.yaml without any library of etcd's. grpcurl and a generated Go client each do a
+# Uses docker/cluster.yaml without any library of etcd's. grpcurl and generated clients each do a
 # Range, a compare-and-swap, a Watch and a LeaseGrant.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
@@ -16,4 +16,5 @@ for member in stele1 stele2 stele3; do
     wait_until_healthy "$(compose ps -q "$member")"
 done
 STELE_ENDPOINT=127.0.0.1:22379 tests/clients/grpcurl/main.sh
-STELE_ENDPOINT=127.0.0.1:32379 tests/clients/generated/main.sh
+STELE_ENDPOINT=127.0.0.1:32379 STELE_ENDPOINTS=127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379 \
+    tests/clients/generated/main.sh

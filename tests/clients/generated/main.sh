@@ -38,6 +38,12 @@ run_twin() {
 run_twin "$STELE_ENDPOINTS"
 pass 'the twin in Python'
 
+# The test of the image has only its containers.
+if [[ -z ${STELE_SERVER:-} ]]; then
+    echo "NOT RUN without STELE_SERVER: the twin on tonic's server"
+    exit
+fi
+
 # This server refuses a list of addresses as the authority.
 ETCD_STELE_HTTP2_SERVER=tonic start_server 0 "$STELE_SERVER"
 run_twin "127.0.0.1:$(client_port 0),localhost:$(client_port 0)"
