@@ -32,6 +32,7 @@ enum Fault {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_small_age_means_that_a_restore_gives_the_live_state() {
     use Fault::{AbsentVolume, ClockStep, CutObject, Kill, LostObject, Stop, WrongKey};
     let (seed, place) = (seed("STELE_ARCHIVE_SEED"), Place::directory().encrypted());
