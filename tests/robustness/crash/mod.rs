@@ -11,6 +11,7 @@
 
 mod damage;
 mod deletion;
+mod manifest;
 mod transfer;
 
 use std::sync::atomic::Ordering;

@@ -3,7 +3,8 @@
 //! `cp` fails if a file disappears after it was listed, so [`Engine::hold`] suspends deletions. The
 //! copy then has every file that existed when it began, but its manifest may refer to newer files.
 //! [`IncompleteState`] rolls such a state back to the last point for which all files are present.
-//! Replaying the raft log restores the rest.
+//! Replaying the raft log restores the rest. The same rollback removes a torn write from the end of
+//! the manifest.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -86,10 +87,11 @@ impl Drop for Hold {
     }
 }
 
-/// An unopened state whose manifest refers to a missing or truncated file.
+/// An unopened state whose manifest refers to a missing or truncated file, or is torn.
 pub struct IncompleteState {
     dir: PathBuf,
-    lacking: String,
+    /// `None` if the manifest is torn.
+    lacking: Option<String>,
     manifest_name: String,
     /// The longest prefix of the manifest that needs no missing or truncated file.
     usable: Option<Vec<u8>>,
@@ -102,6 +104,14 @@ impl IncompleteState {
     /// Checks the state for missing files. Call this before [`Engine::open`], which may overlook a
     /// missing file and which replaces the manifest.
     pub fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {
+        let state = IncompleteState::find_including_torn(state_dir)?;
+        Ok(state.filter(|state| state.lacking.is_some()))
+    }
+
+    /// For a state that RocksDB has refused, because it accepts some torn manifests as they are.
+    pub(crate) fn find_including_torn(
+        state_dir: &Path,
+    ) -> Result<Option<IncompleteState>, OpenError> {
         let dir = StateDirs::find(state_dir)?.current();
         IncompleteState::find_in(&dir).map_err(|error| match error.kind() {
             io::ErrorKind::Other => refused(&dir, error.to_string()),
@@ -123,16 +133,18 @@ impl IncompleteState {
             )));
         }
         let manifest = fs::read(dir.join(&manifest_name))?;
-        match manifest::check(&manifest, &sizes) {
+        let (lacking, usable_bytes) = match manifest::check(&manifest, &sizes) {
             // If the manifest has unknown fields, leave the check to RocksDB.
-            None | Some(Verdict::Complete) => Ok(None),
-            Some(Verdict::Lacks { file, usable_bytes }) => Ok(Some(IncompleteState {
-                dir: dir.to_path_buf(),
-                lacking: file,
-                manifest_name,
-                usable: usable_bytes.map(|len| manifest[..len].to_vec()),
-            })),
-        }
+            None | Some(Verdict::Complete) => return Ok(None),
+            Some(Verdict::Lacks { file, usable_bytes }) => (Some(file), usable_bytes),
+            Some(Verdict::Torn { usable_bytes }) => (None, usable_bytes),
+        };
+        Ok(Some(IncompleteState {
+            dir: dir.to_path_buf(),
+            lacking,
+            manifest_name,
+            usable: usable_bytes.map(|len| manifest[..len].to_vec()),
+        }))
     }
 
     /// Rolls the state back to the last point for which all files are present. First, `is_enough`
@@ -158,21 +170,28 @@ impl IncompleteState {
         let manifest = manifest.map_err(failed)?;
         manifest.set_len(usable.len() as u64).map_err(failed)?;
         manifest.sync_all().map_err(failed)?;
-        tracing::warn!(
-            file = self.lacking,
-            "a file of the store is incomplete, as in a copy of a running member; \
-             the store continues from an earlier flush and the raft log"
-        );
+
+        match &self.lacking {
+            Some(file) => tracing::warn!(
+                file,
+                "a file of the store is incomplete, as in a copy of a running member; \
+                 the store continues from an earlier flush and the raft log"
+            ),
+            None => tracing::warn!(
+                file = self.manifest_name,
+                "removed an incomplete write from the end of the store's manifest; \
+                 the store continues from an earlier flush and the raft log"
+            ),
+        }
         Ok(())
     }
 
     pub fn refusal(&self, way_out: &str) -> OpenError {
-        let problem = format!("the file {} is missing or too short", self.lacking);
-        let manifest = &self.manifest_name;
-        refused(
-            &self.dir,
-            format!("{problem}, or {manifest} is damaged; {way_out}"),
-        )
+        let mut problem = format!("{} is damaged; {way_out}", self.manifest_name);
+        if let Some(file) = &self.lacking {
+            problem = format!("the file {file} is missing or too short, or {problem}");
+        }
+        refused(&self.dir, problem)
     }
 
     /// Links the state's files into the folder `to`, and writes `manifest` there in place of the
@@ -253,6 +272,38 @@ mod tests {
             state.roll_back(|earlier| Ok(has(earlier, 2))).unwrap();
             assert!(has(&open(&dir), 2));
         }
+    }
+
+    #[test]
+    fn any_unwritten_sector_of_a_flush_is_torn_but_a_flipped_bit_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("state");
+        let engine = open(&dir);
+        flush(&engine, 1);
+        let path = dir.join(fs::read_to_string(dir.join("CURRENT")).unwrap().trim_end());
+        let synced = fs::read(&path).unwrap();
+        flush(&engine, 2);
+        drop(engine);
+        let whole = fs::read(&path).unwrap();
+
+        let mut flipped = whole.clone();
+        flipped[synced.len() + 100] ^= 1;
+        fs::write(&path, flipped).unwrap();
+        let state = IncompleteState::find_including_torn(&dir).unwrap();
+        assert!(state.is_none());
+
+        for sector in synced.len() / 512..whole.len() / 512 {
+            let mut torn = whole.clone();
+            torn[synced.len().max(sector * 512)..(sector + 1) * 512].fill(0);
+            fs::write(&path, torn).unwrap();
+            let state = IncompleteState::find_including_torn(&dir).unwrap().unwrap();
+            assert!(state.usable.unwrap() == synced, "sector {sector}");
+        }
+
+        assert!(Engine::open_read_only(&dir, &Settings::default()).is_err());
+        let state = IncompleteState::find_including_torn(&dir).unwrap().unwrap();
+        state.roll_back(|earlier| Ok(has(earlier, 1))).unwrap();
+        assert!(has(&open(&dir), 1));
     }
 
     #[test]

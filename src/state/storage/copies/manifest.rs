@@ -16,6 +16,8 @@ pub(super) const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
 /// The combined size of a blob file's header and footer.
 const BLOB_FRAME_BYTES: u64 = 30 + 32;
+/// The unit that a disk writes atomically.
+const SECTOR_BYTES: usize = 512;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -24,6 +26,10 @@ pub(super) enum Verdict {
     /// files are all present.
     Lacks {
         file: String,
+        usable_bytes: Option<usize>,
+    },
+    /// All files are present, but the manifest ends with a write that a power loss has torn.
+    Torn {
         usable_bytes: Option<usize>,
     },
 }
@@ -43,10 +49,23 @@ pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Ver
             }
         }
     }
-    Some(lacking.map_or(Verdict::Complete, |file| Verdict::Lacks {
-        file,
-        usable_bytes,
-    }))
+
+    if let Some(file) = lacking {
+        return Some(Verdict::Lacks { file, usable_bytes });
+    }
+    if has_unwritten_sector(manifest, offset) {
+        return Some(Verdict::Torn { usable_bytes });
+    }
+    Some(Verdict::Complete)
+}
+
+/// Whether a sector has only zeros from `offset` on. A file's new length can reach the disk before
+/// its new bytes. As in the raft log, any other unreadable record is damage.
+fn has_unwritten_sector(manifest: &[u8], offset: usize) -> bool {
+    let boundary = offset.next_multiple_of(SECTOR_BYTES).min(manifest.len());
+    let partial = manifest[offset..boundary].chunks(SECTOR_BYTES);
+    let mut sectors = partial.chain(manifest[boundary..].chunks(SECTOR_BYTES));
+    sectors.any(|sector| sector.iter().all(|byte| *byte == 0))
 }
 
 /// A table or blob file that a state needs.
