@@ -11,6 +11,9 @@ const SEPARATORS: [char; 5] = ['/', '-', '_', '.', ':'];
 /// Fewer letters at the beginning of two random words can be the same by chance.
 const MIN_STEM_LETTERS: usize = 4;
 
+/// Fewer hexadecimal digits can be the end of a name and a counter, as in `cache4711`.
+const MIN_ID_DIGITS: usize = 8;
+
 pub(super) struct KeyPatterns {
     /// The words that all runs have in their keys.
     stable_words: HashSet<String>,
@@ -65,12 +68,20 @@ fn words(calls: &[RecordedCall]) -> HashSet<String> {
 }
 
 /// The letters before a number, as in `TestCounter4711`.
+///
+/// The digits of a hexadecimal id are no letters. A lease's id begins with a part of the member's id,
+/// which is the same in all runs of a search, but differs in a replay.
 fn stem(word: &str) -> &str {
-    let letters = word.bytes().take_while(u8::is_ascii_alphabetic).count();
+    let mut name = word.trim_end_matches(|it: char| it.is_ascii_hexdigit());
+    if word.len() - name.len() < MIN_ID_DIGITS {
+        name = word;
+    }
+
+    let letters = name.bytes().take_while(u8::is_ascii_alphabetic).count();
     if letters < MIN_STEM_LETTERS {
         return "";
     }
-    &word[..letters]
+    &name[..letters]
 }
 
 #[cfg(test)]
@@ -83,6 +94,9 @@ mod tests {
         for (first, second, expected) in [
             ("/jobs/17", "/jobs/17", "/jobs/17"),
             ("/lock/694d71dd", "/lock/694d7a02", "/lock/*"),
+            ("/lock/ddaa71dd", "/lock/ddaa7a02", "/lock/*"),
+            ("workerd12a71dd", "workerd12a7a02", "worker*"),
+            ("cache4711", "cache4712", "cache*"),
             ("/t-0b1c-4e2f-a9.x/n", "/t-77aa-4e2f-b1.x/n", "/t-*.x/n"),
             ("TestCounter4711/n", "TestCounter4712/n", "TestCounter*/n"),
         ] {
