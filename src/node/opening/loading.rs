@@ -200,7 +200,15 @@ fn examine_store(
     let wal_dir = &dir.wal_dir(config.wal_dir.as_deref());
     let path = dir.state_dir();
     let first = wal::first_index(wal_dir)?;
-    let state = open_complete_state(&path, first)?;
+    if let Some(state) = IncompleteState::find(&path)? {
+        state.roll_back(|earlier| {
+            let applied = mvcc::applied_in(earlier)?.index;
+            let is_in_log = first.is_some_and(|first| first <= applied);
+            Ok(is_in_log && Identity::load(earlier)?.is_some())
+        })?;
+    }
+
+    let state = Engine::open_read_only(&path, &Settings::default())?;
     if read_error.is_some() {
         state.verify_unchanging_after(read_error)?;
     }
@@ -243,28 +251,6 @@ fn examine_store(
     };
     // This converts to `Unusable::Store`, so a peer's store can repair it.
     Err(refused(&path, problem).into())
-}
-
-/// Opens the store read-only. A store that a copy or a power loss has left incomplete is first rolled
-/// back, if the log can restore the rest. `first` is the index at which the log begins.
-fn open_complete_state(path: &Path, first: Option<u64>) -> Result<Engine, OpenError> {
-    let is_enough = |earlier: &Engine| {
-        let applied = mvcc::applied_in(earlier)?.index;
-        let is_in_log = first.is_some_and(|first| first <= applied);
-        Ok(is_in_log && Identity::load(earlier)?.is_some())
-    };
-    if let Some(state) = IncompleteState::find(path)? {
-        state.roll_back(is_enough)?;
-    }
-
-    let opened = Engine::open_read_only(path, &Settings::default());
-    if opened.is_err()
-        && let Some(state) = IncompleteState::find_including_torn(path)?
-    {
-        state.roll_back(is_enough)?;
-        return Engine::open_read_only(path, &Settings::default());
-    }
-    opened
 }
 
 /// A restore or an import leaves a log that ends with the first entry. An unreadable log counts as old,

@@ -101,22 +101,21 @@ impl IncompleteState {
     /// The advice with which its refusals end.
     pub(crate) const WAY_OUT: &str = WAY_OUT;
 
-    /// Checks the state for missing files. Call this before [`Engine::open`], which may overlook a
-    /// missing file and which replaces the manifest.
+    /// Checks the state for missing files and a torn manifest. Call this before [`Engine::open`],
+    /// which may overlook a missing file and which replaces the manifest.
     pub fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {
-        let state = IncompleteState::find_including_torn(state_dir)?;
-        Ok(state.filter(|state| state.lacking.is_some()))
-    }
-
-    /// For a state that RocksDB has refused, because it accepts some torn manifests as they are.
-    pub(crate) fn find_including_torn(
-        state_dir: &Path,
-    ) -> Result<Option<IncompleteState>, OpenError> {
         let dir = StateDirs::find(state_dir)?.current();
-        IncompleteState::find_in(&dir).map_err(|error| match error.kind() {
+        let found = IncompleteState::find_in(&dir).map_err(|error| match error.kind() {
             io::ErrorKind::Other => refused(&dir, error.to_string()),
             _ => StorageError::files(&dir, &error).into(),
-        })
+        })?;
+
+        // RocksDB skips some torn writes by itself.
+        let is_torn = found.as_ref().is_some_and(|state| state.lacking.is_none());
+        if is_torn && Engine::open_read_only(state_dir, &Settings::default()).is_ok() {
+            return Ok(None);
+        }
+        Ok(found)
     }
 
     fn find_in(dir: &Path) -> io::Result<Option<IncompleteState>> {
@@ -187,11 +186,15 @@ impl IncompleteState {
     }
 
     pub fn refusal(&self, way_out: &str) -> OpenError {
-        let mut problem = format!("{} is damaged; {way_out}", self.manifest_name);
-        if let Some(file) = &self.lacking {
-            problem = format!("the file {file} is missing or too short, or {problem}");
-        }
-        refused(&self.dir, problem)
+        let finding = match &self.lacking {
+            Some(file) => format!("the file {file} is missing or too short"),
+            None => "a power loss has torn the store's last write".to_owned(),
+        };
+        let manifest = &self.manifest_name;
+        refused(
+            &self.dir,
+            format!("{finding}, or {manifest} is damaged; {way_out}"),
+        )
     }
 
     /// Links the state's files into the folder `to`, and writes `manifest` there in place of the
@@ -289,21 +292,64 @@ mod tests {
         let mut flipped = whole.clone();
         flipped[synced.len() + 100] ^= 1;
         fs::write(&path, flipped).unwrap();
-        let state = IncompleteState::find_including_torn(&dir).unwrap();
-        assert!(state.is_none());
+        assert!(IncompleteState::find(&dir).unwrap().is_none());
 
         for sector in synced.len() / 512..whole.len() / 512 {
             let mut torn = whole.clone();
             torn[synced.len().max(sector * 512)..(sector + 1) * 512].fill(0);
             fs::write(&path, torn).unwrap();
-            let state = IncompleteState::find_including_torn(&dir).unwrap().unwrap();
+            let state = IncompleteState::find_in(&dir).unwrap().unwrap();
             assert!(state.usable.unwrap() == synced, "sector {sector}");
         }
 
         assert!(Engine::open_read_only(&dir, &Settings::default()).is_err());
-        let state = IncompleteState::find_including_torn(&dir).unwrap().unwrap();
+        let state = IncompleteState::find(&dir).unwrap().unwrap();
         state.roll_back(|earlier| Ok(has(earlier, 1))).unwrap();
         assert!(has(&open(&dir), 1));
+    }
+
+    /// RocksDB writes such a flush as two changes, and not as one atomic group.
+    #[test]
+    fn an_unwritten_sector_in_the_flush_of_one_column_is_torn() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("state");
+        let engine = open(&dir);
+        let path = dir.join(fs::read_to_string(dir.join("CURRENT")).unwrap().trim_end());
+        flush(&engine, 1);
+        let sector = fs::read(&path).unwrap().len().next_multiple_of(512) + 512;
+
+        let mut batch = Batch::new();
+        batch.put(Column::Log, &KEY, &[2]);
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        drop(engine);
+
+        let mut torn = fs::read(&path).unwrap();
+        torn[sector..sector + 512].fill(0);
+        fs::write(&path, torn).unwrap();
+
+        let state = IncompleteState::find_in(&dir).unwrap().unwrap();
+        state.roll_back(|earlier| Ok(has(earlier, 1))).unwrap();
+        assert!(has(&open(&dir), 1));
+    }
+
+    #[test]
+    fn zeros_before_a_later_flush_are_not_torn() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("state");
+        let engine = open(&dir);
+        let path = dir.join(fs::read_to_string(dir.join("CURRENT")).unwrap().trim_end());
+        flush(&engine, 1);
+        let sector = fs::read(&path).unwrap().len().next_multiple_of(512);
+        flush(&engine, 2);
+        flush(&engine, 3);
+        drop(engine);
+
+        let mut damaged = fs::read(&path).unwrap();
+        damaged[sector..sector + 512].fill(0);
+        fs::write(&path, damaged).unwrap();
+
+        assert!(IncompleteState::find(&dir).unwrap().is_none());
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Ver
     if let Some(file) = lacking {
         return Some(Verdict::Lacks { file, usable_bytes });
     }
-    if has_unwritten_sector(manifest, offset) {
+    if has_unwritten_sector(manifest, offset) && !has_later_write(manifest, offset) {
         return Some(Verdict::Torn { usable_bytes });
     }
     Some(Verdict::Complete)
@@ -66,6 +66,26 @@ fn has_unwritten_sector(manifest: &[u8], offset: usize) -> bool {
     let partial = manifest[offset..boundary].chunks(SECTOR_BYTES);
     let mut sectors = partial.chain(manifest[boundary..].chunks(SECTOR_BYTES));
     sectors.any(|sector| sector.iter().all(|byte| *byte == 0))
+}
+
+/// Whether a change ends between `offset` and the manifest's last byte. RocksDB syncs each write before
+/// it begins the next, so the record at `offset` was then complete, and was damaged afterwards.
+fn has_later_write(manifest: &[u8], mut offset: usize) -> bool {
+    let mut edit = Vec::new();
+    while offset < manifest.len() {
+        let Some(end) = read_record(manifest, offset, &mut edit) else {
+            // An unreadable record hides where the next one begins.
+            offset += 1;
+            continue;
+        };
+        offset = end;
+
+        let ends_change = LackingFiles::default().apply(EditReader(&edit), &HashMap::new());
+        if ends_change == Some(true) && offset < manifest.len() {
+            return true;
+        }
+    }
+    false
 }
 
 /// A table or blob file that a state needs.
