@@ -47,9 +47,12 @@ async fn a_foreign_and_a_restored_cluster_with_the_same_id_have_their_own_lines(
     place.seed(&mut server);
     server.restart().await;
     assert_eq!(state(&server.client()).await, middle);
+    // A new line has no revisions from before its writer's start, but must overlap the first line.
+    place.wait_for(middle.0).await;
     let restored = write_and_stop(&place, &mut server, "restored", 4).await;
     server.wipe().unwrap();
     server.restart().await;
+    place.wait_for(1).await;
     let foreign = write_and_stop(&place, &mut server, "foreign", 4).await;
 
     let lines = assert_apart(&place, &[first, restored, foreign]).await;
