@@ -72,10 +72,9 @@ fn words(calls: &[RecordedCall]) -> HashSet<String> {
 /// The digits of a hexadecimal id are no letters. A lease's id begins with a part of the member's id,
 /// which is the same in all runs of a search, but differs in a replay.
 fn stem(word: &str) -> &str {
-    let mut name = word.trim_end_matches(|it: char| it.is_ascii_hexdigit());
-    if word.len() - name.len() < MIN_ID_DIGITS {
-        name = word;
-    }
+    let mut windows = word.as_bytes().windows(MIN_ID_DIGITS);
+    let id_start = windows.position(|window| window.iter().all(u8::is_ascii_hexdigit));
+    let name = &word[..id_start.unwrap_or(word.len())];
 
     let letters = name.bytes().take_while(u8::is_ascii_alphabetic).count();
     if letters < MIN_STEM_LETTERS {
@@ -96,6 +95,7 @@ mod tests {
             ("/lock/694d71dd", "/lock/694d7a02", "/lock/*"),
             ("/lock/ddaa71dd", "/lock/ddaa7a02", "/lock/*"),
             ("workerd12a71dd", "workerd12a7a02", "worker*"),
+            ("workerd12a71ddlock", "workerd12a7a02lock", "worker*"),
             ("cache4711", "cache4712", "cache*"),
             ("/t-0b1c-4e2f-a9.x/n", "/t-77aa-4e2f-b1.x/n", "/t-*.x/n"),
             ("TestCounter4711/n", "TestCounter4712/n", "TestCounter*/n"),
