@@ -324,6 +324,19 @@ fn defragment(dir: &Path) -> Result<String, Failure> {
     if let Some(state) = IncompleteState::find(&dir.state_dir())? {
         return Err(state.refusal("start the server on it first").into());
     }
+
+    // Opening the store for writing deletes every file that only a skipped record lists. The server
+    // first checks that the raft log can restore their content.
+    if dir.has_tables()?
+        && !Engine::open_read_only(&dir.state_dir(), &Settings::default())?.has_whole_manifest()?
+    {
+        let text = format!(
+            "{}: the store's MANIFEST has an unreadable record; start the server on it first",
+            dir.path().display()
+        );
+        return Err(Failure::new(EXIT_ERROR, text));
+    }
+
     let engine = Engine::open(&dir.state_dir(), &Settings::default())?;
     engine.rewrite(RewriteScope::All, u64::MAX)?;
     engine.flush()?;

@@ -104,6 +104,34 @@ fn defragmenting_frees_the_blob_files_of_format_1() {
     assert!(!checksums(&server).contains(".blob"));
 }
 
+#[tokio::test]
+async fn defragmenting_waits_for_a_start_if_rocksdb_would_skip_a_record() {
+    let mut server = Server::start(Settings::new(Program::Stele)).await;
+    server.client().put("key", "value").await;
+    server.terminate().await;
+
+    let state = server.data_dir().join("member/snap/state");
+    let name = fs::read_to_string(state.join("CURRENT")).unwrap();
+    let path = state.join(name.trim_end());
+    let mut manifest = fs::read(&path).unwrap();
+    manifest.truncate(manifest.len() - 1);
+    fs::write(path, manifest).unwrap();
+
+    let before = checksums(&server);
+    let mut command = Command::new(Program::Stele.path());
+    command.args(["defrag", "--data-dir"]);
+    let output = command.arg(server.data_dir()).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("start the server on it first"), "{error}");
+    assert_eq!(checksums(&server), before);
+
+    server.restart().await;
+    let found = server.client().call(get_request("key")).await.unwrap();
+    assert_eq!(found.kvs[0].value, "value");
+    server.terminate().await;
+    tool(&server, &["defrag", "--data-dir"], &[]);
+}
+
 #[test]
 fn inspect_reads_the_flushed_state_and_changes_nothing() {
     for format in 1..=FORMAT_VERSION {

@@ -119,6 +119,11 @@ impl Engine {
         self.generation().verify_live_blocks(None)
     }
 
+    /// Whether the manifest of a state that is opened read-only has no record that RocksDB has skipped.
+    pub(crate) fn has_whole_manifest(&self) -> Result<bool, StorageError> {
+        Ok(read_manifest(self.generation().db.path())?.is_whole)
+    }
+
     /// Verifies a state that is opened read-only.
     pub(crate) fn verify_unchanging(&self) -> Result<(), StorageError> {
         self.verify_unchanging_after(None)
