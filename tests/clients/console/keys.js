@@ -241,6 +241,18 @@ scenario("a link opens the tree at its key, on any page", {}, async ({ tab, serv
   await tab.sees("Previous page");
 });
 
+scenario("a view that is being left does not change the address", {}, async ({ tab, page, server }) => {
+  await server.put("key", "x");
+  await tab.open("keys");
+  await tab.sees(/^key/, "[role=treeitem]");
+  // The browser reports the new address only after this script has ended.
+  await page.getByRole("treeitem", { name: /^key/ }).evaluate((row) => {
+    location.hash = "#leases";
+    row.click();
+  });
+  await tab.sees("0 leases");
+});
+
 scenario("the tree takes another separator, and sorts by size", {}, async ({ tab, page, server }) => {
   await server.put("small:1", "x");
   await server.put("user:1", "x".repeat(1000));

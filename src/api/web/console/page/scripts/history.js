@@ -20,7 +20,7 @@ import {
   statusLine,
 } from "./dom.js";
 import { count, label, plural } from "./format.js";
-import { keyLink, prefixForm, remember } from "./route.js";
+import { keyLink, prefixForm } from "./route.js";
 
 /** @typedef {{prefix: Bytes, from: number, to: number}} Comparison */
 
@@ -47,7 +47,7 @@ export async function historyView({ prefix, signal, ...visit }) {
       await sleep(REST_MILLISECONDS);
       signal.throwIfAborted();
       const comparison = { prefix, from: from.get(), to: to.get() };
-      remember("history", comparison);
+      visit.remember(comparison);
       return differencesPanel(comparison, signal);
     });
   }

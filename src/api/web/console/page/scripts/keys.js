@@ -4,7 +4,7 @@ import { call, connection, hasCode, PERMISSION_DENIED } from "./api.js";
 import { parseEscaped } from "./bytes.js";
 import { button, el, facts, field, fill, form, keyInput, note, poll, problem, Slot } from "./dom.js";
 import { count, label, plural, rate, size } from "./format.js";
-import { link, prefixForm, remember } from "./route.js";
+import { link, prefixForm } from "./route.js";
 import { Tree } from "./tree.js";
 
 /** @param {import("./route.js").Visit} visit */
@@ -16,7 +16,7 @@ export async function keysView(visit) {
 
   /** @param {Bytes} key */
   async function select(key, isPrefix = false) {
-    remember("keys", { prefix, key: isPrefix ? "" : key });
+    visit.remember({ prefix, key: isPrefix ? "" : key });
     if (isPrefix) return detail.show((signal) => prefixPanel(key, showChange, signal));
     await detail.show(async (signal) => (await import("./key.js")).keyPanel(key, showChange, { ...visit, signal }));
     // On a phone the panel is below the tree.

@@ -8,7 +8,7 @@ import { badge, button, el, fill, poll, problem, Slot, setText } from "./dom.js"
 import { count, fullness, hexId, size, textLabel } from "./format.js";
 import { keysView } from "./keys.js";
 import { signIn } from "./login.js";
-import { address, currentRoute } from "./route.js";
+import { address, addressUpdater, currentRoute } from "./route.js";
 
 /** Only the first view is loaded with the page (see `../../files.rs`). The others are imported on demand. */
 const VIEWS = [
@@ -45,7 +45,7 @@ function showView() {
   fill(failure);
   content.show(async (signal) => {
     // The session is a promise, so that the view's own calls need not wait for it.
-    const visit = { prefix: "", ...place, session: loadSession(), signal };
+    const visit = { prefix: "", ...place, session: loadSession(), signal, remember: addressUpdater(view.name) };
     watchMember(signal);
     const [elements] = await Promise.all([view.load().then((build) => build(visit)), showFaults(visit)]);
     return elements;

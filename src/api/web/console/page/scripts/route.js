@@ -6,7 +6,8 @@ import { el, field, form, keyInput } from "./dom.js";
 import { label } from "./format.js";
 
 /** @typedef {{prefix?: Bytes, key?: Bytes, from?: Int64 | number, to?: Int64 | number}} Place */
-/** @typedef {Place & {prefix: Bytes, session: Promise<Session>, signal: AbortSignal}} Visit */
+/** @typedef {(place: Place) => void} Remember */
+/** @typedef {Place & {prefix: Bytes, session: Promise<Session>, signal: AbortSignal, remember: Remember}} Visit */
 
 export function currentRoute() {
   const [view, query] = location.hash.slice(1).split("?");
@@ -22,12 +23,19 @@ export function address(view, place) {
 }
 
 /**
- * Updates the address without loading the view again.
- * @param {string} view @param {Place} place
+ * Returns a function that updates the current address without loading the view again. It does nothing
+ * once the user has opened another address, which happens some time before the visit's signal is aborted.
+ * @param {string} view @returns {Remember}
  */
-export function remember(view, place) {
-  const hash = address(view, place);
-  if (hash !== (location.hash || "#keys")) history.replaceState(null, "", hash);
+export function addressUpdater(view) {
+  let ownHash = location.hash;
+  return (place) => {
+    if (location.hash !== ownHash) return;
+
+    const hash = address(view, place);
+    if (hash !== (ownHash || "#keys")) history.replaceState(null, "", hash);
+    ownHash = location.hash;
+  };
 }
 
 /** @param {string} text @param {string} view @param {Place} place */
