@@ -6,6 +6,7 @@
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod bumped;
+mod damaged_restore;
 mod inspect;
 mod kills;
 mod no_hard_links;

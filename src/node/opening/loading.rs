@@ -212,7 +212,14 @@ fn examine_store(
     if read_error.is_some() {
         state.verify_unchanging_after(read_error)?;
     }
+    let member_id = Identity::load(&state)?.map(|identity| identity.member_id);
     let Some((owner, first)) = owner.zip(first) else {
+        // A restore writes the identity last. Without it, the rest would pass for an empty store.
+        if member_id.is_none() && !state.has_whole_manifest()? {
+            let way_out = IncompleteState::WAY_OUT;
+            let problem = format!("the store has lost the end of its MANIFEST; {way_out}");
+            return Err(refused(&path, problem).into());
+        }
         return Ok(());
     };
 
@@ -222,7 +229,6 @@ fn examine_store(
         .as_ref()
         .is_some_and(|known| known.member_id == owner.member_id);
     let applied = mvcc::applied_in(&state)?.index;
-    let member_id = Identity::load(&state)?.map(|identity| identity.member_id);
 
     // A store that has never run, but already has revisions, comes from a restore.
     let has_never_run =
