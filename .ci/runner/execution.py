@@ -1,6 +1,7 @@
 """Runs steps within their time limits, and records each attempt. A failure does not stop later steps."""
 
 import fcntl
+import hashlib
 import os
 import random
 import threading
@@ -21,11 +22,16 @@ class Server:
     # The step that builds it, or None for a ready binary.
     step: Step | None
 
+    def digest(self) -> bytes | None:
+        return hashlib.sha256(self.binary.read_bytes()).digest() if self.binary.exists() else None
+
 
 class Runner:
     def __init__(self, results: Path, server: Server, prints_logs: bool) -> None:
         self.results = results
         self.server = server
+        # Another clone with the same target directory can replace the binary.
+        self.server_digest = server.digest()
         self.prints_logs = prints_logs
         # The fingerprint of each step that has passed in this run.
         self.passed: dict[str, str] = {}
@@ -69,6 +75,8 @@ class Runner:
                 print(f"\n== {step.name}: not run, because no server was built from today's sources", flush=True)
                 return
             attempt = self.attempt(step, history)
+            if step == self.server.step:
+                self.server_digest = self.server.digest()
 
         if attempt.outcome == PASSED:
             self.passed[step.name] = attempt.fingerprint
@@ -81,7 +89,11 @@ class Runner:
         return self.passed.get(step.name) == step.fingerprint()
 
     def has_current_server(self) -> bool:
-        return self.server.step is None or self.has_passed(self.server.step)
+        is_built = self.server.step is None or self.has_passed(self.server.step)
+        return is_built and not self.is_server_replaced()
+
+    def is_server_replaced(self) -> bool:
+        return self.server.digest() != self.server_digest
 
     def attempt(self, step: Step, history: History) -> Attempt:
         commit = git("describe", "--always", "--dirty", "--exclude=*")
@@ -103,7 +115,10 @@ class Runner:
             processes.stop(process)
             self.running.remove(process)
 
-        if not self.is_stopping:
+        has_changed = step.fingerprint() != history.fingerprint or (step.needs_server and self.is_server_replaced())
+        if status == 0 and has_changed:
+            print(f"\n== {step.name}: its sources or its server changed while it ran", flush=True)
+        elif not self.is_stopping:
             attempt = replace(attempt, outcome=outcome_of(status), seconds=round(time.monotonic() - begun))
             history.record(attempt)
         return attempt

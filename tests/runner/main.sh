@@ -67,6 +67,7 @@ echo "$1 ${STELE_BINARY##*/target/} seed=$STELE_SEED short=$STELE_SPACE_SHORT" >
 [ ! -e "$RAN.$1.edits" ] || echo edited >>docker/entry
 [ ! -e "$RAN.$1.cleans" ] || bash -c 'trap "sleep 1; touch $RAN.clean" EXIT; sleep 600'
 [ ! -e "$RAN.$1.repairs" ] || echo repaired >>src/store/mod.rs
+[ ! -e "$RAN.$1.replaces" ] || echo other >>"$STELE_BINARY"
 [ ! -e "$RAN.$1.leaves" ] || { sleep 600 & echo $! >"$RAN.sleeper"; }
 [ ! -e "$RAN.$1.works" ] || { mkdir "$RAN.$1.busy" && sleep 1 && rmdir "$RAN.$1.busy"; } || exit 1
 [ ! -e "$RAN.$1.fails" ]
@@ -172,6 +173,7 @@ repairs() {
     contains "a change during a step" outdated "$(result chart "$report")"
     rm "$RAN.chart.edits"
     git checkout --quiet docker
+    contains "the step after that change is undone" unfinished "$(result chart "$(release --status)")"
     pass "a change during a step discards its result"
 
     touch "$RAN.crash.repairs"
@@ -179,6 +181,13 @@ repairs() {
     rm "$RAN.crash.repairs"
     git checkout --quiet src
     pass "no step passes on sources that its server lacks"
+
+    touch "$RAN.crash.replaces"
+    report=$(failing release crash space)
+    rm "$RAN.crash.replaces"
+    contains "the step whose server was replaced" unfinished "$(result crash "$report")"
+    contains "the step after it" "space: not run" "$report"
+    pass "no step passes on another build's server"
 
     report=$(STELE_BINARY=/bin/true release)
     contains "a trial" "does not count" "$report"
