@@ -14,6 +14,19 @@ fn names_in(dir: &Path) -> BTreeSet<OsString> {
     entries.map(|entry| entry.unwrap().file_name()).collect()
 }
 
+/// For a manifest of one block. Each record begins with a checksum, its length and its type.
+fn record_ends(manifest: &[u8]) -> Vec<usize> {
+    const HEADER_BYTES: usize = 7;
+    let mut ends = Vec::new();
+    let mut end = 0;
+    while end < manifest.len() {
+        let length = u16::from_le_bytes([manifest[end + 4], manifest[end + 5]]);
+        end += HEADER_BYTES + usize::from(length);
+        ends.push(end);
+    }
+    ends
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shortened_manifest_does_not_start_a_new_cluster() {
     let dir = tempfile::tempdir().unwrap();
@@ -28,16 +41,21 @@ async fn a_shortened_manifest_does_not_start_a_new_cluster() {
     let whole = fs::read(&manifest).unwrap();
     let names = names_in(&state);
 
-    // RocksDB skips a record that is cut off, and reports no error.
-    fs::write(&manifest, &whole[..whole.len() - 1]).unwrap();
-    server.spawn();
-    let status = server.wait_for_exit().await;
-    let log = server.log_tail();
-    assert!(status.is_some_and(|status| !status.success()), "{log}");
-    assert!(log.contains("has lost the end of its MANIFEST"), "{log}");
-    assert_eq!(names_in(&state), names);
+    // RocksDB skips a record that is cut off, and reports no error. The last records list no file.
+    let mut refusals = String::new();
+    for end in record_ends(&whole) {
+        fs::write(&manifest, &whole[..end - 1]).unwrap();
+        server.spawn();
+        if server.wait_until_ready().await.is_ok() {
+            break;
+        }
+        refusals.push_str(&server.log_tail());
+        assert_eq!(names_in(&state), names, "cut before byte {end}");
+    }
 
-    fs::write(&manifest, whole).unwrap();
-    server.restart().await;
     assert_eq!(content(&server).await, expected);
+    assert!(
+        refusals.contains("has lost the end of its MANIFEST"),
+        "{refusals}"
+    );
 }
