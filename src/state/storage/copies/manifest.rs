@@ -158,19 +158,38 @@ pub(super) fn read_record(
         if BLOCK_BYTES - offset % BLOCK_BYTES < HEADER_BYTES {
             offset = offset.next_multiple_of(BLOCK_BYTES);
         }
-        let (checksum, rest) = manifest.get(offset..)?.split_first_chunk()?;
-        let (len, rest) = rest.split_first_chunk()?;
-        let checked = rest.get(..=usize::from(u16::from_le_bytes(*len)))?;
-        if masked_crc(checked) != u32::from_le_bytes(*checksum) {
-            return None;
-        }
-        let (kind, fragment) = checked.split_first()?;
+        let (kind, fragment) = read_fragment(manifest.get(offset..)?)?;
         record.extend_from_slice(fragment);
         offset += HEADER_BYTES + fragment.len();
-        if matches!(*kind, FULL | LAST) {
+        if matches!(kind, FULL | LAST) {
             return Some(offset);
         }
     }
+}
+
+/// The kind and the content of the fragment with which `bytes` begin, unless it is unreadable.
+fn read_fragment(bytes: &[u8]) -> Option<(u8, &[u8])> {
+    let (checksum, rest) = bytes.split_first_chunk()?;
+    let (len, rest) = rest.split_first_chunk()?;
+    let checked = rest.get(..=usize::from(u16::from_le_bytes(*len)))?;
+    if masked_crc(checked) != u32::from_le_bytes(*checksum) {
+        return None;
+    }
+    let (kind, fragment) = checked.split_first()?;
+    Some((*kind, fragment))
+}
+
+/// Whether damage has given a fragment the kind of a recycled log. RocksDB's reader never gets past
+/// such a header. After any other unreadable fragment, it continues with the next block.
+pub(in crate::state::storage) fn has_recycled_kind(manifest: &[u8]) -> bool {
+    const RECYCLED_KINDS: [u8; 6] = [5, 6, 7, 8, 11, 131];
+    manifest.chunks(BLOCK_BYTES).any(|mut rest| {
+        while let Some((_, fragment)) = read_fragment(rest) {
+            rest = &rest[HEADER_BYTES + fragment.len()..];
+        }
+        let kind = rest.get(HEADER_BYTES - 1);
+        kind.is_some_and(|kind| RECYCLED_KINDS.contains(kind))
+    })
 }
 
 /// The checksum of a fragment's kind and content.

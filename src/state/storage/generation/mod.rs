@@ -106,6 +106,7 @@ impl Drop for LogPin {
 impl Generation {
     /// Opens the database in `dir`, creating it when the directory is empty.
     pub(super) fn open(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
+        soundness::check_before_opening(dir)?;
         let mut database = options::database(memory)?;
         let trash = Trash::of(&mut database)?;
         flush_listener::add_to(&mut database, memory);
@@ -129,6 +130,7 @@ impl Generation {
 
     /// Opens the database in `dir` without modifying it. Nothing else may be writing to it.
     pub(super) fn open_read_only(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
+        soundness::check_before_opening(dir)?;
         let mut database = Options::default();
         // Open files on demand, because little will be read.
         options::limit_open_files(&mut database, 20);

@@ -1,5 +1,6 @@
 //! Tests of the engine against a real RocksDB, and fixtures for the modules that use it.
 
+mod manifest;
 pub(super) mod work;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,62 @@
+//! Opens stores whose manifest has a damaged header. RocksDB alone would hang on some of them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{open, put};
+use crate::state::storage::copies::manifest::BLOCK_BYTES;
+use crate::state::storage::{Column, Engine, Settings};
+
+/// The position of the type in a record's header.
+const TYPE: usize = 6;
+
+/// Writes a store whose manifest has more than one block. Returns the manifest's path, and the offset
+/// of a record in its first block.
+fn write_store(dir: &Path) -> (PathBuf, usize) {
+    let engine = open(dir);
+    let name = fs::read_to_string(dir.join("CURRENT")).unwrap();
+    let path = dir.join(name.trim_end());
+    let record = fs::read(&path).unwrap().len();
+
+    put(&engine, Column::Current, &vec![1; BLOCK_BYTES], b"value");
+    engine.flush().unwrap();
+    (path, record)
+}
+
+fn refusal(dir: &Path) -> String {
+    let opened = Engine::open_read_only(dir, &Settings::default());
+    opened.err().expect("the store is damaged").to_string()
+}
+
+#[test]
+fn every_wrong_type_of_a_record_is_corruption() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("state");
+    let (path, record) = write_store(&dir);
+    let whole = fs::read(&path).unwrap();
+
+    for wrong in (0..=u8::MAX).filter(|wrong| *wrong != whole[record + TYPE]) {
+        let mut damaged = whole.clone();
+        damaged[record + TYPE] = wrong;
+        fs::write(&path, damaged).unwrap();
+
+        let refusal = refusal(&dir);
+        assert!(refusal.contains("Corruption"), "type {wrong}: {refusal}");
+    }
+}
+
+#[test]
+fn a_wrong_type_is_found_after_an_unreadable_block() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("state");
+    let (path, record) = write_store(&dir);
+
+    let mut damaged = fs::read(&path).unwrap();
+    damaged[record..BLOCK_BYTES].fill(0);
+    damaged[BLOCK_BYTES + TYPE] = 7;
+    fs::write(&path, damaged).unwrap();
+
+    let refusal = refusal(&dir);
+    assert!(refusal.contains("invalid type"), "{refusal}");
+    assert!(Engine::open(&dir, &Settings::default()).is_err());
+}
