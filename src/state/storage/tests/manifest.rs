@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{open, put};
-use crate::state::storage::copies::manifest::BLOCK_BYTES;
 use crate::state::storage::{Column, Engine, Settings};
 
+const BLOCK_BYTES: usize = 32 << 10;
 /// The position of the type in a record's header.
 const TYPE: usize = 6;
 
