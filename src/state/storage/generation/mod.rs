@@ -10,6 +10,7 @@ pub(super) mod flush_gate;
 mod flush_listener;
 pub(super) mod gaps;
 mod joining;
+mod manifest_file;
 mod merges;
 mod soundness;
 mod trash;
@@ -106,7 +107,7 @@ impl Drop for LogPin {
 impl Generation {
     /// Opens the database in `dir`, creating it when the directory is empty.
     pub(super) fn open(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
-        soundness::check_before_opening(dir)?;
+        manifest_file::check_before_opening(dir)?;
         let mut database = options::database(memory)?;
         let trash = Trash::of(&mut database)?;
         flush_listener::add_to(&mut database, memory);
@@ -130,7 +131,7 @@ impl Generation {
 
     /// Opens the database in `dir` without modifying it. Nothing else may be writing to it.
     pub(super) fn open_read_only(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
-        soundness::check_before_opening(dir)?;
+        manifest_file::check_before_opening(dir)?;
         let mut database = Options::default();
         // Open files on demand, because little will be read.
         options::limit_open_files(&mut database, 20);

@@ -9,7 +9,7 @@ use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use rocksdb::{AsRawPtr as _, LiveFile};
 use rustix::fs::OFlags;
 
 use super::Generation;
-use crate::state::storage::copies::manifest::{self, Listing, StateFile};
+use super::manifest_file::read_manifest;
+use crate::state::storage::copies::manifest::StateFile;
 use crate::state::storage::{Bounds, Column, DiskFailure, Engine, FailureKind, StorageError};
 
 /// The size of one read. A sync of the log waits for at most this much.
@@ -234,37 +235,6 @@ fn failed_first(mut files: Vec<StateFile>, failed_read: Option<&DiskFailure>) ->
     let name = failed_read.and_then(|failure| failure.file.as_ref());
     files.sort_by_key(|file| name != Some(&file.name));
     files
-}
-
-/// Refuses a manifest on which RocksDB would hang.
-pub(super) fn check_before_opening(dir: &Path) -> Result<(), StorageError> {
-    // RocksDB creates a missing manifest, and reports why it cannot read one.
-    let Ok((path, content)) = current_manifest(dir) else {
-        return Ok(());
-    };
-    if manifest::has_recycled_kind(&content) {
-        return Err(StorageError::damaged(&path, "a record has an invalid type"));
-    }
-    Ok(())
-}
-
-fn read_manifest(dir: &Path) -> Result<Listing, StorageError> {
-    let (path, content) = current_manifest(dir)?;
-    let unknown = || StorageError::files(&path, &io::Error::other("has an unknown field"));
-    manifest::list(&content).ok_or_else(unknown)
-}
-
-/// The manifest's path and content.
-fn current_manifest(dir: &Path) -> Result<(PathBuf, Vec<u8>), StorageError> {
-    let read = |path: &Path| fs::read(path).map_err(|error| StorageError::files(path, &error));
-    let current = dir.join("CURRENT");
-    let text = String::from_utf8_lossy(&read(&current)?).into_owned();
-    let name = text
-        .strip_suffix('\n')
-        .filter(|name| name.bytes().all(|it| it.is_ascii_graphic()));
-    let path = dir.join(name.ok_or_else(|| StorageError::damaged(&current, "names no MANIFEST"))?);
-    let content = read(&path)?;
-    Ok((path, content))
 }
 
 /// Bypasses the page cache where the file system allows it: the cache could hide damage, and would
