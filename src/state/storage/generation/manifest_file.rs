@@ -30,10 +30,13 @@ fn current_manifest(dir: &Path) -> Result<(PathBuf, Vec<u8>), StorageError> {
     let read = |path: &Path| fs::read(path).map_err(|error| StorageError::files(path, &error));
     let current = dir.join("CURRENT");
     let text = String::from_utf8_lossy(&read(&current)?).into_owned();
-    let name = text
-        .strip_suffix('\n')
-        .filter(|name| name.bytes().all(|it| it.is_ascii_graphic()));
+    let name = text.strip_suffix('\n').filter(|name| is_manifest(name));
     let path = dir.join(name.ok_or_else(|| StorageError::damaged(&current, "names no MANIFEST"))?);
     let content = read(&path)?;
     Ok((path, content))
+}
+
+fn is_manifest(name: &str) -> bool {
+    let number = name.strip_prefix("MANIFEST-");
+    number.is_some_and(|number| number.parse::<u64>().is_ok())
 }

@@ -60,3 +60,19 @@ fn a_wrong_type_is_found_after_an_unreadable_block() {
     assert!(refusal.contains("invalid type"), "{refusal}");
     assert!(Engine::open(&dir, &Settings::default()).is_err());
 }
+
+/// The other file could be endless, like `/dev/zero`.
+#[test]
+fn current_cannot_name_a_file_outside_the_store() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("state");
+    let (path, record) = write_store(&dir);
+
+    let mut damaged = fs::read(&path).unwrap();
+    damaged[record + TYPE] = 7;
+    fs::write(root.path().join("other"), damaged).unwrap();
+    fs::write(dir.join("CURRENT"), "../other\n").unwrap();
+
+    let refusal = refusal(&dir);
+    assert!(refusal.contains("CURRENT"), "{refusal}");
+}
