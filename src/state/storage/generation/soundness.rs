@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::CStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
@@ -285,6 +285,8 @@ fn checksum_of(file: File) -> io::Result<(u32, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::state::storage::tests::{open_with_fixed_files, put};
 
