@@ -2,8 +2,8 @@
 //! clock.
 //!
 //! A member that moves gives up its log, and joins again under a new id. **So it moves only onto the
-//! volume of a former member of its own cluster, and only while all other voters serve, have its
-//! writes, and are a quorum.**
+//! volume of a former member of its own cluster, and only while all other voters serve, have the
+//! cluster's writes, and are a quorum.**
 //! Any other volume may have another history, and only a person chooses between two.
 //!
 //! Two members must not each count on the other. So a member first tells its peers that it is
@@ -39,7 +39,7 @@ pub(in crate::node) struct MoveRules {
     own: Identity,
     safe_since: Option<Instant>,
     has_announced: bool,
-    /// This member's commit index at the previous decision, before the voters were asked.
+    /// The highest commit index that was known at the previous decision, before the voters were asked.
     earlier_committed: u64,
 }
 
@@ -73,8 +73,14 @@ impl MoveRules {
         committed: u64,
         now: Instant,
     ) -> MoveAction {
-        // A voter that lags lacks writes which this member has acknowledged.
-        let needed_index = std::mem::replace(&mut self.earlier_committed, committed);
+        let reports = || voters.iter().flatten();
+
+        // A voter that lags lacks acknowledged writes. This member's own index alone would not show
+        // that, because it may have lagged too.
+        let applied = reports().map(|report| report.applied_index);
+        let highest = applied.fold(committed, u64::max);
+        let needed_index = std::mem::replace(&mut self.earlier_committed, highest);
+
         let serves = |report: &&MemberReport| {
             let is_full = report.space.as_ref().is_some_and(|space| space.is_full);
             report.cluster_id == self.own.cluster_id
@@ -83,7 +89,6 @@ impl MoveRules {
                 && !is_full
                 && (report.applied_index >= needed_index || is_planted!(MoveBesideLaggingVoter))
         };
-        let reports = || voters.iter().flatten();
         let first_leaving = reports()
             .filter(|report| report.is_leaving)
             .map(|report| report.member_id)

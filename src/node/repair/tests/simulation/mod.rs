@@ -80,6 +80,12 @@ fn no_seed_violates_anything() {
     }
 }
 
+/// In this run, a member catches up between its announcement and its move, while a voter still lags.
+#[test]
+fn a_member_that_has_just_caught_up_waits_for_a_lagging_voter() {
+    assert_eq!(run(513_797_318, None).violation, None);
+}
+
 #[test]
 fn a_seed_repeats_exactly() {
     for seed in 0..10 {
