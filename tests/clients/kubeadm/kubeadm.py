@@ -77,6 +77,18 @@ def join_control_plane(node: Node, first: Node) -> None:
     node.shell(f"{command.strip()} {IGNORED_CHECKS}")
 
 
+def run_pod(node: Node, first: Node) -> None:
+    """A new kubelet reports Ready early, but starts no container until it has listed the services."""
+    overrides = json.dumps({"spec": {"nodeName": node.name}})
+    script = f"""
+        image=$(kubeadm config images list --config init.yaml | grep /pause:)
+        kubectl run probe --image "$image" --restart Never --overrides '{overrides}' -- -v
+        kubectl wait pod/probe --for jsonpath=.status.phase=Succeeded --timeout 2m
+        kubectl delete pod probe
+    """
+    first.shell(script)
+
+
 def upgrade(node: Node, version: str, is_first: bool) -> None:
     node.install(version)
     action = f"apply --yes v{version}" if is_first else "node"

@@ -89,6 +89,7 @@ def rejoin(nodes: list[Node], writers: Writers) -> None:
         require_program(others, "stele")
 
         kubeadm.join_control_plane(last, others[0])
+        kubeadm.run_pod(last, others[0])
         writers.check(nodes)
     require_program(nodes, "stele")
 
