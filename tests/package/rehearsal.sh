@@ -164,6 +164,12 @@ cat >"$scratch/bin/docker" <<END
 exec '$(command -v docker)' "\$@"
 END
 chmod +x "$scratch/bin/docker"
+
+# The clones share the target directory, and their test programs contain their paths. With other
+# settings, these programs get other file names, so they do not replace those of the repository.
+mkdir "$scratch/.cargo"
+printf '%s\n' '[profile.quick.package.stele]' 'codegen-units = 8' >"$scratch/.cargo/config.toml"
+
 start_daemon "$scratch"
 make_base_image "$scratch"
 start_registry
