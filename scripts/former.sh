@@ -2,7 +2,7 @@
 # Names the former release and unpacks its source, for `make upgrade` and `make promise`.
 
 # After a release, set this to its commit.
-FORMER=d878bd73b9c11bd2a9d5600bcb336f729f9a0f87
+FORMER=274156c226e5e8edf2618d29ee90333dd3141f1c
 
 # unpack_former FOLDER: replaces the folder with the release's source, as the package stele-former.
 unpack_former() {
