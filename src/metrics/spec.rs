@@ -1,4 +1,4 @@
-//! Turns a row of the table in `metrics.rs` into a registered metric.
+//! Turns a row of the table in `table.rs` into a registered metric.
 
 use prometheus::core::Collector;
 use prometheus::{
@@ -140,12 +140,12 @@ macro_rules! metrics {
             $scope static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
         )*
 
-        fn register_all() {
+        pub(super) fn register_all() {
             $(LazyLock::force(&$name);)*
         }
 
         /// For each metric: the name of its static, its type and its definition.
-        const TABLE: &[(&str, &str, Spec)] =
+        pub(super) const TABLE: &[(&str, &str, Spec)] =
             &[$((stringify!($name), stringify!($kind), $spec)),*];
     };
 }
