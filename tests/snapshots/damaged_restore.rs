@@ -6,25 +6,13 @@ use std::fs;
 use std::path::Path;
 
 use super::{content, restore_arguments, saved_workload};
+use crate::support::manifest;
 use crate::support::process::{Program, Server, Settings};
 use crate::tools::{Tool, run};
 
 fn names_in(dir: &Path) -> BTreeSet<OsString> {
     let entries = fs::read_dir(dir).unwrap();
     entries.map(|entry| entry.unwrap().file_name()).collect()
-}
-
-/// For a manifest of one block. Each record begins with a checksum, its length and its type.
-fn record_ends(manifest: &[u8]) -> Vec<usize> {
-    const HEADER_BYTES: usize = 7;
-    let mut ends = Vec::new();
-    let mut end = 0;
-    while end < manifest.len() {
-        let length = u16::from_le_bytes([manifest[end + 4], manifest[end + 5]]);
-        end += HEADER_BYTES + usize::from(length);
-        ends.push(end);
-    }
-    ends
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,15 +23,16 @@ async fn a_shortened_manifest_does_not_start_a_new_cluster() {
     let mut server = Server::create(Settings::new(Program::Stele));
     run(Tool::Stele, &restore_arguments(&server, &file));
 
-    let state = server.data_dir().join("member/snap/state");
-    let name = fs::read_to_string(state.join("CURRENT")).unwrap();
-    let manifest = state.join(name.trim_end());
+    let manifest = manifest::path_in(&server.data_dir());
+    let state = manifest.parent().unwrap().to_owned();
     let whole = fs::read(&manifest).unwrap();
     let names = names_in(&state);
 
     // RocksDB skips a record that is cut off, and reports no error. The last records list no file.
     let mut refusals = String::new();
-    for end in record_ends(&whole) {
+    let records = manifest::records(&whole);
+    for count in 1..=records.len() {
+        let end = manifest::encode(&records[..count]).len();
         fs::write(&manifest, &whole[..end - 1]).unwrap();
         server.spawn();
         if server.wait_until_ready().await.is_ok() {
@@ -58,4 +47,22 @@ async fn a_shortened_manifest_does_not_start_a_new_cluster() {
         refusals.contains("has lost the end of its MANIFEST"),
         "{refusals}"
     );
+}
+
+/// The first start has already written to the manifest when the power fails, but has no log yet.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_torn_write_after_the_restore_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("saved.db");
+    let expected = saved_workload(1, &file).await;
+    let mut server = Server::create(Settings::new(Program::Stele));
+    run(Tool::Stele, &restore_arguments(&server, &file));
+
+    let path = manifest::path_in(&server.data_dir());
+    let mut torn = fs::read(&path).unwrap();
+    torn.resize(torn.len() + 600, 0);
+    fs::write(path, torn).unwrap();
+
+    server.restart().await;
+    assert_eq!(content(&server).await, expected);
 }

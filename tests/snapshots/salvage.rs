@@ -13,6 +13,7 @@ use stele::proto::client::etcdserverpb::{
 };
 
 use crate::support::client::{PASSWORD, ROOT};
+use crate::support::manifest;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
 use crate::support::requests::{get_request, put_if_unchanged};
@@ -266,6 +267,30 @@ async fn a_missing_table_costs_no_values_of_other_tables() {
     let (server, said) = restore(&source, ACCEPT).await;
     assert!(said.starts_with("lost: key \"key050\""), "{said}");
     assert_eq!(pairs(&server).await[&b"key000"[..]], value(0, 2000));
+}
+
+#[tokio::test]
+async fn a_missing_table_is_left_out_although_the_manifest_ends_inside_a_flush() {
+    let mut source = start().await;
+    fill(&source, 0..10, 0).await;
+    flush(&mut source).await;
+    let mut older = files(&source.data_dir());
+    older.retain(|path, _| path.extension().is_some_and(|it| it == "sst"));
+    older.retain(|_, bytes| position(bytes, b"namelog").is_some());
+    fill(&source, 10..20, 0).await;
+    let expected = pairs(&source).await;
+    source.stop().await;
+
+    let path = manifest::path_in(&source.data_dir());
+    let mut records = manifest::records(&fs::read(&path).unwrap());
+    while manifest::left_in_group(&records[records.len() - 1]) != Some(1) {
+        records.pop();
+    }
+    fs::write(path, manifest::encode(&records)).unwrap();
+    fs::remove_file(older.pop_last().unwrap().0).unwrap();
+
+    let (server, said) = restore(&source, ACCEPT).await;
+    assert_eq!(pairs(&server).await, expected, "{said}");
 }
 
 #[tokio::test]

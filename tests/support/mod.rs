@@ -11,6 +11,7 @@ pub mod client;
 pub mod cluster;
 pub mod history;
 mod log_writer;
+pub mod manifest;
 pub mod old_etcd;
 pub mod operation;
 pub mod ports;

@@ -168,8 +168,7 @@ fn examine(
     match owner {
         None if has_run => return Err(WalError::NoLog(wal_dir).into()),
         None if !dir.has_store()? => return Err(Unusable::Empty),
-        // There is nothing to examine yet, as after an interrupted first start.
-        None if !dir.has_tables()? => return Ok(()),
+        None if !dir.has_tables()? => return examine_unused_store(dir),
         Some(owner) if !owner.is_stele => return Err(WalError::WrittenByEtcd(wal_dir).into()),
         _ => {}
     }
@@ -189,6 +188,15 @@ fn examine(
     examine_store(config, dir, owner, read_error)
 }
 
+/// A store without tables, as after an interrupted first start, loses nothing with a torn write.
+fn examine_unused_store(dir: &DataDir) -> Result<(), Unusable> {
+    match IncompleteState::find(&dir.state_dir())? {
+        None => Ok(()),
+        Some(state) if state.is_torn() => Ok(state.cut_manifest()?),
+        Some(state) => Err(state.refusal(IncompleteState::WAY_OUT).into()),
+    }
+}
+
 /// Checks that the store is readable, has the id of the log, and leaves no gap before the log.
 /// `owner` is the member that the log names, if there is a log.
 fn examine_store(
@@ -203,8 +211,12 @@ fn examine_store(
     if let Some(state) = IncompleteState::find(&path)? {
         state.roll_back(|earlier| {
             let applied = mvcc::applied_in(earlier)?.index;
-            let is_in_log = first.is_some_and(|first| first <= applied);
-            Ok(is_in_log && Identity::load(earlier)?.is_some())
+            let loses_nothing = match first {
+                Some(first) => first <= applied,
+                // The store is restored and has never run, or its log has an earlier format.
+                None => state.is_torn(),
+            };
+            Ok(loses_nothing && Identity::load(earlier)?.is_some())
         })?;
     }
 

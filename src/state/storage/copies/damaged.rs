@@ -15,7 +15,8 @@ use std::{fs, io};
 use prost::encoding::encode_varint;
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, LiveFile, Options};
 
-use super::manifest::{BLOCK_BYTES, masked_crc, read_record};
+use super::manifest::end_of_last_change;
+use super::manifest_records::{BLOCK_BYTES, masked_crc, read_record};
 use crate::state::storage::data_dir::remove_dir;
 use crate::state::storage::options::{self, Memory};
 use crate::state::storage::{Column, IncompleteState, Settings, StorageError, keys};
@@ -342,7 +343,8 @@ fn read_manifest(dir: &Path) -> io::Result<Vec<u8>> {
     while let Some(end) = mend_record(&mut manifest, offset) {
         offset = end;
     }
-    manifest.truncate(offset);
+    // RocksDB refuses the edits of `sound_tables` after an incomplete atomic group.
+    manifest.truncate(end_of_last_change(&manifest));
     Ok(manifest)
 }
 
@@ -350,11 +352,11 @@ fn read_manifest(dir: &Path) -> io::Result<Vec<u8>> {
 /// otherwise cost the whole store.
 fn mend_record(manifest: &mut [u8], offset: usize) -> Option<usize> {
     let mut record = Vec::new();
-    read_record(manifest, offset, &mut record).or_else(|| {
+    read_record(manifest, offset, &mut record).ok().or_else(|| {
         // The search is quadratic, and takes seconds for a record that fills a block.
         (offset * 8..manifest.len().min(offset + BLOCK_BYTES) * 8).find_map(|bit| {
             manifest[bit / 8] ^= 1 << (bit % 8);
-            let end = read_record(manifest, offset, &mut record);
+            let end = read_record(manifest, offset, &mut record).ok();
             if end.is_none() {
                 manifest[bit / 8] ^= 1 << (bit % 8);
             }

@@ -102,20 +102,14 @@ impl IncompleteState {
     pub(crate) const WAY_OUT: &str = WAY_OUT;
 
     /// Checks the state for missing files and a torn manifest. Call this before [`Engine::open`],
-    /// which may overlook a missing file and which replaces the manifest.
+    /// which may overlook a missing file and which replaces the manifest. Fails if the manifest is
+    /// damaged.
     pub fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {
         let dir = StateDirs::find(state_dir)?.current();
-        let found = IncompleteState::find_in(&dir).map_err(|error| match error.kind() {
+        IncompleteState::find_in(&dir).map_err(|error| match error.kind() {
             io::ErrorKind::Other => refused(&dir, error.to_string()),
             _ => StorageError::files(&dir, &error).into(),
-        })?;
-
-        // RocksDB skips some torn writes by itself.
-        let is_torn = found.as_ref().is_some_and(|state| state.lacking.is_none());
-        if is_torn && Engine::open_read_only(state_dir, &Settings::default()).is_ok() {
-            return Ok(None);
-        }
-        Ok(found)
+        })
     }
 
     fn find_in(dir: &Path) -> io::Result<Option<IncompleteState>> {
@@ -133,10 +127,14 @@ impl IncompleteState {
         }
         let manifest = fs::read(dir.join(&manifest_name))?;
         let (lacking, usable_bytes) = match manifest::check(&manifest, &sizes) {
-            // If the manifest has unknown fields, leave the check to RocksDB.
-            None | Some(Verdict::Complete) => return Ok(None),
-            Some(Verdict::Lacks { file, usable_bytes }) => (Some(file), usable_bytes),
-            Some(Verdict::Torn { usable_bytes }) => (None, usable_bytes),
+            Verdict::Complete => return Ok(None),
+            Verdict::Lacks { file, usable_bytes } => (Some(file), usable_bytes),
+            Verdict::Torn { usable_bytes } => (None, usable_bytes),
+            Verdict::Damaged => {
+                return Err(io::Error::other(format!(
+                    "the store is damaged: {manifest_name} has an unreadable record; {WAY_OUT}"
+                )));
+            }
         };
         Ok(Some(IncompleteState {
             dir: dir.to_path_buf(),
@@ -163,6 +161,18 @@ impl IncompleteState {
         if !is_enough? {
             return Err(lost());
         }
+        self.cut_manifest()
+    }
+
+    /// Whether all files are present, and only the manifest's last write is incomplete.
+    pub(crate) fn is_torn(&self) -> bool {
+        self.lacking.is_none()
+    }
+
+    /// Rolls the state back without inspecting the result.
+    pub(crate) fn cut_manifest(&self) -> Result<(), OpenError> {
+        let usable = self.usable.as_ref().ok_or_else(|| self.refusal(WAY_OUT))?;
+        let failed = |error| StorageError::files(&self.dir, &error);
         let manifest = File::options()
             .write(true)
             .open(self.dir.join(&self.manifest_name));
@@ -245,6 +255,11 @@ mod tests {
         Column::ALL.into_iter().all(has)
     }
 
+    fn assert_damaged(dir: &Path) {
+        let refusal = IncompleteState::find(dir).err().expect("it is refused");
+        assert!(refusal.to_string().contains("has an unreadable record"));
+    }
+
     fn shorten_newest(dir: &Path, extension: &str) {
         let names = file_sizes(dir).unwrap().into_keys();
         let newest = names.filter(|name| name.ends_with(extension)).max();
@@ -292,13 +307,13 @@ mod tests {
         let mut flipped = whole.clone();
         flipped[synced.len() + 100] ^= 1;
         fs::write(&path, flipped).unwrap();
-        assert!(IncompleteState::find(&dir).unwrap().is_none());
+        assert_damaged(&dir);
 
         for sector in synced.len() / 512..whole.len() / 512 {
             let mut torn = whole.clone();
             torn[synced.len().max(sector * 512)..(sector + 1) * 512].fill(0);
             fs::write(&path, torn).unwrap();
-            let state = IncompleteState::find_in(&dir).unwrap().unwrap();
+            let state = IncompleteState::find(&dir).unwrap().unwrap();
             assert!(state.usable.unwrap() == synced, "sector {sector}");
         }
 
@@ -328,7 +343,7 @@ mod tests {
         torn[sector..sector + 512].fill(0);
         fs::write(&path, torn).unwrap();
 
-        let state = IncompleteState::find_in(&dir).unwrap().unwrap();
+        let state = IncompleteState::find(&dir).unwrap().unwrap();
         state.roll_back(|earlier| Ok(has(earlier, 1))).unwrap();
         assert!(has(&open(&dir), 1));
     }
@@ -349,7 +364,7 @@ mod tests {
         damaged[sector..sector + 512].fill(0);
         fs::write(&path, damaged).unwrap();
 
-        assert!(IncompleteState::find(&dir).unwrap().is_none());
+        assert_damaged(&dir);
     }
 
     #[test]

@@ -1,23 +1,59 @@
-//! Compares RocksDB's manifest with the files that are present.
+//! Judges RocksDB's manifest, and compares it with the files that are present.
 //!
-//! The manifest is a log of edits that add and remove files. Cutting it after any edit, except
-//! inside an atomic group of edits, gives a state that a crash could have left. RocksDB's own
-//! `best_efforts_recovery` is no substitute for this module: it rolls each column back separately,
-//! and silently empties any column whose files are missing.
+//! The manifest is a log of edits that add and remove files. A *change* is one edit, or an atomic
+//! group of edits. Cutting the manifest after any change gives a state that a crash could have left.
 //!
-//! The formats are described in RocksDB's `db/log_format.h` and `db/version_edit.h`.
+//! RocksDB is no substitute for this module. At a header of zeros it silently continues with the
+//! next block, and it takes the tail of an atomic group for a whole group. Its
+//! `best_efforts_recovery` rolls each column back separately, and silently empties any column whose
+//! files are missing.
+//!
+//! The format of an edit is described in RocksDB's `db/version_edit.h`.
 
 use std::collections::{HashMap, HashSet};
 
 use prost::encoding::decode_varint;
 
-pub(super) const BLOCK_BYTES: usize = 32 << 10;
-/// A fragment's header: checksum (4 bytes), length (2) and kind (1).
-const HEADER_BYTES: usize = 7;
+use super::manifest_records::{NoRecord, read_record};
+
 /// The combined size of a blob file's header and footer.
 const BLOB_FRAME_BYTES: u64 = 30 + 32;
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
+
+/// What follows the records that can be read from the manifest's beginning on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::state::storage) enum ManifestEnd {
+    /// Nothing, or only the beginning of a record, as in a copy that was made during a write.
+    /// RocksDB reads the same records as this module.
+    Sound,
+    /// The rest of a write that a power loss has torn.
+    Torn,
+    Damaged,
+}
+
+impl ManifestEnd {
+    pub(in crate::state::storage) fn of(manifest: &[u8]) -> ManifestEnd {
+        let mut offset = 0;
+        let mut edit = Vec::new();
+        let reason = loop {
+            match read_record(manifest, offset, &mut edit) {
+                Ok(end) => offset = end,
+                Err(reason) => break reason,
+            }
+        };
+
+        // A damaged length can point beyond the end of the file too.
+        let later = later_edits(manifest, offset);
+        if reason == NoRecord::EndOfFile && later.is_empty() {
+            return ManifestEnd::Sound;
+        }
+        if has_unwritten_sector(manifest, offset) && !span_two_writes(&later) {
+            return ManifestEnd::Torn;
+        }
+        ManifestEnd::Damaged
+    }
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -32,17 +68,21 @@ pub(super) enum Verdict {
     Torn {
         usable_bytes: Option<usize>,
     },
+    /// A record is unreadable although it was complete, or has an unknown field.
+    Damaged,
 }
 
 /// Checks the manifest against `sizes`, which holds the length of each file in the directory.
-/// Returns `None` if the manifest contains an unknown field.
-pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Verdict> {
+pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Verdict {
     let mut files = LackingFiles::default();
     let (mut usable_bytes, mut lacking) = (None, None);
     let (mut offset, mut edit) = (0, Vec::new());
-    while let Some(end) = read_record(manifest, offset, &mut edit) {
+    while let Ok(end) = read_record(manifest, offset, &mut edit) {
         offset = end;
-        if files.apply(EditReader(&edit), sizes)? {
+        let Some(place) = files.apply(EditReader(&edit), sizes) else {
+            return Verdict::Damaged;
+        };
+        if place.ends_change() {
             lacking = files.lacking();
             if lacking.is_none() {
                 usable_bytes = Some(end);
@@ -50,13 +90,26 @@ pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Ver
         }
     }
 
-    if let Some(file) = lacking {
-        return Some(Verdict::Lacks { file, usable_bytes });
+    match (ManifestEnd::of(manifest), lacking) {
+        (ManifestEnd::Damaged, _) => Verdict::Damaged,
+        (_, Some(file)) => Verdict::Lacks { file, usable_bytes },
+        (ManifestEnd::Torn, None) => Verdict::Torn { usable_bytes },
+        (ManifestEnd::Sound, None) => Verdict::Complete,
     }
-    if has_unwritten_sector(manifest, offset) && !has_later_write(manifest, offset) {
-        return Some(Verdict::Torn { usable_bytes });
+}
+
+/// The length of the manifest up to the end of its last readable change.
+pub(super) fn end_of_last_change(manifest: &[u8]) -> usize {
+    let mut change_end = 0;
+    let mut offset = 0;
+    let mut edit = Vec::new();
+    while let Ok(end) = read_record(manifest, offset, &mut edit) {
+        offset = end;
+        if EditPlace::of(&edit).is_some_and(EditPlace::ends_change) {
+            change_end = end;
+        }
     }
-    Some(Verdict::Complete)
+    change_end
 }
 
 /// Whether a sector has only zeros from `offset` on. A file's new length can reach the disk before
@@ -68,24 +121,52 @@ fn has_unwritten_sector(manifest: &[u8], offset: usize) -> bool {
     sectors.any(|sector| sector.iter().all(|byte| *byte == 0))
 }
 
-/// Whether a change ends between `offset` and the manifest's last byte. RocksDB syncs each write before
-/// it begins the next, so the record at `offset` was then complete, and was damaged afterwards.
-fn has_later_write(manifest: &[u8], mut offset: usize) -> bool {
+/// The edits that can be found after the unreadable record at `offset`.
+fn later_edits(manifest: &[u8], mut offset: usize) -> Vec<EditPlace> {
+    let mut places = Vec::new();
     let mut edit = Vec::new();
     while offset < manifest.len() {
-        let Some(end) = read_record(manifest, offset, &mut edit) else {
+        match read_record(manifest, offset, &mut edit) {
+            Ok(end) => {
+                places.extend(EditPlace::of(&edit));
+                offset = end;
+            }
             // An unreadable record hides where the next one begins.
-            offset += 1;
-            continue;
-        };
-        offset = end;
-
-        let ends_change = LackingFiles::default().apply(EditReader(&edit), &HashMap::new());
-        if ends_change == Some(true) && offset < manifest.len() {
-            return true;
+            Err(_) => offset += 1,
         }
     }
-    false
+    places
+}
+
+/// Whether a new write begins among these edits. RocksDB syncs each write before it begins the next,
+/// so an unreadable record before them was complete once. One write can contain several changes, but
+/// gives them the same `next_file`.
+fn span_two_writes(edits: &[EditPlace]) -> bool {
+    edits
+        .windows(2)
+        .any(|pair| pair[0].ends_change() && pair[0].next_file != pair[1].next_file)
+}
+
+/// The fields that show to which change and which write an edit belongs.
+#[derive(Clone, Copy, Default)]
+struct EditPlace {
+    /// The number that RocksDB would have given to its next file.
+    next_file: u64,
+    /// How many edits of the same atomic group follow.
+    left_in_group: u64,
+}
+
+impl EditPlace {
+    /// Returns `None` if the edit has an unknown field.
+    fn of(edit: &[u8]) -> Option<EditPlace> {
+        LackingFiles::default().apply(EditReader(edit), &HashMap::new())
+    }
+
+    /// Whether the manifest can safely be cut after this edit. A manifest begins with edits that list
+    /// all existing files, and must not be cut among them. Those edits have no `next_file`.
+    fn ends_change(self) -> bool {
+        self.next_file > 0 && self.left_in_group == 0
+    }
 }
 
 /// A table or blob file that a state needs.
@@ -113,7 +194,7 @@ pub(in crate::state::storage) fn list(manifest: &[u8]) -> Option<Listing> {
     // An empty directory lacks exactly the files that the state needs.
     let (mut needed, no_files) = (LackingFiles::default(), HashMap::new());
     let (mut offset, mut edit) = (0, Vec::new());
-    while let Some(end) = read_record(manifest, offset, &mut edit) {
+    while let Ok(end) = read_record(manifest, offset, &mut edit) {
         offset = end;
         needed.apply(EditReader(&edit), &no_files)?;
     }
@@ -145,59 +226,6 @@ pub(in crate::state::storage) fn list(manifest: &[u8]) -> Option<Listing> {
     })
 }
 
-/// Reassembles the record at `offset`. Returns its end offset, or `None` if the record is torn.
-pub(super) fn read_record(
-    manifest: &[u8],
-    mut offset: usize,
-    record: &mut Vec<u8>,
-) -> Option<usize> {
-    const FULL: u8 = 1;
-    const LAST: u8 = 4;
-    record.clear();
-    loop {
-        if BLOCK_BYTES - offset % BLOCK_BYTES < HEADER_BYTES {
-            offset = offset.next_multiple_of(BLOCK_BYTES);
-        }
-        let (kind, fragment) = read_fragment(manifest.get(offset..)?)?;
-        record.extend_from_slice(fragment);
-        offset += HEADER_BYTES + fragment.len();
-        if matches!(kind, FULL | LAST) {
-            return Some(offset);
-        }
-    }
-}
-
-/// The kind and the content of the fragment with which `bytes` begin, unless it is unreadable.
-fn read_fragment(bytes: &[u8]) -> Option<(u8, &[u8])> {
-    let (checksum, rest) = bytes.split_first_chunk()?;
-    let (len, rest) = rest.split_first_chunk()?;
-    let checked = rest.get(..=usize::from(u16::from_le_bytes(*len)))?;
-    if masked_crc(checked) != u32::from_le_bytes(*checksum) {
-        return None;
-    }
-    let (kind, fragment) = checked.split_first()?;
-    Some((*kind, fragment))
-}
-
-/// Whether damage has given a fragment the kind of a recycled log. RocksDB's reader never gets past
-/// such a header. After any other unreadable fragment, it continues with the next block.
-pub(in crate::state::storage) fn has_recycled_kind(manifest: &[u8]) -> bool {
-    const RECYCLED_KINDS: [u8; 6] = [5, 6, 7, 8, 11, 131];
-    manifest.chunks(BLOCK_BYTES).any(|mut rest| {
-        while let Some((_, fragment)) = read_fragment(rest) {
-            rest = &rest[HEADER_BYTES + fragment.len()..];
-        }
-        let kind = rest.get(HEADER_BYTES - 1);
-        kind.is_some_and(|kind| RECYCLED_KINDS.contains(kind))
-    })
-}
-
-/// The checksum of a fragment's kind and content.
-pub(super) fn masked_crc(bytes: &[u8]) -> u32 {
-    const MASK: u32 = 0xa282_ead8;
-    crc32c::crc32c(bytes).rotate_right(15).wrapping_add(MASK)
-}
-
 /// Tracks a state's missing or truncated files by file number.
 #[derive(Default)]
 struct LackingFiles {
@@ -211,15 +239,17 @@ struct LackingFiles {
 }
 
 impl LackingFiles {
-    /// Applies an edit, and returns whether the manifest can safely be cut after it.
-    fn apply(&mut self, mut edit: EditReader<'_>, sizes: &HashMap<String, u64>) -> Option<bool> {
-        // A manifest begins with edits that list all existing files, and must not be cut among
-        // them. Those edits have no `NEXT_FILE` field.
-        let (mut is_change, mut left_in_group) = (false, 0);
+    /// Applies an edit. Returns `None` if it has an unknown field.
+    fn apply(
+        &mut self,
+        mut edit: EditReader<'_>,
+        sizes: &HashMap<String, u64>,
+    ) -> Option<EditPlace> {
+        let mut place = EditPlace::default();
         while !edit.0.is_empty() {
             match edit.number()? {
-                tag::NEXT_FILE => is_change = edit.number()? > 0,
-                tag::ATOMIC_GROUP => left_in_group = edit.number()?,
+                tag::NEXT_FILE => place.next_file = edit.number()?,
+                tag::ATOMIC_GROUP => place.left_in_group = edit.number()?,
                 tag::TABLE_ADDED => self.add_table(&mut edit, sizes)?,
                 tag::TABLE_REMOVED => {
                     let [_level, number] = edit.numbers()?;
@@ -251,7 +281,7 @@ impl LackingFiles {
                 _ => return None,
             }
         }
-        Some(is_change && left_in_group == 0)
+        Some(place)
     }
 
     fn add_table(&mut self, edit: &mut EditReader<'_>, sizes: &HashMap<String, u64>) -> Option<()> {
@@ -343,5 +373,49 @@ impl<'e> EditReader<'e> {
                 tag => fields.insert(tag, self.bytes()?),
             };
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::manifest_records::masked_crc;
+    use super::*;
+
+    /// A manifest with one change for each of these values of `next_file`.
+    fn changes(next_files: &[u8]) -> Vec<u8> {
+        let mut manifest = Vec::new();
+        for next_file in next_files {
+            let kind_and_edit = [1, tag::NEXT_FILE as u8, *next_file];
+            manifest.extend(masked_crc(&kind_and_edit).to_le_bytes());
+            manifest.extend(2_u16.to_le_bytes());
+            manifest.extend(kind_and_edit);
+        }
+        manifest
+    }
+
+    fn ending_with_zeros_before(next_files: &[u8]) -> ManifestEnd {
+        let mut manifest = changes(&[5]);
+        manifest.resize(SECTOR_BYTES, 0);
+        manifest.extend(changes(next_files));
+        ManifestEnd::of(&manifest)
+    }
+
+    #[test]
+    fn a_write_with_several_changes_can_be_torn_but_not_the_write_before_it() {
+        assert_eq!(ending_with_zeros_before(&[]), ManifestEnd::Torn);
+        assert_eq!(ending_with_zeros_before(&[7, 7, 7]), ManifestEnd::Torn);
+        assert_eq!(ending_with_zeros_before(&[7, 7, 9]), ManifestEnd::Damaged);
+    }
+
+    #[test]
+    fn a_length_beyond_the_end_is_damage_if_records_follow() {
+        let mut manifest = changes(&[5, 7, 9]);
+        assert_eq!(
+            ManifestEnd::of(&manifest[..manifest.len() - 1]),
+            ManifestEnd::Sound
+        );
+
+        manifest[4] = 200;
+        assert_eq!(ManifestEnd::of(&manifest), ManifestEnd::Damaged);
     }
 }

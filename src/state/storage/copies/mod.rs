@@ -8,3 +8,4 @@ mod checkpoint;
 pub(super) mod damaged;
 pub(super) mod live_copy;
 pub(super) mod manifest;
+mod manifest_records;

@@ -5,18 +5,37 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::state::storage::StorageError;
-use crate::state::storage::copies::manifest::{self, Listing};
+use crate::state::storage::copies::manifest::{self, Listing, ManifestEnd};
 
-/// Refuses a manifest on which RocksDB would hang.
+/// Lets RocksDB open a store only if it will read the same records as our reader. After an unreadable
+/// record, RocksDB may refuse the store, but it may also hang, or apply later edits to a wrong state.
 pub(super) fn check_before_opening(dir: &Path) -> Result<(), StorageError> {
-    // RocksDB creates a missing manifest, and reports why it cannot read one.
-    let Ok((path, content)) = current_manifest(dir) else {
+    if is_new(dir).map_err(|error| StorageError::files(dir, &error))? {
         return Ok(());
-    };
-    if manifest::has_recycled_kind(&content) {
-        return Err(StorageError::damaged(&path, "a record has an invalid type"));
     }
-    Ok(())
+
+    let (path, content) = current_manifest(dir)?;
+    let problem = match ManifestEnd::of(&content) {
+        ManifestEnd::Sound => return Ok(()),
+        ManifestEnd::Torn => "the last write is torn, and only a start of the server can remove it",
+        ManifestEnd::Damaged => "a record is unreadable",
+    };
+    Err(StorageError::damaged(&path, problem))
+}
+
+/// Without `CURRENT`, RocksDB would take any folder for a new store, and delete its tables.
+fn is_new(dir: &Path) -> io::Result<bool> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name();
+        if name == "CURRENT" || name.as_encoded_bytes().ends_with(b".sst") {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 pub(super) fn read_manifest(dir: &Path) -> Result<Listing, StorageError> {
