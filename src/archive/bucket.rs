@@ -19,12 +19,15 @@ use prost::Message;
 use super::ArchiveError;
 use super::directory::ArchiveDirectory;
 use super::format::{ArchiveKey, Opener, RunName, Sealer, SegmentName, pack, unpack};
+use super::listing::{self, ListedFile};
 use super::object_file::ObjectFile;
 use super::store_url::{ConnectedStore, connect};
 use crate::limits::tasks;
 
 /// A base is downloaded in ranges of this size, so that no request runs into its timeout.
 const RANGE_BYTES: u64 = 6 << 20;
+
+const IS_MISSING: &str = "is missing";
 
 type Listing<'a, T> = BoxStream<'a, Result<T, ArchiveError>>;
 
@@ -96,6 +99,21 @@ impl Bucket {
             .await
     }
 
+    /// Fails unless the server knows that an object is missing. The library takes any XML for an empty
+    /// listing, such as a list of buckets or the page of a proxy.
+    pub(super) async fn check_is_bucket(&self) -> Result<(), ArchiveError> {
+        const NAME: &str = "no-such-object";
+        match self.get_stored(NAME).await {
+            Err(ArchiveError::Object { problem, .. }) if problem == IS_MISSING => Ok(()),
+            Err(error) => Err(error),
+            Ok(_) => {
+                let reason = "the server has an object that no listing shows, so it is not the \
+                    bucket; check the URL and the endpoint";
+                Err(self.request_error("read", NAME, reason.to_owned()))
+            }
+        }
+    }
+
     /// Calls `work` with the archive's directory and `name`, on a thread that may block. For an object
     /// store, returns the default value instead.
     async fn in_directory<T: Default + Send + 'static>(
@@ -114,12 +132,15 @@ impl Bucket {
 
     /// The runs, oldest first. Other prefixes are ignored.
     pub(super) async fn runs(&self) -> Result<Vec<RunName>, ArchiveError> {
-        let listed = self.store.list_with_delimiter(None).await;
-        let prefixes = listed.map_err(self.failed("list", ""))?.common_prefixes;
-        let mut runs: Vec<_> = prefixes
-            .iter()
-            .filter_map(|prefix| RunName::parse(prefix.as_ref()))
-            .collect();
+        let names = if self.directory.is_some() {
+            let list = |dir: &ArchiveDirectory, _: &str| listing::names_in(&dir.path);
+            self.in_directory("list", "", list).await?
+        } else {
+            let listed = self.store.list_with_delimiter(None).await;
+            let prefixes = listed.map_err(self.failed("list", ""))?.common_prefixes;
+            prefixes.into_iter().map(String::from).collect()
+        };
+        let mut runs = Vec::from_iter(names.iter().filter_map(|name| RunName::parse(name)));
         runs.sort();
         Ok(runs)
     }
@@ -127,6 +148,13 @@ impl Bucket {
     /// The objects below `prefix` that sort after `offset`, in any order. Their times are from the
     /// bucket's clock.
     pub(super) fn list(&self, prefix: String, offset: Option<&str>) -> Listing<'_, ObjectMeta> {
+        if self.directory.is_some() {
+            let offset = offset.unwrap_or_default().to_owned();
+            let listing = stream::once(self.list_directory(prefix, offset));
+            let objects = listing.map_ok(|objects| stream::iter(objects).map(Ok));
+            return objects.try_flatten().boxed();
+        }
+
         let path = prefix.as_str().into();
         let objects = match offset {
             Some(offset) => self.store.list_with_offset(Some(&path), &offset.into()),
@@ -134,6 +162,25 @@ impl Bucket {
         };
         let failed = move |error| self.failed("list", &prefix)(error);
         objects.map_err(failed).boxed()
+    }
+
+    async fn list_directory(
+        &self,
+        prefix: String,
+        offset: String,
+    ) -> Result<Vec<ObjectMeta>, ArchiveError> {
+        let list = move |dir: &ArchiveDirectory, prefix: &str| {
+            listing::files_below(&dir.path, prefix, &offset)
+        };
+        let files = self.in_directory("list", &prefix, list).await?;
+        let object = |file: ListedFile| ObjectMeta {
+            location: file.name.into(),
+            last_modified: file.modified.into(),
+            size: file.bytes,
+            e_tag: None,
+            version: None,
+        };
+        Ok(files.into_iter().map(object).collect())
     }
 
     /// The run's segments that end at entry `index` or later, in any order.
@@ -330,7 +377,7 @@ impl Bucket {
             ]) {
                 "found no credentials; for S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             } else if verb == "read" && matches!(error, object_store::Error::NotFound { .. }) {
-                return self.object_error(name, "is missing");
+                return self.object_error(name, IS_MISSING);
             } else {
                 return self.request_error(verb, name, text);
             };

@@ -17,6 +17,7 @@
 //! | `bucket` | reads and writes objects in a directory or an object store |
 //! | `store_url` | makes that store from a URL |
 //! | `directory` | keeps a directory from filling the member's disk or hiding a missing volume |
+//! | `listing` | lists a directory, and overlooks no error |
 //! | `removal` | deletes a part of a run |
 //! | `reading/` | finds the lines, and replays one |
 //! | `writing/` | the tasks of a running member |
@@ -27,6 +28,7 @@ mod bucket;
 mod directory;
 mod error;
 mod format;
+mod listing;
 mod object_file;
 mod reading;
 mod removal;

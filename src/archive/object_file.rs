@@ -1,7 +1,7 @@
 //! Writes one object of an archive in a directory, durably and as a whole. All calls block.
 //!
 //! The library that reads these objects cannot write them, because it creates every missing folder.
-//! Its listings hide the unfinished files, whose names end with `#` and a number.
+//! Listings hide the unfinished files, whose names end with `#` and a number.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -1,6 +1,10 @@
 //! Tests of lines, replays and expiry on archives that are written by hand, for the cases that real
 //! members produce only by chance.
 
+use std::fs;
+use std::path::Path;
+
+use futures_util::StreamExt as _;
 use tempfile::TempDir;
 
 use super::format::{
@@ -441,4 +445,35 @@ async fn a_new_leader_ignores_the_late_segments_of_the_last_one() {
     };
     assert_eq!((last(60).await, last(59).await), (Some(60), Some(50)));
     assert_eq!(last(10).await, None);
+}
+
+/// Without the permission to enter a folder, its names can be read, but not its files' sizes.
+#[test]
+fn files_that_cannot_be_examined_do_not_make_an_archive_shorter() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+    // Root ignores permissions. The runtime's threads inherit this change.
+    let mut sets = capabilities(None).unwrap();
+    sets.effective -= CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
+    set_capabilities(None, sets).unwrap();
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let sample = Sample::new();
+    let run = run_name('a');
+    let root = Path::new(sample.bucket.url());
+    let log = root.join(run.log());
+    fs::create_dir_all(&log).unwrap();
+    fs::write(log.join("segment"), "").unwrap();
+
+    for folder in [root, &log] {
+        fs::set_permissions(folder, fs::Permissions::from_mode(0o600)).unwrap();
+        let listed = runtime.block_on(async {
+            assert_eq!(sample.bucket.runs().await.unwrap(), [run_name('a')]);
+            sample.bucket.list(run.log(), None).next().await
+        });
+        fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).unwrap();
+        assert!(matches!(listed, Some(Err(_))), "{folder:?}: {listed:?}");
+    }
 }

@@ -354,3 +354,25 @@ async fn several_members_share_one_bump_and_cannot_repeat_it() {
         "{printed}"
     );
 }
+
+/// With a wrong endpoint, a server may answer with its list of buckets, or a proxy with its own page.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_takes_no_other_xml_for_an_empty_bucket() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let page = async || "<ListAllMyBucketsResult></ListAllMyBucketsResult>";
+    let router = axum::Router::new().fallback(page);
+    tokio::spawn(axum::serve(listener, router).into_future());
+
+    let mut place = Place::directory();
+    place.url = "s3://backup/cluster".to_owned();
+    place.variables = vec![
+        ("AWS_ACCESS_KEY_ID", "key".to_owned()),
+        ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
+        ("AWS_ENDPOINT_URL", endpoint),
+    ];
+    let mut founder = Server::create(place.settings().argument(RESTORE));
+    founder.spawn();
+    wait_for_log(&founder, "waiting to restore the archive").await;
+    assert!(founder.log_tail().contains("no-such-object"));
+}

@@ -93,6 +93,7 @@ impl EndedLine {
             mut lines,
         }) = Catalog::read_any(bucket).await?
         else {
+            bucket.check_is_bucket().await?;
             return Ok(None);
         };
 
