@@ -76,6 +76,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has a damaged file and is not repaired yet: see its log"
+      # Every member reports the findings, also those about its peers.
+      - alert: SteleMemberDataDiffers
+        expr: max by (job, member) (stele_member_data_differs) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "the data of member {{ $labels.member }} differs from the other members': follow the runbook"
+      # The hour allows for the first comparison after the whole cluster was stopped.
+      - alert: SteleComparisonOverdue
+        expr: max by (job) (stele_hash_comparison_overdue_seconds) > 6 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "the comparison of the members' data is {{ $value | humanizeDuration }} overdue: see the leader's log"
       - alert: SteleDataDirReplaced
         expr: stele_data_dir_replaced == 1
         for: 1m

@@ -275,9 +275,11 @@ impl Node {
             stopping: stopping.clone(),
         };
         let (grpc, peer_service) = rpc::build_services(handles, options);
-        let (peer_grpc, etcd_protocol) = member
-            .peers
-            .routes(peer_service.clone(), member.incoming.clone());
+        let (peer_grpc, etcd_protocol) = member.peers.routes_with(
+            peer_service.clone(),
+            Some(peer_service.clone()),
+            member.incoming.clone(),
+        );
         let for_peers = PortServices::new(
             peer_grpc.into_axum_router(),
             web::peer_router(

@@ -16,6 +16,7 @@ use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{get_request, put_request};
 use crate::support::wait::{PATIENCE, Wait};
+use crate::support::web::metric;
 use crate::writers::{Writers, check_acknowledged};
 
 /// Long enough for a renewal to be repeated on another member, on a busy machine.
@@ -129,6 +130,29 @@ async fn both_releases_enforce_the_write_rates_that_either_has_set() {
         assert_eq!(quota(number, "list").await, listed);
     }
     check_write_rates(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs the former release: make upgrade"]
+async fn members_of_the_former_release_are_compared_and_agree() {
+    let (old, new) = (Program::FormerStele, Program::Stele);
+    let settings = Settings::new(old).argument("--stele-scrub-period=1s");
+    let cluster = Cluster::start(&[new, old, old], settings).await;
+    cluster.lead(0).await;
+    let leader = &cluster.servers[0];
+    let revision = leader.client().put("compacted", vec![1; 2000]).await;
+    leader.client().compact(revision).await;
+
+    let _writers = Writers::start(&cluster.servers, 2000);
+    let comparisons = async || metric(&leader.address(), "stele_hash_comparisons_total").await;
+    let wanted = comparisons().await.unwrap() + 3.0;
+    let wait = Wait::until("the members are compared");
+    while comparisons().await.unwrap() < wanted {
+        wait.again(leader.log_tail()).await;
+    }
+
+    let log = fs::read_to_string(leader.log_path()).unwrap();
+    assert!(!log.contains("data inconsistency"), "{log}");
 }
 
 /// Each member accepts one burst below `/a/` and `/b/`, and refuses the next write.

@@ -58,7 +58,10 @@ use rand::seq::IndexedRandom;
 
 use self::fault::Fault;
 use self::plan::{Plan, first_seed};
+use self::support::cluster::Cluster;
 use self::support::settings::{random, setting};
+use self::support::wait::Wait;
+use self::support::web::metric;
 use self::trial::{Recovery, Trial};
 
 /// The test starts a new cluster after this many faults. That keeps the checks fast and makes
@@ -137,13 +140,47 @@ async fn draw(seed: u64, rounds: u64) -> Vec<Recovery> {
     faults.retain(|fault| chosen.is_empty() || format!("{fault:?}") == chosen);
     faults.retain(|fault| !is_short || !fault.is_slow());
     plan.has_clocks = faults.contains(&Fault::JumpClock);
+    let compares_hashes = !plan.has_etcd();
+    if compares_hashes {
+        plan.arguments.push("--stele-scrub-period=500ms");
+    }
     let mut trial = Trial::start(plan).await;
     for _ in 0..rounds {
         let fault = faults.choose(&mut random);
         let fault = *fault.unwrap_or_else(|| panic!("STELE_ROBUSTNESS_FAULT={chosen} is unknown"));
         trial.inject(fault).await;
     }
+    if compares_hashes {
+        check_no_member_is_named(&trial.cluster).await;
+    }
     trial.finish().await
+}
+
+/// The members have compared their hashes all the time. No fault may look like a difference, or end
+/// the comparisons.
+async fn check_no_member_is_named(cluster: &Cluster) {
+    let comparisons = async || {
+        let mut sum = 0.0;
+        for number in cluster.voters() {
+            let address = cluster.servers[number].address();
+            sum += metric(&address, "stele_hash_comparisons_total")
+                .await
+                .unwrap();
+        }
+        sum
+    };
+    let before = comparisons().await;
+    let wait = Wait::until("the members are compared once more");
+    while comparisons().await <= before {
+        wait.again(before).await;
+    }
+    println!("  {before} comparisons of hashes since the members' last starts");
+
+    for server in &cluster.servers {
+        let log = std::fs::read_to_string(server.log_path()).unwrap();
+        let finding = log.lines().find(|line| line.contains("data inconsistency"));
+        assert_eq!(finding, None);
+    }
 }
 
 fn print_recoveries(recoveries: &[Recovery]) {

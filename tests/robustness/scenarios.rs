@@ -21,10 +21,12 @@ use crate::plan::{Plan, first_seed};
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::history::revision_of;
+use crate::support::process::{Program, Server, Settings};
 use crate::support::proxy::Mode;
 use crate::support::read_back;
 use crate::support::settings::random;
 use crate::support::wait::Wait;
+use crate::support::web::metric;
 use crate::trial::Trial;
 
 /// These flags keep the log so short that a member needs a snapshot after even a brief absence.
@@ -307,6 +309,36 @@ async fn a_member_with_different_data_is_detected() {
     cluster.servers[odd].spawn();
     let status = cluster.servers[odd].wait_for_exit().await;
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
+}
+
+/// A peer's hash of a large store takes longer than the minute that a small one gets.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make robustness` runs it"]
+async fn a_hash_that_takes_over_a_minute_is_compared() {
+    let slow = |number: usize, server: &mut Server| {
+        let seconds = if number == 0 { 3 } else { 70 };
+        let point = format!("background_hash=sleep({seconds}000)");
+        // Only the first member compares.
+        let period = if number == 0 { "1s" } else { "0" };
+        let settings = server.settings_mut();
+        settings.environment.push(("FAILPOINTS".to_owned(), point));
+        settings
+            .arguments
+            .push(format!("--stele-scrub-period={period}"));
+    };
+    let settings = Settings::new(Program::Stele);
+    let cluster = Cluster::start_with(&[Program::Stele; 3], settings, slow).await;
+    cluster.lead(0).await;
+
+    let address = cluster.servers[0].address();
+    let wait = Wait::until("the members are compared").every_ms(500);
+    while metric(&address, "stele_hash_comparisons_total")
+        .await
+        .unwrap()
+        == 0.0
+    {
+        wait.again(cluster.servers[0].log_tail()).await;
+    }
 }
 
 async fn restart_empty(cluster: &mut Cluster) {

@@ -3,11 +3,12 @@
 
 use stele::proto::client::etcdserverpb::{CompactionRequest, DeleteRangeRequest, HashKvRequest};
 
+use crate::differing::wait_for_comparisons;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::tools::{Tool, run};
 use crate::workload::Workload;
-use crate::{restored, save};
+use crate::{member_restore_arguments, restored, save};
 
 const BUMP: [&str; 2] = ["--bump-revision=1000000", "--mark-compacted"];
 
@@ -69,27 +70,23 @@ async fn a_member_without_the_row_is_not_corrupt() {
     let restore = |number: usize, server: &mut Server| {
         let flags = [&["--bump-revision=2", "--mark-compacted"][..], &[]];
         let (file, flags) = (&files[number], flags[number]);
-        let member = server.settings_mut().membership.clone().unwrap();
-        let mut arguments = vec![
-            "snapshot".to_owned(),
-            "restore".to_owned(),
-            file.display().to_string(),
-            format!("--data-dir={}", server.data_dir().display()),
-            format!("--name={}", member.name),
-            format!("--initial-cluster={}", member.initial_cluster),
-            format!("--initial-advertise-peer-urls={}", server.peer_url()),
-        ];
+        let mut arguments = member_restore_arguments(server, file);
         arguments.extend(flags.iter().map(ToString::to_string));
         run(Tool::Stele, &arguments);
     };
     let settings = Settings::new(Program::Stele).log_level("info");
     let settings = settings.argument("--feature-gates=InitialCorruptCheck=true");
+    let settings = settings.argument("--stele-scrub-period=1s");
     let cluster = Cluster::start_with(&[Program::Stele; 2], settings, restore).await;
     let members = &cluster.servers;
     let (with, without) = (hash_of(&members[0]).await, hash_of(&members[1]).await);
     assert!(with.0 == without.0 && with.1 != without.1);
-    for member in members {
+    for (number, member) in members.iter().enumerate() {
+        cluster.lead(number).await;
+        wait_for_comparisons(member).await;
+
         let log = std::fs::read_to_string(member.log_path()).unwrap();
         assert!(log.contains(r#""answered":1"#), "{log}");
+        assert!(!log.contains("data inconsistency"), "{log}");
     }
 }

@@ -7,6 +7,7 @@
 
 mod bumped;
 mod damaged_restore;
+mod differing;
 mod inspect;
 mod kills;
 mod no_hard_links;
@@ -120,6 +121,20 @@ fn restore_arguments(server: &Server, file: &Path) -> Vec<String> {
         format!("--data-dir={}", server.data_dir().display()),
         "--name=test".to_owned(),
         format!("--initial-cluster=test={}", server.peer_url()),
+        format!("--initial-advertise-peer-urls={}", server.peer_url()),
+    ]
+}
+
+/// Like [`restore_arguments`], for a member of a cluster.
+fn member_restore_arguments(server: &mut Server, file: &Path) -> Vec<String> {
+    let member = server.settings_mut().membership.clone().unwrap();
+    vec![
+        "snapshot".to_owned(),
+        "restore".to_owned(),
+        file.display().to_string(),
+        format!("--data-dir={}", server.data_dir().display()),
+        format!("--name={}", member.name),
+        format!("--initial-cluster={}", member.initial_cluster),
         format!("--initial-advertise-peer-urls={}", server.peer_url()),
     ]
 }

@@ -140,6 +140,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "mvcc",
             "peers",
             "snapshot::parse_version",
+            "space::BackgroundHashError",
+            "space::hash_in_background",
         ],
     ),
     (

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 use crate::cluster::consensus::ProposeError;
-use crate::cluster::space::{DeletionRefused, NoSpace};
+use crate::cluster::space::{BackgroundHashError, DeletionRefused, NoSpace};
 use crate::limits::Overloaded;
 use crate::proto::codec::{MAX_MESSAGE_BYTES, TOO_LARGE};
 use crate::state::auth::{AuthError, Denied, IssueError, PasswordError};
@@ -232,6 +232,16 @@ impl StoreFailure {
 impl From<StorageError> for StoreFailure {
     fn from(error: StorageError) -> StoreFailure {
         StoreFailure::Storage(error)
+    }
+}
+
+impl From<BackgroundHashError> for StoreFailure {
+    fn from(error: BackgroundHashError) -> StoreFailure {
+        StoreFailure::Refused(match error {
+            BackgroundHashError::Read(error) => return error.into(),
+            BackgroundHashError::NoRoom => Status::resource_exhausted(error.to_string()),
+            BackgroundHashError::Cancelled => STOPPED.into(),
+        })
     }
 }
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use tracing::{error, info, warn};
 
-use super::check_hash::{Subject, ask_others, own_hash};
+use super::hashes::{Subject, ask_others, own_hash};
 use crate::cluster::consensus::Consensus;
 use crate::state::machine::EtcdAuth;
 use crate::state::machine::release::HASHES_EMPTY_STORE;
@@ -74,10 +74,7 @@ pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
             () = consensus.stopped() => return None,
         }
         pause = SHORT_PAUSE;
-        let has_etcd = subject
-            .others()
-            .any(|id| subject.peers.etcd_link(id).is_some());
-        if !has_etcd || consensus.read_barrier().await.is_err() {
+        if !subject.is_beside_etcd() || consensus.read_barrier().await.is_err() {
             continue;
         }
         let began = Instant::now();

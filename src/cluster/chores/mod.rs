@@ -9,7 +9,9 @@ pub mod check_hash;
 pub mod checkpoint_leases;
 pub mod cluster_version;
 pub mod compare_with_etcd;
+pub(crate) mod comparison;
 pub mod expire_leases;
+mod hashes;
 pub mod promote_learners;
 
 use std::time::Duration;

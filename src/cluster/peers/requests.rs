@@ -1,6 +1,6 @@
-//! The requests that a damaged or empty member sends to its peers, and their replies.
+//! The requests that members send to each other about damage and repair, and their replies.
 //!
-//! Such a member may run no raft and have no id, so the requests need no handshake. Each is one
+//! A damaged or empty member may run no raft and have no id, so the requests need no handshake. Each is one
 //! POST of JSON to the peer port, which passes every proxy. Like all of that port, it is guarded
 //! only by peer TLS. Members of earlier releases read the same JSON, so its names must not change.
 
@@ -41,6 +41,8 @@ pub(crate) enum PeerRequest {
     VerifyStore,
     /// Asks the peer to add the sender as a learner. The reply is the new list of [`MemberInfo`]s.
     Join(JoinRequest),
+    /// Asks what the peer knows of the comparisons of hashes. Earlier releases refuse this.
+    GetComparison { cluster_id: u64 },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -170,7 +172,9 @@ impl PeerInquiry {
 
     pub(super) async fn ask(&self, url: &str, request: &PeerRequest) -> Result<BodyReader, String> {
         let limit = Duration::from_secs(match request {
-            PeerRequest::GetState | PeerRequest::VerifyStore => 3,
+            PeerRequest::GetState
+            | PeerRequest::VerifyStore
+            | PeerRequest::GetComparison { .. } => 3,
             // The peer waits for a read barrier and two commits.
             PeerRequest::Join(_) => 30,
             // On a volume without hard links, the peer copies its store first.
@@ -304,6 +308,9 @@ mod tests {
         assert_eq!(PATH, "/stele/questions");
         assert_json(&PeerRequest::GetState, json!("Standing"));
         assert_json(&PeerRequest::VerifyStore, json!("Verify"));
+
+        let comparison = PeerRequest::GetComparison { cluster_id: 1 };
+        assert_json(&comparison, json!({"GetComparison": {"cluster_id": 1}}));
 
         let fetch = PeerRequest::FetchStore {
             cluster_id: 1,

@@ -14,8 +14,10 @@
 //! | `pacing` | slows puts down near a full disk |
 //! | `cleanup` | compacts history and rewrites the store's files |
 //! | `garbage` | frees the space of deleted large values in the background |
+//! | `background_hash` | hashes the store slowly, and only while the disk has room |
 //! | `disk`, `forecast` | measure the disk and refill its reserve; predict when it and the store are full |
 
+mod background_hash;
 mod cleanup;
 mod deletions;
 mod disk;
@@ -30,6 +32,7 @@ mod released;
 mod rules;
 mod tally;
 
+pub(crate) use background_hash::{BackgroundHashError, hash_in_background};
 pub use deletions::{Deleter, Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};
 pub(crate) use garbage::collect_garbage;

@@ -386,7 +386,7 @@ flags! {
         /// Allow peers that run an early patch release of etcd.
         _: bool = flag("stele-allow-old-etcd", "false")
             .no_counterpart("every patch of etcd 3.5 to 3.7 is allowed");
-        /// Time in which the member reads all its files once, to find damage (0: never).
+        /// Time in which the member reads all its files once to find damage, and the members compare their hashes once (0: never).
         STELE_SCRUB_PERIOD: Duration = flag("stele-scrub-period", "24h");
         /// How often within 24 hours the member may replace damaged data by a peer's (0: never).
         STELE_MAX_REPAIRS: u64 = flag("stele-max-repairs", "3");

@@ -12,7 +12,7 @@ use tracing::error;
 
 use super::discovery::initial_cluster;
 use super::repair::running::{FetchedSender, Repairer};
-use super::repair::{containing, late_volume, records, scrub};
+use super::repair::{comparing, containing, late_volume, records, scrub};
 use super::running_member::RunningMember;
 use super::{divergence, live_copy, settings};
 use crate::api::rpc::LocalPeerCalls;
@@ -162,6 +162,7 @@ fn spawn_repair_chores(
     let scrub_period = config.private().scrub_period;
     if !scrub_period.is_zero() {
         running.spawn(scrub::run(data.clone(), scrub_period).boxed());
+        running.spawn(comparing::run(data.clone(), member.subject(), scrub_period).boxed());
     }
     running.spawn(records::record_peers(data.clone()).boxed());
     running.spawn(containing::run(data.clone()).boxed());

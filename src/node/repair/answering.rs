@@ -1,9 +1,9 @@
-//! A running member's answers to a peer that is damaged or empty.
+//! A running member's answers to each [`PeerRequest`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use super::MemberData;
+use super::{MemberData, comparing};
 use crate::cluster::peers::Peers;
 use crate::cluster::peers::requests::{
     self, BodyOrRefusal, MemberReport, PeerRequest, PeerState, SpaceReport, json,
@@ -46,6 +46,9 @@ impl PeerResponder {
             PeerRequest::VerifyStore => {
                 member.engine.suspect();
                 Ok(json(&()))
+            }
+            PeerRequest::GetComparison { cluster_id } => {
+                comparing::answer(member, cluster_id).await
             }
             PeerRequest::Join(_) if has_corrupt_alarm(member, member.consensus.status().leader) => {
                 Err("the leader has a CORRUPT alarm; run `etcdctl move-leader`".to_owned())

@@ -12,6 +12,7 @@
 //! | file | job |
 //! |---|---|
 //! | `scrub` | reads all files, slowly |
+//! | `comparing` | compares the members' hashes, and only reports a difference |
 //! | `containing` | reports damage, and moves the leadership and the clients away |
 //! | `running` | the first column above; the second is in `opening` |
 //! | `late_volume` | notices a volume that is mounted over the directory |
@@ -21,6 +22,7 @@
 //! | `records` | the known peers, and the count of repairs |
 
 pub(super) mod answering;
+pub(super) mod comparing;
 pub(super) mod containing;
 pub(super) mod fetching;
 pub(super) mod late_volume;

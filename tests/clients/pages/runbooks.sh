@@ -7,7 +7,8 @@ cd "$repository"
 source tests/clients/check.sh
 source tests/support/page.sh
 server=$(realpath "$STELE_SERVER")
-first=$(scripts/free-ports.sh 6)
+first=$(scripts/free-ports.sh 7)
+tools=$(scripts/install-prometheus.sh)/usr/bin
 scratch=$(mktemp -d)
 finish() {
     (($? == 0)) || tail -n 20 "$scratch"/m?/log >&2
@@ -93,6 +94,7 @@ ETCD_LISTEN_PEER_URLS=$(peer_url "$machine")
 ETCD_INITIAL_ADVERTISE_PEER_URLS=$(peer_url "$machine")
 ETCD_INITIAL_CLUSTER=m1=$(peer_url 1),m2=$(peer_url 2),m3=$(peer_url 3)
 ETCD_QUOTA_BACKEND_BYTES=4MB
+ETCD_STELE_SCRUB_PERIOD=2s
 END
     systemctl start
 done
@@ -137,3 +139,51 @@ await all_serve
 step 5 1
 equals 'the restored keys' $'kept\nsaved' "$(stele get '' --prefix)"
 pass "$runbook"
+equals 'findings in healthy clusters' '' "$(grep 'data inconsistency' m?/log || true)"
+
+# Gives m3 another value than its peers, at the same revision.
+for value in right wrong; do
+    step 2 1 2 3
+    step 3 1 2 3
+    step 4 1 2 3
+    await all_serve
+    stele put kept $value
+    stele snapshot save $value.db
+done
+step 2 1 2 3
+cp right.db backup.db
+step 3 1 2
+cp wrong.db backup.db
+step 3 3
+step 4 1 2 3
+await all_serve
+
+monitor=127.0.0.1:$((first + 6))
+cat >prometheus.json <<END
+{ "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
+  "rule_files": ["$repository/docker/monitoring/alerts.yaml"],
+  "scrape_configs": [{ "job_name": "etcd", "static_configs": [{ "targets":
+      ["127.0.0.1:$first", "127.0.0.1:$((first + 1))", "127.0.0.1:$((first + 2))"] }] }] }
+END
+"$tools/prometheus" --config.file prometheus.json --storage.tsdb.path series --web.listen-address "$monitor" &>prometheus.log &
+# alert_names [ID]: whether the alert fires for exactly this member, or for none.
+alert_names() {
+    local alerts
+    alerts=$("$tools/promtool" query instant "http://$monitor" 'ALERTS{alertname="SteleMemberDataDiffers", alertstate="firing"}') || return
+    echo "$alerts"
+    [[ $(sed -nE 's/.*member="([^"]*)".*/\1/p' <<<"$alerts") == "${1:-}" ]]
+}
+
+runbook="A member's data differs"
+await alert_names "$(etcdctl member list | grep ', m3,' | cut -d , -f 1)"
+stele put written meanwhile
+fails_with 'the comparison' 'kept' step 1 1
+runbook='Replace a member'
+step 1 3
+step 2 1
+step 3 3
+await all_serve
+step 4 1
+await alert_names
+equals 'the value of m3' $'kept\nright' "$(ETCDCTL_ENDPOINTS=$(client_url 3) stele get kept)"
+pass "A member's data differs"

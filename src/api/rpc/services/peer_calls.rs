@@ -10,7 +10,7 @@ use super::cluster::ClusterService;
 use super::lease::time::LeaseTimes;
 use super::maintenance::hashing::Hashing;
 use crate::api::rpc::SERVER_VERSION;
-use crate::cluster::peers::PeerCalls;
+use crate::cluster::peers::{BackgroundCalls, PeerCalls};
 use crate::proto::etcdserverpb::{
     HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member,
 };
@@ -31,6 +31,13 @@ impl LocalPeerCalls {
             tracing::debug!(reason = error.text(), "cannot promote the learner yet");
         }
         promoted.is_ok()
+    }
+}
+
+#[tonic::async_trait]
+impl BackgroundCalls for LocalPeerCalls {
+    async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse> {
+        self.hashing.hash_in_background(revision).await
     }
 }
 

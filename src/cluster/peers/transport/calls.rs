@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tonic::body::Body;
+use tonic::metadata::MetadataValue;
 use tonic::service::Routes;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tower::util::BoxCloneSyncService;
 use tower::{ServiceExt as _, service_fn};
 
 use super::etcd::{self, EtcdLink, PeerInquiry};
 use super::remote::OwnLink;
-use super::service::{PeerCalls, PeerService, SnapshotReceiver};
+use super::service::{BackgroundCalls, IN_BACKGROUND, PeerCalls, PeerService, SnapshotReceiver};
 use super::{PeerGroup, PeerLink};
 use crate::net::GrpcChannel;
 use crate::proto::etcdserverpb::{
@@ -40,6 +41,14 @@ type CallLink = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, S
 enum Callee {
     Stele(CallLink),
     Etcd(Arc<EtcdLink>),
+}
+
+/// How fast a member computes a hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HashPace {
+    Full,
+    /// With pauses, so that clients are not slowed down. etcd and earlier releases ignore this.
+    Background,
 }
 
 /// A handle for calling the other members. Cheap to clone.
@@ -115,6 +124,33 @@ impl Peers {
         }
     }
 
+    /// Like [`Peers::hash_kv`], but returns `None` if the member has not reached the revision.
+    pub(crate) async fn hash_if_reached(
+        &self,
+        member: u64,
+        revision: i64,
+        pace: HashPace,
+    ) -> Result<Option<HashKvResponse>, Status> {
+        /// etcd's peers get this text without a code.
+        const FUTURE_REVISION: &str = "required revision is a future revision";
+
+        let hashed = match self.callee(member)? {
+            Callee::Stele(link) => {
+                let mut request = Request::new(HashKvRequest { revision });
+                if pace == HashPace::Background {
+                    let value = MetadataValue::from_static("true");
+                    request.metadata_mut().insert(IN_BACKGROUND, value);
+                }
+                answered(client(link).hash_kv(request).await)
+            }
+            Callee::Etcd(link) => link.hash_kv(revision).await,
+        };
+        match hashed {
+            Err(status) if status.message().ends_with(FUTURE_REVISION) => Ok(None),
+            hashed => hashed.map(Some),
+        }
+    }
+
     pub async fn version(&self, member: u64) -> Result<VersionResponse, Status> {
         match self.callee(member)? {
             Callee::Stele(link) => answered(client(link).version(VersionRequest {}).await),
@@ -129,6 +165,17 @@ impl Peers {
             ));
         };
         Ok(answered(client(link).progress(ProgressRequest {}).await)?.applied_index)
+    }
+
+    /// `None` for a member that runs etcd, or a release without that call.
+    pub(crate) async fn applied_index_if_reported(
+        &self,
+        member: u64,
+    ) -> Result<Option<u64>, Status> {
+        match self.applied_index(member).await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            reported => reported.map(Some),
+        }
     }
 
     /// For questions that need no connection to the peer.
@@ -198,7 +245,17 @@ impl Peers {
         calls: Arc<dyn PeerCalls>,
         snapshots: Arc<dyn SnapshotReceiver>,
     ) -> (Routes, GrpcChannel) {
-        let service = PeerService::new(self.group.clone(), calls, snapshots);
+        self.routes_with(calls, None, snapshots)
+    }
+
+    /// Like [`Peers::routes`]. Without `background`, every hash is computed at full speed.
+    pub(crate) fn routes_with(
+        &self,
+        calls: Arc<dyn PeerCalls>,
+        background: Option<Arc<dyn BackgroundCalls>>,
+        snapshots: Arc<dyn SnapshotReceiver>,
+    ) -> (Routes, GrpcChannel) {
+        let service = PeerService::new(self.group.clone(), calls, background, snapshots);
         let server = PeerServer::new(service.clone())
             .max_decoding_message_size(super::lane::MAX_FRAME_BYTES);
         let grpc = Routes::new(server).prepare();

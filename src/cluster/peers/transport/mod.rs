@@ -60,11 +60,13 @@ use crate::limits::tasks;
 use crate::net::dial::{self, Dialer};
 use crate::net::tls::ClientTls;
 use crate::net::{Url, listener};
+pub(crate) use calls::HashPace;
 pub use calls::Peers;
 pub(super) use etcd::caller_urls;
 pub use etcd::{BodyReader, EtcdLink, PeerInquiry, members_of};
 pub use remote::PeerLink;
 use remote::Remote;
+pub(crate) use service::BackgroundCalls;
 pub use service::{PeerCalls, SnapshotParts, SnapshotReceiver, SnapshotReplies};
 
 /// Limit on peers that have called us but are not in our member list yet. It exceeds the size of

@@ -39,6 +39,9 @@ use crate::proto::peer::{
 /// Capacity of the map that prevents repeated log lines about refusals. It is cleared when full.
 const MAX_REFUSED: usize = 64;
 
+/// The metadata of a request for a hash that no client waits for.
+pub(super) const IN_BACKGROUND: &str = "stele-background";
+
 /// The calls that a member serves for its peers, besides raft's messages.
 #[tonic::async_trait]
 pub trait PeerCalls: Send + Sync + 'static {
@@ -82,6 +85,13 @@ pub trait PeerCalls: Send + Sync + 'static {
     fn is_downgrading(&self) -> bool;
 }
 
+/// Serves the calls that have [`IN_BACKGROUND`].
+#[tonic::async_trait]
+pub(crate) trait BackgroundCalls: Send + Sync + 'static {
+    /// Like [`PeerCalls::hash_of_keys`].
+    async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse, Status>;
+}
+
 /// The two directions of a `Snapshot` call.
 pub type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
 pub type SnapshotReplies = Pin<Box<dyn Stream<Item = Result<SnapshotReply, Status>> + Send>>;
@@ -103,6 +113,7 @@ pub trait SnapshotReceiver: Send + Sync + 'static {
 pub(super) struct PeerService {
     pub(super) group: Arc<PeerGroup>,
     pub(super) calls: Arc<dyn PeerCalls>,
+    background: Option<Arc<dyn BackgroundCalls>>,
     pub(super) snapshots: Arc<dyn SnapshotReceiver>,
     /// The last refusal of each caller.
     refused: Arc<Mutex<HashMap<u64, HandshakeRefusal>>>,
@@ -112,11 +123,13 @@ impl PeerService {
     pub(super) fn new(
         group: Arc<PeerGroup>,
         calls: Arc<dyn PeerCalls>,
+        background: Option<Arc<dyn BackgroundCalls>>,
         snapshots: Arc<dyn SnapshotReceiver>,
     ) -> PeerService {
         PeerService {
             group,
             calls,
+            background,
             snapshots,
             refused: Arc::default(),
         }
@@ -281,7 +294,13 @@ impl Peer for PeerService {
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
         self.admit(request.metadata())?;
-        let response = self.calls.hash_of_keys(request.get_ref().revision).await?;
+        let revision = request.get_ref().revision;
+        let response = match &self.background {
+            Some(background) if request.metadata().contains_key(IN_BACKGROUND) => {
+                background.hash_in_background(revision).await?
+            }
+            _ => self.calls.hash_of_keys(revision).await?,
+        };
         Ok(Response::new(response))
     }
 

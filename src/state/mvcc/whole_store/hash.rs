@@ -15,7 +15,7 @@ use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::etcd_row::{Change, ChangeKey};
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::mvcc::shared::Shared;
-use crate::state::storage::{Bounds, Column, RowHead, Sorter, keys};
+use crate::state::storage::{Bounds, Column, RowHead, Sorter, StorageError, keys};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
@@ -34,12 +34,22 @@ const SEED: &[u8] = b"key";
 impl Changes {
     /// Like [`Store::hash_kv`](crate::state::mvcc::Store::hash_kv), for these changes.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
+        self.hash_kv_paced(revision, &|| Ok(()))
+    }
+
+    /// Like [`Changes::hash_kv`], and calls `pace` for each row. `pace` may sleep, or return an error
+    /// to end the work.
+    pub(crate) fn hash_kv_paced<E: From<ReadError> + From<StorageError>>(
+        &self,
+        revision: i64,
+        pace: &impl Fn() -> Result<(), E>,
+    ) -> Result<HashKv, E> {
         let compacted_revision = self.compacted_revision();
         if revision > 0 && revision < compacted_revision {
-            return Err(ReadError::Compacted);
+            return Err(ReadError::Compacted.into());
         }
         if revision > self.revision() {
-            return Err(ReadError::FutureRevision);
+            return Err(ReadError::FutureRevision.into());
         }
         let hash_revision = match revision {
             0 => self.revision(),
@@ -50,12 +60,12 @@ impl Changes {
         if hash_revision > 0 {
             // MNT-21: if no key is live at `hash_revision`, etcd hashes the last put of every key that
             // was live at the compacted revision.
-            if compacted_revision > 0 && !append_survivors(&mut hash, self, hash_revision)? {
-                append_survivors(&mut hash, self, compacted_revision)?;
+            if compacted_revision > 0 && !append_survivors(&mut hash, self, hash_revision, pace)? {
+                append_survivors(&mut hash, self, compacted_revision, pace)?;
             }
             self.visit_log(hash_revision, &mut |change| {
                 hash = append_change(hash, change);
-                Ok::<(), ReadError>(())
+                pace()
             })?;
         }
         Ok(HashKv {
@@ -69,20 +79,25 @@ impl Changes {
 
 /// Extends `hash` with the puts that have survived compaction and are still current at `revision`
 /// (see [`Changes::read_survivors`]). Returns whether any key is live at `revision`.
-fn append_survivors(hash: &mut u32, changes: &Changes, revision: i64) -> Result<bool, ReadError> {
-    let fill = |sorter: &mut Sorter| -> Result<bool, ReadError> {
-        changes.read_survivors(revision, &|| Ok(()), |at, stored| push(sorter, at, stored))
+fn append_survivors<E: From<StorageError>>(
+    hash: &mut u32,
+    changes: &Changes,
+    revision: i64,
+    pace: &impl Fn() -> Result<(), E>,
+) -> Result<bool, E> {
+    let fill = |sorter: &mut Sorter| -> Result<bool, E> {
+        changes.read_survivors(revision, pace, |at, stored| push(sorter, at, stored))
     };
     let mut sorter = changes.snapshot().sorter();
     let is_any_live = fill(&mut sorter)?;
     let append = |RowHead { main, sub, summary }, stub: &[u8]| {
         if stub.is_empty() {
             *hash = append_crc(*hash, summary as u32, (summary >> 32) as usize);
-            return Ok(());
+            return pace();
         }
         changes.visit_stored(Revision::new(main, sub), false, stub, &mut |change| {
             *hash = append_change(*hash, change);
-            Ok(())
+            pace()
         })
     };
     let sorted = sorter.finish();

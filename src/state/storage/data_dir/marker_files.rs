@@ -25,10 +25,13 @@ pub(crate) enum MarkerFile {
     Repairs,
     /// The scrub's position, and the time at which it continues.
     Scrub,
+    /// What the comparisons of the members' hashes have found, and when.
+    Compared,
 }
 
 /// The file names, in the order of [`MarkerFile`].
-pub(super) const MARKER_FILE_NAMES: [&str; 5] = ["origin", "forgot", "peers", "repairs", "scrub"];
+pub(super) const MARKER_FILE_NAMES: [&str; 6] =
+    ["origin", "forgot", "peers", "repairs", "scrub", "compared"];
 
 /// The marker files of one member. All calls block.
 #[derive(Debug, Clone)]

@@ -9,11 +9,12 @@ use tokio::sync::Semaphore;
 use tonic::Result;
 
 use crate::api::rpc::header::HeaderSource;
-use crate::api::rpc::responses::run_with_permit;
+use crate::api::rpc::responses::{run_blocking, run_with_permit};
 use crate::api::rpc::status::log_storage_error;
+use crate::cluster::space::hash_in_background;
 use crate::metrics;
 use crate::proto::etcdserverpb::HashKvResponse;
-use crate::state::mvcc::{Changes, Store};
+use crate::state::mvcc::{Changes, HashKv, Store};
 
 /// Serves both clients and peers. All clones share one permit.
 #[derive(Clone)]
@@ -44,6 +45,15 @@ impl Hashing {
         self.hash_changes(revision, Changes::without_bump_row).await
     }
 
+    /// Like [`Hashing::hash_of_keys`], with pauses. This takes no permit, or a client's hash would wait
+    /// for minutes. A peer asks for one such hash at a time, and the work ends with its call.
+    pub(crate) async fn hash_in_background(&self, revision: i64) -> Result<HashKvResponse> {
+        let store = self.store.clone();
+        let changes = run_blocking(move || store.changes().map_err(log_storage_error)).await?;
+        let found = hash_in_background(&self.store, changes, revision).await;
+        Ok(self.response(found.map_err(log_storage_error)?))
+    }
+
     async fn hash_changes(
         &self,
         revision: i64,
@@ -55,12 +65,15 @@ impl Hashing {
             let changes = store.changes().map_err(log_storage_error)?;
             select(changes).hash_kv(revision).map_err(log_storage_error)
         };
-        let found = run_with_permit(&self.permits, hash).await?;
-        Ok(HashKvResponse {
+        Ok(self.response(run_with_permit(&self.permits, hash).await?))
+    }
+
+    fn response(&self, found: HashKv) -> HashKvResponse {
+        HashKvResponse {
             header: self.header.at(found.revision),
             hash: found.hash,
             compact_revision: found.compact_revision,
             hash_revision: found.hash_revision,
-        })
+        }
     }
 }

@@ -48,10 +48,13 @@ pub(super) async fn serve(
     let (status, messages) = match body.collect().await {
         // A call that fails at once has its status in the headers.
         Ok(all) => (
-            status_in(all.trailers().unwrap_or(&head.headers)),
+            own_headers(all.trailers().unwrap_or(&head.headers)),
             all.to_bytes(),
         ),
-        Err(status) => (status_in(status.into_http::<()>().headers()), Bytes::new()),
+        Err(status) => (
+            own_headers(status.into_http::<()>().headers()),
+            Bytes::new(),
+        ),
     };
     let mut response = Response::new(full(messages));
     *response.headers_mut() = status;
@@ -65,7 +68,9 @@ pub(in crate::cluster::peers::transport) async fn call(
     call: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     let path = format!("{PREFIX}{}", call.uri().path());
+    let metadata = own_headers(call.headers());
     let mut request = link.request(Method::POST, &path, call.into_body());
+    request.headers_mut().extend(metadata);
     request.headers_mut().extend(link.handshake.clone());
     request.headers_mut().insert(CONTENT_TYPE, BYTES);
     let response = link.call_in_turn(request).await?;
@@ -75,7 +80,7 @@ pub(in crate::cluster::peers::transport) async fn call(
              HTTP/1.1; upgrade it",
         ));
     }
-    let trailers = status_in(response.headers());
+    let trailers = own_headers(response.headers());
     let messages = Full::new(accepted(response)?);
     match Status::from_header_map(&trailers) {
         None => Err(Status::unavailable("a response has no gRPC status")),
@@ -87,13 +92,11 @@ pub(in crate::cluster::peers::transport) async fn call(
     }
 }
 
-/// The headers that make up a gRPC status. A status may be passed on to a client, so it must not
-/// contain the headers of HTTP/1.1 or of a proxy.
-fn status_in(headers: &HeaderMap) -> HeaderMap {
-    let is_of_status = |name: &str| name.starts_with("grpc-") || name.starts_with("stele-");
-    let kept = headers
-        .iter()
-        .filter(|(name, _)| is_of_status(name.as_str()));
+/// The headers that make up a gRPC status, or a call's metadata. A status may be passed on to a client,
+/// so it must not contain the headers of HTTP/1.1 or of a proxy.
+fn own_headers(headers: &HeaderMap) -> HeaderMap {
+    let is_own = |name: &str| name.starts_with("grpc-") || name.starts_with("stele-");
+    let kept = headers.iter().filter(|(name, _)| is_own(name.as_str()));
     kept.map(|(name, value)| (name.clone(), value.clone()))
         .collect()
 }

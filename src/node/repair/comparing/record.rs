@@ -1,0 +1,170 @@
+//! What the comparisons of the members' hashes have found, and when the next one is due.
+//!
+//! The members pass the newest record on to each other, and each keeps it on disk. The rules here use
+//! no I/O and no clock. Times are Unix times on the clock of the member that holds the record.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// Members of other releases read this JSON, so its names must not change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ComparisonRecord {
+    /// Counts the comparisons, so that the newest record is known without comparing clocks.
+    number: u64,
+    /// When the last comparison of all members began, or else when the first record was made.
+    complete_at: Duration,
+    /// The members whose data differs from the majority's.
+    pub(super) differing: BTreeSet<u64>,
+    /// Whether members differ, and no majority has shown which of them is right.
+    pub(super) is_undecided: bool,
+}
+
+/// The result of one comparison.
+pub(super) struct Findings {
+    pub(super) began_at: Duration,
+    /// Whether every member was compared.
+    pub(super) is_complete: bool,
+    pub(super) differing: BTreeSet<u64>,
+    pub(super) is_undecided: bool,
+}
+
+impl ComparisonRecord {
+    pub(super) fn first(now: Duration) -> ComparisonRecord {
+        ComparisonRecord {
+            complete_at: now,
+            ..ComparisonRecord::default()
+        }
+    }
+
+    /// A difference is checked again until it is gone, so that its alert ends soon after a repair.
+    pub(super) fn is_due(&self, now: Duration, period: Duration) -> bool {
+        self.age(now) >= period || !self.differing.is_empty() || self.is_undecided
+    }
+
+    pub(super) fn overdue(&self, now: Duration, period: Duration) -> Duration {
+        self.age(now).saturating_sub(period)
+    }
+
+    /// Only a comparison of all members begins a new period, or withdraws an earlier finding.
+    pub(super) fn add(&mut self, findings: Findings) {
+        self.number = self.number.saturating_add(1);
+        if findings.is_complete {
+            self.complete_at = findings.began_at;
+            self.differing.clear();
+            self.is_undecided = false;
+        }
+        self.differing.extend(findings.differing);
+        self.is_undecided |= findings.is_undecided;
+    }
+
+    /// Takes over a peer's record if that is newer. Of two records with the same number, the one that
+    /// is due first wins, so that a new member does not postpone the first comparison.
+    pub(super) fn adopt(&mut self, mut peer: ComparisonRecord, peer_now: Duration, now: Duration) {
+        peer.complete_at = now.saturating_sub(peer.age(peer_now));
+        if peer.rank() > self.rank() {
+            *self = peer;
+        }
+    }
+
+    /// Drops the members that were removed, and a time that is ahead of a clock that was set back.
+    pub(super) fn update(&mut self, member_ids: &[u64], now: Duration) {
+        self.differing.retain(|id| member_ids.contains(id));
+        self.complete_at = self.complete_at.min(now);
+    }
+
+    fn age(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.complete_at)
+    }
+
+    fn rank(&self) -> (u64, Reverse<Duration>) {
+        (self.number, Reverse(self.complete_at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = hour(24);
+
+    const fn hour(number: u64) -> Duration {
+        Duration::from_secs(number * 3600)
+    }
+
+    fn findings(began_at: Duration, is_complete: bool, differing: &[u64]) -> Findings {
+        Findings {
+            began_at,
+            is_complete,
+            differing: differing.iter().copied().collect(),
+            is_undecided: false,
+        }
+    }
+
+    #[test]
+    fn only_a_comparison_of_all_members_begins_a_new_period() {
+        let mut record = ComparisonRecord::first(hour(100));
+        assert!(!record.is_due(hour(123), DAY));
+        assert!(record.is_due(hour(124), DAY));
+
+        record.add(findings(hour(124), false, &[]));
+        assert_eq!(record.overdue(hour(131), DAY), hour(7));
+
+        record.add(findings(hour(131), true, &[]));
+        assert!(!record.is_due(hour(154), DAY));
+        assert!(record.is_due(hour(155), DAY));
+    }
+
+    #[test]
+    fn a_finding_stays_until_all_members_agree_or_the_member_is_removed() {
+        let mut record = ComparisonRecord::first(hour(0));
+        record.add(findings(hour(24), true, &[2, 3]));
+        record.add(findings(hour(25), false, &[]));
+        assert_eq!(record.differing, [2, 3].into());
+
+        record.update(&[1, 2, 4], hour(25));
+        assert_eq!(record.differing, [2].into());
+        assert!(record.is_due(hour(25), DAY));
+
+        record.add(findings(hour(26), true, &[]));
+        assert!(!record.is_due(hour(26), DAY));
+    }
+
+    #[test]
+    fn a_record_keeps_its_age_on_another_clock() {
+        let mut leader = ComparisonRecord::first(hour(9000));
+        leader.add(findings(hour(9024), true, &[]));
+
+        let mut follower = ComparisonRecord::first(hour(100));
+        follower.adopt(leader, hour(9025), hour(125));
+        assert!(!follower.is_due(hour(147), DAY));
+        assert!(follower.is_due(hour(148), DAY));
+    }
+
+    #[test]
+    fn a_new_member_does_not_postpone_the_comparison() {
+        let old = ComparisonRecord::first(hour(100));
+        let new = ComparisonRecord::first(hour(123));
+        for (mut own, peer) in [(old.clone(), new.clone()), (new, old)] {
+            own.adopt(peer, hour(123), hour(123));
+            assert!(own.is_due(hour(124), DAY));
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_costs_at_most_one_period() {
+        let mut record = ComparisonRecord::first(hour(9000));
+        record.update(&[], hour(100));
+        assert!(record.is_due(hour(124), DAY));
+    }
+
+    #[test]
+    fn a_record_keeps_its_json() {
+        let json = r#"{"number":1,"complete_at":{"secs":3600,"nanos":0},"differing":[2],"is_undecided":false}"#;
+        let mut record = ComparisonRecord::default();
+        record.add(findings(hour(1), true, &[2]));
+        assert_eq!(serde_json::to_string(&record).unwrap(), json);
+    }
+}
