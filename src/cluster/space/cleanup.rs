@@ -19,8 +19,12 @@ use crate::state::mvcc::Store;
 use crate::state::storage::workers;
 use crate::state::storage::{DiskUse, RewriteError, RewriteScope};
 
-/// The polling interval while a cleanup waits for a compaction or for running reads to finish.
+/// The polling interval while a cleanup waits for a compaction to finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A client decides how long its read takes, so this wait must cost an idle member little.
+const READ_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A snapshot of 20 GB takes a few minutes, so a longer read has probably stalled.
@@ -131,6 +135,6 @@ async fn earlier_reads(store: &Store) {
         if !tasks::spawn_blocking(move || ask()).await.unwrap_or(false) {
             return;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(READ_POLL_INTERVAL).await;
     }
 }

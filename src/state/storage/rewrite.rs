@@ -113,7 +113,7 @@ impl Rewrite<'_> {
     /// Merges the files on level 0 of a paused column if there are many, because a list must read
     /// them all. Nobody asked for this merge, so it is left out if the disk would come near to full.
     pub(super) fn crowded_level_0(&self, column: Column) -> Result<(), RewriteError> {
-        let tables = self.list(column)?;
+        let tables = list_tables(self.generation, column)?;
         let new = tables.iter().filter(|table| table.level == 0);
         let mut firsts: Vec<_> = new.map(|table| &table.first[..]).collect();
         if firsts.len() < CROWDED_FILES {
@@ -135,7 +135,7 @@ impl Rewrite<'_> {
     /// must read every file there, and RocksDB by itself merges them only once there are four. The
     /// merge writes at most four times the bytes that were flushed.
     pub(super) fn spread_keys(&self) -> Result<(), RewriteError> {
-        let tables = self.list(Column::Current)?;
+        let tables = list_tables(self.generation, Column::Current)?;
         let bytes: u64 = tables.iter().map(|table| table.kept_bytes).sum();
         let new = tables.iter().filter(|table| table.level == 0);
         let new_bytes: u64 = new.map(|table| table.kept_bytes).sum();
@@ -153,7 +153,7 @@ impl Rewrite<'_> {
     }
 
     fn tables(&self, column: Column) -> Result<(), RewriteError> {
-        let tables = self.list(column)?;
+        let tables = list_tables(self.generation, column)?;
         let end = match (column, self.scope) {
             (Column::Log, RewriteScope::Garbage) => self.generation.last_dead_log_key(),
             _ => tables.into_iter().map(|table| table.last).max(),
@@ -170,7 +170,7 @@ impl Rewrite<'_> {
     ) -> Result<(), RewriteError> {
         let mut outcome = Ok(());
         while *from <= *end {
-            let (tables, budget) = (self.list(column)?, (self.budget)());
+            let (tables, budget) = (list_tables(self.generation, column)?, (self.budget)());
             let room_bytes = budget.room_for(DiskUse::Rewrite);
             let live_bytes = match column {
                 Column::Current => self.current_bytes,
@@ -270,7 +270,7 @@ impl Rewrite<'_> {
         let (from, to) = range.unzip();
         let mut from = from.map(<[u8]>::to_vec);
 
-        let mut left = self.files(column)?;
+        let mut left = list_files(self.generation, column)?;
         left.retain(|file| file.start_key >= from);
         if to.is_some() {
             left.retain(|file| file.start_key.as_deref() <= to);
@@ -279,7 +279,8 @@ impl Rewrite<'_> {
         loop {
             compact_from(from.as_deref())?;
 
-            let live = BTreeSet::from_iter(self.files(column)?.into_iter().map(|file| file.name));
+            let files = list_files(self.generation, column)?;
+            let live = BTreeSet::from_iter(files.into_iter().map(|file| file.name));
             left.retain(|file| live.contains(&file.name));
             let next = left.iter().filter_map(|file| file.start_key.clone()).min();
             // No table is left, or RocksDB makes no progress because it is closing.
@@ -312,32 +313,49 @@ impl Rewrite<'_> {
             false => Ok(()),
         }
     }
+}
 
-    fn list(&self, column: Column) -> Result<Vec<Table>, RewriteError> {
-        let last_dead = self.generation.last_dead_log_key();
-        let last_dead = last_dead.filter(|_| column == Column::Log);
-        let table = |file: LiveFile| {
-            let (bytes, deletions) = (file.size as u64, file.num_deletions);
-            let is_dead = last_dead.is_some() && file.end_key <= last_dead;
-            let entry_bytes = bytes.div_ceil(file.num_entries.max(1));
-            Table {
-                level: file.level,
-                first: file.start_key.unwrap_or_default(),
-                last: file.end_key.unwrap_or_default(),
-                kept_bytes: if is_dead { 0 } else { bytes },
-                tombstone_bytes: deletions * entry_bytes.min(TOMBSTONE_BYTES),
-            }
-        };
-        let mut tables: Vec<_> = self.files(column)?.into_iter().map(table).collect();
-        tables.sort_by_key(|table| table.level);
-        Ok(tables)
-    }
+/// The least room with which [`Rewrite::tables_in`] skips no slice of the column. That is about two
+/// tables, unless a table on an upper level spans many others.
+pub(super) fn min_room_bytes(generation: &Generation, column: Column) -> Result<u64, RewriteError> {
+    let tables = list_tables(generation, column)?;
+    let ends = BTreeSet::from_iter(tables.iter().map(|table| &table.last));
 
-    fn files(&self, column: Column) -> Result<Vec<LiveFile>, RewriteError> {
-        let mut files = self.generation.db.live_files()?;
-        files.retain(|file| file.column_family_name == column.name());
-        Ok(files)
+    let mut room_bytes = 0;
+    let mut from = Vec::new();
+    for to in ends {
+        room_bytes = room_bytes.max(output_bytes(&tables, &from, to, u64::MAX));
+        from = keys::successor(to);
     }
+    Ok(room_bytes)
+}
+
+/// The column's tables, sorted by level.
+fn list_tables(generation: &Generation, column: Column) -> Result<Vec<Table>, RewriteError> {
+    let last_dead = generation.last_dead_log_key();
+    let last_dead = last_dead.filter(|_| column == Column::Log);
+    let table = |file: LiveFile| {
+        let (bytes, deletions) = (file.size as u64, file.num_deletions);
+        let is_dead = last_dead.is_some() && file.end_key <= last_dead;
+        let entry_bytes = bytes.div_ceil(file.num_entries.max(1));
+        Table {
+            level: file.level,
+            first: file.start_key.unwrap_or_default(),
+            last: file.end_key.unwrap_or_default(),
+            kept_bytes: if is_dead { 0 } else { bytes },
+            tombstone_bytes: deletions * entry_bytes.min(TOMBSTONE_BYTES),
+        }
+    };
+    let files = list_files(generation, column)?;
+    let mut tables: Vec<_> = files.into_iter().map(table).collect();
+    tables.sort_by_key(|table| table.level);
+    Ok(tables)
+}
+
+fn list_files(generation: &Generation, column: Column) -> Result<Vec<LiveFile>, RewriteError> {
+    let mut files = generation.db.live_files()?;
+    files.retain(|file| file.column_family_name == column.name());
+    Ok(files)
 }
 
 fn no_room(needed_bytes: u64, room_bytes: u64) -> RewriteError {

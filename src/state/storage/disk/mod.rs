@@ -115,6 +115,17 @@ impl DiskBudget {
         self
     }
 
+    /// The budget of a merge of small files, which may use the reserve only while that is whole.
+    /// Otherwise a program that takes all free space would get more of it with each merge, until a
+    /// merge fails and stops the member. In the pause after a failed flush, it is not whole.
+    pub(super) fn for_small_files(mut self) -> DiskBudget {
+        let target_bytes = self.accounts().target_bytes;
+        if self.reserve.flush_ballast_bytes() < target_bytes {
+            self.bytes = self.bytes.saturating_sub(target_bytes);
+        }
+        self
+    }
+
     /// The writes that are under way or have reserved their space.
     pub(crate) fn pending_bytes(&self) -> u64 {
         let accounts = self.accounts();
@@ -219,6 +230,23 @@ mod tests {
         assert_eq!(budget.lasting_bytes(), 100 * MIB);
         assert_eq!(budget.room_for(DiskUse::Rewrite), 50 * MIB);
         assert_eq!(budget.room_for(DiskUse::Optional), 0);
+    }
+
+    #[test]
+    fn on_a_full_disk_only_a_whole_reserve_is_lent_to_small_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Arc::new(SpaceReserve::open(dir.path()).unwrap());
+        let room_without_free_space = || {
+            let mut budget = DiskBudget::of(dir.path(), &reserve);
+            budget.bytes = budget.ballast_bytes;
+            budget.for_small_files().room_for(DiskUse::Rewrite)
+        };
+        reserve.refill(4 * MIB, 0).unwrap();
+        // A file system that cannot allocate ahead has no ballast to lend.
+        assert_eq!(room_without_free_space(), reserve.ballast_bytes() / 2);
+
+        reserve.accounts.lock().target_bytes = 5 * MIB;
+        assert_eq!(room_without_free_space(), 0);
     }
 
     #[test]

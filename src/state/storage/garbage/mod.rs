@@ -18,7 +18,8 @@ use std::sync::Arc;
 use super::disk::{DiskBudget, DiskReservation, DiskUse};
 use super::generation::blob_files::BlobFile;
 use super::{
-    Batch, Column, Engine, Generation, RewriteError, RewriteScope, StorageError, small_files,
+    Batch, Column, Engine, Generation, RewriteError, RewriteScope, StorageError, rewrite,
+    small_files,
 };
 
 /// One byte in this many may be garbage.
@@ -33,9 +34,6 @@ const MAX_FILES: usize = 32;
 /// Moved values are on disk twice until a collection ends.
 const MAX_MOVED_BYTES: u64 = 128 << 20;
 
-/// The smallest slice of a rewrite has about two tables.
-const MAX_TABLE_BYTES: u64 = 64 << 20;
-
 /// A step writes this much. The apply thread may have to wait for that write.
 const STEP_BYTES: usize = 256 << 10;
 
@@ -46,7 +44,9 @@ const STEP_KEYS: usize = 1024;
 pub(crate) struct Collection {
     generation: Arc<Generation>,
     purpose: DiskUse,
-    room: DiskReservation,
+    /// Held until the last step. The wait for reads that follows can be long, and a reservation
+    /// keeps the reserve from being refilled.
+    room: Option<DiskReservation>,
     waiting: Vec<BlobFile>,
     /// The keys of the last opened files that are still to be moved.
     keys: Vec<Vec<u8>>,
@@ -67,25 +67,36 @@ impl Collection {
 
         let generation = engine.generation();
         let blobs = generation.blobs();
-        if is_too_much(blobs.garbage_bytes, blobs.bytes) {
+        let has_garbage = is_too_much(blobs.garbage_bytes, blobs.bytes);
+        if !has_garbage && !small_files::are_too_many(blobs.files, blobs.bytes) {
+            return Ok(None);
+        }
+
+        // Without this room for `finish`, the old files would stay beside the moved values. After a
+        // restore the tables have the values themselves, so this can be most of the store.
+        let table_bytes = rewrite::min_room_bytes(&generation, Column::Values)?;
+        let budget = engine.disk_budget();
+        if has_garbage {
             let files = choose(generation.blob_files()?);
-            let collection = Collection::of(engine, &generation, files, DiskUse::Optional);
+            let purpose = DiskUse::Optional;
+            let collection = Collection::of(&generation, files, table_bytes, &budget, purpose);
             if collection.is_some() {
                 return Ok(collection);
             }
         }
 
-        let budget = engine.disk_budget();
-        let table_bytes = table_bytes(&generation);
+        let budget = budget.for_small_files();
         let files = small_files::blobs::choose(engine, &generation, &budget, table_bytes)?;
-        Ok(Collection::of(engine, &generation, files, DiskUse::Rewrite))
+        let collection = Collection::of(&generation, files, table_bytes, &budget, DiskUse::Rewrite);
+        Ok(collection)
     }
 
-    /// `None` without files, or without room for their values.
+    /// `None` without files, or without room for their values and for `table_bytes`.
     fn of(
-        engine: &Engine,
         generation: &Arc<Generation>,
         waiting: Vec<BlobFile>,
+        table_bytes: u64,
+        budget: &DiskBudget,
         purpose: DiskUse,
     ) -> Option<Collection> {
         if waiting.is_empty() {
@@ -93,13 +104,11 @@ impl Collection {
         }
 
         let moved_bytes: u64 = waiting.iter().map(BlobFile::live_bytes).sum();
-        let room = engine
-            .disk_budget()
-            .reserve(purpose, moved_bytes + table_bytes(generation))?;
+        let room = budget.reserve(purpose, moved_bytes + table_bytes)?;
         Some(Collection {
             generation: generation.clone(),
             purpose,
-            room,
+            room: Some(room),
             waiting,
             keys: Vec::new(),
             opened: BTreeSet::new(),
@@ -110,7 +119,12 @@ impl Collection {
     /// Opens the next files, or moves a few values. Returns the moved bytes, or `None` at the end.
     /// The collection is abandoned if the disk has filled up since it began.
     pub(crate) fn step(&mut self, engine: &Engine) -> Result<Option<u64>, RewriteError> {
-        self.step_within(engine, engine.disk_budget())
+        let moved_bytes = self.step_within(engine, engine.disk_budget())?;
+        if moved_bytes.is_none() {
+            // The budget counts the moved values in the memtable, and `finish` reserves its own room.
+            drop(self.room.take());
+        }
+        Ok(moved_bytes)
     }
 
     fn step_within(
@@ -172,8 +186,6 @@ impl Collection {
             engine.verify_inputs(&tables)?;
         }
 
-        // The moved values are written, and the rewrite reserves its own room.
-        drop(self.room);
         engine.with_rewrite(RewriteScope::Garbage, u64::MAX, |rewrite| {
             rewrite.tables_in(Column::Values, first, &last)?;
             let is_opened = |blob: &BlobFile| self.opened.contains(&blob.number);
@@ -229,11 +241,6 @@ struct LiveValues {
     deletions: u64,
     batch: Batch,
     keys: usize,
-}
-
-/// The room that [`Collection::finish`] needs. Without it the old files stay, and nothing is gained.
-fn table_bytes(generation: &Generation) -> u64 {
-    generation.table_bytes(Column::Values).min(MAX_TABLE_BYTES)
 }
 
 fn is_too_much(garbage_bytes: u64, bytes: u64) -> bool {

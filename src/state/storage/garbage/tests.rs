@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::*;
 use crate::state::storage::rewrite::Rewrite;
 use crate::state::storage::tests::open;
-use crate::state::storage::{HeldFiles, Lookup as _};
+use crate::state::storage::{Bulk, HeldFiles, Lookup as _};
 
 fn value(key: [u8; 2]) -> Vec<u8> {
     key.repeat(1000)
@@ -121,6 +121,51 @@ fn a_collection_ends_when_the_disk_fills_up() {
     collection.finish(&engine).unwrap();
     assert_eq!(numbers(&engine), files);
     assert_has_all_but(&engine, &[8, 9]);
+}
+
+/// The room that the next collection reserves.
+fn reserved_bytes(engine: &Engine) -> u64 {
+    let _collection = Collection::begin(engine).unwrap().unwrap();
+    let budget = engine.disk_budget();
+    budget.lasting_room_for(DiskUse::Optional) - budget.room_for(DiskUse::Optional)
+}
+
+#[test]
+fn a_collection_reserves_the_restored_tables_that_its_last_step_rewrites() {
+    const RESTORED_MIB: u8 = 70;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    engine.generation().fit_merges(0).unwrap();
+    fill(&engine, &[5]);
+
+    // A restore keeps the values in the tables, here one in each.
+    let mut large = vec![0_u8; 1 << 20];
+    rand::fill(&mut large[..]);
+    let mut bulk = Bulk::new(&engine, &[Column::Values]);
+    for index in 0..RESTORED_MIB {
+        bulk.put(Column::Values, &[1, index], &[&large]).unwrap();
+    }
+    bulk.finish().unwrap();
+    assert!(reserved_bytes(&engine) < 3 << 20);
+
+    // These deletions make a table on level 0 that spans all the others.
+    delete(&engine, 0, 0..1);
+    delete(&engine, 1, RESTORED_MIB - 1..RESTORED_MIB);
+    engine.flush().unwrap();
+    assert!(reserved_bytes(&engine) > u64::from(RESTORED_MIB) << 20);
+}
+
+#[test]
+fn a_collection_that_waits_for_reads_reserves_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    fill(&engine, &[5]);
+    let _waiting = move_all(&engine);
+    let budget = engine.disk_budget();
+    assert_eq!(
+        budget.room_for(DiskUse::Rewrite),
+        budget.lasting_room_for(DiskUse::Rewrite)
+    );
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //!
 //! A merge leaves out a file that is larger than the others together. So the file of a byte about
 //! doubles with each merge, unless a flush splits the values while they move. A merge takes
-//! its space like a slice of a rewrite, because it frees blocks and inodes.
+//! its space like a slice of a rewrite, because it frees blocks and inodes. But it may use the reserve
+//! only while that is whole.
 
 pub(super) mod blobs;
 mod tables;

@@ -22,7 +22,8 @@ impl Engine {
                 && self.damage().is_none()
                 && let Some(_compacting) = self.try_compacting()
             {
-                has_merged |= merge_once(self, column, &self.disk_budget())?;
+                let budget = self.disk_budget().for_small_files();
+                has_merged |= merge_once(self, column, &budget)?;
             }
         }
         Ok(has_merged)

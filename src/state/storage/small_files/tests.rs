@@ -122,6 +122,23 @@ fn a_store_with_many_files_heals_unless_it_is_copied_or_has_no_room() {
 }
 
 #[test]
+fn no_merge_takes_the_free_space_that_the_reserve_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    flush_rows(&engine, 30);
+    wait_for_compactions(&engine);
+
+    // This engine has no ballast, and its reserve lacks more than the disk has.
+    engine.reserve().refill(1 << 60, 0).unwrap();
+    assert!(!engine.merge_small_tables().unwrap());
+    assert_eq!(collect(&engine).unwrap(), None);
+
+    engine.reserve().refill(0, 0).unwrap();
+    settle(&engine);
+    assert_few_files_with_rows(&engine, 30);
+}
+
+#[test]
 fn files_that_do_not_fit_are_read_again_only_with_more_room() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
