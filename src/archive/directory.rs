@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use rustix::io::Errno;
 use tracing::warn;
 
 use super::object_file::ObjectFile;
@@ -156,7 +158,7 @@ impl ArchiveDirectory {
     }
 }
 
-/// `None` on the root file system.
+/// On the root file system, this is `/`, or `None` before Linux 5.8.
 fn nearest_mount_point(path: &Path) -> io::Result<Option<PathBuf>> {
     for folder in path.ancestors() {
         if is_mount_point(folder)? {
@@ -167,7 +169,17 @@ fn nearest_mount_point(path: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 fn is_mount_point(path: &Path) -> io::Result<bool> {
-    Ok(device(path)? != device(&path.join(".."))?)
+    if device(path)? != device(&path.join(".."))? {
+        return Ok(true);
+    }
+
+    // A bind mount may have its parent's device number. Linux marks it since 5.8.
+    match statx(CWD, path, AtFlags::empty(), StatxFlags::empty()) {
+        Ok(found) => Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)),
+        // An old kernel or a seccomp filter lacks the call.
+        Err(Errno::NOSYS) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {

@@ -1,4 +1,5 @@
-//! A restore at the start fits a small disk, or the leader has warned.
+//! The tests that mount volumes. A restore at the start fits a small disk, or the leader has warned.
+//! Nothing is archived underneath an unmounted volume.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use stele::proto::client::etcdserverpb::DefragmentRequest;
 
 use crate::place::{Place, wait_for_log};
 use crate::support::process::Server;
-use crate::support::volume::Volume;
+use crate::support::volume::{Volume, run_script};
 
 const WARNING: &str = "would not work: it needs about";
 
@@ -87,4 +88,26 @@ async fn twice_the_store_is_enough_and_the_leader_warns_of_less() {
     fs::write(server.log_path(), "").unwrap();
     server.restart().await;
     wait_for_log(&server, WARNING).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "mounts a volume"]
+async fn the_archive_waits_for_a_bind_mount_of_the_same_file_system() {
+    const MOUNT: &str = "mount --bind volume archive";
+    const UNMOUNT: &str = "umount --lazy archive";
+    let place = Place::directory();
+    run_script(place.dir.path(), "mkdir volume archive");
+    run_script(place.dir.path(), MOUNT);
+    let server = Server::start(place.watchful()).await;
+    place.wait_for(server.client().put("key", "").await).await;
+
+    run_script(place.dir.path(), UNMOUNT);
+    let revision = server.client().put("key", "").await;
+    wait_for_log(&server, "its volume is no longer mounted").await;
+    assert_eq!(fs::read_dir(place.path("archive")).unwrap().count(), 0);
+
+    run_script(place.dir.path(), MOUNT);
+    place.wait_for(revision).await;
+    drop(server);
+    run_script(place.dir.path(), UNMOUNT);
 }
