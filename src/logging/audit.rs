@@ -9,7 +9,9 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
+use super::ending::MAX_EXIT_DELAY;
 use super::escape_controls;
 use super::outbox::Outbox;
 use super::rotation::{RotatingFile, Rotation};
@@ -104,6 +106,21 @@ impl AuditLog {
     }
 }
 
+/// Waits for the queued lines, but a blocked file must not keep the member from stopping.
+impl Drop for AuditLog {
+    fn drop(&mut self) {
+        if self.outbox.flush(Instant::now() + MAX_EXIT_DELAY) {
+            return;
+        }
+        let lines = self.outbox.abandon();
+        metrics::STELE_AUDIT_LINES_LOST_TOTAL.inc_by(lines);
+        tracing::error!(
+            lines,
+            "dropped the last audit log lines, because the file is blocked or too slow"
+        );
+    }
+}
+
 /// Counts lost lines and reports them at a limited rate.
 #[derive(Default)]
 struct Losses {
@@ -122,6 +139,9 @@ impl Losses {
 #[cfg(test)]
 mod tests {
     use std::io::Read as _;
+    use std::sync::mpsc;
+    use std::thread;
+    use std::time::Duration;
 
     use super::*;
     use crate::config::tests::config;
@@ -130,9 +150,9 @@ mod tests {
         config(&format!("--stele-audit-log={path}")).audit.unwrap()
     }
 
-    /// Both cases share one test because the metric is global.
+    /// The cases share one test because the metric is global.
     #[test]
-    fn lines_are_lost_and_counted_when_the_disk_is_slow_or_full() {
+    fn lines_are_lost_and_counted_when_the_disk_is_slow_full_or_blocked_at_a_stop() {
         let lost = || metrics::STELE_AUDIT_LINES_LOST_TOTAL.get();
         let (mut reader, pipe) = io::pipe().unwrap();
         let slow = AuditLog::start(settings("unused"), pipe).unwrap();
@@ -154,6 +174,19 @@ mod tests {
         }
         drop(full);
         assert_eq!(lost() - before, 3);
+
+        let before = lost();
+        let (_unread, pipe) = io::pipe().unwrap();
+        let blocked = AuditLog::start(settings("unused"), pipe).unwrap();
+        blocked.write("x".repeat(2 << 20));
+        blocked.write("queued".to_owned());
+        let (stopped, has_stopped) = mpsc::sync_channel(1);
+        thread::spawn(move || {
+            drop(blocked);
+            stopped.send(())
+        });
+        has_stopped.recv_timeout(Duration::from_secs(120)).unwrap();
+        assert_eq!(lost() - before, 2);
     }
 
     #[test]

@@ -5,21 +5,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::outbox::Outbox;
+use super::{LogFormat, loss_report};
 
 /// Enough for a full queue on a busy host.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// After `MAX_WAIT`, only the errors and the last lines stay in the queue. They get this much more
-/// time. So a blocked output delays the exit by three seconds in all.
+/// time.
 const MAX_FURTHER_WAIT: Duration = Duration::from_secs(1);
 
-/// The outputs of the global logger.
-static OUTBOXES: OnceLock<Arc<[Outbox]>> = OnceLock::new();
+/// How long a blocked output may delay the exit.
+pub(super) const MAX_EXIT_DELAY: Duration = MAX_WAIT.saturating_add(MAX_FURTHER_WAIT);
+
+/// The outputs of the global logger, and their format.
+static OUTPUTS: OnceLock<(Arc<[Outbox]>, LogFormat)> = OnceLock::new();
 
 /// Call this once, for the global logger.
 #[allow(unsafe_code, reason = "the standard library has no `atexit`")]
-pub(super) fn install(outboxes: Arc<[Outbox]>) {
-    OUTBOXES.get_or_init(|| outboxes);
+pub(super) fn install(outboxes: Arc<[Outbox]>, format: LogFormat) {
+    OUTPUTS.get_or_init(|| (outboxes, format));
 
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -37,30 +41,38 @@ pub(super) fn install(outboxes: Arc<[Outbox]>) {
 
 /// Waits until the lines that were logged so far are written.
 pub(crate) fn flush() {
+    let Some((outboxes, _)) = OUTPUTS.get() else {
+        return;
+    };
     let deadline = Instant::now() + MAX_WAIT;
-    for outbox in outboxes() {
+    for outbox in outboxes.iter() {
         outbox.flush(deadline);
     }
 }
 
 extern "C" fn flush_at_end() {
-    flush_or_shorten(outboxes(), MAX_WAIT, MAX_FURTHER_WAIT);
+    if let Some((outboxes, format)) = OUTPUTS.get() {
+        flush_or_shorten(outboxes, *format, MAX_WAIT, MAX_FURTHER_WAIT);
+    }
 }
 
 /// An output that is too slow for all lines still gets those that say why the process ends.
-pub(super) fn flush_or_shorten(outboxes: &[Outbox], wait: Duration, further_wait: Duration) {
+pub(super) fn flush_or_shorten(
+    outboxes: &[Outbox],
+    format: LogFormat,
+    wait: Duration,
+    further_wait: Duration,
+) {
     let deadline = Instant::now() + wait;
     for outbox in outboxes {
         if !outbox.flush(deadline) {
             outbox.shorten();
         }
+        // No later event would report the loss.
+        outbox.report_loss_first(|lost| loss_report(lost, format));
     }
 
     for outbox in outboxes {
         outbox.flush(deadline + further_wait);
     }
-}
-
-fn outboxes() -> &'static [Outbox] {
-    OUTBOXES.get().map_or(&[], |outboxes| outboxes)
 }

@@ -114,7 +114,7 @@ pub enum OpenLogError {
 pub fn init(settings: &LogSettings) -> Result<(), OpenLogError> {
     let outboxes = start_outboxes(settings)?;
     if subscriber(settings, outboxes.clone()).try_init().is_ok() {
-        ending::install(outboxes);
+        ending::install(outboxes, settings.format);
     }
     Ok(())
 }
@@ -193,14 +193,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
         for outbox in self.outboxes.iter() {
             let lost = outbox.take_lost();
             if lost > 0 {
-                let report = Line {
-                    level: "warn",
-                    caller: "logging/outbox.rs".to_owned(),
-                    message: "dropped log lines, because the log output is blocked or too slow"
-                        .to_owned(),
-                    fields: vec![("lines", lost.into())],
-                };
-                outbox.offer(report.format(self.format));
+                outbox.offer(loss_report(lost, self.format));
             }
             if *event.metadata().level() == Level::ERROR {
                 outbox.offer_error(line.to_string());
@@ -209,6 +202,17 @@ impl<S: Subscriber> Layer<S> for LineLayer {
             }
         }
     }
+}
+
+/// The warning that gives the number of dropped lines.
+fn loss_report(lost: u64, format: LogFormat) -> String {
+    let report = Line {
+        level: "warn",
+        caller: "logging/outbox.rs".to_owned(),
+        message: "dropped log lines, because the log output is blocked or too slow".to_owned(),
+        fields: vec![("lines", lost.into())],
+    };
+    report.format(format)
 }
 
 struct Line {

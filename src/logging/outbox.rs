@@ -24,7 +24,7 @@ const LAST_LINES: usize = 16;
 /// The line that reports lost lines is shorter than this.
 const MAX_REPORT_BYTES: usize = 1 << 10;
 
-/// Dropping the outbox waits until all queued lines are written.
+/// Dropping the outbox waits until all queued lines are written, unless it was abandoned.
 pub(super) struct Outbox {
     limits: QueueLimits,
     shared: Arc<OutboxQueue>,
@@ -125,6 +125,38 @@ impl Outbox {
         lines.lost += dropped;
     }
 
+    /// If lines were dropped, queues the line that `report` makes of their number. It goes first, so
+    /// that a slow reader gets it, and the last line still says why the process ends.
+    pub(super) fn report_loss_first(&self, report: impl FnOnce(u64) -> String) {
+        let lost = std::mem::take(&mut self.shared.state.lock().lost);
+        if lost == 0 {
+            return;
+        }
+        // It counts as an error, because the end may shorten the queue again after a panic.
+        let line = QueuedLine {
+            text: report(lost),
+            is_error: true,
+        };
+
+        let mut lines = self.shared.state.lock();
+        lines.waiting_bytes += line.text.len();
+        lines.waiting.push_front(line);
+        lines.taken += 1;
+        drop(lines);
+
+        self.shared.has_changed.notify_all();
+    }
+
+    /// Drops the queued lines, and leaves the thread to end when its write returns. Returns the
+    /// number of lines that are not completely written.
+    pub(super) fn abandon(&mut self) -> u64 {
+        self.thread = None;
+        let mut lines = self.shared.state.lock();
+        lines.waiting.clear();
+        lines.waiting_bytes = 0;
+        lines.taken - lines.written
+    }
+
     /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because a
     /// log line that reports the loss would be dropped too.
     pub(super) fn take_lost(&self) -> u64 {
@@ -191,6 +223,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::logging::LogFormat;
     use crate::logging::ending::flush_or_shorten;
 
     const MAX_LINES: usize = 100;
@@ -249,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_gets_the_errors_and_the_last_lines() {
+    fn a_slow_reader_gets_the_errors_the_last_lines_and_the_number_of_the_others() {
         let (outbox, go, lines) = outbox();
         for error in ["first", "last"] {
             outbox.offer_error(error.to_owned());
@@ -260,16 +293,18 @@ mod tests {
         outbox.offer("stopped".to_owned());
 
         let outboxes = [outbox];
-        flush_or_shorten(&outboxes, Duration::ZERO, Duration::ZERO);
+        flush_or_shorten(&outboxes, LogFormat::Json, Duration::ZERO, Duration::ZERO);
         drop(go);
         assert!(outboxes[0].flush(Instant::now() + Duration::from_secs(120)));
 
         let mut written: Vec<_> = lines.try_iter().collect();
-        assert_eq!(written.len(), 2 + LAST_LINES);
+        assert_eq!(written.len(), 3 + LAST_LINES);
+        // The writer thread may already have taken the first line.
+        let report = written.remove(usize::from(written[0] == "first"));
+        let lost = MAX_LINES / 2 + 1 - LAST_LINES;
+        assert!(report.ends_with(&format!(":{lost}}}\n")), "{report}");
         written.dedup();
         assert_eq!(written, ["first", "last", "warning", "stopped"]);
-        let lost = MAX_LINES / 2 + 1 - LAST_LINES;
-        assert_eq!(outboxes[0].take_lost(), lost as u64);
     }
 
     #[test]
