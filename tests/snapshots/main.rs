@@ -18,6 +18,7 @@ mod support;
 mod tools;
 mod workload;
 
+use std::fs;
 use std::path::Path;
 
 use stele::proto::client::etcdserverpb::{
@@ -160,7 +161,7 @@ fn check_tools_agree(file: &Path, content: &Content) {
         assert_eq!(run(Tool::Stele, &arguments), run(Tool::Etcdutl, &arguments));
     }
     for (revision, hash) in &content.hashes {
-        std::fs::copy(file, &copy).expect("a copy");
+        fs::copy(file, &copy).expect("a copy");
         let copy = copy.to_str().expect("a path of our own");
         let revision = format!("--rev={revision}");
         for form in ["simple", "json", "fields", "table"] {
@@ -276,4 +277,64 @@ async fn one_member_starts_after_etcdutl_has_restored_it_with_a_log_directory() 
 
     server.restart().await;
     assert_eq!(content(&server).await, expected);
+}
+
+/// kubeasz passes `--wal-dir` to the member, but not to etcdutl.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd and its tools: make compat"]
+async fn a_log_directory_takes_the_log_of_etcdutl_only_if_no_member_has_run_since() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("db");
+    let expected = saved_workload(4, &file).await;
+
+    let log = dir.path().join("log");
+    let option = format!("--wal-dir={}", log.display());
+    let mut server = Server::create(Settings::new(Program::Stele).argument(&option));
+    let arguments = restore_arguments(&server, &file);
+    let empty_log = || {
+        fs::remove_dir_all(&log).unwrap();
+        fs::create_dir(&log).unwrap();
+    };
+
+    run(Tool::Etcdutl, &arguments);
+    server.restart().await;
+    assert_eq!(content(&server).await, expected);
+    server.client().put("later/key", "").await;
+    server.kill();
+    server.restart().await;
+    assert_eq!(server.client().count("later", 0).await, 1);
+
+    server.kill();
+    server.wipe().unwrap();
+    run(Tool::Etcdutl, &arguments);
+    assert_refused(&mut server, "empty --wal-dir").await;
+    empty_log();
+    server.restart().await;
+    assert_eq!(content(&server).await, expected);
+
+    // etcd starts too, but leaves the restore's log in member/wal, where it becomes stale.
+    server.kill();
+    server.wipe().unwrap();
+    empty_log();
+    run(Tool::Etcdutl, &arguments);
+    server.settings_mut().program = Program::Etcd;
+    server.restart().await;
+    assert_eq!(content(&server).await.keys, expected.keys);
+    server.client().put("later/key", "").await;
+    server.terminate().await;
+
+    // The log's volume is late.
+    let away = dir.path().join("away");
+    fs::rename(&log, &away).unwrap();
+    server.settings_mut().program = Program::Stele;
+    assert_refused(&mut server, "member/wal may be outdated").await;
+    fs::rename(&away, &log).unwrap();
+    server.restart().await;
+    assert_eq!(server.client().count("later", 0).await, 1);
+}
+
+async fn assert_refused(server: &mut Server, words: &str) {
+    server.spawn();
+    assert!(!server.wait_for_exit().await.unwrap().success());
+    assert!(server.log_tail().contains(words), "{}", server.log_tail());
 }

@@ -1,6 +1,6 @@
 //! Reads etcd's database and log, and checks that they belong together.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use prost::Message;
 use tracing::warn;
@@ -44,26 +44,28 @@ impl EtcdData {
         files: &Replacement<'_>,
         is_forced_new: bool,
     ) -> Result<Option<EtcdData>, ImportError> {
-        let (snap_dir, wal_dir) = (files.old_snap_dir(), files.old_wal_dir());
+        let snap_dir = files.old_snap_dir();
         let path = snap_dir.join("db");
         let found = files.old_database().metadata();
         let found = found.map_err(|error| unfit(&path, error))?;
         let has_content = found.is_file() && found.len() > 0;
         let opened = has_content.then(|| SnapshotFile::of_locked(files.old_database()));
-        let Some(metadata) = wal::metadata(wal_dir)?.filter(|log| !log.is_stele) else {
-            let opened = opened.ok_or_else(|| unfit(&path, NO_DATABASE))?;
-            if matches!(opened, Err(FileError::Foreign))
-                || is_unused(&read_database(&path, opened)?)
-            {
-                return Ok(None);
-            }
-            let problem = "etcd's WAL is missing; start with the --wal-dir that etcd had, or give \
-                           up the last writes with `stele snapshot restore --skip-hash-check`";
-            return Err(unfit(wal_dir, problem));
+        let metadata = etcd_metadata(files.old_wal_dir())?;
+        if metadata.is_none() && matches!(opened, Some(Err(FileError::Foreign))) {
+            return Ok(None);
+        }
+        let read = opened.map(|opened| read_database(&path, opened));
+        let read = read.transpose()?;
+
+        let (wal_dir, metadata) = match (metadata, &read) {
+            (Some(metadata), _) => (files.old_wal_dir().to_owned(), metadata),
+            (None, None) => return Err(unfit(&path, NO_DATABASE)),
+            (None, Some(read)) if is_unused(read) => return Ok(None),
+            (None, Some((_, rows))) => find_restored_log(files, rows)?,
         };
-        let log = wal::WalReader::open(wal_dir)?;
-        let (mut database, mut rows) = match opened {
-            Some(opened) => read_database(&path, opened).map(|(file, rows)| (Some(file), rows))?,
+        let log = wal::WalReader::open(&wal_dir)?;
+        let (mut database, mut rows) = match read {
+            Some((file, rows)) => (Some(file), rows),
             None => (None, ClusterRows::default()),
         };
         let mut contents = log.read(rows.cluster.last_applied().index)?;
@@ -81,7 +83,7 @@ impl EtcdData {
             return Err(unfit(&path, NO_DATABASE));
         }
         let applied = applied_in(&rows, &contents, is_forced_new);
-        let tail = Tail::after(applied, contents).map_err(|problem| unfit(wal_dir, problem))?;
+        let tail = Tail::after(applied, contents).map_err(|problem| unfit(&wal_dir, problem))?;
 
         let learners = match &database {
             Some(file) => raft_learners(file).map_err(|error| unfit(&path, error))?,
@@ -111,6 +113,57 @@ impl EtcdData {
 const NO_DATABASE: &str = "etcd's database member/snap/db is missing or empty, and its log does \
     not have every write; restore a snapshot, or remove this member from the cluster, delete its \
     data and add it again";
+
+/// `None` if `dir` has no log, or one of stele.
+fn etcd_metadata(dir: &Path) -> Result<Option<wal::Metadata>, ImportError> {
+    Ok(wal::metadata(dir)?.filter(|log| !log.is_stele))
+}
+
+/// Finds the log of a member whose `--wal-dir` has no log of etcd. A restore without that option
+/// writes the log to `member/wal`, and etcd starts on such a directory.
+///
+/// Any other log there is refused. It may be stale, while the real one is on a volume that is not
+/// mounted. The member would then forget its votes and acknowledged writes.
+fn find_restored_log(
+    files: &Replacement<'_>,
+    rows: &ClusterRows,
+) -> Result<(PathBuf, wal::Metadata), ImportError> {
+    let wal_dir = files.old_wal_dir();
+    let default_dir = files.default_wal_dir();
+    let Some(metadata) = etcd_metadata(&default_dir)? else {
+        let problem = "etcd's WAL is missing; start with the --wal-dir that etcd had, or give up \
+                       the last writes with `stele snapshot restore --skip-hash-check`";
+        return Err(unfit(wal_dir, problem));
+    };
+
+    let applied_index = rows.cluster.last_applied().index;
+    let log = wal::WalReader::open(&default_dir)?.read_with(applied_index, |_| false)?;
+    if !is_unused_restore(&log, applied_index) {
+        let problem = format!(
+            "etcd's WAL is missing, and the one in {} may be outdated; mount the volume of the \
+             --wal-dir that etcd had; if etcd had none, move that WAL's files here",
+            default_dir.display()
+        );
+        return Err(unfit(wal_dir, problem));
+    }
+    if wal::metadata(wal_dir)?.is_some() {
+        let problem = "the member was restored, but this is the raft log from before; empty \
+                       --wal-dir";
+        return Err(unfit(wal_dir, problem));
+    }
+    Ok((default_dir, metadata))
+}
+
+/// Whether a restore has written the log, and no member has run on it or on its database. A restore
+/// ends both with a snapshot in term 1. The first election raises the log's term. If etcd has run
+/// with another log, the database has a later index.
+pub(super) fn is_unused_restore(log: &wal::LogContents, applied_index: u64) -> bool {
+    let restored = LogId {
+        index: applied_index,
+        term: 1,
+    };
+    log.hard_state.term == restored.term && log.snapshot_ids().last() == Some(restored)
+}
 
 /// Whether the log alone gives the state. A log with a snapshot may not, even if it begins with
 /// entry 1: the keys of a restored cluster are only in the database.

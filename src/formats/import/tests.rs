@@ -68,6 +68,22 @@ fn a_gap_is_refused() {
     assert!(tail((10, 0), 6).unwrap_err().contains("lacks entry 10"));
 }
 
+#[test]
+fn a_restore_is_unused_until_its_log_or_its_database_advances() {
+    for (case, log_term, snapshot, applied_index, is_unused) in [
+        ("just restored", 1, (3, 1), 3, true),
+        ("has voted with this log", 2, (3, 1), 3, false),
+        ("has run with another log", 1, (3, 1), 4, false),
+        ("founded, and not restored", 1, (0, 0), 3, false),
+    ] {
+        let mut log = wal::LogContents::default();
+        log.hard_state.term = log_term;
+        log.snapshots.push(snapshot);
+        let found = source::is_unused_restore(&log, applied_index);
+        assert_eq!(found, is_unused, "{case}");
+    }
+}
+
 /// The rows of a database with a storage version, at index 7 and term 9.
 fn rows(cluster_version: Option<&str>) -> snapshot::ClusterRows {
     let version = |text| snapshot::parse_version(text).unwrap();

@@ -96,6 +96,11 @@ impl<'d> Replacement<'d> {
         &self.old_wal_dir
     }
 
+    /// The folder of etcd's log without `--wal-dir`.
+    pub(crate) fn default_wal_dir(&self) -> PathBuf {
+        self.dir.path.join(MEMBER).join(WAL)
+    }
+
     pub fn new_state_dir(&self) -> PathBuf {
         self.dir.path.join(IMPORTING).join(STATE)
     }
