@@ -29,8 +29,8 @@ const CORRECTIONS: [(&str, &[Release]); 7] = [
         &[Release::new(3, 5, 31), Release::new(3, 6, 12)],
     ),
     (
-        "with authentication, a nested transaction, or a transaction whose user lacks the \
-         permission for a put's prev_kv or lease",
+        "with authentication, a nested transaction, or a transaction, Lock, Campaign or Proclaim \
+         whose user lacks the permission for a put's prev_kv or lease",
         &[Release::new(3, 5, 30), Release::new(3, 6, 11)],
     ),
     (
@@ -192,6 +192,14 @@ mod tests {
             let requests = Release::parse(text).unwrap().differing_requests();
             let named = topics.into_iter().filter(|topic| requests.contains(topic));
             assert_eq!(Vec::from_iter(named), topics[..count], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_warning_names_the_calls_that_put_a_key_with_a_lease_in_a_transaction() {
+        let requests = Release::new(3, 5, 21).differing_requests();
+        for call in ["Lock", "Campaign", "Proclaim"] {
+            assert!(requests.contains(call), "{requests}");
         }
     }
 
