@@ -38,6 +38,7 @@ pub use command::command;
 pub use effect::{WithoutEffect, without_effect};
 pub use features::Feature;
 use flags::Key;
+pub(crate) use flags::secret_flags;
 pub use help::{USAGE, help};
 pub use options::archive::ArchiveOptions;
 pub(crate) use options::archive::SEVERAL_FOUNDERS;

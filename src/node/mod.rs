@@ -228,6 +228,7 @@ impl Node {
         let mut peer_listeners = Listeners::default();
         let mut probes = web::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
         probes.waiting = waiting.clone();
+        probes.secret_flags = crate::config::secret_flags().into();
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
         // Open the data. This may first repair it, or create or join a cluster.

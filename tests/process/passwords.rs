@@ -1,5 +1,5 @@
 //! Tests that a request with only a hash does not set the empty password, and that the log names
-//! each user with an empty password.
+//! each user with an empty password. Also tests that the passwords among the options stay hidden.
 
 use std::fs;
 
@@ -11,6 +11,7 @@ use tonic::Code;
 
 use crate::calls::post;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::web::fetch;
 
 async fn start() -> Server {
     Server::start(Settings::new(Program::Stele).argument("--bcrypt-cost=4")).await
@@ -110,4 +111,21 @@ async fn each_empty_password_is_logged() {
         "ann: a user logged in with",
     ];
     assert_eq!(warnings, expected);
+}
+
+#[tokio::test]
+async fn debug_vars_hides_the_passwords_of_the_command_line() {
+    let settings = Settings::new(Program::Stele)
+        .argument("--discovery-user=ann:hunter=2")
+        .argument("-discovery-password")
+        .argument("hunter3")
+        .argument("--max-txn-ops=200");
+    let server = Server::start(settings).await;
+
+    let (_, vars) = fetch(&server.address(), "GET", "/debug/vars")
+        .await
+        .unwrap();
+    assert!(!vars.contains("hunter"), "{vars}");
+    let shown = r#""--discovery-user=...","-discovery-password","...","--max-txn-ops=200""#;
+    assert!(vars.contains(shown), "{vars}");
 }

@@ -61,6 +61,8 @@ pub struct RouteState {
     damage: Arc<OnceLock<DamageProbe>>,
     /// Cancelled once the start waits for other members. A restart would not help it then.
     pub(crate) waiting: CancellationToken,
+    /// The names of the flags whose values `/debug/vars` hides.
+    pub(crate) secret_flags: Arc<[&'static str]>,
 }
 
 /// Tells what is wrong with the member's files.
@@ -74,6 +76,7 @@ impl RouteState {
             member: Arc::default(),
             damage: Arc::default(),
             waiting: CancellationToken::new(),
+            secret_flags: Arc::default(),
         }
     }
 

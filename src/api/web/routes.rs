@@ -109,9 +109,7 @@ async fn scrape(State(state): State<RouteState>) -> Response {
 async fn debug_vars(_: GetOrHead, State(state): State<RouteState>) -> Response {
     let status = state.member().map(|it| it.status()).unwrap_or_default();
     let body = serde_json::json!({
-        "cmdline": std::env::args_os()
-            .map(|arg| arg.to_string_lossy().into_owned())
-            .collect::<Vec<_>>(),
+        "cmdline": command_line(&state.secret_flags),
         "file_descriptor_limit": metrics::OS_FD_LIMIT.get(),
         "raft.status": {
             "id": format!("{:x}", status.member_id),
@@ -123,6 +121,23 @@ async fn debug_vars(_: GetOrHead, State(state): State<RouteState>) -> Response {
     });
     let headers = [(header::CONTENT_TYPE, "application/json; charset=utf-8")];
     (headers, body.to_string()).into_response()
+}
+
+/// The arguments of the process. As in the log, `...` replaces the value of a secret flag.
+fn command_line(secret_flags: &[&str]) -> Vec<String> {
+    let is_secret = |flag: &str| secret_flags.contains(&flag.trim_start_matches('-'));
+    let mut shown = Vec::new();
+    let mut follows_secret_flag = false;
+    for argument in std::env::args_os() {
+        let argument = argument.to_string_lossy();
+        shown.push(match argument.split_once('=') {
+            _ if follows_secret_flag => "...".to_owned(),
+            Some((flag, _)) if is_secret(flag) => format!("{flag}=..."),
+            _ => argument.to_string(),
+        });
+        follows_secret_flag = is_secret(&argument);
+    }
+    shown
 }
 
 /// Redirects `/v3` to `/v3/`, as Go's router does.

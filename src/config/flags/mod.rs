@@ -236,6 +236,12 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
+/// The names of the flags whose values must not be shown.
+pub(crate) fn secret_flags() -> Vec<&'static str> {
+    let secret = FLAGS.iter().filter(|flag| flag.is_secret);
+    secret.map(|flag| flag.name).collect()
+}
+
 /// Suggests a flag for a mistyped name. It may lack `stele-`, or one letter in three may differ.
 pub(super) fn most_similar(name: &str) -> Option<&'static Flag> {
     let name = name.to_lowercase();
