@@ -247,6 +247,7 @@ impl Config {
         let data_dir = path(values, flags::DATA_DIR).unwrap_or_else(|| default_data_dir(&name));
         effect::check(values, has_log(values, &data_dir), &mut notices)?;
         options::quoting::check(values, &mut notices);
+        options::turns::check(values, &mut notices);
 
         let listen = options::listening::listen(values)?;
         let self_made = options::tls::self_made(values, &listen, &data_dir, &mut notices)?;

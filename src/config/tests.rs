@@ -609,7 +609,10 @@ fn bad_files_are_refused_with_the_key() {
             "client-transport-security: {client-cert-auth: maybe}",
             "client-transport-security/client-cert-auth: must be true or false",
         ),
-        ("log-outputs: [1]", "log-outputs: must be a list of strings"),
+        (
+            "log-outputs: [1]",
+            "log-outputs: must be a list of strings; put numbers, true and false in quotes",
+        ),
         ("- a", "must be a mapping of options"),
     ] {
         assert_eq!(file(text).unwrap_err(), format!("{start} {reason}"));

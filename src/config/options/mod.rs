@@ -16,4 +16,4 @@ pub(super) mod space;
 pub(super) mod testing;
 pub(super) mod tls;
 pub(super) mod traces;
-mod turns;
+pub(super) mod turns;

@@ -1,4 +1,5 @@
-//! Warns of quotes and blanks that have become part of a path or a name.
+//! Warns of quotes and blanks that have become part of a path or a name, and of brackets that have
+//! become part of a prefix.
 //!
 //! A shell removes them, but Docker's `--env-file` and some templates do not. The value is used as it
 //! is, as in etcd, because an existing member may have its data under that path.
@@ -23,12 +24,25 @@ const LISTS: [Key<Vec<String>>; 5] = [
     flags::STELE_CLIENT_CERT_ALLOWED_CN,
 ];
 
+/// In a flag or a variable, YAML's form of a list gives prefixes that match no key.
+const PREFIXES: [Key<Vec<String>>; 2] = [flags::STELE_AUDIT_LOG_PREFIXES, flags::STELE_TAKE_TURNS];
+
 pub(in crate::config) fn check(values: &FlagValues, notices: &mut Vec<String>) {
     for key in TEXTS {
         notices.extend(notice(key.flag.name, &values.get(key)));
     }
     for key in LISTS {
         notices.extend(notice(key.flag.name, &values.get(key).join(",")));
+    }
+    for key in PREFIXES {
+        let value = values.get(key).join(",");
+        if value.starts_with('[') && value.ends_with(']') {
+            notices.push(format!(
+                "--{} is {value:?}, and the brackets count as part of the prefixes; if that is a \
+                 mistake, leave them out",
+                key.flag.name
+            ));
+        }
     }
 }
 
@@ -71,5 +85,14 @@ mod tests {
             assert!(is_expected, "{notices:?}");
         }
         assert!(notices("ETCD_DATA_DIR", "/ann's data").is_empty());
+    }
+
+    #[test]
+    fn brackets_around_prefixes_cause_a_warning() {
+        for variable in ["ETCD_STELE_TAKE_TURNS", "ETCD_STELE_AUDIT_LOG_PREFIXES"] {
+            let warns = |value| notices(variable, value).concat().contains("the brackets");
+            assert!(warns("[/a/]"), "{variable}");
+            assert!(!warns("[tenant]/"), "{variable}");
+        }
     }
 }

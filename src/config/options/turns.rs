@@ -1,7 +1,7 @@
 //! Reads the prefixes of `--stele-take-turns`.
 //!
 //! A prefix that matches no key would turn the option off without a sign, so the usual mistakes are
-//! refused.
+//! refused. A value that may be meant as it is causes only a warning.
 
 use crate::config::sources::precedence::FlagValues;
 use crate::config::value::split_list;
@@ -13,15 +13,39 @@ const SWITCH_VALUES: [&str; 8] = ["true", "false", "on", "off", "yes", "no", "1"
 pub(super) fn prefixes(values: &FlagValues) -> Result<Vec<String>, ConfigError> {
     let text = values.get(flags::STELE_TAKE_TURNS).join(",");
     let prefixes = split_list(&text);
-    for prefix in &prefixes {
-        if let Some(mistake) = mistake_in(prefix) {
-            return invalid(format!(
-                "--stele-take-turns is {text:?}, but {mistake}; give the beginnings of keys, \
-                 separated by commas, such as /registry/resourcequotas/, or leave the option out"
+    let mistake = if is_split_yaml_list(&prefixes) {
+        Some("only a configuration file takes a list in brackets")
+    } else {
+        prefixes.iter().find_map(|prefix| mistake_in(prefix))
+    };
+    if let Some(mistake) = mistake {
+        return invalid(format!(
+            "--stele-take-turns is {text:?}, but {mistake}; give the beginnings of keys, \
+             separated by commas, such as /registry/resourcequotas/, or leave the option out"
+        ));
+    }
+    Ok(prefixes)
+}
+
+/// Warns of each item of a YAML list that is split.
+pub(in crate::config) fn check(values: &FlagValues, notices: &mut Vec<String>) {
+    for item in values.get(flags::STELE_TAKE_TURNS) {
+        if item.contains(',') {
+            notices.push(format!(
+                "the item {item:?} of stele-take-turns is split at each comma, because a prefix \
+                 cannot contain one; write one prefix in each item"
             ));
         }
     }
-    Ok(prefixes)
+}
+
+/// Whether the first prefix opens a bracket that only the last one closes. A key may begin with a
+/// bracket, as in `[tenant]/`.
+fn is_split_yaml_list(prefixes: &[String]) -> bool {
+    let [first, .., last] = prefixes else {
+        return false;
+    };
+    first.starts_with('[') && !first.contains(']') && last.ends_with(']')
 }
 
 fn mistake_in(prefix: &str) -> Option<&'static str> {
@@ -42,6 +66,7 @@ fn mistake_in(prefix: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use crate::config::tests::config;
     use crate::config::{Action, read};
 
     fn prefixes(text: &str) -> Result<Vec<String>, String> {
@@ -58,6 +83,7 @@ mod tests {
     #[test]
     fn prefixes_are_separated_by_commas() {
         assert_eq!(prefixes("/a/").unwrap(), ["/a/"]);
+        assert_eq!(prefixes("[a]/,[b]").unwrap(), ["[a]/", "[b]"]);
         assert_eq!(prefixes("/a/, zähler\r").unwrap(), ["/a/", "zähler"]);
     }
 
@@ -85,6 +111,29 @@ mod tests {
     }
 
     #[test]
+    fn a_file_that_may_mean_other_prefixes_starts_with_a_warning() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (yaml, expected, warning) in [
+            ("1.10", &["1.1"][..], Some("is read as the number 1.1")),
+            ("'1.10'", &["1.10"], None),
+            ("['a,b/']", &["a", "b/"], Some("is split at each comma")),
+            ("a,b/", &["a", "b/"], None),
+        ] {
+            std::fs::write(&file, format!("stele-take-turns: {yaml}\n")).unwrap();
+            let config = config(&format!("--config-file={}", file.path().display()));
+            assert_eq!(config.private().turn_prefixes, expected);
+            match warning {
+                Some(words) => assert!(config.notices.concat().contains(words), "{yaml}"),
+                None => assert_eq!(config.notices, [""; 0]),
+            }
+        }
+
+        std::fs::write(&file, "stele-take-turns: [2027]\n").unwrap();
+        let argument = format!("--config-file={}", file.path().display());
+        assert!(read_prefixes(argument).unwrap_err().contains("in quotes"));
+    }
+
+    #[test]
     fn a_malformed_prefix_is_refused() {
         for (text, mistake) in [
             ("true", "not a switch"),
@@ -92,6 +141,7 @@ mod tests {
             ("--name=a", "another option"),
             ("\"/a/\"", "quotes"),
             ("/a/*", "wildcards"),
+            ("[/a/,/b/]", "a list in brackets"),
             ("/a/ /b/", "white space"),
             ("/a/\u{1b}", "control characters"),
         ] {

@@ -76,6 +76,13 @@ impl FileOptions {
                 self.add_section(&inner, &entry.value)?;
                 continue;
             };
+            if let YamlNode::Number(number) = &entry.value
+                && is_turns(flag)
+            {
+                // The parser does not keep the spelling, so 1.10 cannot be told from 1.1.
+                let problem = format!("is read as the number {number}; put a prefix in quotes");
+                self.warn(&written, &problem);
+            }
             let value = value_of(flag, &entry.value);
             let value = value.map_err(|reason| format!("{key}: {reason}"))?;
             self.values.extend(value.map(|value| (flag.name, value)));
@@ -102,7 +109,7 @@ fn value_of(flag: &Flag, node: &YamlNode) -> Result<Option<FlagValue>, String> {
         (FlagKind::Urls | FlagKind::Choice(_), _) if node.as_text() == Some("") => return Ok(None),
         // YAML reads an unquoted 1h as text but 1 as a number.
         (FlagKind::Text, YamlNode::Number(number)) => FlagValue::Text(number.to_string()),
-        (_, YamlNode::Number(prefix)) if flag.name == flags::STELE_TAKE_TURNS.flag.name => {
+        (_, YamlNode::Number(prefix)) if is_turns(flag) => {
             FlagValue::List(vec![prefix.to_string()])
         }
         (FlagKind::Text, YamlNode::Bool(value)) => FlagValue::Text(value.to_string()),
@@ -111,7 +118,8 @@ fn value_of(flag: &Flag, node: &YamlNode) -> Result<Option<FlagValue>, String> {
         (FlagKind::List, YamlNode::List(items)) => {
             let texts = items.iter().map(|item| item.as_text().map(str::to_owned));
             let texts: Option<Vec<String>> = texts.collect();
-            FlagValue::List(texts.ok_or_else(|| must_be("a list of strings"))?)
+            let expected = "a list of strings; put numbers, true and false in quotes";
+            FlagValue::List(texts.ok_or_else(|| must_be(expected))?)
         }
         (FlagKind::List, _) => kind.parse(text("a list of strings, or a string with commas")?)?,
         (FlagKind::Bool | FlagKind::Switch, _) => {
@@ -141,6 +149,11 @@ fn value_of(flag: &Flag, node: &YamlNode) -> Result<Option<FlagValue>, String> {
             FlagValue::Duration(Duration::from_nanos(nanos.max(0) as u64))
         }
     }))
+}
+
+/// This is the only list that may be a number.
+fn is_turns(flag: &Flag) -> bool {
+    flag.name == flags::STELE_TAKE_TURNS.flag.name
 }
 
 fn in_files() -> impl Iterator<Item = &'static Flag> {
