@@ -91,7 +91,7 @@ mod tests {
     fn brackets_around_prefixes_cause_a_warning() {
         for variable in ["ETCD_STELE_TAKE_TURNS", "ETCD_STELE_AUDIT_LOG_PREFIXES"] {
             let warns = |value| notices(variable, value).concat().contains("the brackets");
-            assert!(warns("[/a/]"), "{variable}");
+            assert!(warns("[/a/]") && warns("[/a/,/b/]"), "{variable}");
             assert!(!warns("[tenant]/"), "{variable}");
         }
     }

@@ -13,12 +13,7 @@ const SWITCH_VALUES: [&str; 8] = ["true", "false", "on", "off", "yes", "no", "1"
 pub(super) fn prefixes(values: &FlagValues) -> Result<Vec<String>, ConfigError> {
     let text = values.get(flags::STELE_TAKE_TURNS).join(",");
     let prefixes = split_list(&text);
-    let mistake = if is_split_yaml_list(&prefixes) {
-        Some("only a configuration file takes a list in brackets")
-    } else {
-        prefixes.iter().find_map(|prefix| mistake_in(prefix))
-    };
-    if let Some(mistake) = mistake {
+    if let Some(mistake) = prefixes.iter().find_map(|prefix| mistake_in(prefix)) {
         return invalid(format!(
             "--stele-take-turns is {text:?}, but {mistake}; give the beginnings of keys, \
              separated by commas, such as /registry/resourcequotas/, or leave the option out"
@@ -37,15 +32,6 @@ pub(in crate::config) fn check(values: &FlagValues, notices: &mut Vec<String>) {
             ));
         }
     }
-}
-
-/// Whether the first prefix opens a bracket that only the last one closes. A key may begin with a
-/// bracket, as in `[tenant]/`.
-fn is_split_yaml_list(prefixes: &[String]) -> bool {
-    let [first, .., last] = prefixes else {
-        return false;
-    };
-    first.starts_with('[') && !first.contains(']') && last.ends_with(']')
 }
 
 fn mistake_in(prefix: &str) -> Option<&'static str> {
@@ -141,7 +127,6 @@ mod tests {
             ("--name=a", "another option"),
             ("\"/a/\"", "quotes"),
             ("/a/*", "wildcards"),
-            ("[/a/,/b/]", "a list in brackets"),
             ("/a/ /b/", "white space"),
             ("/a/\u{1b}", "control characters"),
         ] {
