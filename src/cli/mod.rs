@@ -21,8 +21,7 @@ mod serve;
 mod signals;
 mod snapshot_path;
 mod tools;
-mod unknown_command;
-mod unknown_option;
+mod unknown;
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write as _};

@@ -24,7 +24,7 @@ use super::inspect::{self, InspectOptions};
 use super::print::Form;
 use super::restore::RestoreOptions;
 use super::snapshot_path::SnapshotPath;
-use super::{arguments, pages, print, unknown_command, unknown_option};
+use super::{arguments, pages, print, unknown};
 use crate::formats::snapshot::{self, SnapshotFile};
 use crate::logging::escape_controls;
 use crate::node::SERVER_VERSION;
@@ -178,7 +178,7 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
             {
                 return refuse_unknown(args, &word.to_string());
             }
-            unknown_option::improve_tip(arguments::command_name(args).as_deref(), &mut error);
+            unknown::option::improve_tip(arguments::command_name(args).as_deref(), &mut error);
             eprint!("{}", escape_controls(&error.to_string()));
             return ExitCode::from(usage_exit_code(args, &error));
         }
@@ -202,7 +202,7 @@ pub(super) fn refuse_unknown(args: &[OsString], word: &str) -> ExitCode {
     let root = Tools::command().subcommands(["serve", "help"].map(Command::new));
     // `help lease grnat` gets the same answer as `lease grnat`.
     let args = Vec::from_iter(args.iter().filter(|arg| *arg != "help").cloned());
-    eprintln!("Error: {}", unknown_command::message(&root, &args, word));
+    eprintln!("Error: {}", unknown::command::message(&root, &args, word));
     ExitCode::from(EXIT_ERROR)
 }
 

@@ -18,7 +18,7 @@ const SYNONYMS: [(&str, &str); 9] = [
 ];
 
 /// `word` is the unknown command in `args`, which begins with the program's name.
-pub(super) fn message(root: &Command, args: &[OsString], word: &str) -> String {
+pub(in crate::cli) fn message(root: &Command, args: &[OsString], word: &str) -> String {
     let mut parent = root;
     let mut path = "stele".to_owned();
     for arg in args.iter().skip(1).take_while(|arg| *arg != word) {

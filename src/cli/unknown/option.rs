@@ -5,7 +5,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Replaces clap's tip in an error of `command`, if there is a better one.
-pub(super) fn improve_tip(command: Option<&str>, error: &mut clap::Error) {
+pub(in crate::cli) fn improve_tip(command: Option<&str>, error: &mut clap::Error) {
     if error.kind() != ErrorKind::UnknownArgument {
         return;
     }
