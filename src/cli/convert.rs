@@ -7,6 +7,7 @@ use clap::Args;
 
 use super::failure::{Failure, check_exists};
 use super::progress::ProgressBar;
+use super::scratch::{Cleaner, Leftover};
 use crate::formats::export::{self, ExportSummary, Exported};
 use crate::state::machine::release::{Compatibility, Release};
 use crate::state::machine::version::Version;
@@ -38,6 +39,7 @@ impl ConvertOptions {
         let progress = |part| bar.show(part, || "of etcd's database".to_owned());
         let dir = self.to_etcd.display();
         let line = self.etcd_version.map(Release::line);
+        let _cleaner = Cleaner::start(Leftover::Conversion, &self.to_etcd);
         let text = match export::run(&self.to_etcd, wal_dir, line, progress)? {
             Exported::Now(summary) => {
                 let description = describe(&summary, self.etcd_version);

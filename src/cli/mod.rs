@@ -17,6 +17,7 @@ mod parent;
 mod print;
 mod progress;
 mod restore;
+mod scratch;
 mod serve;
 mod signals;
 mod snapshot_path;
@@ -55,6 +56,9 @@ pub fn run() -> ExitCode {
         (Some(priority::TRIAL_ARGUMENT), None) => priority::trial(),
         (Some(dev::GUARD_ARGUMENT), _) => dev::guard(args.into_iter().skip(1)),
         (Some(dev::SUPERVISOR_ARGUMENT), _) => dev::supervise(args.into_iter().skip(1)),
+        (Some(scratch::CLEANER_ARGUMENT), _) => {
+            scratch::clean_up_after_parent(args.into_iter().skip(1))
+        }
         (Some("serve"), _) => serve::run(args.into_iter().skip(2)),
         (Some(word), _) if !word.starts_with('-') && !is_called("etcd") => {
             tools::refuse_unknown(&args, word)

@@ -14,13 +14,14 @@ use super::archive::{ArchiveKeyOption, ArchiveMoment, on_replay_thread};
 use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, check_exists};
 use super::is_called;
 use super::progress::ProgressBar;
+use super::scratch::{Cleaner, Leftover, SCRATCH_DIR_PREFIX};
 use super::snapshot_path::SnapshotPath;
 use crate::archive::{Catalog, SCRATCH_PREFIX, SeenRevisions, has_writer, is_archive};
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::salvage;
 use crate::formats::snapshot::{self, Founding, SnapshotFile};
-use crate::state::storage::data_dir::{DirContent, LockedDir, NewDataDir};
+use crate::state::storage::data_dir::{DirContent, LockedDir, NewDataDir, remove_dir};
 
 /// This limit leaves half of the revision range for the restored cluster's future writes.
 const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
@@ -119,6 +120,10 @@ impl RestoreOptions {
             let text = format!("data-dir {dir:?} not empty or could not be read");
             return Err(Failure::new(EXIT_ERROR, text));
         }
+
+        // The store of a killed restore must not count when the room is checked.
+        NewDataDir::discard_unfinished(dir)?;
+        let _cleaner = Cleaner::start(Leftover::Restore, dir);
         let unfit = |options: &str, source: &str| {
             Err(Failure::new(
                 EXIT_BAD_ARGS,
@@ -231,6 +236,7 @@ impl RestoreOptions {
         bump: i64,
     ) -> Result<String, Failure> {
         check_bump(file, bump)?;
+        snapshot::check_room_to_load(dir, file)?;
         let mut progress = ProgressBar::new();
         let founding = founding(bootstrap, bump);
         let restored = snapshot::restore(file, dir, &founding, |part| {
@@ -274,9 +280,10 @@ impl RestoreOptions {
                 return Err(Failure::new(EXIT_BAD_ARGS, text));
             }
         }
+        let warn = |text: &str| eprintln!("Warning: {text}");
         let outcome = thread::scope(|scope| {
             let thread = thread::Builder::new().stack_size(ENTRY_STACK_BYTES);
-            let work = thread.spawn_scoped(scope, || salvage::run(source, wal_dir, target));
+            let work = thread.spawn_scoped(scope, || salvage::run(source, wal_dir, target, warn));
             work.map(thread::ScopedJoinHandle::join)
         })?;
         let salvaged = outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -323,13 +330,10 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
 fn remove_interrupted_replays(dir: &Path) -> Result<(), Failure> {
     // The caller reports a directory that cannot be read.
     for entry in dir.read_dir().into_iter().flatten().flatten() {
-        if entry
-            .file_name()
-            .to_string_lossy()
-            .starts_with(SCRATCH_PREFIX)
-        {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with(SCRATCH_PREFIX) || name.starts_with(SCRATCH_DIR_PREFIX) {
             let _lock = LockedDir::new(dir)?;
-            std::fs::remove_dir_all(entry.path())?;
+            remove_dir(&entry.path())?;
         }
     }
     Ok(())

@@ -6,20 +6,25 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tokio_util::sync::CancellationToken;
 
 use crate::formats::bolt::ReadAt;
+use crate::formats::snapshot::check_room;
 
 /// The store's history uses the same size. Larger blocks would compress better, but slow down
 /// random reads.
 const BLOCK_BYTES: usize = 32 << 10;
 
+/// A compressed copy checks the room after every 2 MiB of the base.
+const BLOCKS_PER_CHECK: usize = 64;
+
 #[derive(Debug)]
 pub(super) struct BaseCopy {
     /// The file has no name, so dropping it frees the space.
     file: File,
+    dir: PathBuf,
     is_compressed: bool,
     /// The file offset of each block, and of the end. This takes 256 kB for each GiB.
     offsets: Vec<u64>,
@@ -37,6 +42,7 @@ impl BaseCopy {
     ) -> io::Result<BaseCopy> {
         Ok(BaseCopy {
             file: tempfile::tempfile_in(dir)?,
+            dir: dir.to_owned(),
             is_compressed,
             offsets: vec![0],
             tail: Vec::new(),
@@ -74,6 +80,12 @@ impl Write for BaseCopy {
             let start = self.offsets[self.whole_blocks()];
             self.offsets.push(start + stored.len() as u64);
             self.tail.clear();
+
+            // Only the download shows how well the base compresses. The store will be about as large
+            // as the copy, so stop when not even half of that is left.
+            if self.whole_blocks().is_multiple_of(BLOCKS_PER_CHECK) {
+                check_room(&self.dir, start / 2)?;
+            }
         }
         Ok(len)
     }

@@ -99,6 +99,7 @@ impl Replay {
             ));
         }
 
+        snapshot::check_room_to_load(scratch, &file)?;
         let engine = Arc::new(Engine::open(&state_dir, &Settings::default())?);
         let loaded = |fraction| report("loading the base", fraction);
         match snapshot::load(&file, &engine, &state_dir, 0, loaded) {

@@ -34,7 +34,7 @@ pub(crate) async fn restore(
         report,
     )
     .await?;
-    save(&state, file, report)?;
+    save(&state, file, scratch, report)?;
     Ok(Moment {
         index: applied_in(state.snapshot())?.index,
         revision: state.revision(),
@@ -141,11 +141,19 @@ async fn last_moment(
     Ok(last.unwrap_or(base.moment))
 }
 
-fn save(state: &Changes, file: &File, report: Report<'_>) -> Result<(), ArchiveError> {
+/// `dir` is on the disk of `file`.
+fn save(state: &Changes, file: &File, dir: &Path, report: Report<'_>) -> Result<(), ArchiveError> {
     let mut output = BufWriter::with_capacity(1 << 20, file);
     let mut written = Ok(());
     let mut done_bytes = 0;
     let write = |piece: Piece| {
+        if done_bytes == 0 {
+            written = snapshot::check_room_for_stream(dir, &piece);
+            if written.is_err() {
+                return false;
+            }
+        }
+
         done_bytes += piece.bytes.len() as u64;
         report(
             "writing the file",

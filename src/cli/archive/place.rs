@@ -5,14 +5,15 @@ use std::path::Path;
 use std::thread;
 
 use clap::Args;
-use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::archive::{Bucket, Catalog, SCRATCH_PREFIX};
+use crate::archive::{Bucket, Catalog};
 use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::progress::ProgressBar;
+use crate::cli::scratch::ScratchDir;
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::limits::tasks;
+use crate::state::storage::data_dir::remove_dir;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ArchivePlace {
@@ -72,18 +73,17 @@ pub(super) fn progress() -> impl FnMut(&str, f64) {
     move |step, fraction| bar.show(fraction, || format!("{step:<20}"))
 }
 
-/// A temporary directory that is removed after Ctrl-C too, because it may be very large.
-pub(super) fn scratch_in(dir: &Path) -> Result<TempDir, Failure> {
+/// A temporary directory that is gone by the time that SIGINT or SIGTERM has ended the command. In a
+/// container, the command is often the first process, and its cleaner cannot outlive it.
+pub(super) fn scratch_in(dir: &Path) -> Result<ScratchDir, Failure> {
     let unwritable = |error| Failure::new(EXIT_ERROR, format!("cannot write to {dir:?}: {error}"));
-    let scratch = TempDir::with_prefix_in(SCRATCH_PREFIX, dir).map_err(unwritable)?;
+    let scratch = ScratchDir::create_in(dir).map_err(unwritable)?;
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
         let mut signals = signal(kind)?;
         let path = scratch.path().to_owned();
         tasks::spawn(async move {
             if signals.recv().await.is_some() {
-                if path.exists()
-                    && let Err(error) = std::fs::remove_dir_all(&path)
-                {
+                if let Err(error) = remove_dir(&path) {
                     eprintln!("cannot remove {path:?}: {error}");
                 }
                 exit_at_once(128 + kind.as_raw_value());

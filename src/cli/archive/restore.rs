@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use chrono::Local;
 use clap::Args;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::NamedTempFile;
 
 use super::place::{ArchivePlace, progress, scratch_in};
 use super::{list, time};
 use crate::archive::{self, Catalog, Line, Moment, SeenRevisions, Target, Time, USUAL_BUMP};
 use crate::cli::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure};
+use crate::cli::scratch::ScratchDir;
 use crate::logging::escape_controls;
 
 /// A time from `archive list` may be ahead of this machine's clock, and a heartbeat behind it.
@@ -68,11 +69,11 @@ impl ArchiveMoment {
         &self,
         Catalog { bucket, lines }: &Catalog,
         dir: &Path,
-    ) -> Result<(TempDir, NamedTempFile, Moment), Failure> {
+    ) -> Result<(ScratchDir, NamedTempFile, Moment), Failure> {
         let target = self.target();
         let line = self.line(lines)?;
         let scratch = scratch_in(dir)?;
-        let file = NamedTempFile::new_in(&scratch)?;
+        let file = NamedTempFile::new_in(scratch.path())?;
         let moment = archive::restore(
             bucket,
             line,

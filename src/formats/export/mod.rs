@@ -15,6 +15,7 @@
 
 mod fitness;
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -34,7 +35,7 @@ use crate::state::machine::members::{FIRST_ENTRY, Identity};
 use crate::state::machine::version::Version;
 use crate::state::machine::{Contents, is_just_installed};
 use crate::state::mvcc::{ReadError, Store};
-use crate::state::storage::data_dir::{Conversion, DirContent, MarkerFile};
+use crate::state::storage::data_dir::{Conversion, DirContent, MarkerFile, parent_of};
 use crate::state::storage::{Engine, IncompleteState, OpenError, Settings, StorageError};
 use fitness::Unfit;
 
@@ -236,7 +237,9 @@ fn write_database(
     progress: impl FnMut(f64),
 ) -> Result<u64, ExportError> {
     let file = create(path).map_err(|error| not_written(path, error))?;
+    let room = RefCell::new(Ok(()));
     let open = |total_bytes| {
+        *room.borrow_mut() = snapshot::check_room(parent_of(path), total_bytes);
         let file = ReportingFile {
             file: &file,
             written_bytes: 0,
@@ -245,7 +248,10 @@ fn write_database(
         };
         BufWriter::with_capacity(WRITE_BYTES, file)
     };
-    let mut written = state.save(open, || true).map_err(|error| match error {
+    let saved = state.save(open, || room.borrow().is_ok());
+    room.into_inner()
+        .map_err(|error| not_written(path, error))?;
+    let mut written = saved.map_err(|error| match error {
         SaveError::Write(error) => not_written(path, error),
         other => not_written(path, other),
     })?;

@@ -78,9 +78,15 @@ pub(crate) fn run(
     source: &Path,
     wal_dir: Option<&Path>,
     target: &Path,
+    warn: impl FnOnce(&str),
 ) -> Result<Salvaged, SalvageError> {
     let mut source = DamagedDir::open(source)?;
     source.wal = wal_dir.map_or(source.wal, Path::to_owned);
+    // How much of the store is garbage shows only in the copy, so this is no reason to refuse.
+    if let Err(error) = snapshot::check_room(target, file_bytes(&source.store)) {
+        warn(&format!("the restore will probably fail: {error}"));
+    }
+
     // After a crash, the next restore removes what is in this folder.
     let target = NewDataDir::begin(target)?;
     let scratch = target.state_dir();
@@ -99,6 +105,13 @@ pub(crate) fn run(
         }
     }
     Ok(salvaged)
+}
+
+/// The size of the files in `dir`. A damaged directory may have some that cannot be measured.
+fn file_bytes(dir: &Path) -> u64 {
+    let entries = dir.read_dir().into_iter().flatten().flatten();
+    let sizes = entries.filter_map(|entry| Some(entry.metadata().ok()?.len()));
+    sizes.sum()
 }
 
 fn attempt(
@@ -126,6 +139,7 @@ fn attempt(
     copy_dir.close()?;
 
     let (dir, engine) = empty_engine(scratch)?;
+    snapshot::check_room_to_load(scratch, &base)?;
     snapshot::load(&base, &engine, dir.path(), 0, |_| {})?;
     engine.write(snapshot::quota_rows(&base)?)?;
     ClusterRows::read(&base)?.cluster.write(&engine, None)?;
@@ -233,8 +247,14 @@ fn empty_engine(scratch: &Path) -> Result<(tempfile::TempDir, Arc<Engine>), Salv
 fn save(store: &Store, scratch: &Path) -> Result<SnapshotFile, SalvageError> {
     // On NFS, an open file in `scratch` would prevent its removal.
     let (mut file, mut written) = (tempfile::tempfile_in(parent_of(scratch))?, Ok(()));
+    let mut is_first = true;
     let write = |piece: snapshot::Piece| {
-        written = file.write_all(&piece.bytes);
+        if std::mem::take(&mut is_first) {
+            written = snapshot::check_room_for_stream(scratch, &piece);
+        }
+        if written.is_ok() {
+            written = file.write_all(&piece.bytes);
+        }
         written.is_ok()
     };
     let streamed = snapshot::stream(&store.changes()?, || true, write);

@@ -10,6 +10,7 @@
 //! - [`mod@restore`] makes a state from it.
 //! - [`mod@peer`] converts the raft snapshots that members running etcd send and receive.
 //! - [`mod@compare`] finds the differences between the files of two members.
+//! - [`room`] refuses to write a file or a store that cannot fit its disk.
 
 mod cluster;
 mod compare;
@@ -18,6 +19,7 @@ mod hash;
 mod index;
 mod peer;
 mod restore;
+mod room;
 mod save;
 mod schema;
 pub(crate) mod snap_file;
@@ -34,6 +36,7 @@ pub use hash::{HashError, hash_kv};
 pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};
 pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
 pub(crate) use restore::{is_short_of_room, quota_rows, restore_in_place};
+pub(crate) use room::{check_room, check_room_for_stream, check_room_to_load};
 pub use save::SaveError;
 pub use schema::STORAGE_VERSION;
 pub use stream::{Piece, stream, stream_with_version};

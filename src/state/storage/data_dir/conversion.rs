@@ -52,6 +52,19 @@ impl Conversion {
         finish(path, wal_dir).map(|()| true)
     }
 
+    /// Removes the database of a conversion that was killed in step 1.
+    pub(crate) fn discard_undecided(path: &Path) -> Result<(), OpenError> {
+        let new_files = path.join(MEMBER).join(NEW_FILES);
+        if !exists(&new_files)? {
+            return Ok(());
+        }
+        let _lock = lock(path, path)?;
+        if is_decided(path)? {
+            return Ok(());
+        }
+        remove_durably(&new_files)
+    }
+
     /// Locks stele's directory `path`. Changes nothing.
     pub fn begin(path: &Path, wal_dir: Option<&Path>) -> Result<Conversion, OpenError> {
         let dir = look_into(path)?;

@@ -52,6 +52,17 @@ impl NewDataDir {
         Ok(dir)
     }
 
+    /// Removes the store of a killed restore. `restoring/` stays, so that no server takes the
+    /// directory for that of a new member.
+    pub(crate) fn discard_unfinished(path: &Path) -> Result<(), OpenError> {
+        let state_dir = path.join(RESTORING).join(STATE);
+        if !state_dir.exists() {
+            return Ok(());
+        }
+        let _lock = lock(path, path)?;
+        remove_durably(&state_dir)
+    }
+
     /// The directory in which to build the state. Close the engine before calling
     /// [`NewDataDir::finish`].
     pub fn state_dir(&self) -> PathBuf {
