@@ -1,33 +1,62 @@
-//! A progress bar on stderr, shown only on a terminal.
+//! Shows progress on stderr: a bar on a terminal, and for some commands a line now and then elsewhere.
 
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
+const ERASE_LINE: &str = "\x1b[2K";
+
 pub(super) struct ProgressBar {
-    /// When the bar was last drawn. `None` if stderr is not a terminal.
-    drawn_at: Option<Instant>,
+    is_terminal: bool,
+    /// The time between two outputs. `None` if there are none.
+    interval: Option<Duration>,
+    shown_at: Instant,
     is_drawn: bool,
 }
 
 impl ProgressBar {
-    const INTERVAL: Duration = Duration::from_millis(200);
+    const BAR_INTERVAL: Duration = Duration::from_millis(200);
 
+    /// A short run prints no line, and an hour's run stays readable in a log.
+    const LINE_INTERVAL: Duration = Duration::from_secs(10);
+
+    /// Shows nothing unless stderr is a terminal.
     pub(super) fn new() -> ProgressBar {
+        let is_terminal = io::stderr().is_terminal();
         ProgressBar {
-            drawn_at: io::stderr().is_terminal().then(Instant::now),
+            is_terminal,
+            interval: is_terminal.then_some(ProgressBar::BAR_INTERVAL),
+            shown_at: Instant::now(),
             is_drawn: false,
         }
     }
 
+    /// Prints lines if stderr is not a terminal.
+    pub(super) fn with_lines() -> ProgressBar {
+        let mut progress = ProgressBar::new();
+        progress.interval.get_or_insert(ProgressBar::LINE_INTERVAL);
+        progress
+    }
+
     /// Draws the bar, followed by `label`. `part` is the completed fraction, from 0 to 1.
     pub(super) fn show(&mut self, part: f64, label: impl FnOnce() -> String) {
-        let Some(drawn_at) = &mut self.drawn_at else {
+        self.show_text(|| format!("{} {}", bar(part), label()));
+    }
+
+    /// Shows a text in place of the bar, for work of unknown length.
+    pub(super) fn show_text(&mut self, text: impl FnOnce() -> String) {
+        if self
+            .interval
+            .is_none_or(|interval| self.shown_at.elapsed() < interval)
+        {
             return;
-        };
-        if drawn_at.elapsed() >= ProgressBar::INTERVAL {
-            *drawn_at = Instant::now();
+        }
+
+        self.shown_at = Instant::now();
+        if self.is_terminal {
             self.is_drawn = true;
-            eprint!("\r{} {}", bar(part), label());
+            eprint!("\r{ERASE_LINE}{}", text());
+        } else {
+            eprintln!("{}", text());
         }
     }
 }
@@ -36,7 +65,6 @@ impl Drop for ProgressBar {
     /// Erases the bar before other output follows.
     fn drop(&mut self) {
         if self.is_drawn {
-            const ERASE_LINE: &str = "\x1b[2K";
             eprint!("\r{ERASE_LINE}");
         }
     }

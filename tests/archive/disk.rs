@@ -1,12 +1,12 @@
 //! The tests that mount volumes. A restore at the start fits a small disk, or the leader has warned.
-//! Nothing is archived underneath an unmounted volume.
+//! Nothing is archived underneath an unmounted volume. The tools refuse a disk that is too small.
 
 use std::fs;
 
 use stele::proto::client::etcdserverpb::DefragmentRequest;
 
 use crate::place::{Place, wait_for_log};
-use crate::support::process::Server;
+use crate::support::process::{Program, Server, Settings};
 use crate::support::volume::{Volume, run_script};
 
 const WARNING: &str = "would not work: it needs about";
@@ -110,4 +110,60 @@ async fn the_archive_waits_for_a_bind_mount_of_the_same_file_system() {
     place.wait_for(revision).await;
     drop(server);
     run_script(place.dir.path(), UNMOUNT);
+}
+
+/// Another program may share the disk, so a tool must not fill it on the way to a certain failure.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "mounts a volume"]
+async fn tools_refuse_what_cannot_fit() {
+    let place = Place::directory();
+    let mut server = with_base(&place, 30, 1).await;
+    let endpoints = format!("--endpoints={}", server.url());
+    let saved = place.stele(&["snapshot", "save", "saved.db", &endpoints]);
+    saved.unwrap();
+
+    let volume = Volume::new(20);
+    let small = volume.path("").display().to_string();
+    let assert_refuses = |line: String| {
+        let error = place.stele(&Vec::from_iter(line.split(' '))).unwrap_err();
+        assert!(error.contains("not enough disk space"), "{line}: {error}");
+        let left = Vec::from_iter(fs::read_dir(&small).unwrap().flatten());
+        assert!(
+            left.iter().all(|it| it.file_name() == "lost+found"),
+            "{line}: {left:?}"
+        );
+    };
+    let (url, data_dir) = (&place.url, server.data_dir().display().to_string());
+    assert_refuses(format!("snapshot save {small}/saved.db {endpoints}"));
+    assert_refuses(format!("snapshot restore saved.db --data-dir={small}/data"));
+    assert_refuses(format!("snapshot restore {url} --data-dir={small}/data"));
+    assert_refuses(format!("archive restore {url} {small}/restored.db"));
+    assert_refuses(format!("archive verify {url} --temp-dir={small}"));
+    server.stop().await;
+    assert_refuses(format!(
+        "snapshot restore {data_dir} --data-dir={small}/data"
+    ));
+}
+
+/// Only uncompressed copies of these values are larger than the disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "mounts a volume"]
+async fn a_store_that_compresses_is_restored_but_not_converted_on_a_small_disk() {
+    let place = Place::directory();
+    let server = with_base(&place, 80, 8).await;
+    let endpoints = format!("--endpoints={}", server.url());
+    let saved = place.stele(&["snapshot", "save", "saved.db", &endpoints]);
+    saved.unwrap();
+
+    let volume = Volume::new(64);
+    let restored = place.stele(&["snapshot", "restore", "saved.db", &volume.flag()]);
+    restored.unwrap();
+    let settings = Settings::new(Program::Stele).argument(&volume.flag());
+    Server::start(settings).await.stop().await;
+
+    let data_dir = volume.path("data").display().to_string();
+    let error = place
+        .stele(&["convert", "--to-etcd", &data_dir])
+        .unwrap_err();
+    assert!(error.contains("not enough disk space"), "{error}");
 }

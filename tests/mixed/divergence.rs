@@ -11,6 +11,8 @@ use stele::proto::client::etcdserverpb::{
 use crate::accounts::{add_user, enable_auth, permission_request};
 use crate::hasty_settings;
 use crate::membership::assert_writes_are_read;
+use crate::support::child::Command;
+use crate::support::client::{PASSWORD, ROOT};
 use crate::support::cluster::Cluster;
 use crate::support::cluster::agreement::{printed, run_stele};
 use crate::support::process::Program::{self, Etcd, Stele};
@@ -97,6 +99,39 @@ async fn the_check_finds_a_different_key() {
 async fn the_check_finds_a_different_role() {
     let cluster = with_changed_learner(Stele, PERMITTED).await;
     assert_check_fails(cluster, Stele, "role").await;
+}
+
+/// Without a temporary directory, the check compares through calls, as it does for a large store.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn calls_agree_beside_etcd_and_find_a_different_key() {
+    let mut cluster = with_changed_learner(Stele, VALUE).await;
+    let check = |cluster: &Cluster| {
+        let mut command = Command::new(Stele.path());
+        command.args(["check", "cluster", "--endpoints", &cluster.urls()[0]]);
+        command.arg(format!("--user={ROOT}:{PASSWORD}"));
+        let output = command
+            .env("TMPDIR", "/no/such/directory")
+            .output()
+            .unwrap();
+        (output.status.code(), printed(&output))
+    };
+    cluster.servers[LEARNER].spawn();
+    cluster.wait_until_serving(LEARNER).await;
+    enable_auth(&cluster.root(0).await).await;
+    let (code, text) = check(&cluster);
+    assert!(code == Some(1) && text.contains("\nkey a\n"), "{text}");
+
+    // For the compacted revision itself, etcd would answer with an earlier hash (MNT-23).
+    let root = cluster.root(0).await;
+    let put = root.must(put_request(&"a".into(), &"same".into(), 0)).await;
+    let (revision, physical) = (put.header.unwrap().revision, true);
+    root.must(CompactionRequest { revision, physical }).await;
+    let (code, text) = check(&cluster);
+    assert!(
+        code == Some(0) && text.contains("not compared: passwords"),
+        "{text}"
+    );
 }
 
 /// Starts the learner as `program`. `stele check cluster` must then fail and print `word`.

@@ -5,6 +5,7 @@
 
 mod bursts;
 mod calls;
+mod check_cluster;
 mod command_line;
 mod connections;
 mod contention;
@@ -23,6 +24,7 @@ mod hosts;
 mod isolation;
 mod key_commands;
 mod leader;
+mod leftovers;
 mod log_lines;
 mod metrics;
 mod overload;

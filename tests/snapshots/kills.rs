@@ -1,6 +1,7 @@
 //! Kills the tool or the server while a snapshot is saved or restored. Afterwards, either the
 //! operation is complete or it can be run again.
 
+use std::fs::DirEntry;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,7 @@ use crate::support::client::Client;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
 use crate::support::settings::{setting, share_of};
+use crate::support::wait::Wait;
 use crate::tools::{Tool, run, spawn, try_run};
 use crate::workload::Workload;
 
@@ -143,7 +145,17 @@ async fn an_interrupted_save_leaves_no_partial_file() {
         let ended = saving.wait().expect("a child of ours can be waited for");
         assert_eq!(ended.success(), file.exists());
         check_whole_if_there(&file);
-        assert!(!file.with_extension("db.part").exists(), "{ended}");
+        let wait = Wait::until("only whole snapshots are left");
+        let is_snapshot = |entry: &DirEntry| entry.path().extension() == Some("db".as_ref());
+        while !dir
+            .path()
+            .read_dir()
+            .unwrap()
+            .flatten()
+            .all(|it| is_snapshot(&it))
+        {
+            wait.again(ended).await;
+        }
 
         acknowledged = writing.await.expect("the writer ends by itself");
         server.restart().await;

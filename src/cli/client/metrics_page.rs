@@ -36,6 +36,10 @@ impl MetricsPage {
         self.0.lines().find_map(|line| line.strip_prefix(start))
     }
 
+    pub(super) fn is_of(&self, member: u64) -> bool {
+        self.after(&format!("etcd_server_id{{server_id=\"{member:x}\"}} ")) == Some("1")
+    }
+
     pub(super) fn sync_seconds(&self) -> Option<f64> {
         self.after("stele_disk_sync_seconds ")?.parse().ok()
     }

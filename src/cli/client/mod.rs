@@ -2,7 +2,6 @@
 //! environment variables are those of etcdctl.
 
 mod check;
-mod check_dials;
 mod check_move;
 mod error;
 pub(super) mod fault;
@@ -10,6 +9,7 @@ mod fill;
 mod go_json;
 mod keys;
 mod lease;
+mod member;
 mod metrics_page;
 mod newest_write;
 mod no_leader;
@@ -50,8 +50,8 @@ use crate::limits::tasks;
 use crate::net::Url;
 use crate::net::dial::{self, Dialer};
 use crate::net::tls::{ClientTls, KeyPair, Trust};
+use crate::proto::client::etcdserverpb::AuthenticateRequest;
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
-use crate::proto::client::etcdserverpb::{AuthenticateRequest, Member};
 use crate::proto::health::HealthCheckRequest;
 use crate::proto::health::health_check_response::ServingStatus;
 use crate::proto::health::health_client::HealthClient;
@@ -438,10 +438,6 @@ fn requiring_leader<T>(message: T) -> tonic::Request<T> {
     let yes = tonic::metadata::MetadataValue::from_static("true");
     request.metadata_mut().insert("hasleader", yes);
     request
-}
-
-fn member_name(member: &Member) -> String {
-    format!("{:x} ({})", member.id, member.name)
 }
 
 /// Converts a message between its server-side and client-side generated types.

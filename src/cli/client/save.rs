@@ -1,23 +1,25 @@
 //! `snapshot save`: downloads a snapshot from a running member.
 //!
-//! The file has the suffix `.part` until it is complete and synced.
+//! The file stays in a temporary directory beside its final place until it is complete and synced.
 
-use std::fs::{File, OpenOptions, Permissions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 
 use aws_lc_rs::digest::{self, SHA256};
 use clap::Args;
-use tempfile::TempDir;
+use tonic::Streaming;
 
 use super::{CallError, ClientOptions, Link};
 use crate::cli::failure::{EXIT_BAD_ARGS, Failure};
 use crate::cli::progress::ProgressBar;
+use crate::cli::scratch::ScratchDir;
 use crate::cli::snapshot_path::SnapshotPath;
-use crate::formats::snapshot::CHECKSUM_LEN;
-use crate::proto::client::etcdserverpb::SnapshotRequest;
+use crate::formats::snapshot::{CHECKSUM_LEN, check_room};
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::proto::client::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use crate::state::storage::data_dir::parent_of;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SaveOptions {
@@ -41,12 +43,7 @@ impl SaveOptions {
             );
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         }
-        let saved = self.client.run(async |link| save(link, path).await);
-        if saved.is_err() {
-            // A partial file is useless.
-            let _ = std::fs::remove_file(part_path(path));
-        }
-        let version = saved?;
+        let version = self.client.run(async |link| save(link, path).await)?;
         let mut text = format!("Snapshot saved at {}\n", path.display());
         if !version.is_empty() {
             text += &format!("Server version {version}\n");
@@ -55,23 +52,22 @@ impl SaveOptions {
     }
 }
 
-fn part_path(path: &Path) -> PathBuf {
-    let mut part = path.as_os_str().to_owned();
-    part.push(".part");
-    part.into()
-}
-
 /// Downloads a snapshot to a file and returns the server's version.
 async fn save(link: Link, path: &Path) -> Result<String, CallError> {
-    let part = part_path(path);
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&part)
-        .map_err(|error| format!("could not open {} ({error})", part.display()))?;
-    let version = download(link, file, Some(ProgressBar::new())).await?;
+    let unwritable = |error| format!("could not open {} ({error})", path.display());
+    let dir = parent_of(path);
+    let scratch = ScratchDir::create_in(dir).map_err(unwritable)?;
+    let part = scratch.path().join("snapshot");
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true).mode(0o600);
+    let file = options.open(&part).map_err(unwritable)?;
+
+    let download = SnapshotDownload::begin(link).await?;
+    check_room(dir, download.total_bytes()).map_err(CallError::other)?;
+    let version = download.write_to(&file, Some(ProgressBar::new())).await?;
+    file.sync_all()
+        .map_err(|error| format!("could not fsync snapshot: {error}"))?;
+
     std::fs::rename(&part, path).map_err(|error| {
         format!(
             "could not rename {} to {} ({error})",
@@ -82,65 +78,65 @@ async fn save(link: Link, path: &Path) -> Result<String, CallError> {
     Ok(version)
 }
 
-/// Writes a snapshot to `file` and returns the server's version.
-pub(super) async fn download(
-    link: Link,
-    file: File,
-    mut progress: Option<ProgressBar>,
-) -> Result<String, CallError> {
-    let write_error = |error: io::Error| format!("could not write snapshot: {error}");
-    let answer = MaintenanceClient::new(link)
-        .snapshot(SnapshotRequest {})
-        .await;
-    let mut pieces = answer?.into_inner();
-    let mut file = BufWriter::with_capacity(1 << 20, file);
+/// A snapshot whose size is known, and of which nothing is written yet.
+pub(super) struct SnapshotDownload {
+    first: Option<SnapshotResponse>,
+    rest: Streaming<SnapshotResponse>,
+}
 
-    let mut hasher = digest::Context::new(&SHA256);
-    let mut version = String::new();
-    let (mut last, mut saved_bytes) = (bytes::Bytes::new(), 0);
-    while let Some(piece) = pieces.message().await? {
-        // Hash each message only when the next arrives, because the last one is the checksum.
-        hasher.update(&last);
-        file.write_all(&piece.blob).map_err(write_error)?;
-        saved_bytes += piece.blob.len() as u64;
-        let total_bytes = saved_bytes + piece.remaining_bytes;
-        if let Some(progress) = &mut progress {
-            progress.show(saved_bytes as f64 / total_bytes.max(1) as f64, || {
-                format!("of {} MB", total_bytes / 1_000_000)
-            });
+impl SnapshotDownload {
+    pub(super) async fn begin(link: Link) -> Result<SnapshotDownload, CallError> {
+        let mut maintenance = MaintenanceClient::new(link);
+        let mut rest = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
+        let first = rest.message().await?;
+        Ok(SnapshotDownload { first, rest })
+    }
+
+    /// The size of the database, without the checksum.
+    pub(super) fn total_bytes(&self) -> u64 {
+        let Some(first) = &self.first else {
+            return 0;
+        };
+        first
+            .remaining_bytes
+            .saturating_add(first.blob.len() as u64)
+    }
+
+    /// Returns the server's version. Does not sync the file.
+    pub(super) async fn write_to(
+        mut self,
+        file: &File,
+        mut progress: Option<ProgressBar>,
+    ) -> Result<String, CallError> {
+        let write_error = |error: io::Error| format!("could not write snapshot: {error}");
+        let total_bytes = self.total_bytes();
+        let mut file = BufWriter::with_capacity(1 << 20, file);
+
+        let mut hasher = digest::Context::new(&SHA256);
+        let mut version = String::new();
+        let (mut last, mut saved_bytes) = (bytes::Bytes::new(), 0);
+        let mut next = self.first;
+        while let Some(piece) = next {
+            // Hash each message only when the next arrives, because the last one is the checksum.
+            hasher.update(&last);
+            file.write_all(&piece.blob).map_err(write_error)?;
+            saved_bytes += piece.blob.len() as u64;
+            if let Some(progress) = &mut progress {
+                progress.show(saved_bytes as f64 / total_bytes.max(1) as f64, || {
+                    format!("of {} MB", total_bytes / 1_000_000)
+                });
+            }
+            version = piece.version;
+            last = piece.blob;
+            next = self.rest.message().await?;
         }
-        version = piece.version;
-        last = piece.blob;
-    }
-    drop(progress);
-    if last.len() != CHECKSUM_LEN || last != hasher.finish().as_ref() {
-        return Err(CallError::other(
-            "the checksum of the snapshot is missing or wrong",
-        ));
-    }
-    let file = file.into_inner().map_err(CallError::other)?;
-    file.sync_all()
-        .map_err(|error| format!("could not fsync snapshot: {error}"))?;
-    Ok(version)
-}
 
-/// A temporary directory for snapshots, which other users must not read.
-pub(super) fn private_dir() -> Result<TempDir, String> {
-    let mut builder = tempfile::Builder::new();
-    let created = builder.permissions(Permissions::from_mode(0o700)).tempdir();
-    created.map_err(|error| format!("cannot create a temporary directory: {error}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn other_users_cannot_read_the_snapshots() {
-        let dir = private_dir().unwrap();
-        assert_eq!(
-            dir.path().metadata().unwrap().permissions().mode() & 0o077,
-            0
-        );
+        if last.len() != CHECKSUM_LEN || last != hasher.finish().as_ref() {
+            return Err(CallError::other(
+                "the checksum of the snapshot is missing or wrong",
+            ));
+        }
+        file.flush().map_err(write_error)?;
+        Ok(version)
     }
 }

@@ -22,7 +22,7 @@ use super::hash::hash_of_keys;
 use super::restore::{accounts, alarms, all_of, quotas};
 use super::schema::{self, Lease};
 use super::{ClusterRows, FileError, HashError, SnapshotFile};
-use crate::proto::authpb::Role;
+use crate::proto::authpb::Permission;
 use crate::proto::etcdserverpb::Member;
 use crate::proto::space::WriteRate;
 use crate::state::auth::table::StoredUser;
@@ -33,7 +33,7 @@ const BCRYPT_LEN: usize = 60;
 const BCRYPT_SALT_END: usize = 29;
 
 /// The value of an item that a member cannot tell.
-const NOT_COMPARED: &str = "not compared";
+pub(crate) const NOT_COMPARED: &str = "not compared";
 
 /// Where a member's list of members is read.
 #[derive(Debug, Clone)]
@@ -134,7 +134,8 @@ fn differently_salted(files: &[SnapshotFile]) -> Result<BTreeSet<String>, FileEr
     Ok(hashes.into_keys().collect())
 }
 
-fn difference(item: &str, values: Vec<Option<String>>) -> Option<DifferingItem> {
+/// The item with its values, unless all members that can tell have the same value.
+pub(crate) fn difference(item: &str, values: Vec<Option<String>>) -> Option<DifferingItem> {
     let known = values.iter().map(Option::as_deref);
     let known: BTreeSet<_> = known.filter(|value| *value != Some(NOT_COMPARED)).collect();
     let differs = known.len() > 1;
@@ -196,7 +197,7 @@ fn items_of(
     for role in &accounts.roles {
         add(
             format!("role {}", role.name.escape_ascii()),
-            describe_role(role),
+            describe_permissions(&role.key_permission),
         );
     }
     let cluster = ClusterRows::read(file)?.cluster;
@@ -204,24 +205,25 @@ fn items_of(
         MemberSource::Served(members) => members.clone(),
         _ => cluster.members,
     };
-    for mut member in members {
-        member.peer_ur_ls.sort();
-        member.client_ur_ls.sort();
-        let role = if member.is_learner {
-            "learner"
-        } else {
-            "voter"
-        };
-        let (name, peer, client) = (member.name, member.peer_ur_ls, member.client_ur_ls);
-        add(
-            format!("member {:x}", member.id),
-            format!("{role} {name:?}, peer URLs {peer:?}, client URLs {client:?}"),
-        );
+    for member in members {
+        add(format!("member {:x}", member.id), describe_member(member));
     }
     for id in cluster.removed {
         add(format!("removed member {id:x}"), "removed".into());
     }
     Ok(items)
+}
+
+pub(crate) fn describe_member(mut member: Member) -> String {
+    member.peer_ur_ls.sort();
+    member.client_ur_ls.sort();
+    let role = if member.is_learner {
+        "learner"
+    } else {
+        "voter"
+    };
+    let (name, peer, client) = (member.name, member.peer_ur_ls, member.client_ur_ls);
+    format!("{role} {name:?}, peer URLs {peer:?}, client URLs {client:?}")
 }
 
 /// Shows a digest in place of the password's hash, which should not end up in a terminal's log.
@@ -243,9 +245,8 @@ fn describe_user(user: &StoredUser, has_own_salt: bool) -> String {
     format!("roles [{roles}], password digest {start:016x}")
 }
 
-fn describe_role(role: &Role) -> String {
-    let mut permissions: Vec<String> = role
-        .key_permission
+pub(crate) fn describe_permissions(permissions: &[Permission]) -> String {
+    let mut permissions: Vec<String> = permissions
         .iter()
         .map(|each| {
             let (key, end) = (each.key.escape_ascii(), each.range_end.escape_ascii());

@@ -22,6 +22,8 @@ pub(super) struct MemberFacts {
     /// The member's name, or its id if it has none.
     pub(super) name: String,
     pub(super) peer_urls: Vec<String>,
+    /// Whether it votes, but neither answers this check nor is connected to a member that does.
+    pub(super) is_missing_voter: bool,
     /// As the member reports it, such as `3.5.16`.
     pub(super) release: Result<String, String>,
     /// Its HashKV at the revision of the trial import.

@@ -317,6 +317,19 @@ fn options(facts: &MoveFacts, lines: &mut TopicLines) {
 }
 
 fn peers(facts: &MoveFacts, lines: &mut TopicLines) {
+    for member in &facts.cluster.members {
+        if member.is_missing_voter {
+            lines.fail(
+                &format!(
+                    "the voter {} does not answer, and no member reports a connection to it, so \
+                     stopping another member may lose the quorum",
+                    member.name
+                ),
+                "Start or remove it first. If it runs, add its client URL to --endpoints",
+            );
+        }
+    }
+
     for LocalFacts { name, peers, .. } in local_members(facts, lines) {
         match peers {
             Ok(faults) if faults.is_empty() => {

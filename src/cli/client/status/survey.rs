@@ -10,9 +10,9 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use crate::cli::client::error::CallError;
+use crate::cli::client::member::FoundMember;
 use crate::cli::client::metrics_page::MetricsPage;
 use crate::cli::client::{CALL_TIMEOUT, ClientOptions, Connector, Link};
-use crate::net::Url;
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::proto::client::etcdserverpb::{
@@ -63,7 +63,7 @@ impl Sighting {
 
 /// Asks the endpoints that the user has named.
 pub(super) async fn of_endpoints(client: &ClientOptions) -> Vec<Sighting> {
-    let asking = client.named_endpoints().map(|it| sight(client, it, None));
+    let asking = client.named_endpoints().map(|it| sight(client, it));
     let mut sightings = join_all(asking).await;
     let answers = sightings.iter().filter_map(Sighting::vitals);
     let members = Vec::from_iter(answers.flat_map(|it| it.members.clone()));
@@ -78,38 +78,39 @@ pub(super) async fn of_endpoints(client: &ClientOptions) -> Vec<Sighting> {
     sightings
 }
 
-/// Asks all members at all their advertised URLs. Fails only if there is no member list.
+/// Asks each member of the cluster. Fails only if there is no member list.
 pub(super) async fn of_cluster(client: &ClientOptions) -> Result<Vec<Sighting>, CallError> {
+    let client = with_timeout(client);
+    // All share one token: a learner refuses logins, and each login is an entry that looks like lag.
     let list = async |link, login: &Connector| Ok((members(link).await?, login.clone()));
-    let (mut members, login) = with_timeout(client).within_timeout(list).await?;
+    let (mut members, login) = client.within_timeout(list).await?;
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    let asking = members.iter().map(async |member| {
-        // All share one token: a learner refuses logins, and each login is an entry that
-        // looks like lag.
-        let login = Some(&login);
-        let asking = member
-            .client_ur_ls
-            .iter()
-            .map(|it| sight(client, it, login));
-        let mut sightings = join_all(asking).await;
-        if sightings.is_empty() {
-            sightings.push(Sighting {
-                endpoint: String::new(),
-                member: None,
-                reading: Reading::NotStarted,
-            });
-        }
-        for sighting in &mut sightings {
-            // Members that advertise the same URL, such as localhost, must not all look healthy.
-            if let Some(other) = sighting.id().filter(|id| *id != member.id) {
-                let text = format!("member {other:x} answers here; check --advertise-client-urls");
-                sighting.reading = Reading::Failed(CallError::other(text));
-            }
-            sighting.member = Some(member.clone());
-        }
-        sightings
+
+    let asking = members.iter().map(async |member| Sighting {
+        endpoint: String::new(),
+        member: Some(member.clone()),
+        reading: read_member(&client, &login, member, &members).await,
     });
-    Ok(join_all(asking).await.into_iter().flatten().collect())
+    Ok(join_all(asking).await)
+}
+
+async fn read_member(
+    client: &ClientOptions,
+    login: &Connector,
+    member: &Member,
+    all: &[Member],
+) -> Reading {
+    if member.client_ur_ls.is_empty() {
+        return Reading::NotStarted;
+    }
+
+    let asking = async {
+        let found = FoundMember::find(client, login, member, all).await?;
+        let ask = async |link| vitals(link, found.metrics(), patience(client)).await;
+        found.call(ask).await
+    };
+    let outcome = client.limited(asking).await;
+    outcome.map_or_else(Reading::Failed, Reading::Answered)
 }
 
 /// This list needs no quorum, because it is not linearizable.
@@ -126,21 +127,22 @@ fn with_timeout(client: &ClientOptions) -> ClientOptions {
     }
 }
 
-async fn sight(client: &ClientOptions, endpoint: &str, login: Option<&Connector>) -> Sighting {
+/// Leaves most of the command's time to the login and the status.
+fn patience(client: &ClientOptions) -> Duration {
+    client.command_timeout.unwrap_or(CALL_TIMEOUT) / 4
+}
+
+async fn sight(client: &ClientOptions, endpoint: &str) -> Sighting {
     let client = ClientOptions {
         endpoints: vec![endpoint.to_owned()],
         ..with_timeout(client)
     };
-    // Leave most of the time to the login and the status.
-    let patience = client.command_timeout.unwrap_or(CALL_TIMEOUT) / 4;
     let asking = async {
         let url = client.url(endpoint)?;
-        let ask = async |link, login: &Connector| vitals(link, login, &url, patience).await;
-        let Some(login) = login else {
-            return client.connected(ask).await;
+        let ask = async |link, login: &Connector| {
+            vitals(link, MetricsPage::fetch(login, &url), patience(&client)).await
         };
-        let ask = async |link| ask(link, login).await;
-        client.call_member(login, &url, ask).await
+        client.connected(ask).await
     };
     let outcome = client.limited(asking).await;
     Sighting {
@@ -153,8 +155,7 @@ async fn sight(client: &ClientOptions, endpoint: &str, login: Option<&Connector>
 /// `patience` limits the wait for the answers that a row can do without.
 async fn vitals(
     link: Link,
-    connector: &Connector,
-    url: &Url,
+    page: impl Future<Output = Option<MetricsPage>>,
     patience: Duration,
 ) -> Result<Vitals, CallError> {
     let mut maintenance = MaintenanceClient::new(link.clone());
@@ -163,7 +164,7 @@ async fn vitals(
     let (members, capacity, page) = tokio::join!(
         timeout(patience, members(link)),
         timeout(patience, space.capacity(CapacityRequest::default())),
-        timeout(patience, MetricsPage::fetch(connector, url)),
+        timeout(patience, page),
     );
     let page = page.ok().flatten().unwrap_or_default();
     let version = page

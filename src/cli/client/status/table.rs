@@ -42,7 +42,7 @@ pub(super) fn render(sightings: &[Sighting]) -> String {
     let mut rows = vec![HEADERS.map(str::to_owned)];
     let (mut notes, mut answered) = (IndexSet::new(), IndexSet::new());
     for sighting in sightings {
-        // A member may answer at several URLs.
+        // Several endpoints may lead to one member.
         if sighting.vitals().is_some() && !answered.insert((sighting.id(), name(sighting))) {
             continue;
         }

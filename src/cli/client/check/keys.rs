@@ -1,0 +1,200 @@
+//! Compares the members' current keys page by page, and keeps only one page of each in memory.
+//!
+//! A member that lacks a key fills its page with a later one. So a step compares only the keys up to
+//! the earliest end of a page, and the next step begins after that key.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use prost::Message as _;
+
+use crate::cli::client::error::CallError;
+use crate::cli::client::member::FoundMember;
+use crate::cli::print::printable;
+use crate::formats::snapshot::{DifferingItem, NOT_COMPARED, difference};
+use crate::proto::client::etcdserverpb::kv_client::KvClient;
+use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::proto::client::mvccpb::KeyValue;
+
+/// The size that a page aims at. A request can limit only the number of keys, so that number follows
+/// the size of the last page.
+const PAGE_BYTES: usize = 8 << 20;
+
+/// The page size of Kubernetes. It bounds a page if large values follow small ones.
+const MAX_PAGE_KEYS: usize = 500;
+
+/// Even the largest values of a default server then stay near [`PAGE_BYTES`].
+const FIRST_PAGE_KEYS: usize = 8;
+
+pub(super) struct KeyPages {
+    /// For each member, whether its keys are read.
+    is_read: Vec<bool>,
+    /// The first key that has not been compared. `None` at the end.
+    start: Option<Bytes>,
+    page_keys: usize,
+    done_keys: u64,
+    /// The keys that were left before the last page, plus those that were done then.
+    total_keys: u64,
+}
+
+impl KeyPages {
+    pub(super) fn new(is_read: Vec<bool>) -> KeyPages {
+        KeyPages {
+            is_read,
+            start: Some("\0".into()),
+            page_keys: FIRST_PAGE_KEYS,
+            done_keys: 0,
+            total_keys: 0,
+        }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.start.is_none()
+    }
+
+    /// From 0 to 1.
+    pub(super) fn done_part(&self) -> f64 {
+        self.done_keys as f64 / self.total_keys.max(1) as f64
+    }
+
+    /// Returns the keys of the next page that differ. After an error, the same page is next.
+    pub(super) async fn compare_next(
+        &mut self,
+        members: &[FoundMember<'_>],
+        revision: i64,
+    ) -> Result<Vec<DifferingItem>, CallError> {
+        let request = RangeRequest {
+            key: self.start.clone().expect("a page is left"),
+            range_end: "\0".into(),
+            limit: self.page_keys as i64,
+            revision,
+            // A learner serves no other read. The revision makes the result exact.
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        let reading = members.iter().zip(&self.is_read);
+        let reading = reading.map(async |(member, is_read)| {
+            if !is_read {
+                return Ok(None);
+            }
+            read_page(member, &request).await.map(Some)
+        });
+        let pages = try_join_all(reading).await?;
+        Ok(self.advance(&pages))
+    }
+
+    /// Compares one page of each member that is read, and moves past the compared keys.
+    fn advance(&mut self, pages: &[Option<RangeResponse>]) -> Vec<DifferingItem> {
+        let read = || pages.iter().flatten();
+        let cut_pages = read().filter(|page| page.more);
+        let last_keys = cut_pages.filter_map(|page| page.kvs.last());
+        let last_key = last_keys.map(|pair| &pair.key).min();
+
+        let mut by_key = BTreeMap::<&Bytes, Vec<Option<String>>>::new();
+        let missing = |page: &Option<_>| page.is_none().then(|| NOT_COMPARED.to_owned());
+        let all_missing = Vec::from_iter(pages.iter().map(missing));
+        for (position, page) in pages.iter().enumerate() {
+            for pair in page.iter().flat_map(|page| &page.kvs) {
+                if last_key.is_none_or(|last_key| pair.key <= last_key) {
+                    let values = by_key.entry(&pair.key);
+                    values.or_insert_with(|| all_missing.clone())[position] = Some(describe(pair));
+                }
+            }
+        }
+
+        let left_keys = read().map(|page| page.count.unsigned_abs()).max();
+        self.total_keys = self.done_keys + left_keys.unwrap_or_default();
+        self.done_keys += by_key.len() as u64;
+        self.start = last_key.map(|key| [key, &b"\0"[..]].concat().into());
+
+        let page_bytes = read().map(RangeResponse::encoded_len).max();
+        let fitting_keys = self.page_keys * PAGE_BYTES / page_bytes.unwrap_or_default().max(1);
+        self.page_keys = fitting_keys.clamp(1, MAX_PAGE_KEYS.min(2 * self.page_keys));
+
+        let compared = by_key.into_iter();
+        compared
+            .filter_map(|(key, values)| difference(&format!("key {}", printable(key)), values))
+            .collect()
+    }
+}
+
+async fn read_page(
+    member: &FoundMember<'_>,
+    request: &RangeRequest,
+) -> Result<RangeResponse, CallError> {
+    let reading = member.call(async |link| {
+        let mut kv = KvClient::new(link).max_decoding_message_size(usize::MAX);
+        Ok(kv.range(request.clone()).await?.into_inner())
+    });
+    reading.await.map_err(|error| member.failed("keys", error))
+}
+
+/// Shows a checksum in place of the value, which may be a secret.
+fn describe(pair: &KeyValue) -> String {
+    format!(
+        "{} bytes with CRC {:08x}, create_revision {}, mod_revision {}, version {}, lease {:x}",
+        pair.value.len(),
+        crc32c::crc32c(&pair.value),
+        pair.create_revision,
+        pair.mod_revision,
+        pair.version,
+        pair.lease
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Compares stores in which each key has `value_bytes`. Returns the differing items, and the size
+    /// of the largest page in keys.
+    fn compare(stores: &[Vec<u32>], value_bytes: usize) -> (Vec<String>, usize) {
+        let value = Bytes::from(vec![7; value_bytes]);
+        let mut pages = KeyPages::new(vec![true; stores.len()]);
+        let (mut items, mut most_keys) = (Vec::new(), 0);
+        while let Some(start) = pages.start.clone() {
+            let page_of = |store: &Vec<u32>| {
+                let pairs = store.iter().map(|number| KeyValue {
+                    key: format!("{number:04}").into(),
+                    value: value.clone(),
+                    ..KeyValue::default()
+                });
+                let mut kvs = Vec::from_iter(pairs.filter(|pair| pair.key >= start));
+                let count = kvs.len();
+                kvs.truncate(pages.page_keys);
+                Some(RangeResponse {
+                    more: kvs.len() < count,
+                    count: count as i64,
+                    kvs,
+                    header: None,
+                })
+            };
+            let read = Vec::from_iter(stores.iter().map(page_of));
+            most_keys = most_keys.max(pages.page_keys);
+            items.extend(pages.advance(&read).into_iter().map(|found| found.item));
+        }
+        (items, most_keys)
+    }
+
+    #[test]
+    fn a_missing_key_is_found_at_any_place_of_a_page() {
+        let all = Vec::from_iter(0..60);
+        for lost in 0..60 {
+            let mut fewer = all.clone();
+            fewer.remove(lost);
+            let (items, _) = compare(&[all.clone(), fewer], 1);
+            assert_eq!(items, [format!("key {lost:04}")]);
+        }
+    }
+
+    #[test]
+    fn pages_of_large_values_have_few_keys() {
+        let stores = [Vec::from_iter(0..1500), Vec::from_iter(0..1500)];
+        assert_eq!(compare(&stores, 1), (Vec::new(), MAX_PAGE_KEYS));
+        assert_eq!(
+            compare(&[Vec::from_iter(0..40)], 1_500_000).1,
+            FIRST_PAGE_KEYS
+        );
+    }
+}
