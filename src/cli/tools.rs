@@ -26,8 +26,11 @@ use super::restore::RestoreOptions;
 use super::snapshot_path::SnapshotPath;
 use super::{arguments, pages, print, unknown};
 use crate::formats::snapshot::{self, SnapshotFile};
+use crate::formats::wal;
 use crate::logging::escape_controls;
 use crate::node::SERVER_VERSION;
+use crate::state::mvcc;
+use crate::state::storage::data_dir::DataDir;
 use crate::state::storage::{Engine, IncompleteState, RewriteScope, Settings, open_data_dir};
 
 /// Works on running members, snapshots and data directories.
@@ -325,16 +328,8 @@ fn defragment(dir: &Path) -> Result<String, Failure> {
         return Err(state.refusal("start the server on it first").into());
     }
 
-    // Opening the store for writing deletes every file that only a skipped record lists. The server
-    // first checks that the raft log can restore their content.
-    if dir.has_tables()?
-        && !Engine::open_read_only(&dir.state_dir(), &Settings::default())?.has_whole_manifest()?
-    {
-        let text = format!(
-            "{}: the store's MANIFEST has an unreadable record; start the server on it first",
-            dir.path().display()
-        );
-        return Err(Failure::new(EXIT_ERROR, text));
+    if dir.has_tables()? {
+        check_manifest_is_whole(&dir)?;
     }
 
     let engine = Engine::open(&dir.state_dir(), &Settings::default())?;
@@ -343,6 +338,26 @@ fn defragment(dir: &Path) -> Result<String, Failure> {
     // etcdutl prints the same text to stderr.
     eprintln!("finished defragmenting directory {}", dir.path().display());
     Ok(String::new())
+}
+
+/// Opening the store for writing deletes every file that only the lost end of its manifest lists. The
+/// server first checks that the raft log can restore their content.
+fn check_manifest_is_whole(dir: &DataDir) -> Result<(), Failure> {
+    let engine = Engine::open_read_only(&dir.state_dir(), &Settings::default())?;
+    let applied = mvcc::applied_in(&engine)?;
+    // A log in `--wal-dir` is not found.
+    let first_index = wal::first_index(&dir.wal_dir(None))?;
+
+    let problem = if !engine.has_whole_manifest()? {
+        "the store's MANIFEST has an unreadable record"
+    } else if first_index.is_some_and(|first_index| first_index > applied.index) {
+        "the store ends before the raft log begins, so its MANIFEST may be truncated"
+    } else {
+        return Ok(());
+    };
+    let path = dir.path().display();
+    let text = format!("{path}: {problem}; start the server on it first");
+    Err(Failure::new(EXIT_ERROR, text))
 }
 
 #[cfg(test)]

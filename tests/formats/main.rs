@@ -104,6 +104,37 @@ fn defragmenting_frees_the_blob_files_of_format_1() {
     assert!(!checksums(&server).contains(".blob"));
 }
 
+/// The manifest ends between two records, so only the raft log shows that its end is lost.
+#[tokio::test]
+async fn defragmenting_keeps_the_tables_that_a_truncated_manifest_has_lost() {
+    let settings = Settings::new(Program::Stele)
+        .argument("--snapshot-count=5")
+        .argument("--snapshot-catchup-entries=1");
+    let mut server = Server::start(settings).await;
+    let path = support::manifest::path_in(&server.data_dir());
+    let at_the_start = fs::read(&path).unwrap();
+
+    let first_segment = server
+        .data_dir()
+        .join("member/wal/0000000000000000-0000000000000000.wal");
+    assert!(first_segment.exists());
+    let wait = support::wait::Wait::until("the log is trimmed").every_ms(1);
+    while first_segment.exists() {
+        server.client().put("key", vec![1; 500_000]).await;
+        wait.again(()).await;
+    }
+    server.terminate().await;
+    fs::write(path, at_the_start).unwrap();
+
+    let before = checksums(&server);
+    let mut command = Command::new(Program::Stele.path());
+    command.args(["defrag", "--data-dir"]);
+    let output = command.arg(server.data_dir()).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("start the server on it first"), "{error}");
+    assert_eq!(checksums(&server), before);
+}
+
 #[tokio::test]
 async fn defragmenting_waits_for_a_start_if_rocksdb_would_skip_a_record() {
     let mut server = Server::start(Settings::new(Program::Stele)).await;

@@ -277,6 +277,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "snapshot",
             "storage",
             "undo",
+            "wal::first_index",
             "wal::metadata",
         ],
     ),
