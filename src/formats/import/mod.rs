@@ -121,10 +121,22 @@ impl<'d> Import<'d> {
         settings: &'d ImportSettings,
         forced_urls: Option<Vec<String>>,
     ) -> Result<Import<'d>, ImportError> {
+        Import::begin_as(dir, settings, forced_urls, &|| None)
+    }
+
+    /// Like [`Import::begin`]. Beside an empty `--wal-dir`, it also accepts the log of a restore, if
+    /// that has the ids that `founding` returns.
+    pub(crate) fn begin_as(
+        dir: &'d mut LockedDir,
+        settings: &'d ImportSettings,
+        forced_urls: Option<Vec<String>>,
+        founding: &dyn Fn() -> Option<Identity>,
+    ) -> Result<Import<'d>, ImportError> {
         info!(data_dir = %dir.path().display(), "importing etcd's data directory");
         let files = Replacement::begin(dir, settings.wal_dir.as_deref())?;
         let is_forced_new = forced_urls.is_some();
-        let (mut source, mut members) = (EtcdData::read(&files, is_forced_new)?, Vec::new());
+        let mut source = EtcdData::read(&files, is_forced_new, founding)?;
+        let mut members = Vec::new();
         if let Some(source) = &mut source {
             members = mentioned_members(source, &settings.decoder)?;
             check_membership(source, &members, forced_urls)?;

@@ -37,12 +37,16 @@ pub(super) struct Tail {
     pub(super) hard_state: HardState,
 }
 
+/// Tells the ids with which the options would found a cluster, if they would. That may block on DNS.
+pub(super) type FoundingIdentity<'a> = &'a dyn Fn() -> Option<Identity>;
+
 impl EtcdData {
     /// Reads etcd's files. Returns `None` if the database is empty, as after a failed first start.
     /// `is_forced_new` is the value of `--force-new-cluster`.
     pub(super) fn read(
         files: &Replacement<'_>,
         is_forced_new: bool,
+        founding: FoundingIdentity<'_>,
     ) -> Result<Option<EtcdData>, ImportError> {
         let snap_dir = files.old_snap_dir();
         let path = snap_dir.join("db");
@@ -61,7 +65,7 @@ impl EtcdData {
             (Some(metadata), _) => (files.old_wal_dir().to_owned(), metadata),
             (None, None) => return Err(unfit(&path, NO_DATABASE)),
             (None, Some(read)) if is_unused(read) => return Ok(None),
-            (None, Some((_, rows))) => find_restored_log(files, rows)?,
+            (None, Some((_, rows))) => find_restored_log(files, rows, founding)?,
         };
         let log = wal::WalReader::open(&wal_dir)?;
         let (mut database, mut rows) = match read {
@@ -127,6 +131,7 @@ fn etcd_metadata(dir: &Path) -> Result<Option<wal::Metadata>, ImportError> {
 fn find_restored_log(
     files: &Replacement<'_>,
     rows: &ClusterRows,
+    founding: FoundingIdentity<'_>,
 ) -> Result<(PathBuf, wal::Metadata), ImportError> {
     let wal_dir = files.old_wal_dir();
     let default_dir = files.default_wal_dir();
@@ -149,6 +154,21 @@ fn find_restored_log(
     if wal::metadata(wal_dir)?.is_some() {
         let problem = "the member was restored, but this is the raft log from before; empty \
                        --wal-dir";
+        return Err(unfit(wal_dir, problem));
+    }
+
+    // Here etcd would take the cluster from the options, and ignore the members of the restore.
+    let restored = Identity {
+        cluster_id: metadata.cluster_id,
+        member_id: metadata.member_id,
+    };
+    if founding() != Some(restored) {
+        let problem = format!(
+            "etcd's WAL is missing, and the restore's WAL in {} is of another member than the \
+             options describe; restore again with this member's --name, --initial-cluster, \
+             --initial-cluster-token, --initial-advertise-peer-urls and --wal-dir",
+            default_dir.display()
+        );
         return Err(unfit(wal_dir, problem));
     }
     Ok((default_dir, metadata))

@@ -1,7 +1,7 @@
 //! Locks and opens a data directory. If necessary, it first imports etcd's data, or upgrades an
 //! earlier format.
 
-use crate::config::{AutoTls, Config};
+use crate::config::{AutoTls, Config, FirstStart};
 use crate::formats::import::Import;
 use crate::node::admission::Admission;
 use crate::node::side_runtime::SideRuntime;
@@ -44,7 +44,12 @@ fn import_etcd(config: &Config, dir: &mut LockedDir) -> Result<(), StartError> {
     let settings = settings::import(config);
     let peer_urls = &config.initial.peer_urls;
     let own_urls = || peer_urls.iter().map(ToString::to_string).collect();
-    let import = Import::begin(dir, &settings, config.cluster.is_forced_new.then(own_urls))?;
+    let forced_urls = config.cluster.is_forced_new.then(own_urls);
+    let founding = || match config.initial.start(&config.name) {
+        Ok(FirstStart::New(bootstrap)) => Some(bootstrap.identity),
+        _ => None,
+    };
+    let import = Import::begin_as(dir, &settings, forced_urls, &founding)?;
     // With `--force-new-cluster` the member leaves its peers.
     let Some(identity) = import.identity().filter(|_| !config.cluster.is_forced_new) else {
         import.convert()?;
