@@ -8,7 +8,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::tools::{Tool, run};
 use crate::workload::Workload;
-use crate::{member_restore_arguments, restored, save};
+use crate::{restored, save};
 
 const BUMP: [&str; 2] = ["--bump-revision=1000000", "--mark-compacted"];
 
@@ -70,7 +70,7 @@ async fn a_member_without_the_row_is_not_corrupt() {
     let restore = |number: usize, server: &mut Server| {
         let flags = [&["--bump-revision=2", "--mark-compacted"][..], &[]];
         let (file, flags) = (&files[number], flags[number]);
-        let mut arguments = member_restore_arguments(server, file);
+        let mut arguments = server.member_restore_arguments(file);
         arguments.extend(flags.iter().map(ToString::to_string));
         run(Tool::Stele, &arguments);
     };

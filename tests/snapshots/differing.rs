@@ -7,12 +7,12 @@ use std::path::Path;
 
 use stele::proto::client::etcdserverpb::AlarmRequest;
 
+use crate::save;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::wait::Wait;
 use crate::support::web::{fetch, metric};
 use crate::tools::{Tool, run};
-use crate::{member_restore_arguments, save};
 
 const COMPARISONS: &str = "stele_hash_comparisons_total";
 const OVERDUE: &str = "stele_hash_comparison_overdue_seconds";
@@ -31,10 +31,7 @@ async fn cluster_with(values: [&[&'static str]; 3]) -> Cluster {
     }
 
     let restore = |number: usize, server: &mut Server| {
-        run(
-            Tool::Stele,
-            &member_restore_arguments(server, &file(number)),
-        );
+        run(Tool::Stele, &server.member_restore_arguments(&file(number)));
     };
     Cluster::start_with(&[Program::Stele; 3], settings(), restore).await
 }
@@ -143,6 +140,56 @@ async fn a_member_with_another_revision_is_named_in_an_idle_cluster() {
         let cluster = cluster_with(values).await;
         assert_found(&cluster, 0, 2).await;
         assert_found(&cluster, 2, 2).await;
+    }
+}
+
+/// The members with the lower revision refuse that compaction, so no hash is comparable afterwards.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_to_the_higher_revision_hides_no_member() {
+    let (short, long): (&[&str], &[&str]) = (&["a"], &["a", "a"]);
+    for (values, higher) in [([short, short, long], 2), ([long, long, short], 0)] {
+        let cluster = cluster_with(values).await;
+        let client = cluster.servers[higher].client();
+        client.compact(3).await;
+        assert_found(&cluster, 0, 2).await;
+        assert_found(&cluster, 2, 2).await;
+
+        client.put("later", "write").await;
+        assert_found(&cluster, 0, 2).await;
+        assert_found(&cluster, 2, 2).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_from_which_the_cluster_is_rebuilt_is_no_longer_named() {
+    let mut cluster = cluster_with([&["right"], &["wrong"], &["wrong"]]).await;
+    assert_found(&cluster, 0, 0).await;
+    cluster.force_new(0).await;
+
+    // This member never starts, so no complete comparison can withdraw the finding.
+    cluster.add_learner(1, 0).await;
+    let survivor = &cluster.servers[0];
+    let wait = Wait::until("the survivor has missed the learner");
+    while metric(&survivor.address(), OVERDUE).await.unwrap() == 0.0 {
+        wait.again(survivor.log_tail()).await;
+    }
+    assert_eq!(named_by(survivor).await, BTreeSet::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
+async fn a_stop_ends_the_call_for_a_hash() {
+    let settings = settings().variable("FAILPOINTS", "background_hash=sleep(3000)");
+    let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
+    cluster.lead(0).await;
+
+    // The members hash nearly all the time.
+    let wait = Wait::until("a stop has met a hash").every_ms(1500);
+    let is_refusal = |line: &str| line.contains("member's hash") && line.contains("is stopping");
+    while !log_of(&cluster.servers[0]).lines().any(is_refusal) {
+        wait.again(()).await;
+        cluster.servers[1].stop().await;
+        cluster.servers[1].restart().await;
     }
 }
 

@@ -126,20 +126,6 @@ fn restore_arguments(server: &Server, file: &Path) -> Vec<String> {
     ]
 }
 
-/// Like [`restore_arguments`], for a member of a cluster.
-fn member_restore_arguments(server: &mut Server, file: &Path) -> Vec<String> {
-    let member = server.settings_mut().membership.clone().unwrap();
-    vec![
-        "snapshot".to_owned(),
-        "restore".to_owned(),
-        file.display().to_string(),
-        format!("--data-dir={}", server.data_dir().display()),
-        format!("--name={}", member.name),
-        format!("--initial-cluster={}", member.initial_cluster),
-        format!("--initial-advertise-peer-urls={}", server.peer_url()),
-    ]
-}
-
 fn save(tool: Tool, server: &Server, file: &Path) {
     let endpoints = format!("--endpoints={}", server.url());
     let file = file.to_str().expect("a path of our own");
@@ -295,6 +281,11 @@ async fn a_log_directory_takes_the_log_of_etcdutl_only_if_no_member_has_run_sinc
         fs::remove_dir_all(&log).unwrap();
         fs::create_dir(&log).unwrap();
     };
+
+    // Each member that is restored without its options would be a cluster of its own.
+    run(Tool::Etcdutl, &arguments[..4]);
+    assert_refused(&mut server, "restore again with this member's").await;
+    server.wipe().unwrap();
 
     run(Tool::Etcdutl, &arguments);
     server.restart().await;

@@ -449,6 +449,23 @@ impl Server {
         command
     }
 
+    /// The arguments that restore `file` as this member of a cluster.
+    pub fn member_restore_arguments(&self, file: &Path) -> Vec<String> {
+        let member = self.settings.membership.as_ref().expect("it has a cluster");
+        vec![
+            "snapshot".to_owned(),
+            "restore".to_owned(),
+            file.display().to_string(),
+            format!("--data-dir={}", self.data_dir().display()),
+            format!("--name={}", member.name),
+            format!("--initial-cluster={}", member.initial_cluster),
+            format!(
+                "--initial-advertise-peer-urls={}",
+                member.advertised_peer_url
+            ),
+        ]
+    }
+
     /// Removes the data directory. The child must not be running.
     pub fn wipe(&mut self) -> io::Result<()> {
         assert!(self.child.is_none(), "the child runs");

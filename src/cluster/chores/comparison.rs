@@ -4,8 +4,9 @@
 //! entries. So all members hash at the same time, each from a view of its own, and a compaction
 //! during a long hash does not matter.
 //!
-//! The same entries must also lead to the same revision. A peer that lacks the revision although it
-//! has the entries differs from this member, and so does a peer that is ahead of the cluster.
+//! The same entries must also lead to the same revision, and to the same compacted revision. A peer
+//! that has a lower one although it has the entries differs from this member. So does a peer that is
+//! ahead of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use super::hashes::{
     warn_of_timeout,
 };
 use crate::cluster::consensus::Consensus;
-use crate::cluster::peers::{HashPace, Peers};
+use crate::cluster::peers::{HashPace, HashReply, Peers};
 use crate::cluster::space::{BackgroundHashError, hash_in_background};
 use crate::proto::etcdserverpb::HashKvResponse;
 use crate::state::mvcc::{ReadError, applied_in};
@@ -31,7 +32,7 @@ const LAG_LIMIT: Duration = Duration::from_secs(10);
 const LAG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A peer that restarts between two calls loses applied entries for a moment, and etcd does not report
-/// its entries at all. So a peer that lacks the revision is asked this often.
+/// its entries at all. So a peer with a lower revision is asked this often.
 const ATTEMPTS: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
@@ -54,7 +55,8 @@ pub(crate) enum ComparisonError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Content {
     Hash(u32),
-    /// It has applied the same entries as the comparing member, but has a lower revision.
+    /// It has applied the same entries as the comparing member, but has a lower revision or an
+    /// earlier compaction.
     LowerRevision,
     /// It had a higher revision, or a later compaction, than the comparing member had afterwards.
     HigherRevision,
@@ -90,6 +92,11 @@ impl HashComparison {
         self.differing_from(self.contents[&self.own_id])
     }
 
+    /// All members at the time of the comparison.
+    pub(crate) fn members(&self) -> BTreeSet<u64> {
+        self.contents.keys().chain(&self.missing).copied().collect()
+    }
+
     fn differing_from(&self, expected: Content) -> BTreeSet<u64> {
         let differing = self.contents.iter().filter(|(_, it)| **it != expected);
         differing.map(|(id, _)| *id).collect()
@@ -114,6 +121,7 @@ pub(crate) async fn compare(
     let question = Question {
         applied_index: applied.index,
         revision: changes.revision(),
+        compacted_revision: changes.compacted_revision(),
         pace,
     };
     let members = subject.published.members();
@@ -148,9 +156,14 @@ pub(crate) async fn compare(
     for (id, reply) in replies {
         let content = match reply {
             Reply::Hash(response) => content_of(own.answer_in(&response), own.answer, now),
-            Reply::LacksRevision => Some(Content::LowerRevision),
+            Reply::Behind => Some(Content::LowerRevision),
+            Reply::Compacted if now.compact_revision <= own.at => Some(Content::HigherRevision),
+            Reply::Compacted => None,
         };
-        contents.extend(content.map(|content| (id, content)));
+        match content {
+            Some(content) => _ = contents.insert(id, content),
+            None => warn_of_failure(id, "a compaction came between the members' hashes"),
+        }
     }
 
     asked.retain(|id| !contents.contains_key(id));
@@ -201,14 +214,17 @@ async fn collect(
 
 enum Reply {
     Hash(HashKvResponse),
-    /// The peer has applied the entries, and has not reached the revision.
-    LacksRevision,
+    /// The peer has applied the entries, and lacks the revision or the compaction.
+    Behind,
+    /// The peer has compacted beyond the revision.
+    Compacted,
 }
 
 #[derive(Clone, Copy)]
 struct Question {
     applied_index: u64,
     revision: i64,
+    compacted_revision: i64,
     pace: HashPace,
 }
 
@@ -219,16 +235,26 @@ impl Question {
             let waiting = timeout(LAG_LIMIT, self.wait_for_entries(peers, id)).await;
             has_entries = waiting.map_err(|_| "the member lags behind")??;
 
-            let hashed = peers.hash_if_reached(id, self.revision, self.pace).await;
-            match hashed.map_err(|status| status.message().to_owned())? {
-                Some(response) => return Ok(Reply::Hash(response)),
-                None => sleep(ATTEMPT_PAUSE).await,
+            let reply = peers.ask_hash(id, self.revision, self.pace).await;
+            match reply.map_err(|status| status.message().to_owned())? {
+                HashReply::Hash(response) if has_entries && self.lacks_compaction(&response) => {}
+                HashReply::Hash(response) => return Ok(Reply::Hash(response)),
+                HashReply::FutureRevision => {}
+                HashReply::Compacted if has_entries => return Ok(Reply::Compacted),
+                // etcd 3.5 also refuses the compacted revision itself.
+                HashReply::Compacted => return Err("the revision is compacted".to_owned()),
             }
+            sleep(ATTEMPT_PAUSE).await;
         }
         if !has_entries {
             return Err("the member has not reached the revision".to_owned());
         }
-        Ok(Reply::LacksRevision)
+        Ok(Reply::Behind)
+    }
+
+    /// A compaction to revision 0 is the same as none.
+    fn lacks_compaction(self, response: &HashKvResponse) -> bool {
+        response.compact_revision.max(0) < self.compacted_revision
     }
 
     /// Returns false for a peer that does not report its applied index.

@@ -8,7 +8,7 @@ pub(crate) mod requests;
 pub mod transfer;
 pub mod transport;
 
-pub(crate) use transport::{BackgroundCalls, HashPace};
+pub(crate) use transport::{BackgroundCalls, HashPace, HashReply};
 pub use transport::{PeerCalls, PeerInquiry, PeerTransport, Peers, members_of};
 
 /// Completes consensus's mock for tests in which no member needs a snapshot.

@@ -51,6 +51,12 @@ pub(crate) enum HashPace {
     Background,
 }
 
+pub(crate) enum HashReply {
+    Hash(HashKvResponse),
+    FutureRevision,
+    Compacted,
+}
+
 /// A handle for calling the other members. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
@@ -124,15 +130,16 @@ impl Peers {
         }
     }
 
-    /// Like [`Peers::hash_kv`], but returns `None` if the member has not reached the revision.
-    pub(crate) async fn hash_if_reached(
+    /// Like [`Peers::hash_kv`], but a revision that the member lacks is no error.
+    pub(crate) async fn ask_hash(
         &self,
         member: u64,
         revision: i64,
         pace: HashPace,
-    ) -> Result<Option<HashKvResponse>, Status> {
-        /// etcd's peers get this text without a code.
+    ) -> Result<HashReply, Status> {
+        // etcd's peers get these texts without a code.
         const FUTURE_REVISION: &str = "required revision is a future revision";
+        const COMPACTED: &str = "required revision has been compacted";
 
         let hashed = match self.callee(member)? {
             Callee::Stele(link) => {
@@ -146,8 +153,11 @@ impl Peers {
             Callee::Etcd(link) => link.hash_kv(revision).await,
         };
         match hashed {
-            Err(status) if status.message().ends_with(FUTURE_REVISION) => Ok(None),
-            hashed => hashed.map(Some),
+            Err(status) if status.message().ends_with(FUTURE_REVISION) => {
+                Ok(HashReply::FutureRevision)
+            }
+            Err(status) if status.message().ends_with(COMPACTED) => Ok(HashReply::Compacted),
+            hashed => hashed.map(HashReply::Hash),
         }
     }
 

@@ -297,7 +297,9 @@ impl Peer for PeerService {
         let revision = request.get_ref().revision;
         let response = match &self.background {
             Some(background) if request.metadata().contains_key(IN_BACKGROUND) => {
-                background.hash_in_background(revision).await?
+                let hashing = background.hash_in_background(revision);
+                let hashed = self.group.local.closing.run_until_cancelled(hashing).await;
+                hashed.ok_or_else(|| Status::unavailable("the member is stopping"))??
             }
             _ => self.calls.hash_of_keys(revision).await?,
         };

@@ -147,7 +147,7 @@ impl Comparer {
 
         let pause = PAUSE_FACTOR * began.elapsed();
         let pause = pause.clamp(self.period / RETRIES_PER_PERIOD, self.period);
-        self.retry_at = Instant::now() + pause;
+        self.retry_at = began + pause;
 
         match outcome {
             Ok(comparison) => Some(self.judge(&comparison, began_at)),
@@ -178,7 +178,7 @@ impl Comparer {
 
         let differing = named.unwrap_or_default();
         let members = self.member.members();
-        for member in members.iter().filter(|it| differing.contains(&it.id)) {
+        for member in members.iter().filter(|each| differing.contains(&each.id)) {
             error!(
                 member = format!("{:x}", member.id),
                 name = member.name,
@@ -204,6 +204,7 @@ impl Comparer {
 
         Findings {
             began_at,
+            members: comparison.members(),
             is_complete,
             differing,
             is_undecided,
@@ -212,9 +213,12 @@ impl Comparer {
 
     /// Makes `record` this member's, in the metrics and on disk.
     async fn keep(&mut self, record: &mut ComparisonRecord) {
-        let members = self.member.members();
-        let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
-        record.update(&ids, unix_time());
+        let removed = self.member.published.removed();
+        if record.follow_removals(&removed, unix_time(), self.period) {
+            self.retry_at = Instant::now();
+        }
+        record.follow_clock(unix_time());
+
         self.show(record);
         if self.record.as_ref() == Some(record) {
             return;

@@ -16,6 +16,8 @@ pub(super) struct ComparisonRecord {
     number: u64,
     /// When the last comparison of all members began, or else when the first record was made.
     complete_at: Duration,
+    /// The members of the cluster at the time of the findings below.
+    witnesses: BTreeSet<u64>,
     /// The members whose data differs from the majority's.
     pub(super) differing: BTreeSet<u64>,
     /// Whether members differ, and no majority has shown which of them is right.
@@ -25,6 +27,7 @@ pub(super) struct ComparisonRecord {
 /// The result of one comparison.
 pub(super) struct Findings {
     pub(super) began_at: Duration,
+    pub(super) members: BTreeSet<u64>,
     /// Whether every member was compared.
     pub(super) is_complete: bool,
     pub(super) differing: BTreeSet<u64>,
@@ -41,7 +44,7 @@ impl ComparisonRecord {
 
     /// A difference is checked again until it is gone, so that its alert ends soon after a repair.
     pub(super) fn is_due(&self, now: Duration, period: Duration) -> bool {
-        self.age(now) >= period || !self.differing.is_empty() || self.is_undecided
+        self.age(now) >= period || self.has_findings()
     }
 
     pub(super) fn overdue(&self, now: Duration, period: Duration) -> Duration {
@@ -53,11 +56,13 @@ impl ComparisonRecord {
         self.number = self.number.saturating_add(1);
         if findings.is_complete {
             self.complete_at = findings.began_at;
-            self.differing.clear();
-            self.is_undecided = false;
+            self.clear_findings();
         }
         self.differing.extend(findings.differing);
         self.is_undecided |= findings.is_undecided;
+        if self.has_findings() {
+            self.witnesses.extend(findings.members);
+        }
     }
 
     /// Takes over a peer's record if that is newer. Of two records with the same number, the one that
@@ -69,10 +74,35 @@ impl ComparisonRecord {
         }
     }
 
-    /// Drops the members that were removed, and a time that is ahead of a clock that was set back.
-    pub(super) fn update(&mut self, member_ids: &[u64], now: Duration) {
-        self.differing.retain(|id| member_ids.contains(id));
+    /// Findings end when a member is removed, because the majority may then be another. A comparison
+    /// is due at once in that case, and the result is true.
+    pub(super) fn follow_removals(
+        &mut self,
+        removed: &[u64],
+        now: Duration,
+        period: Duration,
+    ) -> bool {
+        if !removed.iter().any(|id| self.witnesses.contains(id)) {
+            return false;
+        }
+        self.clear_findings();
+        self.complete_at = self.complete_at.min(now.saturating_sub(period));
+        true
+    }
+
+    /// Otherwise a clock that was set back would delay the next comparison by as much.
+    pub(super) fn follow_clock(&mut self, now: Duration) {
         self.complete_at = self.complete_at.min(now);
+    }
+
+    fn has_findings(&self) -> bool {
+        !self.differing.is_empty() || self.is_undecided
+    }
+
+    fn clear_findings(&mut self) {
+        self.witnesses.clear();
+        self.differing.clear();
+        self.is_undecided = false;
     }
 
     fn age(&self, now: Duration) -> Duration {
@@ -97,6 +127,7 @@ mod tests {
     fn findings(began_at: Duration, is_complete: bool, differing: &[u64]) -> Findings {
         Findings {
             began_at,
+            members: [1, 2, 3].into(),
             is_complete,
             differing: differing.iter().copied().collect(),
             is_undecided: false,
@@ -118,18 +149,29 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_stays_until_all_members_agree_or_the_member_is_removed() {
+    fn a_finding_stays_until_all_members_agree() {
         let mut record = ComparisonRecord::first(hour(0));
-        record.add(findings(hour(24), true, &[2, 3]));
+        record.add(findings(hour(24), true, &[2]));
         record.add(findings(hour(25), false, &[]));
-        assert_eq!(record.differing, [2, 3].into());
-
-        record.update(&[1, 2, 4], hour(25));
         assert_eq!(record.differing, [2].into());
         assert!(record.is_due(hour(25), DAY));
 
         record.add(findings(hour(26), true, &[]));
         assert!(!record.is_due(hour(26), DAY));
+    }
+
+    /// The cluster is rebuilt from the named member, because the majority was wrong.
+    #[test]
+    fn a_removal_ends_the_findings_and_makes_a_comparison_due() {
+        let mut record = ComparisonRecord::first(hour(100));
+        record.add(findings(hour(124), true, &[2]));
+        assert!(!record.follow_removals(&[9], hour(125), DAY));
+
+        assert!(record.follow_removals(&[1, 3, 9], hour(125), DAY));
+        assert!(record.differing.is_empty() && record.is_due(hour(125), DAY));
+
+        record.add(findings(hour(125), true, &[]));
+        assert!(!record.follow_removals(&[1, 3, 9], hour(125), DAY));
     }
 
     #[test]
@@ -156,13 +198,13 @@ mod tests {
     #[test]
     fn a_clock_that_is_set_back_costs_at_most_one_period() {
         let mut record = ComparisonRecord::first(hour(9000));
-        record.update(&[], hour(100));
+        record.follow_clock(hour(100));
         assert!(record.is_due(hour(124), DAY));
     }
 
     #[test]
     fn a_record_keeps_its_json() {
-        let json = r#"{"number":1,"complete_at":{"secs":3600,"nanos":0},"differing":[2],"is_undecided":false}"#;
+        let json = r#"{"number":1,"complete_at":{"secs":3600,"nanos":0},"witnesses":[1,2,3],"differing":[2],"is_undecided":false}"#;
         let mut record = ComparisonRecord::default();
         record.add(findings(hour(1), true, &[2]));
         assert_eq!(serde_json::to_string(&record).unwrap(), json);
