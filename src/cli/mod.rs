@@ -36,6 +36,8 @@ const ETCDCTL_COMMANDS: &str = "alarm auth compact compaction downgrade elect en
     make-mirror member move-leader role user";
 
 /// Runs the process and returns its exit code.
+///
+/// Some commands start the program again with arguments of their own, which must reach this function too.
 pub fn run() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     if is_called("etcdutl") {

@@ -14,7 +14,7 @@ use super::archive::{ArchiveKeyOption, ArchiveMoment, on_replay_thread};
 use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, check_exists};
 use super::is_called;
 use super::progress::ProgressBar;
-use super::scratch::{Cleaner, Leftover, SCRATCH_DIR_PREFIX};
+use super::scratch::{Cleaner, Leftover, is_unused_scratch_dir};
 use super::snapshot_path::SnapshotPath;
 use crate::archive::{Catalog, SCRATCH_PREFIX, SeenRevisions, has_writer, is_archive};
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
@@ -331,7 +331,7 @@ fn remove_interrupted_replays(dir: &Path) -> Result<(), Failure> {
     // The caller reports a directory that cannot be read.
     for entry in dir.read_dir().into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with(SCRATCH_PREFIX) || name.starts_with(SCRATCH_DIR_PREFIX) {
+        if name.starts_with(SCRATCH_PREFIX) || is_unused_scratch_dir(&entry.path()) {
             let _lock = LockedDir::new(dir)?;
             remove_dir(&entry.path())?;
         }

@@ -12,7 +12,7 @@
 //! in the same place then removes the abandoned one.
 
 use std::ffi::OsString;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 
 use clap::{Parser, ValueEnum};
+use rustix::io::Errno;
 use rustix::process::{Signal, geteuid};
 
 use super::signals::Signals;
@@ -30,7 +31,9 @@ use crate::state::storage::data_dir::{Conversion, NewDataDir, remove_dir};
 pub(super) const CLEANER_ARGUMENT: &str = "clean-up-after";
 
 /// How the name of a [`ScratchDir`] begins.
-pub(super) const SCRATCH_DIR_PREFIX: &str = "stele-tmp-";
+const SCRATCH_DIR_PREFIX: &str = "stele-tmp-";
+
+const OWNER_ONLY: u32 = 0o700;
 
 /// A temporary directory that only its owner can read.
 pub(super) struct ScratchDir {
@@ -47,8 +50,9 @@ impl ScratchDir {
 
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix);
-        builder.permissions(Permissions::from_mode(0o700));
+        builder.permissions(Permissions::from_mode(OWNER_ONLY));
         let dir = builder.tempdir_in(parent)?;
+        allow_owner(dir.path())?;
 
         // Wait for the lock, because another command may be testing it.
         let lock = File::open(dir.path())?;
@@ -69,6 +73,26 @@ impl Drop for ScratchDir {
     fn drop(&mut self) {
         warn_unless_removed(&self.path, remove_dir(&self.path));
     }
+}
+
+/// A backup script may set a umask such as 177, which would make the directory unusable.
+fn allow_owner(dir: &Path) -> io::Result<()> {
+    let mode = dir.metadata()?.mode();
+    if mode & OWNER_ONLY == OWNER_ONLY {
+        return Ok(());
+    }
+    fs::set_permissions(dir, Permissions::from_mode(mode | OWNER_ONLY))
+}
+
+/// Whether `path` is a [`ScratchDir`] of any boot that no command on this machine uses.
+pub(super) fn is_unused_scratch_dir(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let rest = name.strip_prefix(SCRATCH_DIR_PREFIX).unwrap_or_default();
+    let is_generated = rest
+        .split_once('-')
+        .is_some_and(|(boot, _)| boot.len() == 8 && u32::from_str_radix(boot, 16).is_ok());
+    let is_locked = |dir: File| matches!(dir.try_lock(), Err(TryLockError::WouldBlock));
+    is_generated && !File::open(path).is_ok_and(is_locked)
 }
 
 /// Names the running kernel. On a network volume, a lock says nothing about other machines' commands.
@@ -155,6 +179,8 @@ impl Drop for Cleaner {
     fn drop(&mut self) {
         if let Some(child) = &mut self.0
             && let Err(error) = child.kill().and_then(|()| child.wait())
+            // If SIGCHLD is ignored, the kernel has already removed the process.
+            && Errno::from_io_error(&error) != Some(Errno::CHILD)
         {
             eprintln!("Warning: cannot end process {}: {error}", child.id());
         }

@@ -26,7 +26,7 @@ use super::restore::RestoreOptions;
 use super::snapshot_path::SnapshotPath;
 use super::{arguments, pages, print, unknown};
 use crate::formats::snapshot::{self, SnapshotFile};
-use crate::formats::wal;
+use crate::formats::wal::first_index;
 use crate::logging::escape_controls;
 use crate::node::SERVER_VERSION;
 use crate::state::mvcc;
@@ -346,11 +346,11 @@ fn check_manifest_is_whole(dir: &DataDir) -> Result<(), Failure> {
     let engine = Engine::open_read_only(&dir.state_dir(), &Settings::default())?;
     let applied = mvcc::applied_in(&engine)?;
     // A log in `--wal-dir` is not found.
-    let first_index = wal::first_index(&dir.wal_dir(None))?;
+    let log_start = first_index(&dir.wal_dir(None))?;
 
     let problem = if !engine.has_whole_manifest()? {
         "the store's MANIFEST has an unreadable record"
-    } else if first_index.is_some_and(|first_index| first_index > applied.index) {
+    } else if log_start.is_some_and(|start| start > applied.index) {
         "the store ends before the raft log begins, so its MANIFEST may be truncated"
     } else {
         return Ok(());

@@ -104,16 +104,32 @@ fn defragmenting_frees_the_blob_files_of_format_1() {
     assert!(!checksums(&server).contains(".blob"));
 }
 
-/// The manifest ends between two records, so only the raft log shows that its end is lost.
+fn assert_defragmenting_is_refused(server: &Server) {
+    let before = checksums(server);
+    let mut command = Command::new(Program::Stele.path());
+    command.args(["defrag", "--data-dir"]);
+    let output = command.arg(server.data_dir()).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("start the server on it first"), "{error}");
+    assert_eq!(checksums(server), before);
+}
+
+/// The store gets an earlier manifest, so only the raft log shows that later records are lost.
 #[tokio::test]
 async fn defragmenting_keeps_the_tables_that_a_truncated_manifest_has_lost() {
     let settings = Settings::new(Program::Stele)
         .argument("--snapshot-count=5")
         .argument("--snapshot-catchup-entries=1");
     let mut server = Server::start(settings).await;
+    server.terminate().await;
     let path = support::manifest::path_in(&server.data_dir());
-    let at_the_start = fs::read(&path).unwrap();
+    let mut at_the_start = Vec::new();
+    for entry in fs::read_dir(path.parent().unwrap()).unwrap() {
+        let file = entry.unwrap().path();
+        at_the_start.push((fs::read(&file).unwrap(), file));
+    }
 
+    server.restart().await;
     let first_segment = server
         .data_dir()
         .join("member/wal/0000000000000000-0000000000000000.wal");
@@ -124,15 +140,12 @@ async fn defragmenting_keeps_the_tables_that_a_truncated_manifest_has_lost() {
         wait.again(()).await;
     }
     server.terminate().await;
-    fs::write(path, at_the_start).unwrap();
+    // The earlier tables come back too, or their absence would show the damage.
+    for (content, file) in at_the_start {
+        fs::write(file, content).unwrap();
+    }
 
-    let before = checksums(&server);
-    let mut command = Command::new(Program::Stele.path());
-    command.args(["defrag", "--data-dir"]);
-    let output = command.arg(server.data_dir()).output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(error.contains("start the server on it first"), "{error}");
-    assert_eq!(checksums(&server), before);
+    assert_defragmenting_is_refused(&server);
 }
 
 #[tokio::test]
@@ -148,13 +161,7 @@ async fn defragmenting_waits_for_a_start_if_rocksdb_would_skip_a_record() {
     manifest.truncate(manifest.len() - 1);
     fs::write(path, manifest).unwrap();
 
-    let before = checksums(&server);
-    let mut command = Command::new(Program::Stele.path());
-    command.args(["defrag", "--data-dir"]);
-    let output = command.arg(server.data_dir()).output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(error.contains("start the server on it first"), "{error}");
-    assert_eq!(checksums(&server), before);
+    assert_defragmenting_is_refused(&server);
 
     server.restart().await;
     let found = server.client().call(get_request("key")).await.unwrap();

@@ -134,6 +134,36 @@ async fn calls_agree_beside_etcd_and_find_a_different_key() {
     );
 }
 
+/// After a compaction to revision 0, etcd answers a request for its latest hash from a cache.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn calls_do_not_use_an_outdated_hash_of_etcd() {
+    let cluster = Cluster::start(&[Etcd, Stele], hasty_settings()).await;
+    let root = cluster.root(0).await;
+    root.compact(0).await;
+    root.compact(root.put("a", "same").await).await;
+
+    let mut command = Command::new(Stele.path());
+    command.args(["check", "cluster", "--endpoints", &cluster.urls()[0]]);
+    command.env("TMPDIR", "/no/such/directory");
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", printed(&output));
+}
+
+/// As after the crash of a host, the connections of a frozen member stay open.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn check_move_fails_while_a_voter_is_frozen() {
+    let cluster = Cluster::start(&[Etcd; 3], hasty_settings()).await;
+    cluster.lead(0).await;
+    cluster.servers[2].pause();
+
+    let output = run_stele("check move", &cluster.urls()[..1], false).await;
+    let text = printed(&output);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("the voter member2 does not answer"), "{text}");
+}
+
 /// Starts the learner as `program`. `stele check cluster` must then fail and print `word`.
 async fn assert_check_fails(mut cluster: Cluster, program: Program, word: &str) {
     cluster.servers[LEARNER].settings_mut().program = program;

@@ -60,14 +60,9 @@ async fn save(dir: &TempDir, name: &str, fill: impl AsyncFnOnce(&Client)) {
     assert!(saved.status.success(), "{}", printed(&saved));
 }
 
-fn restore(file: &Path, server: &mut Server) {
-    let member = server.settings_mut().membership.clone().unwrap();
+fn restore(file: &Path, server: &Server) {
     let mut command = Command::new(Program::Stele.path());
-    command.args(["snapshot", "restore"]).arg(file);
-    command.arg("--data-dir").arg(server.data_dir());
-    command.args(["--name", &member.name]);
-    command.args(["--initial-cluster", &member.initial_cluster]);
-    command.args(["--initial-advertise-peer-urls", &member.advertised_peer_url]);
+    command.args(server.member_restore_arguments(file));
     assert!(command.status().unwrap().success());
 }
 
@@ -148,6 +143,20 @@ async fn a_common_url_hides_no_dead_member_and_is_no_trouble() {
     let (code, text) = shell("$STELE check cluster", first).await;
     assert_eq!(code, 5, "{text}");
     assert!(text.contains(r"(line\nbreak): "), "{text}");
+}
+
+/// A Service may lead to the right member once, and to another one for the next connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_common_url_is_not_used_if_the_endpoints_have_each_member() {
+    let service = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    service.set_nonblocking(true).unwrap();
+    let common = format!("http://{}", service.local_addr().unwrap());
+    let prepare = |_, server: &mut Server| advertise(server, &common);
+    let cluster = Cluster::start_with(&[Program::Stele; 3], settings(), prepare).await;
+
+    let (code, text) = shell("$STELE check cluster", &cluster.urls()).await;
+    assert_eq!(code, 0, "{text}");
+    assert!(service.accept().is_err(), "the common URL was dialled");
 }
 
 /// The member's client URL cannot be reached, as from outside a tunnel. Its peers tell whether it runs.

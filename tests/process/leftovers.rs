@@ -199,3 +199,32 @@ async fn the_next_command_removes_an_abandoned_directory_but_none_in_use() {
     scene.run("snapshot save out/second.db");
     assert_eq!(names_in(&out), [out.join("second.db")]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_restore_keeps_a_folder_with_a_similar_name() {
+    let scene = Scene::new().await;
+    fs::create_dir(scene.path("out/stele-tmp-backups")).unwrap();
+    scene.run("snapshot save out/stele-tmp-backups/saved.db");
+
+    let line = "snapshot restore out/stele-tmp-backups/saved.db --data-dir=out";
+    assert!(!scene.command(line).status().unwrap().success());
+    assert!(scene.path("out/stele-tmp-backups/saved.db").exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_save_works_under_a_umask_for_private_files() {
+    let scene = Scene::new().await;
+    // Root ignores permissions while it has these capabilities.
+    let launcher = if rustix::process::geteuid().is_root() {
+        "setpriv --bounding-set -dac_override,-dac_read_search"
+    } else {
+        ""
+    };
+    let script = format!(
+        "umask 177; {launcher} '{}' snapshot save out/saved.db --endpoints={}",
+        Program::Stele.path().canonicalize().unwrap().display(),
+        scene.server.url()
+    );
+    run_script(scene.dir.path(), &script);
+    assert_eq!(names_in(&scene.path("out")), [scene.path("out/saved.db")]);
+}

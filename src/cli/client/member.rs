@@ -31,23 +31,28 @@ pub(super) struct FoundMember<'a> {
 
 impl<'a> FoundMember<'a> {
     /// Tries the member's client URLs, and then `--endpoints`: behind a tunnel, or if all members
-    /// advertise 0.0.0.0, only those work. The error is that of the first URL.
+    /// advertise 0.0.0.0, only those work. The error is that of the first of its own URLs.
     pub(super) async fn find(
         client: &'a ClientOptions,
         connector: &Connector,
         member: &'a Member,
         all: &[Member],
     ) -> Result<FoundMember<'a>, CallError> {
-        // A URL that several members advertise is the last choice.
-        let mut advertised = Vec::from_iter(&member.client_ur_ls);
-        advertised.sort_by_key(|url| advertisers(url, all));
+        // A URL that several members advertise is the last choice. The next connection to it may
+        // lead to another member.
+        let advertised = member.client_ur_ls.iter();
+        let mut candidates = Vec::from_iter(advertised.chain(client.named_endpoints()));
+        candidates.sort_by_key(|url| advertisers(url, all) > 1);
 
-        let mut first_error = advertised.is_empty().then(CallError::not_started);
-        for text in advertised.into_iter().chain(client.named_endpoints()) {
+        let mut first_error = member.client_ur_ls.is_empty().then(CallError::not_started);
+        for text in candidates {
             match FoundMember::at(client, connector, member, text).await {
                 Ok(found) => return Ok(found),
-                Err(error) => first_error.get_or_insert(error),
-            };
+                Err(error) if member.client_ur_ls.contains(text) => {
+                    first_error.get_or_insert(error);
+                }
+                Err(_) => {}
+            }
         }
         Err(first_error.expect("a member has a URL, or has not started"))
     }

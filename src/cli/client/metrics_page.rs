@@ -52,6 +52,11 @@ impl MetricsPage {
         self.after(&format!("stele_peer_dial_failing{{To=\"{peer:x}\"}} ")) == Some("1")
     }
 
+    pub(super) fn received_bytes(&self, peer: u64) -> Option<f64> {
+        let series = format!("etcd_network_peer_received_bytes_total{{From=\"{peer:x}\"}} ");
+        self.after(&series)?.parse().ok()
+    }
+
     /// Whether a connection works, whichever side has opened it. `own` is the id of the page's member.
     pub(super) fn is_connected(&self, own: u64, peer: u64) -> bool {
         let labels = format!("Local=\"{own:x}\",Remote=\"{peer:x}\"");

@@ -44,6 +44,7 @@ pub(super) async fn compare(
         client,
         members,
         progress: ProgressBar::with_lines(),
+        is_hashed: Vec::new(),
         verdict: ClusterVerdict::default(),
     };
     let in_tables = comparison.compare_tables().await?;
@@ -77,6 +78,8 @@ struct CallComparison<'c, 'm> {
     client: &'c ClientOptions,
     members: &'c mut [FoundMember<'m>],
     progress: ProgressBar,
+    /// For each member, whether it has given a hash.
+    is_hashed: Vec<bool>,
     verdict: ClusterVerdict,
 }
 
@@ -101,17 +104,18 @@ impl CallComparison<'_, '_> {
         let hashes_differ = hashes.is_some();
         self.verdict.differences.extend(hashes);
 
-        // Voters with equal hashes have the same keys, so one of them can stand for all.
-        let first_voter = self.members.iter().position(|member| !is_learner(member));
+        // Members with equal hashes have the same keys, so one of them can stand for all.
+        let first_hashed = self.is_hashed.iter().position(|is_hashed| *is_hashed);
         let mut is_read = Vec::new();
-        for (position, member) in self.members.iter().enumerate() {
-            is_read.push(hashes_differ || is_learner(member) || Some(position) == first_voter);
+        for (position, is_hashed) in self.is_hashed.iter().enumerate() {
+            is_read.push(hashes_differ || !is_hashed || Some(position) == first_hashed);
         }
         if is_read.iter().filter(|is_read| **is_read).count() < 2 {
             return Ok(());
         }
 
-        let mut pages = KeyPages::new(is_read);
+        let first_read = self.fastest_reader(&is_read).await;
+        let mut pages = KeyPages::new(is_read, first_read);
         let keys = self.first_differing_keys(&mut pages).await?;
         if hashes_differ && keys.is_empty() {
             let note = "the current keys are the same, so the members differ in their history, or \
@@ -124,6 +128,18 @@ impl CallComparison<'_, '_> {
         }
         self.verdict.differences.extend(keys);
         Ok(())
+    }
+
+    /// The position of a member that is read, and that runs stele if there is such a one.
+    async fn fastest_reader(&self, is_read: &[bool]) -> usize {
+        let read = Vec::from_iter((0..is_read.len()).filter(|position| is_read[*position]));
+        for position in &read {
+            let page = self.members[*position].metrics().await;
+            if page.is_some_and(|page| page.after("stele_").is_some()) {
+                return *position;
+            }
+        }
+        read[0]
     }
 
     /// Compares the voters' HashKV at a revision that all have.
@@ -144,12 +160,9 @@ impl CallComparison<'_, '_> {
                 return Ok(compacted);
             }
             if compacted.is_none() && hashed.is_none() {
-                let revision = answers
-                    .iter()
-                    .flatten()
-                    .map(|hash| hash.hash_revision)
-                    .max();
-                self.verdict.revision = revision.unwrap_or_default();
+                self.is_hashed = answers.iter().map(Option::is_some).collect();
+                let mut hashed = answers.iter().flatten().map(|hash| hash.hash_revision);
+                self.verdict.revision = hashed.next().unwrap_or(revision);
                 let item = format!("keys up to revision {}", self.verdict.revision);
                 return Ok(differing(&answers, &item, |hash| {
                     format!("hash {}", hash.hash)
@@ -268,7 +281,7 @@ fn is_learner(member: &FoundMember<'_>) -> bool {
     member.status.is_learner
 }
 
-/// `None` for a learner. The answer always has its `hash_revision`.
+/// `None` for a learner, and if etcd gives an outdated hash. The answer always has its `hash_revision`.
 async fn hash_of(
     member: &FoundMember<'_>,
     revision: i64,
@@ -288,12 +301,19 @@ async fn hash_of(
             ..RangeRequest::default()
         };
         let read = KvClient::new(link.clone()).range(before).await;
-        let is_compacted = read.is_err_and(|status| status.message().ends_with(COMPACTED));
+        let is_refused = read.is_err_and(|status| status.message().ends_with(COMPACTED));
+        // No read can show a compaction to the first revision.
+        let is_compacted = is_refused || revision == 1;
         let request = HashKvRequest {
             revision: if is_compacted { 0 } else { revision },
         };
         let response = MaintenanceClient::new(link).hash_kv(request).await;
         let mut hash = response?.into_inner();
+
+        // After a compaction to revision 0, etcd's cache also answers for that.
+        if is_compacted && hash.compact_revision < revision {
+            return Ok(None);
+        }
 
         // etcd 3.5 lacks this field.
         if hash.hash_revision == 0 {

@@ -1,7 +1,10 @@
 //! Compares the members' current keys page by page, and keeps only one page of each in memory.
 //!
-//! A member that lacks a key fills its page with a later one. So a step compares only the keys up to
-//! the earliest end of a page, and the next step begins after that key.
+//! One member's page is read first, and the others' pages end where that one does. etcd counts all keys
+//! in the range of each request, so open ranges would take quadratic time.
+//!
+//! A member that has further keys fills its page before that end. So a step compares only the keys up
+//! to the earliest end of a page, and the next step begins after that key.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +33,8 @@ const FIRST_PAGE_KEYS: usize = 8;
 pub(super) struct KeyPages {
     /// For each member, whether its keys are read.
     is_read: Vec<bool>,
+    /// The position of the member whose page is read first.
+    first_read: usize,
     /// The first key that has not been compared. `None` at the end.
     start: Option<Bytes>,
     page_keys: usize,
@@ -39,9 +44,10 @@ pub(super) struct KeyPages {
 }
 
 impl KeyPages {
-    pub(super) fn new(is_read: Vec<bool>) -> KeyPages {
+    pub(super) fn new(is_read: Vec<bool>, first_read: usize) -> KeyPages {
         KeyPages {
             is_read,
+            first_read,
             start: Some("\0".into()),
             page_keys: FIRST_PAGE_KEYS,
             done_keys: 0,
@@ -64,7 +70,7 @@ impl KeyPages {
         members: &[FoundMember<'_>],
         revision: i64,
     ) -> Result<Vec<DifferingItem>, CallError> {
-        let request = RangeRequest {
+        let mut request = RangeRequest {
             key: self.start.clone().expect("a page is left"),
             range_end: "\0".into(),
             limit: self.page_keys as i64,
@@ -73,14 +79,21 @@ impl KeyPages {
             serializable: true,
             ..RangeRequest::default()
         };
-        let reading = members.iter().zip(&self.is_read);
-        let reading = reading.map(async |(member, is_read)| {
-            if !is_read {
+        let first_page = read_page(&members[self.first_read], &request).await?;
+        if first_page.more
+            && let Some(last) = first_page.kvs.last()
+        {
+            request.range_end = successor(&last.key);
+        }
+
+        let reading = members.iter().enumerate().map(async |(position, member)| {
+            if !self.is_read[position] || position == self.first_read {
                 return Ok(None);
             }
             read_page(member, &request).await.map(Some)
         });
-        let pages = try_join_all(reading).await?;
+        let mut pages = try_join_all(reading).await?;
+        pages[self.first_read] = Some(first_page);
         Ok(self.advance(&pages))
     }
 
@@ -106,7 +119,7 @@ impl KeyPages {
         let left_keys = read().map(|page| page.count.unsigned_abs()).max();
         self.total_keys = self.done_keys + left_keys.unwrap_or_default();
         self.done_keys += by_key.len() as u64;
-        self.start = last_key.map(|key| [key, &b"\0"[..]].concat().into());
+        self.start = last_key.map(|key| successor(key));
 
         let page_bytes = read().map(RangeResponse::encoded_len).max();
         let fitting_keys = self.page_keys * PAGE_BYTES / page_bytes.unwrap_or_default().max(1);
@@ -117,6 +130,10 @@ impl KeyPages {
             .filter_map(|(key, values)| difference(&format!("key {}", printable(key)), values))
             .collect()
     }
+}
+
+fn successor(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
 }
 
 async fn read_page(
@@ -151,7 +168,7 @@ mod tests {
     /// of the largest page in keys.
     fn compare(stores: &[Vec<u32>], value_bytes: usize) -> (Vec<String>, usize) {
         let value = Bytes::from(vec![7; value_bytes]);
-        let mut pages = KeyPages::new(vec![true; stores.len()]);
+        let mut pages = KeyPages::new(vec![true; stores.len()], 0);
         let (mut items, mut most_keys) = (Vec::new(), 0);
         while let Some(start) = pages.start.clone() {
             let page_of = |store: &Vec<u32>| {

@@ -9,12 +9,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use super::facts::{ClusterFacts, MemberFacts, TrialFault, TrialImport, V2Api};
 use crate::cli::client::error::{CallError, CallErrorKind};
 use crate::cli::client::member::{ANSWER_LIMIT, FoundMember, answer};
+use crate::cli::client::metrics_page::MetricsPage;
 use crate::cli::client::save::SnapshotDownload;
 use crate::cli::client::{ClientOptions, Connector, Link, convert};
 use crate::cli::print::rounded_bytes;
@@ -86,11 +87,9 @@ async fn of_unreached(
     all: &[Result<FoundMember<'_>, CallError>],
 ) -> MemberFacts {
     // A server that rejects our login runs.
-    let mut is_running = matches!(error.kind, CallErrorKind::Refused | CallErrorKind::Lagging);
-    for peer in all.iter().flatten() {
-        let page = peer.metrics().await;
-        is_running |= page.is_some_and(|page| page.is_connected(peer.member.id, member.id));
-    }
+    let has_answered = matches!(error.kind, CallErrorKind::Refused | CallErrorKind::Lagging);
+    let peers = Vec::from_iter(all.iter().flatten());
+    let is_running = has_answered || is_heard(member, &peers).await;
 
     let reason = error.to_string();
     MemberFacts {
@@ -104,6 +103,41 @@ async fn of_unreached(
         v2_api: Err(reason),
         has_open_member_list: false,
     }
+}
+
+/// Whether one of the `peers` gets messages from `member`. etcd reports a connection for minutes after
+/// a host has crashed, so that counts only if no heartbeats can be seen, as between two followers.
+async fn is_heard(member: &Member, peers: &[&FoundMember<'_>]) -> bool {
+    for peer in peers {
+        let has_heartbeats = [member.id, peer.member.id].contains(&peer.status.leader);
+        if has_heartbeats && let Some(page) = peer.metrics().await {
+            return receives_from(peer, member.id, &page).await;
+        }
+    }
+
+    for peer in peers {
+        let page = peer.metrics().await;
+        if page.is_some_and(|page| page.is_connected(peer.member.id, member.id)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether `peer` receives more bytes from `sender` than it had on the `first` page.
+async fn receives_from(peer: &FoundMember<'_>, sender: u64, first: &MetricsPage) -> bool {
+    /// Together, these allow for fifty heartbeats of the default length.
+    const LOOKS: u32 = 10;
+    const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+    for _ in 0..LOOKS {
+        sleep(LOOK_INTERVAL).await;
+        let page = peer.metrics().await;
+        if page.is_some_and(|page| page.received_bytes(sender) > first.received_bytes(sender)) {
+            return true;
+        }
+    }
+    false
 }
 
 fn name_or_id(member: &Member) -> String {

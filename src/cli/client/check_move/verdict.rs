@@ -321,7 +321,7 @@ fn peers(facts: &MoveFacts, lines: &mut TopicLines) {
         if member.is_missing_voter {
             lines.fail(
                 &format!(
-                    "the voter {} does not answer, and no member reports a connection to it, so \
+                    "the voter {} does not answer, and no member hears from it, so \
                      stopping another member may lose the quorum",
                     member.name
                 ),
