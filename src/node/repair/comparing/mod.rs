@@ -145,9 +145,10 @@ impl Comparer {
         let began_at = unix_time();
         let outcome = compare(&self.member.consensus, &self.subject, HashPace::Background).await;
 
-        let pause = PAUSE_FACTOR * began.elapsed();
-        let pause = pause.clamp(self.period / RETRIES_PER_PERIOD, self.period);
-        self.retry_at = began + pause;
+        let took = began.elapsed();
+        let interval = (PAUSE_FACTOR * took).clamp(self.period / RETRIES_PER_PERIOD, self.period);
+        // Even with a very short period, leave a pause in which compactions can free space.
+        self.retry_at = began + interval.max(took + took.min(self.period));
 
         match outcome {
             Ok(comparison) => Some(self.judge(&comparison, began_at)),
