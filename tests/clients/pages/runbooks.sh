@@ -47,6 +47,7 @@ step() {
         commands=${commands//\/etc\/default\/stele/m$machine/options}
         for peer in 1 2 3; do
             commands=${commands//http:\/\/10.0.0.$peer:2380/$(peer_url "$peer")}
+            commands=${commands//http:\/\/10.0.0.$peer:2379/$(client_url "$peer")}
         done
         eval "$commands"
     done
@@ -177,7 +178,8 @@ alert_names() {
 runbook="A member's data differs"
 await alert_names "$(etcdctl member list | grep ', m3,' | cut -d , -f 1)"
 stele put written meanwhile
-fails_with 'the comparison' 'kept' step 1 1
+fails_with 'the comparison' "the members' data differ" step 1 1
+fails_with 'the differing key' $' kept\n-right\n+wrong' step 2 1
 runbook='Replace a member'
 step 1 3
 step 2 1
