@@ -273,10 +273,10 @@ async fn a_missing_table_costs_no_values_of_other_tables() {
 async fn a_missing_table_is_left_out_although_the_manifest_ends_inside_a_flush() {
     let mut source = start().await;
     fill(&source, 0..10, 0).await;
-    flush(&mut source).await;
+    source.stop().await;
     let mut older = files(&source.data_dir());
-    older.retain(|path, _| path.extension().is_some_and(|it| it == "sst"));
-    older.retain(|_, bytes| position(bytes, b"namelog").is_some());
+    older.retain(|path, _| path.extension().is_some_and(|end| end == "sst"));
+    source.restart().await;
     fill(&source, 10..20, 0).await;
     let expected = pairs(&source).await;
     source.stop().await;
@@ -287,10 +287,16 @@ async fn a_missing_table_is_left_out_although_the_manifest_ends_inside_a_flush()
         records.pop();
     }
     fs::write(path, manifest::encode(&records)).unwrap();
+
+    // A merge after that flush may have deleted other tables. Only the history is to be missing.
+    for (path, bytes) in &older {
+        fs::write(path, bytes).unwrap();
+    }
+    older.retain(|_, bytes| position(bytes, b"namelog").is_some());
     fs::remove_file(older.pop_last().unwrap().0).unwrap();
 
     let (server, said) = restore(&source, ACCEPT).await;
-    assert_eq!(pairs(&server).await, expected, "{said}");
+    assert!(pairs(&server).await == expected, "{said}");
 }
 
 #[tokio::test]
