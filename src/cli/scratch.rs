@@ -33,6 +33,9 @@ pub(super) const CLEANER_ARGUMENT: &str = "clean-up-after";
 /// How the name of a [`ScratchDir`] begins.
 const SCRATCH_DIR_PREFIX: &str = "stele-tmp-";
 
+/// How the name ends. A folder that a person has named, as with a date, is unlikely to match.
+const RANDOM_CHARACTERS: usize = 20;
+
 const OWNER_ONLY: u32 = 0o700;
 
 /// A temporary directory that only its owner can read.
@@ -49,7 +52,7 @@ impl ScratchDir {
         remove_abandoned(parent, &prefix);
 
         let mut builder = tempfile::Builder::new();
-        builder.prefix(&prefix);
+        builder.prefix(&prefix).rand_bytes(RANDOM_CHARACTERS);
         builder.permissions(Permissions::from_mode(OWNER_ONLY));
         let dir = builder.tempdir_in(parent)?;
         allow_owner(dir.path())?;
@@ -88,9 +91,9 @@ fn allow_owner(dir: &Path) -> io::Result<()> {
 pub(super) fn is_unused_scratch_dir(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let rest = name.strip_prefix(SCRATCH_DIR_PREFIX).unwrap_or_default();
-    let is_generated = rest
-        .split_once('-')
-        .is_some_and(|(boot, _)| boot.len() == 8 && u32::from_str_radix(boot, 16).is_ok());
+    let is_generated = rest.split_once('-').is_some_and(|(boot, random)| {
+        u32::from_str_radix(boot, 16).is_ok() && random.len() == RANDOM_CHARACTERS
+    });
     let is_locked = |dir: File| matches!(dir.try_lock(), Err(TryLockError::WouldBlock));
     is_generated && !File::open(path).is_ok_and(is_locked)
 }

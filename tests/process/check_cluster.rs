@@ -247,6 +247,24 @@ async fn calls_find_a_difference_that_only_the_history_has() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_name_a_key_although_the_compacted_revisions_differ() {
+    let dir = tempfile::tempdir().unwrap();
+    for (colour, compacted) in [("red", 2), ("blue", 3)] {
+        let fill = async |client: &Client| {
+            client.put("first", "same").await;
+            client.put("second", "same").await;
+            client.put("colour", colour).await;
+            client.compact(compacted).await;
+        };
+        save(&dir, colour, fill).await;
+    }
+    let cluster = restored_cluster(&dir, &["red", "blue"]).await;
+
+    let (code, text) = check_through_calls(&cluster, "").await;
+    assert!(code == 1 && text.contains("\nkey colour\n"), "{text}");
+}
+
 /// This is when the runbook calls for the check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_find_a_difference_during_the_alarm_corrupt() {

@@ -203,12 +203,16 @@ async fn the_next_command_removes_an_abandoned_directory_but_none_in_use() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_restore_keeps_a_folder_with_a_similar_name() {
     let scene = Scene::new().await;
-    fs::create_dir(scene.path("out/stele-tmp-backups")).unwrap();
-    scene.run("snapshot save out/stele-tmp-backups/saved.db");
+    fs::create_dir(scene.path("out/stele-tmp-20270104-backup")).unwrap();
+    scene.run("snapshot save out/stele-tmp-20270104-backup/saved.db");
 
-    let line = "snapshot restore out/stele-tmp-backups/saved.db --data-dir=out";
+    let line = "snapshot restore out/stele-tmp-20270104-backup/saved.db --data-dir=out";
     assert!(!scene.command(line).status().unwrap().success());
-    assert!(scene.path("out/stele-tmp-backups/saved.db").exists());
+    assert!(
+        scene
+            .path("out/stele-tmp-20270104-backup/saved.db")
+            .exists()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

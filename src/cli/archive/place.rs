@@ -83,7 +83,8 @@ pub(super) fn scratch_in(dir: &Path) -> Result<ScratchDir, Failure> {
         let path = scratch.path().to_owned();
         tasks::spawn(async move {
             if signals.recv().await.is_some() {
-                if let Err(error) = remove_dir(&path) {
+                // The replay still runs, and may create a file during the first attempt.
+                if let Err(error) = remove_dir(&path).or_else(|_| remove_dir(&path)) {
                     eprintln!("cannot remove {path:?}: {error}");
                 }
                 exit_at_once(128 + kind.as_raw_value());

@@ -152,6 +152,7 @@ impl CallComparison<'_, '_> {
                 Err(error) if error.kind == CallErrorKind::Lagging => continue,
                 Err(error) => return Err(error),
             };
+            self.is_hashed = answers.iter().map(Option::is_some).collect();
 
             // Only hashes of the same two revisions are comparable (MNT-22).
             let compacted = differing(&answers, "compacted revision", |hash| hash.compact_revision);
@@ -160,7 +161,6 @@ impl CallComparison<'_, '_> {
                 return Ok(compacted);
             }
             if compacted.is_none() && hashed.is_none() {
-                self.is_hashed = answers.iter().map(Option::is_some).collect();
                 let mut hashed = answers.iter().flatten().map(|hash| hash.hash_revision);
                 self.verdict.revision = hashed.next().unwrap_or(revision);
                 let item = format!("keys up to revision {}", self.verdict.revision);
