@@ -134,3 +134,11 @@ impl Drop for Azurite {
         self.child.wait().unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Azurite; `make archive` runs it"]
+async fn a_founder_starts_beside_an_empty_container() {
+    let (_azurite, place) = Azurite::start().await;
+    let server = Server::start(place.settings().argument("--stele-archive-restore")).await;
+    place.wait_for(server.client().put("key", "").await).await;
+}

@@ -164,3 +164,11 @@ async fn a_restore_outlasts_an_outage_of_the_server() {
         1
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an S3 server; `make archive` runs it"]
+async fn a_founder_starts_beside_an_empty_bucket() {
+    let (_s3, place) = S3::start().await;
+    let server = Server::start(place.settings().argument("--stele-archive-restore")).await;
+    place.wait_for(server.client().put("key", "").await).await;
+}
