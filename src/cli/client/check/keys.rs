@@ -19,6 +19,7 @@ use crate::formats::snapshot::{DifferingItem, NOT_COMPARED, difference};
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::proto::client::mvccpb::KeyValue;
+use crate::state::storage::keys::successor;
 
 /// The size that a page aims at. A request can limit only the number of keys, so that number follows
 /// the size of the last page.
@@ -83,7 +84,7 @@ impl KeyPages {
         if first_page.more
             && let Some(last) = first_page.kvs.last()
         {
-            request.range_end = successor(&last.key);
+            request.range_end = successor(&last.key).into();
         }
 
         let reading = members.iter().enumerate().map(async |(position, member)| {
@@ -119,7 +120,7 @@ impl KeyPages {
         let left_keys = read().map(|page| page.count.unsigned_abs()).max();
         self.total_keys = self.done_keys + left_keys.unwrap_or_default();
         self.done_keys += by_key.len() as u64;
-        self.start = last_key.map(|key| successor(key));
+        self.start = last_key.map(|key| successor(key).into());
 
         let page_bytes = read().map(RangeResponse::encoded_len).max();
         let fitting_keys = self.page_keys * PAGE_BYTES / page_bytes.unwrap_or_default().max(1);
@@ -130,10 +131,6 @@ impl KeyPages {
             .filter_map(|(key, values)| difference(&format!("key {}", printable(key)), values))
             .collect()
     }
-}
-
-fn successor(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
 }
 
 async fn read_page(
