@@ -4,7 +4,7 @@
 #
 #   tests/clients/run.sh go|go35|streams|python|targets|etcd3gw|patroni|browser|rust|java|
 #                        javascript|protoloader|examples|coredns|etcdctl|grpcurl|tours|pages|
-#                        generated|cluster|status|alerts|explore|erlang
+#                        generated|cluster|status|alerts|explore|erlang|containers
 #   tests/clients/run.sh console|console-scale
 #   tests/clients/run.sh secure-go|secure-python|secure-java|secure-etcdctl|secure-etcd3gw|
 #                        secure-patroni|secure-browser
@@ -161,7 +161,7 @@ run_client() {
             --manifest-path "$here/rust/Cargo.toml"
         ;;
     generated) "$here/generated/main.sh" && "$here/generated/buf.sh" ;;
-    etcdctl | grpcurl | tours | pages | cluster | status | alerts | erlang)
+    etcdctl | grpcurl | tours | pages | cluster | status | alerts | erlang | containers)
         "$here/$client/main.sh"
         ;;
     *)
