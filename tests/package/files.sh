@@ -96,6 +96,8 @@ make -s -C "$repository" install server="$scratch/bin/stele" DESTDIR="$scratch/a
 equals "installed programs" stele "$(ls "$scratch/a b/opt/s/bin")"
 [[ -x "$scratch/a b/opt/s/lib/stele/bin/etcd" ]]
 grep -qx ExecStart=/opt/s/bin/stele "$scratch/a b/opt/s/lib/systemd/system/stele.service"
+# Otherwise systemd gives up on a member that cannot start for a while, as on a full disk.
+grep -qx StartLimitIntervalSec=0 "$scratch/a b/opt/s/lib/systemd/system/stele.service"
 pass "make install"
 
 cd "$repository"
