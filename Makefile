@@ -42,14 +42,18 @@ cargo_test = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCES
 keep_going := $(if $(findstring --no-fail-fast,$(OPTIONS)),,--no-fail-fast)
 # PROGRAM_MINUTES stops a test program that hangs. It has no default, because long runs use `make test` too.
 program_limit := $(if $(PROGRAM_MINUTES),--config 'target."cfg(unix)".runner="timeout --foreground --kill-after=30 $(PROGRAM_MINUTES)m"')
-# For `stele --version`.
-git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/null)}
+# For `stele --version`: the last commit of the product. With HEAD, each change of a page or a test would cause a new build.
+product_paths := Cargo.toml Cargo.lock build.rs proto src ':(exclude,glob)src/**/tests.rs' ':(exclude,glob)src/**/tests/**'
+git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git log -1 --format=%h -- $(product_paths) 2>/dev/null)}
 server := $(target)/release/stele
 ARCHITECTURES ?= amd64 arm64
 portable := $(target)/portable
 # The server of `make run`. It is a copy, because each build of a test replaces quick/stele with an
 # unoptimised one.
 quick_server := $(target)/bin/stele
+# With TEST_BUILD=1, `make run` and `make diff` use that unoptimised one, which is ready soon after an edit.
+tried_build := $(if $(filter 1,$(TEST_BUILD)),test-server,quick-server)
+tried_server := $(if $(filter 1,$(TEST_BUILD)),$(target)/quick/stele,$(quick_server))
 # These variables point a test to the release build of stele and to real etcd.
 real_servers := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd
 # Like the second of them, but the caller may choose another release.
@@ -83,13 +87,17 @@ help: ## list the targets
 	list '[a-z0-9-]*' | grep -vE $(patsubst %,-e '^  % ',$(everyday) help)
 
 .PHONY: run
-run: quick-server ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd; OPTIONS for flags
-	'$(quick_server)' $(OPTIONS)
+run: $(tried_build) ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd; OPTIONS for flags; TEST_BUILD=1 after an edit
+	'$(tried_server)' $(OPTIONS)
 
 .PHONY: quick-server
 quick-server: prerequisites
 	$(git_sha) $(cargo) build $(cargo_flags) --bin stele
 	install -D --compare '$(target)/quick/stele' '$(quick_server)'
+
+.PHONY: test-server
+test-server: prerequisites
+	$(cargo) build $(cargo_flags) $(test_features) $(test_profile) $(incremental) --bin stele
 
 .PHONY: server
 server: checked_profile := release
@@ -314,8 +322,8 @@ reference-pages: prerequisites ## write the references of options, commands and 
 	STELE_WRITE_PAGES=1 $(cargo_test) --lib the_reference_pages
 
 .PHONY: diff
-diff: $(if $(STELE_SERVER),,quick-server) etcd ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side
-	@STELE_REFERENCE=$(reference) CARGO_TARGET_DIR=$(target) scripts/diff.sh '$(REQ)'
+diff: $(if $(STELE_SERVER),,$(tried_build)) etcd ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side; TEST_BUILD=1 after an edit
+	@STELE_REFERENCE=$(reference) STELE_SERVER=$${STELE_SERVER:-'$(tried_server)'} scripts/diff.sh '$(REQ)'
 
 .PHONY: etcd-tests
 etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, in 40 minutes; STELE_ETCD_TESTS='TestKV' for some

@@ -31,11 +31,6 @@ if [[ " $* " != *' --status '* ]]; then
     source .ci/environment
 fi
 
-# The binary contains this commit. With HEAD, each change of a page or a test would cause a new build.
-STELE_GIT_SHA=$(git log -1 --format=%h -- Cargo.toml Cargo.lock build.rs proto src \
-    ':(exclude,glob)src/**/tests'{.rs,'/**'})
-export STELE_GIT_SHA
-
 results=$target/release-check
 server=(--server-step portable --binary "$results/stele")
 if [[ -n $trial_binary ]]; then

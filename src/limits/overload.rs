@@ -149,7 +149,11 @@ mod tests {
 
     #[test]
     fn the_manual_explains_each_reason() {
-        let page = include_str!("../../docs/operate/troubleshooting.md");
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/docs/operate/troubleshooting.md"
+        );
+        let page = std::fs::read_to_string(path).unwrap();
         for overload in Overload::ALL {
             let (reason, ..) = overload.describe();
             assert!(page.contains(&format!("\n| `{reason}` |")), "{reason}");

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 
@@ -14,7 +15,9 @@ use crate::support::process::{Membership, Program, Server, Settings};
 use crate::support::requests::get_request;
 use crate::support::wait::Wait;
 
-const PAGE: &str = include_str!("../../docs/reference/log.md");
+const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/log.md");
+
+static PAGE: LazyLock<String> = LazyLock::new(|| std::fs::read_to_string(PAGE_PATH).unwrap());
 
 const READY: &str = "ready to serve client requests";
 const STATUS: &str = "grpc service status changed";

@@ -4,8 +4,11 @@
 //! form counts as a citation.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
-const TEXT: &str = include_str!("../../docs/reference/behaviour.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/behaviour.md");
+
+static TEXT: LazyLock<String> = LazyLock::new(|| std::fs::read_to_string(PAGE).unwrap());
 
 /// The IDs of all statements.
 ///

@@ -6,7 +6,7 @@ use crate::node::opening::decision::{
     ClusterState, Decision, DiskState, Evidence, FaultKind, PassFinding, decide,
 };
 
-const PAGE: &str = include_str!("../../../../docs/reference/repair.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/repair.md");
 
 const DISKS: [(&str, DiskState); 7] = [
     ("sound", DiskState::Sound),
@@ -46,7 +46,8 @@ const DECISIONS: [(&str, Decision); 7] = [
 
 #[test]
 fn the_manual_has_every_decision() {
-    let lines = PAGE
+    let page = std::fs::read_to_string(PAGE).unwrap();
+    let lines = page
         .lines()
         .skip_while(|line| !line.starts_with("| the directory |"));
     let lines = lines.skip(2).take_while(|line| line.starts_with('|'));
