@@ -17,6 +17,8 @@ COVERED_BY_ALL = (
     "Cargo.lock",
     "build.rs",
     "proto",
+    "src",
+    "tests/support",
     "scripts/build-portable.sh",
     "scripts/build-rocksdb.sh",
     "scripts/cargo.sh",
@@ -74,8 +76,8 @@ def parse_row(row: str) -> Step:
     require_among(name, server, ("", "yes"))
 
     command = command.strip("`")
-    if not command or not covers:
-        raise SystemExit(f"{TABLE}: the step {name} needs a command and the paths that it covers")
+    if not command:
+        raise SystemExit(f"{TABLE}: the step {name} needs a command")
     if not re.fullmatch(r"\d+(\.\d+)?", minutes) or float(minutes) == 0:
         raise SystemExit(f"{TABLE}: the step {name} has {minutes!r} minutes, but needs a number above 0")
 

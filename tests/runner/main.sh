@@ -10,7 +10,7 @@ unset STELE_BINARY STELE_SEED STELE_TARGET MAKEFLAGS
 export CARGO_TARGET_DIR=$scratch/target
 
 commit() {
-    git add .ci docker scripts src Cargo.* Makefile
+    git add .ci docker scripts src tests Cargo.* Makefile
     git -c user.name=test -c user.email=test@localhost commit --quiet --no-gpg-sign --message test
 }
 
@@ -50,12 +50,12 @@ real_table() {
 }
 
 create_repository() {
-    mkdir -p "$scratch/repository"/{.ci,scripts,src/store,docker}
+    mkdir -p "$scratch/repository"/{.ci,scripts,src/store,tests/space,docker}
     cd "$scratch/repository"
     cp -r "$repository"/.ci/{run,runner} .ci
     cp "$repository"/scripts/{release-check.sh,with-totals.sh,test-summary.awk} scripts
     cp "$repository/Makefile" .
-    touch .ci/environment docker/entry src/store/mod.rs
+    touch .ci/environment docker/entry src/store/mod.rs tests/space/main.sh
     printf '[package]\nname = "stele"\nedition = "2024"\n[profile.quick]\ninherits = "dev"\n' >Cargo.toml
     echo '#[test] fn passes() {}' >src/lib.rs
     cargo generate-lockfile --offline --quiet
@@ -79,10 +79,10 @@ END
 | step | tier | minutes | runs | server | command | covers |
 |---|---|---|---|---|---|---|
 | lint | change | 1 | | | `scripts/step lint` | . |
-| quick-server | change | 1 | | | `scripts/step quick-server` | src |
-| portable | release | 1 | | | `scripts/step portable` | src |
+| quick-server | change | 1 | | | `scripts/step quick-server` | |
+| portable | release | 1 | | | `scripts/step portable` | |
 | crash | change | 1 | | yes | `scripts/step crash` | . |
-| space | night | 1 | | yes | `scripts/step space` | src/store |
+| space | night | 1 | | yes | `scripts/step space` | tests/space |
 | chart | night | 1 | | yes | `scripts/step chart` | docker |
 END
     git init --quiet
@@ -149,17 +149,21 @@ repairs() {
         release >/dev/null
         equals "the steps after a change of $file" "lint portable crash" "$(steps_run)"
     done
-    change src/other.rs
-    release >/dev/null
-    equals "the steps after a change of other code" "lint quick-server portable crash" "$(steps_run)"
     pass "a change that no long step covers repeats only the tier change"
 
-    change src/store/testing.rs
+    change tests/space/main.sh
     report=$(release)
-    equals "the steps after a repair" "lint quick-server portable crash space" "$(steps_run)"
+    equals "the steps after a change of one suite" "lint portable crash space" "$(steps_run)"
     equals "the repeated step" "passed $(git rev-parse --short HEAD)" "$(result space "$report")"
     equals "the other step" "passed $before" "$(result chart "$report")"
-    pass "a repair repeats the steps that cover it, and the report has each step's commit"
+    pass "a change of a suite repeats its step, and the report has each step's commit"
+
+    for file in src/store/testing.rs tests/support/server.rs; do
+        change $file
+        release >/dev/null
+        equals "the steps after a change of $file" "lint quick-server portable crash space chart" "$(steps_run)"
+    done
+    pass "a change of the product or of the tests' support repeats all steps"
 
     echo '# changed' >>Cargo.toml
     fails_with "an uncommitted change" "Commit them" release
@@ -293,7 +297,7 @@ interruptions() {
 planted_faults() {
     local report
     echo '#[test] fn hangs() { loop { std::thread::park(); } }' >src/lib.rs
-    mkdir tests
+    mkdir -p tests
     echo '#[test] fn fails() { panic!(); } #[test] fn passes() {} #[test] #[ignore] fn waits() {}' >tests/later.rs
     cat >>.ci/steps.md <<'END'
 | hang | change | 0.05 | beside | | `scripts/step hang` | . |
