@@ -308,6 +308,14 @@ sim: prerequisites ## both simulations; STELE_SIM_SEEDS=10000 for more, and CONS
 fuzz: prerequisites ## coverage-guided fuzzing of four parsers, for STELE_FUZZ_SECONDS (1800) each; OPTIONS='h2 json' for some
 	CARGO_TARGET_DIR=$(target) scripts/fuzz.sh $(OPTIONS)
 
+.PHONY: mutants
+mutants: prerequisites ## plant small faults, and list those that no test finds; OPTIONS=src/state/lease/table.rs, or '--diff HEAD~1'
+	python3 -B tests/mutants/main.py --target '$(target)' $(OPTIONS)
+
+.PHONY: coverage
+coverage: prerequisites ## list the lines that `make test` never runs; OPTIONS='--lib mvcc' for some tests
+	tests/coverage/run.sh '$(target)' $(OPTIONS)
+
 .PHONY: h2spec
 h2spec: prerequisites ## the HTTP/2 server under the conformance suite h2spec
 	@scripts/build-reference.sh $(reference) h2spec

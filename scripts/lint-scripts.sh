@@ -24,8 +24,9 @@ git ls-files -z '*.py' | xargs -0 "$tools/python/bin/ruff" check --no-cache
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" scripts/*.py tests/clients/kubernetes/*.py \
     tests/clients/kubernetes/control_plane/*.py benches/kubernetes/samples/*.py
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/promise/*.py tests/clients/alerts/*.py
-"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/hosts/*.py
-"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" .ci/runner/*.py
+for folder in tests/{hosts,coverage,mutants} .ci/runner; do
+    "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" "$folder"/*.py
+done
 MYPYPATH=tests/clients/kubernetes:tests/hosts "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/age/*.py
 for folder in tests/clients/{kubeadm,chart}; do
     MYPYPATH=tests/clients/kubernetes:tests/clients/kubeadm \
