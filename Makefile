@@ -304,6 +304,11 @@ sim: prerequisites ## both simulations; STELE_SIM_SEEDS=10000 for more, and CONS
 	$(cargo_test) --lib simulation::
 	$(CONSENSUS_SEEDS:%=STELE_SIM_SEEDS=%) $(cargo_test) --test sim
 
+.PHONY: sim-faults
+sim-faults: prerequisites ## how many seeds both simulations need to find each planted fault
+	$(cargo_test) --lib simulation::faults:: -- --nocapture
+	$(cargo_test) --test sim -- --ignored --nocapture
+
 .PHONY: fuzz
 fuzz: prerequisites ## coverage-guided fuzzing of four parsers, for STELE_FUZZ_SECONDS (1800) each; OPTIONS='h2 json' for some
 	CARGO_TARGET_DIR=$(target) scripts/fuzz.sh $(OPTIONS)

@@ -147,6 +147,10 @@ impl Client {
         self.session.login(format!("{}x{}", self.id, self.count))
     }
 
+    pub fn first_lease(&self) -> Option<i64> {
+        self.leases.first().map(|(id, _)| *id)
+    }
+
     pub fn next_op(&mut self, rng: &mut StdRng, oracle: &Oracle, traffic: Traffic) -> Op {
         self.count += 1;
         let value = |part: u32| Bytes::from(format!("{}-{}-{part}", self.id, self.count));

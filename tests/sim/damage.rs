@@ -54,6 +54,12 @@ impl World {
             true => self.wipe(at),
             false => self.hosts[at].disk.truncate_log(&mut self.rng),
         }
+        self.record_loss(at, is_wiped);
+        self.replace_lost_member();
+    }
+
+    /// Tells the checks that a member has lost its directory, or the end of its log.
+    pub fn record_loss(&mut self, at: usize, is_wiped: bool) {
         let loss = Loss {
             host: at,
             is_wiped,
@@ -61,7 +67,6 @@ impl World {
         };
         self.note(|| format!("member {} suffers {loss:?}", at + 1));
         self.troubles.loss = Some(loss);
-        self.replace_lost_member();
     }
 
     /// Empties the directory of a stopped member, which keeps its options.

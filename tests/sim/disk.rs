@@ -66,6 +66,11 @@ impl Disk {
         self.0.lock().complete();
     }
 
+    /// Makes sure that the next crash loses all pending operations.
+    pub fn lose_pending(&self) {
+        self.0.lock().pending.clear();
+    }
+
     /// Kills the process, and in two of three cases cuts the power. Returns how many
     /// operations never reached the disk.
     pub fn crash(&self, rng: &mut StdRng) -> usize {

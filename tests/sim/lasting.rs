@@ -6,7 +6,8 @@
 //! within [`LIMIT`]. Only then is everything repaired.
 //!
 //! In half of the runs, the clients fall silent when the faults begin. In a third, a sound member
-//! is down until the last fault, so that it may need a snapshot.
+//! is down until the last fault, so that it may need a snapshot. In another third, the other members
+//! keep a bare majority with one sound member, and one of their disks hangs.
 
 use bytes::Bytes;
 use rand::Rng as _;
@@ -94,6 +95,13 @@ impl World {
         }
     }
 
+    /// Starts the probes of a fixed case, which has caused the faults itself.
+    pub fn probe_through(&mut self, sound: Vec<usize>) {
+        self.await_repair();
+        self.lasting.sound = sound;
+        self.probe();
+    }
+
     pub fn probe_op(&self, client: usize) -> Op {
         Op::Put {
             key: Bytes::from_static(KEYS[0].as_bytes()),
@@ -121,7 +129,10 @@ impl World {
         self.lasting.is_frozen = true;
         self.end_passing_faults();
         let unsound = self.choose_sound_majority();
-        let onsets: Vec<u64> = unsound.iter().map(|at| self.plan_faults_of(*at)).collect();
+        let onsets: Vec<u64> = match self.rng.random_ratio(1, 3) {
+            true => vec![self.plan_bare_majority(&unsound)],
+            false => unsound.iter().map(|at| self.plan_faults_of(*at)).collect(),
+        };
         if self.rng.random() {
             let after = onsets[0] + self.rng.random_range(0..100 * MILLISECOND);
             self.plan_step(after, Step::SilenceClients);
@@ -141,6 +152,22 @@ impl World {
         members.sort_by_key(|at| (Some(*at) != leader, Some(*at) == self.lasting.lagging));
         self.lasting.sound = members.split_off(members.len() / 2);
         members
+    }
+
+    /// Leaves the first unsound member with a bare majority, in which one disk hangs. If it leads,
+    /// its heartbeats are answered, and nothing commits. Returns the time until the disk hangs.
+    fn plan_bare_majority(&mut self, unsound: &[usize]) -> u64 {
+        let first = unsound[0];
+        let after = self.rng.random_range(0..ONSET);
+        for other in self.lasting.sound.clone().into_iter().skip(1) {
+            self.plan_step(after, Step::Cut(first, other));
+            self.plan_step(after, Step::Cut(other, first));
+        }
+
+        let hung = unsound[self.rng.random_range(0..unsound.len())];
+        let onset = self.rng.random_range(0..ONSET);
+        self.plan_step(onset, Step::HangDisk(hung));
+        onset
     }
 
     /// Returns the time until the member's own fault, if any, begins.

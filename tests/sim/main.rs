@@ -9,12 +9,14 @@
 //! fault, and a client with many leases must get each renewal answered in time ([`holder`]).
 //! In half of the other runs, members also lose their store, their log's end or both ([`damage`]).
 //! In every fourth run, faults last until a sound majority has taken a write ([`lasting`]).
+//! One client waits for a deposed leader, and asks it about newer changes ([`follow_up`]).
 //!
-//! [`oracle`] checks each response against the order of revisions. Planted faults
-//! ([`Fault`]) test the checks. [`cases`] plays fixed sequences of events, and [`log`] tests the
-//! raft log alone.
+//! [`oracle`] checks each response against the order of revisions. [`cases`] plays fixed sequences
+//! of events, and [`log`] tests the raft log alone.
 //!
-//! When you add a check, also add a [`Fault`] that it must detect. The invariants are:
+//! When you add a check, also add a [`Fault`] that it must detect. A fixed case in
+//! `tests/sim/cases/planted.rs` shows that the check can fail, and [`search`] shows that random runs
+//! find the fault. The invariants are:
 //!
 //! | invariant | checked in | from |
 //! |---|---|---|
@@ -55,6 +57,7 @@ mod damage;
 mod disk;
 mod edge;
 mod ending;
+mod follow_up;
 #[path = "../../src/state/auth/go_sort.rs"]
 mod go_sort;
 mod holder;
@@ -64,6 +67,7 @@ mod log;
 mod mixed;
 mod network;
 mod oracle;
+mod search;
 mod sessions;
 mod steps;
 #[path = "../support/mod.rs"]
@@ -118,8 +122,32 @@ pub enum Fault {
     FlushBeforeLog,
 }
 
+impl Fault {
+    const ALL: [Fault; 15] = [
+        Fault::AcknowledgeBeforeSync,
+        Fault::ReadWithoutIndex,
+        Fault::LeaseReads,
+        Fault::ExpireInAnyTerm,
+        Fault::RenewUnconfirmed,
+        Fault::RenewAfterApply,
+        Fault::RenewOneByOne,
+        Fault::ProgressAhead,
+        Fault::HeaderAhead,
+        Fault::SkipPermission,
+        Fault::ForwardInAnyTerm,
+        Fault::NoReminder,
+        Fault::WithdrawAtDeadline,
+        Fault::HideLateDisk,
+        Fault::FlushBeforeLog,
+    ];
+}
+
+fn first_seed() -> u64 {
+    seed_or("STELE_SIM_FIRST_SEED", 0)
+}
+
 fn seeds() -> Range<u64> {
-    let first = seed_or("STELE_SIM_FIRST_SEED", 0);
+    let first = first_seed();
     first..first + u64::from(setting("STELE_SIM_SEEDS", share_of(200)))
 }
 
@@ -137,8 +165,12 @@ fn run_seed(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
     run(seed, fault, is_traced)
 }
 
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
 fn run_on_all_cores(seeds: Range<u64>) -> BTreeMap<u64, Outcome> {
-    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let cores = cores();
     let run_share = |core| {
         let share = seeds.clone().skip(core).step_by(cores);
         share
@@ -217,115 +249,4 @@ fn a_seed_repeats_exactly() {
         assert!(is_reached(counts), "replace seed {seed}: {counts:?}");
         assert_eq!(run_seed(seed, None, false).digest, digest, "seed {seed}");
     }
-}
-
-/// Two of five candidates had the same retry delay, and split the vote again and again.
-#[test]
-fn candidates_do_not_keep_splitting_the_vote() {
-    assert_eq!(run_seed(825, None, false).violation, None);
-}
-
-/// The leader's majority needed a snapshot from its hung disk, and the stuck leader wrote nothing.
-#[test]
-fn a_stuck_leader_with_a_hung_disk_is_replaced() {
-    assert_eq!(run_seed(2683, None, false).violation, None);
-}
-
-/// How many seeds `find` tries: enough to find even the rarest fault several times.
-const FAULTY_SEEDS: u64 = 1000;
-
-/// Runs seeds until one of them detects the planted fault. The search starts at `first_seed`, which
-/// is chosen just to keep the search short.
-fn find(fault: Fault, expected: &str, first_seed: u64) {
-    for seed in first_seed..first_seed + FAULTY_SEEDS {
-        let outcome = run_seed(seed, Some(fault), false);
-        if let Some(violation) = outcome.violation
-            && violation.contains(expected)
-        {
-            println!("{fault:?} is found by seed {seed}: {violation}");
-            return;
-        }
-    }
-    panic!("{fault:?} is not found by {FAULTY_SEEDS} seeds from {first_seed} on");
-}
-
-#[test]
-fn acknowledging_before_the_sync_is_found() {
-    // This fault also makes raft panic when a follower loses acknowledged entries. Skip those runs,
-    // and look for a loss that clients can see.
-    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 227);
-}
-
-#[test]
-fn a_read_without_read_index_is_found() {
-    find(Fault::ReadWithoutIndex, "had been shown", 38);
-}
-
-#[test]
-fn a_read_by_the_clock_is_found() {
-    find(Fault::LeaseReads, "had been shown", 383);
-}
-
-#[test]
-fn a_deposed_leaders_revocation_is_found() {
-    find(Fault::ExpireInAnyTerm, "lease", 92);
-}
-
-#[test]
-fn an_unconfirmed_renewal_is_found() {
-    find(Fault::RenewUnconfirmed, "lease", 1070);
-}
-
-#[test]
-fn a_renewal_that_waits_for_the_apply_thread_is_found() {
-    find(Fault::RenewAfterApply, "is unanswered", 0);
-}
-
-#[test]
-fn renewals_that_wait_for_each_other_are_found() {
-    find(Fault::RenewOneByOne, "is unanswered", 0);
-}
-
-#[test]
-fn a_command_that_commits_twice_is_found() {
-    find(Fault::ForwardInAnyTerm, "is committed twice", 0);
-}
-
-#[test]
-fn the_vote_of_a_wiped_member_is_found() {
-    find(Fault::NoReminder, "sends MsgRequestVoteResponse", 0);
-}
-
-#[test]
-fn a_withdrawn_write_that_is_applied_is_found() {
-    find(Fault::WithdrawAtDeadline, "refused", 10);
-}
-
-#[test]
-fn a_leader_that_cannot_commit_is_found() {
-    find(Fault::HideLateDisk, "takes no write", 349);
-}
-
-#[test]
-fn a_flush_before_the_log_is_found() {
-    find(
-        Fault::FlushBeforeLog,
-        "lacks entries that the store has applied",
-        171,
-    );
-}
-
-#[test]
-fn a_skipped_permission_is_found() {
-    find(Fault::SkipPermission, "auth as", 0);
-}
-
-#[test]
-fn a_header_ahead_of_events_is_found() {
-    find(Fault::HeaderAhead, "gets the header", 0);
-}
-
-#[test]
-fn progress_ahead_of_events_is_found() {
-    find(Fault::ProgressAhead, "told of progress", 0);
 }

@@ -128,6 +128,9 @@ impl World {
         if self.lasting.are_clients_silent {
             return;
         }
+        if self.follow_up.client == Some(number) {
+            return self.follow_up(number);
+        }
         if self.hosts[at].life.is_none() || self.rng.random_ratio(1, 20) {
             at = self.rng.random_range(0..self.hosts.len());
             self.clients[number].host = at;

@@ -41,7 +41,7 @@ pub struct Troubles {
     pub loss: Option<Loss>,
     mean_gap: u64,
     /// Leaders are sometimes paused for longer than a lease's TTL.
-    pub has_pauses: bool,
+    has_pauses: bool,
     /// Slow applies of a follower, or of all members, are the only fault. They must cause no election
     /// and delay no renewal.
     pub is_steady: bool,

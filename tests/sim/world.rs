@@ -21,6 +21,7 @@ use super::accounts::USERS;
 use super::clients::{Answer, Client, Traffic};
 use super::clock::{Clock, MILLISECOND, SECOND};
 use super::ending::Ending;
+use super::follow_up::FollowUp;
 use super::holder::Holder;
 use super::host::{Host, Life, Surroundings};
 use super::lasting::{Lasting, Step};
@@ -83,6 +84,7 @@ pub struct World {
     pub clients: Vec<Client>,
     pub watches: Vec<Watch>,
     pub holder: Holder,
+    pub follow_up: FollowUp,
     pub troubles: Troubles,
     pub lasting: Lasting,
     pub root: PathBuf,
@@ -110,16 +112,13 @@ pub struct Outcome {
 }
 
 /// Every fourth run has [lasting](super::lasting) faults. A seed's low bits decide other things.
-fn has_lasting_faults(seed: u64, fault: Option<Fault>) -> bool {
-    match fault {
-        None => seed / 16 % 4 == 3,
-        Some(fault) => fault == Fault::HideLateDisk,
-    }
+fn has_lasting_faults(seed: u64) -> bool {
+    seed / 16 % 4 == 3
 }
 
-/// Runs a seed to its end.
+/// Runs a seed to its end. A planted fault changes none of the run's conditions.
 pub fn run(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
-    let mut world = match has_lasting_faults(seed, fault) {
+    let mut world = match has_lasting_faults(seed) {
         true => World::with_lasting_faults(seed, fault, is_traced),
         false => World::with_passing_faults(seed, fault, is_traced),
     };
@@ -139,10 +138,18 @@ pub fn run(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
 
 impl World {
     /// Creates a cluster without clients or faults, for a test that controls the members itself.
-    pub fn calm(seed: u64, members: u64) -> World {
-        let mut world = World::new(seed, Some(members), None, false);
+    pub fn calm(seed: u64, members: u64, fault: Option<Fault>) -> World {
+        let mut world = World::new(seed, Some(members), fault, false);
         world.healed_at = Some(0);
+        // No client sends a last write.
+        world.ending.first_client = usize::MAX;
         world
+    }
+
+    /// Lets the holder and the probes run in a calm cluster. No random fault begins.
+    pub fn await_repair(&mut self) {
+        self.healed_at = None;
+        self.lasting.is_frozen = true;
     }
 
     fn with_passing_faults(seed: u64, fault: Option<Fault>, is_traced: bool) -> World {
@@ -205,29 +212,13 @@ impl World {
             fault,
         };
         let count = count.unwrap_or_else(|| [1, 3, 3, 3, 3, 3, 5, 5][rng.random_range(0..8)]);
-        let mut traffic = Traffic {
+        let traffic = Traffic {
             has_compactions: rng.random(),
             has_many_leases: rng.random(),
-            has_shared_leases: rng.random() || fault == Some(Fault::RenewUnconfirmed),
-            has_accounts: match fault {
-                None => seed % 2 == 1,
-                Some(fault) => fault == Fault::SkipPermission,
-            },
+            has_shared_leases: rng.random(),
+            has_accounts: seed % 2 == 1,
         };
-        let mut troubles = Troubles::new(count, &mut rng);
-        if matches!(
-            fault,
-            Some(Fault::ExpireInAnyTerm | Fault::RenewUnconfirmed)
-        ) {
-            // These bugs appear when a paused leader resumes after the new leader has renewed a
-            // lease.
-            traffic.has_many_leases = true;
-            troubles.has_pauses = true;
-        }
-        if let Some(fault) = fault {
-            troubles.is_steady = matches!(fault, Fault::RenewAfterApply | Fault::RenewOneByOne);
-            troubles.has_damage = fault == Fault::NoReminder;
-        }
+        let troubles = Troubles::new(count, &mut rng);
         around.oracle.lock().members = MemberList::of_founders(count);
         let mut world = World {
             seed,
@@ -237,6 +228,7 @@ impl World {
             clients: Vec::new(),
             watches: Vec::new(),
             holder: Holder::default(),
+            follow_up: FollowUp::default(),
             troubles,
             lasting: Lasting::default(),
             root,
@@ -273,6 +265,7 @@ impl World {
             self.administrator = Some(number);
             self.plan(SECOND, Event::Client(number));
         }
+        self.plan_follow_ups();
         for watch in 0..2 {
             let host = self.rng.random_range(0..host_count);
             self.watches.push(Watch::new(host, watch == 0));

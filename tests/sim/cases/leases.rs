@@ -8,7 +8,7 @@ use stele::api::rpc::renew_as_leader;
 use stele::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use stele::state::machine::command::{LeaseCheckpoint, LeaseCheckpoints, Request};
 
-use super::{Call, PATIENCE, SEEDS, led, life};
+use super::{Call, SEEDS, hand_over, idle, led, life};
 use crate::clock::SECOND;
 use crate::idle_runtime;
 use crate::world::World;
@@ -141,10 +141,6 @@ fn on_each_seed(members: u64, case: impl Fn(&mut World, usize)) {
     }
 }
 
-fn idle(world: &mut World, seconds: u64) {
-    world.run_until(seconds * SECOND, |_| false);
-}
-
 /// Runs a command, and lets the other members apply it.
 fn run(world: &mut World, at: usize, request: impl Request + 'static) {
     assert_eq!(Call::propose(world, at, request).wait(world), Some(Ok(())));
@@ -166,13 +162,6 @@ fn checkpoint(world: &mut World, leader: usize, remaining_seconds: i64) {
         sequence: life.lessor.next_sequence(),
     };
     run(world, leader, checkpoints);
-}
-
-fn hand_over(world: &mut World, from: usize, to: usize) {
-    let (consensus, id) = (life(world, from).consensus.clone(), world.hosts[to].id);
-    let transfer = async move { consensus.transfer_leadership(id).await };
-    assert_eq!(Call::begin(world, from, transfer).wait(world), Some(Ok(())));
-    assert!(world.run_until(PATIENCE, |world| world.leader() == Some(to)));
 }
 
 fn exists(world: &mut World, at: usize, id: i64) -> bool {

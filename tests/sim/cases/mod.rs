@@ -3,6 +3,7 @@
 //! The seed still decides which member leads, and how long each message and sync takes.
 
 mod leases;
+mod planted;
 mod shortcuts;
 mod wipes;
 
@@ -17,9 +18,9 @@ use stele::state::machine::command::{AuthChange, MemberChange, MemberChangeKind,
 use super::accounts::USERS;
 use super::clock::{MILLISECOND, SECOND};
 use super::host::Life;
-use super::idle_runtime;
 use super::sessions::{LAST_KEY, last_change};
-use super::world::{World, member};
+use super::world::{Event, World, member};
+use super::{Fault, idle_runtime};
 
 pub const SEEDS: u64 = 4;
 
@@ -179,9 +180,44 @@ fn a_leader_that_alone_applies_nothing_hands_over() {
     assert!(world.run_until(4 * SECOND, has_changed));
 }
 
+/// The leader's only follower needs a snapshot from that disk, so nothing commits. A leader in
+/// that state takes no more entries, and would never sync again.
+#[test]
+fn a_stuck_leader_with_a_hung_disk_is_replaced() {
+    let runtime = idle_runtime();
+    let _entered = runtime.enter();
+    for seed in 0..SEEDS {
+        // With these seeds, no member behaves like etcd.
+        let (mut world, leader) = led(4 * seed, 3);
+        let world = &mut world;
+        let (lagging, cut_off) = ((leader + 1) % 3, (leader + 2) % 3);
+        let lagging_index = life(world, lagging).log.last_index();
+        world.crash_host(lagging);
+        idle(world, 5);
+        while life(world, leader).log.base().0 <= lagging_index {
+            assert_eq!(Call::put(world, leader).wait(world), Some(Ok(())));
+            flush(world, leader);
+        }
+
+        // The disk hangs only after it has synced the last entry.
+        separate(world, leader, cut_off);
+        let _stuck = Call::put(world, leader);
+        world.run_until(20 * MILLISECOND, |_| false);
+        world.hosts[leader].is_disk_hung = true;
+        world.start_host(lagging);
+        idle(world, 5);
+
+        assert_progress(world, vec![lagging, cut_off]);
+    }
+}
+
 /// Starts an idle cluster, and returns it with the index of its leader.
 pub fn led(seed: u64, members: u64) -> (World, usize) {
-    let mut world = World::calm(seed, members);
+    led_with(seed, members, None)
+}
+
+fn led_with(seed: u64, members: u64, fault: Option<Fault>) -> (World, usize) {
+    let mut world = World::calm(seed, members, fault);
     assert!(world.run_until(PATIENCE, |world| world.leader().is_some()));
     world.run_until(SECOND, |_| false);
     // Keep removed members running, so that tests can still send them requests.
@@ -194,6 +230,39 @@ pub fn led(seed: u64, members: u64) -> (World, usize) {
 
 pub fn life(world: &mut World, at: usize) -> &mut Life {
     world.hosts[at].life.as_mut().expect("the member runs")
+}
+
+fn idle(world: &mut World, seconds: u64) {
+    world.run_until(seconds * SECOND, |_| false);
+}
+
+fn hand_over(world: &mut World, from: usize, to: usize) {
+    let (consensus, id) = (life(world, from).consensus.clone(), world.hosts[to].id);
+    let transfer = async move { consensus.transfer_leadership(id).await };
+    assert_eq!(Call::begin(world, from, transfer).wait(world), Some(Ok(())));
+    assert!(world.run_until(PATIENCE, |world| world.leader() == Some(to)));
+}
+
+/// Cuts the link between two members, in both directions.
+fn separate(world: &mut World, one: usize, other: usize) {
+    let (one, other) = (world.hosts[one].id, world.hosts[other].id);
+    world.network.cut(one, other);
+    world.network.cut(other, one);
+}
+
+/// Lets a member flush its store and trim its log, unless the store is ahead of the log.
+fn flush(world: &mut World, at: usize) {
+    let life = life(world, at);
+    let (applied, _) = life.stepped.machine().applied();
+    life.flushing = Some(applied);
+    world.plan(0, Event::Flushed(at, world.hosts[at].lives));
+    world.run_until(SECOND / 10, |_| false);
+}
+
+/// Requires a write through one of these members, within the limit for a sound majority.
+fn assert_progress(world: &mut World, sound: Vec<usize>) {
+    world.probe_through(sound);
+    assert!(world.run_until(2 * PATIENCE, World::is_healed));
 }
 
 pub type Response = Result<(), ProposeError>;

@@ -6,7 +6,7 @@
 //!
 //! The checks are that no member gives up an acknowledged write, that NOSPACE follows the majority's room
 //! within 8 s, that a transient error starts no repair, and that every alarm and mark ends unless the
-//! manual leaves the case to a person. Six planted faults test these checks, three of them in the
+//! manual leaves the case to a person. Six planted `faults` test these checks, three of them in the
 //! server's own rules (`src/node/repair/planted.rs`). CI therefore leaves most slow cases of these rules
 //! to `make space` and `make repair`.
 //!
@@ -19,6 +19,7 @@
 //! Partitions, quotas, leases, `--wal-dir`, the archive and the limit on repairs are not simulated.
 
 mod disk;
+mod faults;
 mod inquiry;
 mod journal;
 mod moving;
@@ -33,14 +34,16 @@ mod world;
 
 use std::collections::BTreeMap;
 
-use crate::node::repair::planted::PlantedFault;
 use crate::test_settings::{seed_or, setting, share_of};
 use journal::Event;
 use run::run;
-use world::Fault;
 
-/// Enough to reach each event, and to find each planted fault, several times.
+/// Enough to reach each event several times.
 const DEFAULT_SEEDS: u32 = 2000;
+
+fn first_seed() -> u64 {
+    seed_or("STELE_SIM_FIRST_SEED", 0)
+}
 
 #[test]
 fn no_seed_violates_anything() {
@@ -51,7 +54,7 @@ fn no_seed_violates_anything() {
         return;
     }
 
-    let first = seed_or("STELE_SIM_FIRST_SEED", 0);
+    let first = first_seed();
     let count = u64::from(setting("STELE_SIM_SEEDS", share_of(DEFAULT_SEEDS)));
     let mut failed = Vec::new();
     let mut totals = BTreeMap::<Event, u64>::new();
@@ -80,62 +83,9 @@ fn no_seed_violates_anything() {
     }
 }
 
-/// In this run, a member catches up between its announcement and its move, while a voter still lags.
-#[test]
-fn a_member_that_has_just_caught_up_waits_for_a_lagging_voter() {
-    assert_eq!(run(513_797_318, None).violation, None);
-}
-
 #[test]
 fn a_seed_repeats_exactly() {
     for seed in 0..10 {
         assert_eq!(run(seed, None).steps, run(seed, None).steps, "seed {seed}");
     }
-}
-
-#[test]
-fn a_rollback_is_found() {
-    find(Fault::MoveOntoAnyVolume, "gives up acknowledged writes");
-}
-
-#[test]
-fn an_alarm_that_the_log_keeps_up_is_found() {
-    find(Fault::NoTrimWhenFull, "the alarm stays");
-}
-
-#[test]
-fn a_refusal_in_a_rolling_restart_is_found() {
-    find(Fault::FullWhenShort, "2 of 2 running voters");
-}
-
-#[test]
-fn a_move_without_an_announcement_is_found() {
-    let fault = Fault::InServer(PlantedFault::NoAnnouncement);
-    find(fault, "takes the quorum away");
-}
-
-#[test]
-fn a_move_beside_a_lagging_voter_is_found() {
-    let fault = Fault::InServer(PlantedFault::MoveBesideLaggingVoter);
-    find(fault, "leaves acknowledged writes on one member");
-}
-
-#[test]
-fn a_member_that_cannot_catch_up_and_reports_room_is_found() {
-    let fault = Fault::InServer(PlantedFault::StrandedHasRoom);
-    find(fault, "there is no alarm");
-}
-
-/// Looks for a seed that fails with the planted fault, and passes without it.
-fn find(fault: Fault, expected: &str) {
-    for seed in 0..u64::from(DEFAULT_SEEDS) {
-        if let Some(violation) = run(seed, Some(fault)).violation
-            && violation.contains(expected)
-            && run(seed, None).violation.is_none()
-        {
-            println!("{fault:?} is found by seed {seed}: {violation}");
-            return;
-        }
-    }
-    panic!("{fault:?} is not found by {DEFAULT_SEEDS} seeds");
 }
