@@ -66,6 +66,29 @@ fn without_pre_vote_an_election_waits_for_its_timeout() {
     assert_eq!(group.at(2).carry_out(), []);
 }
 
+/// Two candidates with the same delay would split the vote again and again.
+#[test]
+fn five_candidates_retry_after_five_different_delays() {
+    let voters = conf(&[1, 2, 3, 4, 5], &[]);
+    let mut delays = Vec::new();
+    for &id in &voters.voters {
+        let mut candidate = member(id, &voters);
+        // Raft's own random timeout must not end first.
+        let raft = &mut candidate.replica.node.raft;
+        raft.set_randomized_election_timeout(2 * ELECTION_TICKS - 1);
+        candidate.replica.node.campaign().unwrap();
+        candidate.carry_out();
+
+        let mut ticks = 0;
+        while candidate.carry_out().is_empty() {
+            candidate.replica.tick(candidate.applied);
+            ticks += 1;
+        }
+        delays.push(ticks);
+    }
+    assert!(delays.is_sorted_by(|one, next| one < next), "{delays:?}");
+}
+
 #[test]
 fn an_election_completes_on_slow_disks() {
     for syncs in [[0, 5, 5], [0, 12, 12], [0, 30, 30], [0, 0, 30]] {
