@@ -121,3 +121,116 @@ impl MoveRules {
         MoveAction::Move
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::peers::requests::SpaceReport;
+
+    const OWN: Identity = Identity {
+        cluster_id: 7,
+        member_id: 1,
+    };
+
+    /// The volume of this member's former self.
+    const VOLUME: LateVolume = LateVolume {
+        owner: Identity {
+            cluster_id: 7,
+            member_id: 9,
+        },
+        is_owner_removed: true,
+    };
+
+    const INDEX: u64 = 100;
+
+    fn serving(member_id: u64) -> MemberReport {
+        MemberReport {
+            cluster_id: OWN.cluster_id,
+            member_id,
+            leader: 2,
+            members: Vec::new(),
+            is_damaged: false,
+            applied_index: INDEX,
+            state_bytes: 0,
+            space: None,
+            is_leaving: false,
+        }
+    }
+
+    fn lagging(member_id: u64) -> MemberReport {
+        MemberReport {
+            applied_index: INDEX - 1,
+            ..serving(member_id)
+        }
+    }
+
+    /// Decides once for each of this member's commit indexes, with the steady time in between.
+    fn actions(
+        volume: LateVolume,
+        voters: &[Option<MemberReport>],
+        committed: [u64; 3],
+    ) -> [MoveAction; 3] {
+        let mut rules = MoveRules::new(OWN);
+        let mut now = Instant::now();
+        committed.map(|committed| {
+            now += STEADY_TIME;
+            rules.decide(Some(volume), voters, committed, now)
+        })
+    }
+
+    #[test]
+    fn a_member_announces_its_move_and_then_moves() {
+        let voters = [Some(serving(2)), Some(serving(3))];
+        let expected = [MoveAction::Stay, MoveAction::Announce, MoveAction::Move];
+        assert_eq!(actions(VOLUME, &voters, [INDEX; 3]), expected);
+    }
+
+    #[test]
+    fn a_member_stays_while_the_voters_lack_its_writes() {
+        let voters = [Some(lagging(2)), Some(lagging(3))];
+        assert_eq!(actions(VOLUME, &voters, [INDEX; 3]), [MoveAction::Stay; 3]);
+    }
+
+    /// After the move, only one member would have the last write.
+    #[test]
+    fn a_member_that_has_just_caught_up_stays_while_a_voter_lags() {
+        let voters = [Some(serving(2)), Some(lagging(3))];
+        let committed = [INDEX - 1, INDEX - 1, INDEX];
+        assert_eq!(actions(VOLUME, &voters, committed), [MoveAction::Stay; 3]);
+    }
+
+    #[test]
+    fn a_member_never_moves_onto_a_volume_that_may_have_another_history() {
+        let voters = [Some(serving(2)), Some(serving(3))];
+        let mut volumes = [VOLUME; 3];
+        volumes[0].owner.cluster_id = 8;
+        volumes[1].owner = OWN;
+        volumes[2].is_owner_removed = false;
+        for volume in volumes {
+            let actions = actions(volume, &voters, [INDEX; 3]);
+            assert_eq!(actions, [MoveAction::Stay; 3], "{volume:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_stays_unless_all_other_voters_serve_and_are_a_quorum() {
+        let mut unfit = [3; 5].map(serving);
+        unfit[0].cluster_id = 8;
+        unfit[1].leader = 0;
+        unfit[2].is_damaged = true;
+        unfit[3].is_leaving = true;
+        unfit[4].space = Some(SpaceReport {
+            is_full: true,
+            deletion_room_bytes: 0,
+            connected: Vec::new(),
+        });
+        let mut cases = Vec::from(unfit.map(|unfit| vec![Some(serving(2)), Some(unfit)]));
+        cases.push(vec![Some(serving(2)), None]);
+        cases.push(vec![Some(serving(2))]);
+
+        for voters in cases {
+            let actions = actions(VOLUME, &voters, [INDEX; 3]);
+            assert_eq!(actions, [MoveAction::Stay; 3], "{voters:?}");
+        }
+    }
+}
