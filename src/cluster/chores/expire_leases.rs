@@ -140,6 +140,8 @@ async fn revoke(consensus: &Consensus, term: u64, ids: &[i64]) -> Result<(), (i6
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use bytes::Bytes;
 
     use super::*;
@@ -149,6 +151,7 @@ mod tests {
     use crate::state::machine::command::Origin;
     use crate::state::machine::members::{Identity, Start};
     use crate::state::machine::{Effects, Machine};
+    use crate::state::mvcc::Store;
     use crate::state::storage::{self, Engine};
 
     fn put(key: &'static str, lease: i64) -> PutRequest {
@@ -194,10 +197,9 @@ mod tests {
         assert_eq!(pause_ms(0, 60_000, false), 500);
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn expired_leases_go_with_their_keys_and_the_others_stay() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(&dir.path().join("state"), &storage::Settings::default());
+    /// Starts a sole member. Its lessor takes each lease to be `age` old when it is granted.
+    fn start(dir: &Path, age: Duration) -> (Consensus, consensus::Threads, Arc<Lessor>, Store) {
+        let engine = Engine::open(&dir.join("state"), &storage::Settings::default());
         let engine = Arc::new(engine.unwrap());
         let identity = Identity {
             cluster_id: 1,
@@ -214,7 +216,7 @@ mod tests {
         let election_timeout = Duration::from_secs(1);
         let lessor = Arc::new(Lessor::new([], election_timeout, Instant::now()));
         let settings = consensus::ConsensusSettings {
-            raft_dir: dir.path().join("raft"),
+            raft_dir: dir.join("raft"),
             member_id: 1,
             heartbeat: Duration::from_millis(100),
             election_timeout,
@@ -231,7 +233,7 @@ mod tests {
         let follower = lessor.clone();
         let on_effects = move |effects: &Effects| {
             for change in &effects.leases {
-                follower.apply(change, Instant::now());
+                follower.apply(change, Instant::now() - age);
             }
         };
         let (consensus, threads) = consensus::start(
@@ -243,6 +245,35 @@ mod tests {
             Box::new(on_effects),
         )
         .unwrap();
+        (consensus, threads, lessor, store)
+    }
+
+    /// A pause after the first batch would let hundreds of writes pass.
+    #[tokio::test]
+    async fn the_batches_of_leases_that_end_together_follow_each_other_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (consensus, _threads, lessor, _) = start(dir.path(), Duration::from_secs(2));
+        let grant = |id| consensus.propose(Origin::Anybody, LeaseGrantRequest { ttl: 1, id });
+        for outcome in join_all((1..=BATCH_LEASES as i64 + 1).map(grant)).await {
+            outcome.unwrap();
+        }
+
+        tokio::spawn(run(consensus.clone(), lessor.clone()));
+        for _ in 0..20 {
+            consensus
+                .propose(Origin::Anybody, put("key", 0))
+                .await
+                .unwrap();
+            // The chore shares this thread, and gets a turn when its timer is due.
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(lessor.list().len(), 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn expired_leases_go_with_their_keys_and_the_others_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let (consensus, threads, lessor, store) = start(dir.path(), Duration::ZERO);
         for (id, ttl) in [(1, 1), (2, 1), (3, 3600)] {
             let grant = LeaseGrantRequest { ttl, id };
             consensus.propose(Origin::Anybody, grant).await.unwrap();
