@@ -3,6 +3,7 @@
 
 pub(crate) mod fixture;
 mod group;
+mod stalls;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
