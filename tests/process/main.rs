@@ -33,6 +33,7 @@ mod progress;
 mod quotas;
 mod runbooks;
 mod sizes;
+mod slow_start;
 mod start;
 mod stop;
 #[path = "../support/mod.rs"]
