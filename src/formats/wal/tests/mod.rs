@@ -1,6 +1,8 @@
 //! Tests the log on a real disk: its format, its operations, and damaged files. Power loss and
 //! failing disks are tested in `tests/sim/log.rs`.
 
+mod failed_sync;
+
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
@@ -114,7 +116,7 @@ fn frame_offsets(content: &[u8]) -> Vec<usize> {
 #[test]
 fn the_records_of_etcd_are_reproduced_byte_for_byte() {
     // The log of a new etcd 3.6 after 20 puts, without its preallocated zeros.
-    let original = include_bytes!("../../../tests/data/etcd.wal");
+    let original = include_bytes!("../../../../tests/data/etcd.wal");
     let bytes = bytes::Bytes::from_static(original);
     let (mut encoder, mut offset) = (Encoder::default(), 0);
     while let Some((envelope, frame_bytes)) = record::Envelope::parse(&bytes, offset) {
@@ -234,7 +236,7 @@ fn the_log_of_etcd_is_not_taken_for_ours() {
     let (fixture, _) = Fixture::with_entries(0);
     fs::write(
         &fixture.segments()[0],
-        include_bytes!("../../../tests/data/etcd.wal"),
+        include_bytes!("../../../../tests/data/etcd.wal"),
     )
     .unwrap();
     assert!(matches!(fixture.open(0), Err(WalError::WrittenByEtcd(_))));
@@ -423,7 +425,13 @@ fn a_member_with_peers_refuses_every_truncation_and_every_hole() {
 
 #[test]
 fn an_open_log_finds_damage_and_leaves_it_behind() {
-    let damages: [fn(&Path) -> std::io::Result<()>; 3] = [
+    let damages: [fn(&Path) -> std::io::Result<()>; 4] = [
+        |path| {
+            let mut content = fs::read(path)?;
+            let later_record = frame_offsets(&content)[9];
+            content[later_record + 20] ^= 1;
+            fs::write(path, content)
+        },
         |path| fs::remove_file(path),
         |path| fs::write(path, &fs::read(path)?[..256]),
         |path| fs::write(path, [&[1; 8], &fs::read(path)?[8..]].concat()),
@@ -449,4 +457,73 @@ fn an_open_log_finds_damage_and_leaves_it_behind() {
             (state(2, 1, 0), entries(72..73, 2))
         );
     }
+}
+
+#[test]
+fn damage_to_a_segment_that_only_the_archive_wants_does_not_cost_the_log() {
+    const LAST: u64 = 400;
+    let (fixture, _) = Fixture::with_entries(LAST);
+    let segments = fixture.segments();
+    assert!(segments.len() > 5, "a start reads the last five anyway");
+    fs::write(&segments[0], "damaged").unwrap();
+
+    let history = LogHistory {
+        entries: LAST,
+        segments: segments.len(),
+    };
+    let log = Wal::open_checked(&fixture.settings, 1, LAST, history, Losses::Refused);
+    assert_eq!(log.unwrap().unwrap().last_index(), LAST);
+}
+
+#[test]
+fn etcds_log_may_continue_after_a_gap_only_at_a_snapshot() {
+    let read = |snapshot_index| {
+        let mut encoder = Encoder::default();
+        encoder.segment_header(&OWNER);
+        for entry in entries(1..4, 2) {
+            encoder.entry(&entry);
+        }
+        encoder.snapshot((snapshot_index, 2).into(), None);
+        for entry in entries(21..23, 2) {
+            encoder.entry(&entry);
+        }
+        encoder.state(&state(2, 1, 22));
+
+        let (fixture, _) = Fixture::with_entries(0);
+        fs::write(&fixture.segments()[0], encoder.buffer).unwrap();
+        let reader = WalReader::open(fixture.settings.dir.path()).unwrap();
+        reader.read(1)
+    };
+
+    assert_eq!(read(20).unwrap().entries, entries(21..23, 2));
+    assert!(matches!(read(19), Err(WalError::Damaged { .. })));
+}
+
+#[test]
+fn the_log_of_another_member_is_not_salvaged() {
+    let (fixture, _) = Fixture::with_entries(3);
+    let dir = fixture.settings.dir.path();
+    let remains = LogRemains::read(dir, Some(OWNER.member_id + 1), LogId::default());
+    assert!(matches!(remains, Err(WalError::OtherMember { .. })));
+}
+
+#[test]
+fn a_log_of_raft_engine_is_converted_only_for_its_own_store() {
+    const BASE_INDEX: u64 = 300;
+    let dir = tempfile::tempdir().unwrap();
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/raft-engine");
+    crate::state::storage::copy_dir(&recorded, dir.path());
+    let settings = WalSettings::on_disk(dir.path());
+    let old = raft_engine::OldFiles::find(&*settings.dir).unwrap();
+
+    let stranger = Metadata {
+        member_id: OWNER.member_id + 1,
+        ..OWNER
+    };
+    let foreign = old.convert(&settings, stranger, BASE_INDEX);
+    assert!(matches!(foreign, Err(WalError::OtherMember { .. })));
+
+    let behind = old.convert(&settings, OWNER, BASE_INDEX - 1);
+    assert!(matches!(behind, Err(WalError::MissingEntry { .. })));
+    assert!(old.convert(&settings, OWNER, BASE_INDEX).unwrap().is_some());
 }
