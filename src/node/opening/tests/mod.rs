@@ -1,7 +1,10 @@
-//! Tests of a start's decision. `tests/robustness/repair` runs real members.
+//! Tests of what a start finds and decides. `tests/robustness/repair` runs real members.
 
+mod files;
+mod host;
 mod manual;
 mod orders;
+mod passes;
 mod replies;
 
 use std::time::Duration;
