@@ -214,3 +214,86 @@ impl Fetcher {
         Ok(rename_durably(dir, &self.repaired_dir)?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::cluster::consensus::tests::fixture::{member_of, open_engine};
+    use crate::cluster::peers::requests::{MemberInfo, MemberReport};
+    use crate::formats::wal::tests::{OWNER, state};
+    use crate::formats::wal::{Wal, WalSettings};
+    use crate::node::tests::config;
+    use crate::state::log_id::LogId;
+    use crate::state::machine::Machine;
+    use crate::state::storage::open_data_dir;
+
+    const OWN: Identity = Identity {
+        cluster_id: OWNER.cluster_id,
+        member_id: OWNER.member_id,
+    };
+    const LOG_BASE: LogId = LogId { index: 50, term: 2 };
+
+    /// For a member whose log begins at [`LOG_BASE`].
+    fn fetcher() -> (Fetcher, TempDir) {
+        let root = tempfile::tempdir().unwrap();
+        let config = config(root.path(), "");
+        let dir = open_data_dir(&config.data_dir).unwrap();
+
+        let settings = WalSettings::on_disk(&dir.wal_dir(None));
+        let log = Wal::create_after(&settings, OWNER, LogId::default(), &state(2, 0, 0), &[]);
+        let log = log.unwrap();
+        let hard_state = state(LOG_BASE.term, 0, LOG_BASE.index);
+        log.persist(Some(LOG_BASE), &[], Some(hard_state)).unwrap();
+        log.purge().unwrap();
+
+        let location = dir.location(None).unwrap();
+        (Fetcher::new(&config, &dir, &location, OWN), root)
+    }
+
+    #[test]
+    fn a_source_is_sound_lists_this_member_and_has_reached_its_log() {
+        let (fetcher, _root) = fetcher();
+        let is_source = |change: fn(&mut MemberReport)| {
+            let mut report = MemberReport {
+                cluster_id: OWN.cluster_id,
+                member_id: 2,
+                leader: 0,
+                members: vec![MemberInfo::from(&member_of(OWN.member_id))],
+                is_damaged: false,
+                applied_index: LOG_BASE.index,
+                state_bytes: 0,
+                space: None,
+                is_leaving: false,
+            };
+            change(&mut report);
+            let reply = Ok((String::new(), PeerState::Member(report)));
+            fetcher.check_source(reply).is_ok()
+        };
+
+        assert!(is_source(|_| {}));
+        assert!(!is_source(|report| report.cluster_id += 1));
+        assert!(!is_source(|report| report.members[0].id += 1));
+        assert!(!is_source(|report| report.is_damaged = true));
+        assert!(!is_source(|report| report.applied_index -= 1));
+    }
+
+    /// The log may have been trimmed during the transfer.
+    #[test]
+    fn a_fetched_store_is_kept_only_if_it_reaches_the_log() {
+        let (fetcher, root) = fetcher();
+        for (index, fits) in [(LOG_BASE.index - 1, false), (LOG_BASE.index, true)] {
+            let engine = open_engine(root.path());
+            let (mut machine, store) = Machine::open(engine.clone()).unwrap();
+            machine.skip(index, LOG_BASE.term);
+            machine.commit().unwrap();
+            engine.flush().unwrap();
+            drop((machine, store, engine));
+
+            let staged = fetcher.stage_for_next_start(&root.path().join("state"));
+            assert_eq!(staged.is_ok(), fits);
+            assert_eq!(fetcher.repaired_dir.exists(), fits);
+        }
+    }
+}

@@ -31,6 +31,8 @@ pub(super) mod records;
 pub(super) mod restart;
 pub(super) mod running;
 pub(super) mod scrub;
+#[cfg(test)]
+mod tests;
 
 use std::path::Path;
 use std::sync::Arc;
