@@ -385,12 +385,18 @@ mod tests {
     fn changes(next_files: &[u8]) -> Vec<u8> {
         let mut manifest = Vec::new();
         for next_file in next_files {
-            let kind_and_edit = [1, tag::NEXT_FILE as u8, *next_file];
-            manifest.extend(masked_crc(&kind_and_edit).to_le_bytes());
-            manifest.extend(2_u16.to_le_bytes());
-            manifest.extend(kind_and_edit);
+            manifest.extend(record(tag::NEXT_FILE as u8, *next_file));
         }
         manifest
+    }
+
+    /// A record whose edit has one field.
+    fn record(tag: u8, value: u8) -> Vec<u8> {
+        let kind_and_edit = [1, tag, value];
+        let mut record = masked_crc(&kind_and_edit).to_le_bytes().to_vec();
+        record.extend(2_u16.to_le_bytes());
+        record.extend(kind_and_edit);
+        record
     }
 
     fn ending_with_zeros_before(next_files: &[u8]) -> ManifestEnd {
@@ -417,5 +423,15 @@ mod tests {
 
         manifest[4] = 200;
         assert_eq!(ManifestEnd::of(&manifest), ManifestEnd::Damaged);
+    }
+
+    #[test]
+    fn an_edit_with_an_unknown_field_is_damage() {
+        const UNKNOWN_TAG: u8 = 99;
+        let mut manifest = changes(&[5]);
+        assert_eq!(check(&manifest, &HashMap::new()), Verdict::Complete);
+
+        manifest.extend(record(UNKNOWN_TAG, 7));
+        assert_eq!(check(&manifest, &HashMap::new()), Verdict::Damaged);
     }
 }

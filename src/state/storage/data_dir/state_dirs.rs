@@ -243,4 +243,20 @@ mod tests {
         fs::remove_dir(root.path().join("state")).unwrap();
         assert_eq!(names(root.path()), similar);
     }
+
+    #[test]
+    fn a_lost_or_wrong_marker_of_an_open_state_is_damage() {
+        let root = tempfile::tempdir().unwrap();
+        let mut dirs = StateDirs::open(&root.path().join("state")).unwrap();
+        fill(&dirs.next(), "");
+        dirs.switch().unwrap();
+        assert_eq!(dirs.verify(), Ok(()));
+
+        fs::write(dirs.marker(), "state-3\n").unwrap();
+        assert!(dirs.verify().unwrap_err().is_damage());
+
+        // The next start would take the first state, which still exists.
+        fs::remove_file(dirs.marker()).unwrap();
+        assert!(dirs.verify().unwrap_err().is_damage());
+    }
 }

@@ -45,6 +45,7 @@ fn foreign_directories_are_refused_and_left_alone() {
     );
     for (file, content, problem) in [
         ("member/snap/db", &[0; 4096][..], "of an etcd member"),
+        ("member/snap/db", PLACEHOLDER.as_bytes(), "is no backup"),
         ("PG_VERSION", b"17", "PostgreSQL"),
         ("state/file", b"", "without the file that names its format"),
         (FORMAT, newer.as_bytes(), &too_new),
@@ -148,6 +149,32 @@ fn a_backup_that_was_copied_over_a_member_is_refused() {
     assert_refused(root.path(), "was overwritten");
     fs::write(root.path().join(FORMAT), format!("{FORMAT_PREFIX}2\n")).unwrap();
     assert_refused(root.path(), "two members");
+}
+
+#[test]
+fn a_garbled_format_file_is_written_again_only_beside_a_store() {
+    let root = tempfile::tempdir().unwrap();
+    let state_dir = open_data_dir(root.path()).unwrap().state_dir();
+    let file = root.path().join(MEMBER).join(FORMAT);
+    fs::write(&file, b"\xffgarbled").unwrap();
+    assert_refused(root.path(), "not one that stele writes");
+
+    fs::create_dir(state_dir).unwrap();
+    open_data_dir(root.path()).unwrap();
+    assert_eq!(format_in(&file).unwrap(), Some(FORMAT_VERSION));
+}
+
+#[test]
+fn a_later_format_is_not_salvaged() {
+    let root = tempfile::tempdir().unwrap();
+    let state_dir = open_data_dir(root.path()).unwrap().state_dir();
+    fs::create_dir(state_dir).unwrap();
+    assert!(DamagedDir::open(root.path()).is_ok());
+
+    let later = format!("{FORMAT_PREFIX}{}\n", FORMAT_VERSION + 1);
+    fs::write(root.path().join(MEMBER).join(FORMAT), later).unwrap();
+    let error = DamagedDir::open(root.path()).err().unwrap();
+    assert!(error.to_string().contains("written in format"), "{error}");
 }
 
 #[test]

@@ -117,4 +117,12 @@ mod tests {
             mark.clear().unwrap();
         }
     }
+
+    #[test]
+    fn a_mark_whose_text_is_lost_still_starts_a_repair() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(FILE), "").unwrap();
+        let failure = DamageMark::of(dir.path()).get().unwrap();
+        assert_eq!(failure.kind, FailureKind::Corrupt);
+    }
 }
