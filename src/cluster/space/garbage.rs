@@ -77,3 +77,30 @@ async fn collect(store: &Store) -> Result<bool, AnyError> {
     sleep(after_earlier_reads(store, finish).await? * REST_PER_WORK).await;
     Ok(true)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::consensus::tests::fixture::{open_engine, until};
+    use crate::state::storage::{Batch, Column, keys};
+
+    #[tokio::test]
+    async fn the_tables_of_many_small_flushes_are_merged() {
+        const FLUSHES: usize = 30;
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open_engine(dir.path());
+        let (store, _writer) = Store::open(engine.clone()).unwrap();
+        // RocksDB never merges these tables, because their keys ascend.
+        for revision in 1..=FLUSHES {
+            let mut batch = Batch::new();
+            batch.put(Column::Log, &keys::log(revision as i64, 0), b"row");
+            engine.write(batch).unwrap();
+            engine.flush().unwrap();
+        }
+        let count_files = || engine.files().unwrap().len();
+        assert!(count_files() >= FLUSHES);
+
+        tokio::spawn(collect_garbage(store));
+        until("a merge", || count_files() < FLUSHES).await;
+    }
+}
