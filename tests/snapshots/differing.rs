@@ -24,16 +24,21 @@ fn settings() -> Settings {
 
 /// Starts a cluster in which each member has had its own list of values put into one key.
 async fn cluster_with(values: [&[&'static str]; 3]) -> Cluster {
+    restore_each(&values, settings()).await
+}
+
+/// Like [`cluster_with`], for any size and settings.
+pub async fn restore_each(values: &[&[&'static str]], settings: Settings) -> Cluster {
     let dir = tempfile::tempdir().unwrap();
     let file = |number: usize| dir.path().join(number.to_string());
-    for (number, values) in values.into_iter().enumerate() {
+    for (number, values) in values.iter().enumerate() {
         save_values(values, &file(number)).await;
     }
 
     let restore = |number: usize, server: &mut Server| {
         run(Tool::Stele, &server.member_restore_arguments(&file(number)));
     };
-    Cluster::start_with(&[Program::Stele; 3], settings(), restore).await
+    Cluster::start_with(&vec![Program::Stele; values.len()], settings, restore).await
 }
 
 async fn save_values(values: &[&'static str], file: &Path) {
@@ -78,7 +83,7 @@ pub async fn wait_for_comparisons(server: &Server) {
     }
 }
 
-fn log_of(server: &Server) -> String {
+pub fn log_of(server: &Server) -> String {
     fs::read_to_string(server.log_path()).unwrap()
 }
 

@@ -6,6 +6,7 @@
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod bumped;
+mod corruption_checks;
 mod damaged_restore;
 mod differing;
 mod inspect;

@@ -212,7 +212,23 @@ fn judge(voters: &[Voter]) -> Verdict {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::StatusCode;
+    use axum::routing::get;
+    use tokio::runtime::Handle;
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
+    use crate::cluster::consensus::tests::fixture::{bootstrap, open_engine, until};
+    use crate::cluster::consensus::{NoSnapshots, Peer, Transport as _, inbox};
+    use crate::cluster::peers::PeerTransport;
+    use crate::cluster::peers::transport::TransportSettings;
+    use crate::net::listener::{self, Listener, PortServices, PortSettings, SocketOptions};
+    use crate::state::machine::Machine;
+    use crate::state::machine::members::Start;
+    use crate::state::mvcc::Store;
+
+    /// So long that a busy machine breaks no connection.
+    const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
     /// `voters` has one character per voter: `E` for etcd and `S` for stele. Lower case means that
     /// the voter's hash differs from ours. `?` is an etcd voter that did not respond.
@@ -234,5 +250,71 @@ mod tests {
         assert_eq!(verdict("Sse"), Verdict::DiffersFrom(3));
         assert_eq!(verdict("SEe"), Verdict::OtherDiffers(3));
         assert_eq!(verdict("SSe"), Verdict::OtherDiffers(3));
+    }
+
+    #[tokio::test]
+    async fn another_hash_of_an_emptied_store_counts_from_etcd_3_5_16_on() {
+        assert_eq!(compare_emptied_store("3.5.15").await, Verdict::Unknown);
+        assert_eq!(
+            compare_emptied_store("3.5.16").await,
+            Verdict::DiffersFrom(2)
+        );
+    }
+
+    /// Compares a compacted store without keys with member 2, which runs this release of etcd.
+    async fn compare_emptied_store(release: &'static str) -> Verdict {
+        let dir = bootstrap(1, 2, Start::NewCluster);
+        let engine = open_engine(dir.path());
+        let (_, mut writer) = Store::open(engine.clone()).unwrap();
+        writer.compact(1).unwrap();
+        writer.commit(2, 1).unwrap();
+        let (machine, store) = Machine::open(engine).unwrap();
+
+        let settings = TransportSettings {
+            cluster_id: 7,
+            member_id: 1,
+            peer_urls: Vec::new(),
+            election_timeout: ELECTION_TIMEOUT,
+            tls: None,
+            local_address: None,
+        };
+        let (inbox, _events) = inbox();
+        let mut transport =
+            PeerTransport::new(settings, inbox, Box::new(NoSnapshots), Handle::current());
+        let urls = vec![etcd_with_another_hash(release)];
+        transport.set_peers(&[Peer { id: 2, urls }], &[]);
+
+        let subject = Subject {
+            store,
+            peers: transport.peers(),
+            published: machine.published(),
+            member_id: 1,
+        };
+        until("a connection to etcd", || subject.is_beside_etcd()).await;
+        let (_, verdict) = compare(&subject).await;
+        verdict
+    }
+
+    /// Starts a mock of etcd's peer port, and returns its URL.
+    fn etcd_with_another_hash(release: &'static str) -> String {
+        let probe = async || r#"{"OK":true,"Now":"2026-01-01T00:00:00Z"}"#;
+        let no_stream = async move || (StatusCode::NOT_FOUND, [("x-server-version", release)]);
+        let hash = async || r#"{"header":{"revision":1},"hash":1,"compact_revision":1}"#;
+        let routes = axum::Router::new()
+            .route("/raft/probing", get(probe))
+            .route("/raft/stream/{kind}/{id}", get(no_stream))
+            .route("/members/hashkv", get(hash));
+
+        let any_port = "http://127.0.0.1:0".parse().unwrap();
+        let socket = Listener::bind(&any_port, &SocketOptions::default()).unwrap();
+        let url = format!("http://{}", socket.local_addr().unwrap());
+        tokio::spawn(listener::serve(
+            vec![socket],
+            PortServices::from_router(routes),
+            None,
+            PortSettings::for_peers(ELECTION_TIMEOUT),
+            CancellationToken::new(),
+        ));
+        url
     }
 }
