@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use rand::Rng as _;
+use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use stele::proto::client::etcdserverpb::{
-    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    AlarmRequest, AlarmType, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
 };
 
 use crate::support::client::{PASSWORD, ROOT};
@@ -18,7 +19,7 @@ use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
 use crate::support::requests::{get_request, put_if_unchanged};
 use crate::support::settings::random;
-use crate::tools::{Tool, try_run};
+use crate::tools::{Tool, run, try_run};
 use crate::workload::Workload;
 use crate::{content, restore_arguments};
 
@@ -367,6 +368,37 @@ async fn damaged_accounts_never_turn_auth_off_silently() {
         refused.is_none() && said.contains("AUTHENTICATION IS OFF"),
         "{said}"
     );
+}
+
+#[tokio::test]
+async fn a_corrupt_alarm_makes_all_keys_doubtful() {
+    let mut source = start().await;
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 1,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    source.client().must(alarm).await;
+    source.kill();
+
+    let (refused, said) = try_restore(&source, &[]);
+    assert!(refused.is_none(), "{said}");
+    assert!(said.contains("has a CORRUPT alarm"), "{said}");
+}
+
+#[tokio::test]
+async fn a_log_from_before_a_restore_is_doubtful() {
+    let mut source = start().await;
+    source.client().put("key", "value").await;
+    source.kill();
+    let old = source.data_dir().with_file_name("old");
+    fs::rename(source.data_dir(), &old).unwrap();
+    run(Tool::Stele, &restore_arguments(&source, &old));
+
+    let old_log = format!("--source-wal-dir={}/member/wal", old.display());
+    let (refused, said) = try_restore(&source, &[&old_log]);
+    assert!(refused.is_none(), "{said}");
+    assert!(said.contains("the raft log may be from before"), "{said}");
 }
 
 #[tokio::test]
