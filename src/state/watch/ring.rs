@@ -41,10 +41,9 @@ impl Ring {
         }
         self.bytes += footprint(revision);
         self.revisions.push_back(Arc::new(revision.clone()));
-        while self.revisions.len() > self.limit_revisions || self.bytes > self.limit_bytes {
-            let Some(oldest) = self.revisions.pop_front() else {
-                break;
-            };
+        while (self.revisions.len() > self.limit_revisions || self.bytes > self.limit_bytes)
+            && let Some(oldest) = self.revisions.pop_front()
+        {
             self.bytes -= footprint(&oldest);
         }
     }

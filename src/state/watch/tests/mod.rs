@@ -2,9 +2,11 @@
 //! The submodules cover lost permissions, neighbours, progress, random schedules and compactions.
 
 mod denials;
+mod limits;
 mod neighbours;
 mod other_history;
 mod progress;
+mod read_errors;
 mod schedules;
 mod scripted;
 mod store;

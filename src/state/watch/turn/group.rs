@@ -25,7 +25,7 @@ const SHARE_PER_WATCHER_BYTES: usize = if cfg!(test) { 16 } else { 512 };
 const MIN_BUSY_BYTES: usize = 8 * SHARE_PER_WATCHER_BYTES;
 
 /// Limit on the collected events of all streams. They share their bytes, and take 32 MB besides.
-const MAX_COLLECTED_EVENTS: usize = 1 << 20;
+const MAX_COLLECTED_EVENTS: usize = if cfg!(test) { 1 << 15 } else { 1 << 20 };
 
 #[derive(Default)]
 pub(super) struct WatcherGroup {
