@@ -287,4 +287,25 @@ mod tests {
         let texts = keys.map(|key| as_text(key, serde_json::value::Serializer).unwrap());
         assert_eq!(texts, ["a/é", r"a/\xff", r"a/\\xff", "\0"]);
     }
+
+    /// Otherwise a client could hide a write from a log that selects prefixes.
+    #[test]
+    fn the_keys_of_a_nested_transaction_are_listed() {
+        use pb::request_op::Request as Op;
+        let on_failure = |request| pb::TxnRequest {
+            failure: vec![pb::RequestOp {
+                request: Some(request),
+            }],
+            ..pb::TxnRequest::default()
+        };
+        let inner = on_failure(Op::RequestPut(pb::PutRequest {
+            key: "nested".into(),
+            ..pb::PutRequest::default()
+        }));
+
+        let mut line = Line::default();
+        describe(&on_failure(Op::RequestTxn(inner)), &mut line);
+        let keys = serde_json::to_string(&line.keys).unwrap();
+        assert_eq!(keys, r#"[{"access":"write","key":"nested"}]"#);
+    }
 }

@@ -301,3 +301,37 @@ pub(super) fn compress_if_small(encoded: Vec<u8>) -> Vec<u8> {
     compressed[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
     compressed
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::etcdserverpb::{Compare, TxnRequest};
+
+    #[tokio::test]
+    async fn a_request_that_grows_keeps_its_share_of_the_budget_until_it_is_dropped() {
+        const BUDGET_BYTES: usize = 1 << 20;
+        let method = Method::new("/etcdserverpb.KV/Txn", Cardinality::Unary);
+        let reader = MessageReader {
+            method: Box::leak(Box::new(method)),
+            max_bytes: 1 << 20,
+            is_gzip: false,
+            decoding: Box::leak(Box::new(DecodingBudget::new(1, BUDGET_BYTES))),
+        };
+        // An empty compare takes two bytes on the wire.
+        let request = TxnRequest {
+            compare: vec![Compare::default(); 2000],
+            ..TxnRequest::default()
+        };
+        let raw = RawMessage {
+            bytes: request.encode_to_vec().into(),
+            ..RawMessage::empty(reader)
+        };
+
+        let decoded = raw.decode::<TxnRequest>().await.unwrap();
+        let whole_budget = || reader.decoding.reserve(BUDGET_BYTES).now_or_never();
+        assert!(whole_budget().is_none());
+
+        drop(decoded);
+        assert!(whole_budget().is_some());
+    }
+}

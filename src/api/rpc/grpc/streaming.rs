@@ -136,6 +136,11 @@ impl Streaming {
         self.state.lock().shares_frames = true;
     }
 
+    #[cfg(test)]
+    pub(in crate::api::rpc) fn memory(&self) -> Option<&SharedReservation> {
+        self.memory.as_deref()
+    }
+
     pub(super) fn is_inside_message(&self) -> bool {
         self.state.lock().missing_bytes > 0
     }

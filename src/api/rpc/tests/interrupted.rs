@@ -1,4 +1,4 @@
-//! Calls that end while a long message is half sent.
+//! Calls that end or lose their history, above all while a long message is half sent.
 
 use http_body_util::BodyExt as _;
 use prost::Message as _;
@@ -31,15 +31,22 @@ impl HalfRead {
         requests.send(message(0, &create)).await.unwrap();
         let sent = ReceiverStream::new(sent);
         let response = fixture.open(WATCH, &[(name, value)], sent).await;
-        let (mut body, mut received) = (response.into_body(), Vec::new());
-        while received.len() < 1000 {
-            received.extend(body.frame().await?.ok()?.into_data().ok()?);
-        }
-        Some(HalfRead {
+        let mut watch = HalfRead {
             requests,
-            received,
-            body,
-        })
+            received: Vec::new(),
+            body: response.into_body(),
+        };
+        watch.read_until(1000).await?;
+        Some(watch)
+    }
+
+    /// Returns `None` if the call ends before this many bytes have arrived.
+    async fn read_until(&mut self, total_bytes: usize) -> Option<()> {
+        while self.received.len() < total_bytes {
+            let frame = self.body.frame().await?.ok()?;
+            self.received.extend(frame.into_data().ok()?);
+        }
+        Some(())
     }
 
     async fn status_after_whole_messages(mut self) -> Status {
@@ -103,4 +110,72 @@ async fn a_deadline_aborts_the_response() {
         }
     }
     panic!("the message never began");
+}
+
+/// Compacts beyond the revision of `large_deletion`.
+async fn compact(fixture: &Fixture) {
+    fixture.fill("other", 1, 0).await;
+    let compaction = CompactionRequest {
+        revision: 13,
+        physical: true,
+    };
+    fixture.kv().compact(compaction).await.unwrap();
+}
+
+/// Drops the history that `compact` has left to watchers, as a member with a full disk does.
+fn drop_history(fixture: &Fixture) {
+    let hub = &fixture.services.api.watch.watches.hub;
+    hub.limit_compacted_history(0, 13);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_that_a_compaction_has_overtaken_no_longer_needs_its_history() {
+    let fixture = large_deletion().await;
+    let mut watch = HalfRead::watch(&fixture, "hasleader", "").await.unwrap();
+    compact(&fixture).await;
+
+    // The call runs only while its body is read.
+    watch.read_until(200_000).await.unwrap();
+    drop_history(&fixture);
+
+    watch.read_until(500_000).await.expect("all values arrive");
+}
+
+/// The call has had no chance to read ahead, and holds only one block of its events.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_that_has_lost_its_history_is_aborted() {
+    let fixture = large_deletion().await;
+    let mut watch = HalfRead::watch(&fixture, "hasleader", "").await.unwrap();
+    compact(&fixture).await;
+    drop_history(&fixture);
+
+    let error = loop {
+        match watch.body.frame().await.unwrap() {
+            Ok(frame) => watch.received.extend(frame.into_data().unwrap()),
+            Err(error) => break error,
+        }
+        assert!(watch.received.len() < 200_000);
+    };
+    assert_eq!(error.message(), status::HISTORY_FAILED.text);
+}
+
+/// A short outage only refuses new streams (GEN-19).
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_stream_ends_only_after_a_long_outage() {
+    let fixture = Fixture::alone();
+    fixture.fill("a", 1, 0).await;
+    let headers = [("hasleader", "true")];
+    let response = fixture.open(WATCH, &headers, tokio_stream::pending()).await;
+
+    let absent_voter = MemberAddRequest {
+        peer_ur_ls: member(2, false).peer_ur_ls,
+        is_learner: false,
+    };
+    fixture.cluster().member_add(absent_voter).await.unwrap();
+
+    let rest = tokio::time::timeout(Duration::from_secs(120), response.into_body().collect());
+    let rest = rest.await.expect("the stream ends").unwrap();
+    assert!(fixture.consensus.serving_state().ends_streams);
+    let status = Status::from_header_map(rest.trailers().unwrap()).unwrap();
+    assert_eq!(status.message(), status::NO_LEADER.text);
 }

@@ -4,6 +4,8 @@ use prost::Message as _;
 use tokio_stream::StreamExt as _;
 
 use super::*;
+use crate::api::rpc::grpc::{CallReply, IntoReply};
+use crate::net::h2::HeldMemory as _;
 use crate::proto::client::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::state::machine::txn;
@@ -194,4 +196,38 @@ async fn a_large_deletion_arrives_with_its_values_after_a_compaction() {
             assert_eq!(Vec::from_iter(values), vec![value_bytes; keys]);
         }
     }
+}
+
+/// Whether the connection would drop this response if its client stalled now.
+fn is_dropped_if_stalled(response: impl IntoReply) -> bool {
+    let Ok(CallReply::Streaming(streaming)) = response.into_reply() else {
+        panic!("the response is not large");
+    };
+    streaming.memory().unwrap().is_needed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_response_is_kept_unless_it_holds_a_view_or_answers_a_write() {
+    let fixture = Fixture::alone();
+    fixture.fill("k", 6, 1_000_000).await;
+    let kv = &fixture.services.api.kv;
+
+    let fitting = kv.reader.range(filled_range(0)).await.unwrap();
+    assert!(!is_dropped_if_stalled(fitting));
+
+    let tight = KvReader {
+        max_response_bytes: 1 << 20,
+        ..kv.reader.clone()
+    };
+    let too_large_to_keep = tight.range(filled_range(0)).await.unwrap();
+    assert!(is_dropped_if_stalled(too_large_to_keep));
+
+    let message = server::PutRequest {
+        key: "k0".into(),
+        prev_kv: true,
+        ..Default::default()
+    };
+    let caller = Caller::default();
+    let reply = kv.put(Call { caller, message }).await.unwrap();
+    assert!(is_dropped_if_stalled(reply));
 }

@@ -1,7 +1,9 @@
 //! Tests the services in process. Only one member runs, even in the tests of learners, leader loss
 //! and membership changes.
 
+mod access;
 mod cold;
+mod contenders;
 mod interrupted;
 mod large_calls;
 mod large_replies;
