@@ -167,4 +167,17 @@ mod tests {
         let refused = passwords.hash(text(&longer)).await;
         assert_eq!(refused, Err(PasswordError::TooLong));
     }
+
+    #[tokio::test]
+    async fn a_login_is_refused_while_too_many_wait() {
+        let passwords = Passwords::new(4);
+        let hash = passwords.hash(text("secret")).await.unwrap();
+        let _waiting = passwords
+            .admitted
+            .try_acquire_many(MAX_WAITING as u32)
+            .unwrap();
+
+        let outcome = passwords.verify(text("secret"), Some(hash.into())).await;
+        assert_eq!(outcome, Err(PasswordError::Busy));
+    }
 }

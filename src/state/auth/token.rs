@@ -267,6 +267,16 @@ mod tests {
         assert_eq!(user(&tokens, "b.2").await, None);
     }
 
+    #[tokio::test]
+    async fn a_member_without_tokens_issues_none_and_accepts_none_of_its_peers() {
+        let tokens = Tokens::new(TokenKind::Disabled);
+        assert_eq!(tokens.issue("ann", 1), Err(IssueError::NoTokens));
+
+        tokens.follow(&[issued("a.1", "ann")], 1);
+        assert_eq!(user(&tokens, "a.1").await, None);
+        assert_eq!(tokens.user("a.1"), None);
+    }
+
     #[test]
     fn a_token_lasts_as_long_as_it_is_used() {
         let second = Duration::from_secs(1);
