@@ -252,4 +252,28 @@ mod tests {
         let new = cipher_suite::TLS13_AES_128_GCM_SHA256;
         assert_eq!(max_records(Some(new)), u64::MAX);
     }
+
+    /// Linux would apply that timeout to a client that has only paused.
+    #[tokio::test]
+    async fn only_the_sockets_of_peers_get_a_user_timeout() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        for (kind, has_timeout) in [("client", false), (PEER, true)] {
+            let port = Port {
+                url: format!("http://{address}").parse().unwrap(),
+                kind,
+                tls: None,
+                allows_plaintext: true,
+                limits: h2::Limits::default(),
+                services: PortServices::from_router(axum::Router::new()),
+            };
+            let _client = TcpStream::connect(address).await.unwrap();
+            let (stream, remote) = listener.accept().await.unwrap();
+            let socket = socket2::SockRef::from(&stream).try_clone().unwrap();
+
+            port.secure(Accepted::Tcp(stream, remote)).await.unwrap();
+            let timeout = socket.tcp_user_timeout().unwrap();
+            assert_eq!(timeout.is_some(), has_timeout, "{kind}");
+        }
+    }
 }

@@ -211,4 +211,18 @@ mod tests {
         let _silence = SILENCE.lock().await;
         assert!(timeout(2 * PATIENCE, any()).await.is_err(), "forgotten");
     }
+
+    #[tokio::test]
+    async fn a_dial_uses_the_last_addresses_while_no_name_server_answers() {
+        static ANSWERS: AtomicU32 = AtomicU32::new(0);
+        static HOSTS: Lookups<String, Vec<SocketAddr>> =
+            Lookups::new(|_| match ANSWERS.fetch_add(1, Ordering::Relaxed) {
+                0 => Ok(vec![SocketAddr::from(([127, 0, 0, 1], 0))]),
+                _ => Err(LookupError::Unanswered("down".to_owned())),
+            });
+
+        let expected = Ok(vec![SocketAddr::from(([127, 0, 0, 1], 2380))]);
+        assert_eq!(HOSTS.to_dial("peer", 2380).await, expected);
+        assert_eq!(HOSTS.to_dial("peer", 2380).await, expected, "down");
+    }
 }
