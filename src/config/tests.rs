@@ -594,6 +594,17 @@ fn members_can_be_discovered() {
 }
 
 #[test]
+fn discovery_over_tls_trusts_the_system_without_a_ca_file() {
+    let config = config(
+        "--discovery-token t --discovery-endpoints a:1 --discovery-insecure-transport=false",
+    );
+    let Some(Discovery::Service(service)) = config.initial.discovery else {
+        panic!("{:?}", config.initial);
+    };
+    assert!(service.tls.unwrap().trust.is_system());
+}
+
+#[test]
 fn bad_files_are_refused_with_the_key() {
     let start = "configuration file FILE:";
     for (text, reason) in [

@@ -203,6 +203,17 @@ mod tests {
     }
 
     #[test]
+    fn a_line_has_no_raw_control_or_direction_characters() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = AuditLog::open(settings(file.path().display())).unwrap();
+        log.write("a\u{9b}b\u{202e}c".to_owned());
+        drop(log);
+
+        let text = std::fs::read_to_string(&file).unwrap();
+        assert_eq!(text, "a\\u009bb\\u202ec\n");
+    }
+
+    #[test]
     fn ranges_are_selected_if_they_overlap_a_prefix() {
         let mut log = AuditLog::start(settings("unused"), io::sink()).unwrap();
         assert!(!log.asks_for_keys());

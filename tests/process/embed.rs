@@ -100,3 +100,14 @@ async fn the_page_of_a_console_that_is_off_names_its_option() {
     let (status, text) = fetch(&address, "GET", "/console/").await.unwrap();
     assert!(status == 404 && text.contains("--stele-console"), "{text}");
 }
+
+#[tokio::test]
+async fn a_page_of_another_machine_cannot_write() {
+    let store = stele::embed::start(&[]).unwrap();
+    let address = store.endpoint().replace("http://", "");
+    let mut web = Web::connect(&address).await.unwrap();
+
+    let headers = [("origin".into(), "http://other.example".into())];
+    let response = web.send("POST", "/v3/kv/put", &headers, r#"{"key":"YQ=="}"#);
+    assert_eq!(response.await.unwrap().status(), 403);
+}

@@ -108,6 +108,17 @@ async fn keys_and_a_terminal_get_no_control_characters() {
         ),
     ];
     check(&server, &steps);
+
+    // These commands repeat a path, in their result and in their error.
+    let dir = tempfile::tempdir().unwrap();
+    for (line, expected_code) in [
+        ("stele snapshot save 'a\u{202e}' 2>/dev/null", 0),
+        ("stele snapshot status 'b\u{202e}'", 1),
+    ] {
+        let (code, text) = output_of(shell(&server, line).current_dir(&dir));
+        assert_eq!(code, expected_code, "{text}");
+        assert!(text.contains(r"\u202e"), "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -31,9 +31,11 @@ mod overload;
 mod passwords;
 mod progress;
 mod quotas;
+mod replies;
 mod runbooks;
 mod sizes;
 mod slow_start;
+mod slow_watchers;
 mod start;
 mod stop;
 #[path = "../support/mod.rs"]

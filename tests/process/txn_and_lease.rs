@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::command_line::output_of;
 use crate::key_commands::{Running, check, shell, start, wait_for_text};
+use crate::passwords::enable_auth;
 use crate::support::child::Command;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::proxy::{Mode, Network, Proxy};
@@ -162,6 +163,20 @@ async fn keep_alive_outlasts_a_restart_but_not_a_ttl_without_a_server() {
     .await;
     server.kill();
     wait_for_text(output.path(), "expired or revoked").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_alive_logs_in_when_authentication_is_enabled() {
+    let server = Server::start(Settings::new(Program::Stele).argument("--bcrypt-cost=4")).await;
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let id = grant(&server, 15);
+    let line = format!(r#""$STELE" lease keep-alive {id} --user root:a 2>&1"#);
+    let _renewing = Running::start(&server, &line, output.path());
+    wait_for_text(output.path(), "keepalived").await;
+
+    enable_auth(&server).await;
+    let renewed = format!("user name is empty; reconnecting\nlease {id} keepalived");
+    wait_for_text(output.path(), &renewed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -97,3 +97,21 @@ async fn only_the_pages_of_this_machine_are_answered() {
     }
     stop(dev, Signal::TERM);
 }
+
+#[tokio::test]
+async fn one_more_origin_does_not_admit_all_others() {
+    let sandbox = Sandbox::new();
+    let (dev, printed) = sandbox.serve("--server-option=--cors=http://shop.example:80");
+    let mut web = Web::connect(endpoints(&printed)[0].trim_start_matches("http://"))
+        .await
+        .unwrap();
+    for (origin, status) in [
+        ("http://shop.example:80", 200),
+        ("http://other.example", 403),
+    ] {
+        let headers = [("origin".into(), origin.into())];
+        let response = web.send("POST", "/v3/kv/put", &headers, r#"{"key":"YQ=="}"#);
+        assert_eq!(response.await.unwrap().status(), status, "{origin}");
+    }
+    stop(dev, Signal::TERM);
+}
