@@ -3,6 +3,7 @@
 
 pub(crate) mod fixture;
 mod group;
+mod refusals;
 mod stalls;
 
 use std::sync::Arc;
@@ -345,6 +346,10 @@ struct SteppedFollower {
 
 impl SteppedFollower {
     fn start() -> SteppedFollower {
+        SteppedFollower::with(Links::none())
+    }
+
+    fn with(links: Links) -> SteppedFollower {
         let dir = bootstrap(MEMBER, 2, Start::NewCluster);
         let engine = open_engine(dir.path());
         let settings = ConsensusSettings {
@@ -362,7 +367,7 @@ impl SteppedFollower {
             machine,
             log: log.clone(),
             events,
-            links: Links::none(),
+            links,
             on_effects: Box::new(|_| {}),
             first_id: 1,
         };
@@ -453,6 +458,18 @@ fn many_small_batches_do_not_fill_the_apply_queue() {
     }
     follower.stepped.apply();
     assert_eq!(follower.stepped.machine().last_applied().index, 998);
+}
+
+/// Until its first flush, a member that has lost its log looks like a new one.
+#[test]
+fn a_new_member_flushes_its_store_after_the_first_entry() {
+    let mut follower = SteppedFollower::start();
+    for index in [2, 3] {
+        follower.follow(index, Bytes::new());
+        follower.persist();
+    }
+    follower.stepped.apply();
+    assert_eq!(follower.stepped.flush_request(), Some(2));
 }
 
 /// Unlike LIM-7.

@@ -4,6 +4,7 @@
 mod distance;
 mod early_apply;
 mod elections;
+mod logs;
 mod lost_commands;
 mod resigning;
 mod serving_state;
@@ -619,6 +620,20 @@ fn an_undecodable_membership_change_is_dropped() {
     group.at(2).propose_conf(9, RemoveNode, 3);
     group.settle();
     assert_eq!(group.at(1).voters(), [1, 2], "a valid change is applied");
+}
+
+/// The leader appends a membership change only by itself.
+#[test]
+fn a_membership_change_that_comes_with_another_entry_is_dropped() {
+    let mut group = Group::led(3);
+    let before = group.at(1).applied;
+    group.at(2).propose_conf(7, RemoveNode, 3);
+    let proposal = group.at(2).carry_out().remove(0);
+    assert_eq!(proposal.msg_type, MsgPropose);
+
+    group.at(1).replica.step(with_entry(proposal, "x"));
+    group.settle();
+    assert_eq!(group.at(1).applied, before);
 }
 
 #[test]
