@@ -129,10 +129,14 @@ async fn a_failing_statfs_stops_nothing() {
 async fn a_member_joins_although_the_name_server_is_slow() {
     let (mut settings, dir) = preloading("tests/process/slow_names.c");
     let made = rcgen::generate_simple_self_signed(["peer.test".to_owned()]).unwrap();
+    // No member dials this name, so the certificate check finds no earlier answer.
+    let client = rcgen::generate_simple_self_signed(["client.test".to_owned()]).unwrap();
     for (option, pem) in [
         ("peer-cert-file", made.cert.pem()),
-        ("peer-trusted-ca-file", made.cert.pem()),
         ("peer-key-file", made.signing_key.serialize_pem()),
+        ("peer-client-cert-file", client.cert.pem()),
+        ("peer-client-key-file", client.signing_key.serialize_pem()),
+        ("peer-trusted-ca-file", made.cert.pem() + &client.cert.pem()),
     ] {
         let file = dir.path().join(option);
         std::fs::write(&file, pem).unwrap();
