@@ -7,9 +7,7 @@
 //! timing of the servers' background work.
 //!
 //! stele may drop history for a large deletion during its alarm (rule 5 of docs/reference/disk-space.md).
-//! That is the only exception. So some seeds may fail because of rule 8: etcd writes into files that it
-//! has allocated in advance, and a long history of small values takes more disk in stele. The default
-//! seeds are fixed for that reason.
+//! That is the only exception, whatever the seed.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
