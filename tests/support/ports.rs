@@ -30,7 +30,8 @@ struct Block {
 static BLOCK: LazyLock<Block> = LazyLock::new(|| {
     let first = |number| FIRST + number * BLOCK_PORTS;
     let own = (0..BLOCKS).find_map(|number| {
-        let path = std::env::temp_dir().join(format!("stele-test-ports-{number}"));
+        // Not in TMPDIR, because processes with different ones still share the ports.
+        let path = format!("/tmp/stele-test-ports-{number}");
         // Skip this block if its lock file cannot be opened: the file belongs to another user.
         let file = File::options().append(true).create(true).open(path).ok()?;
         file.try_lock().ok()?;
