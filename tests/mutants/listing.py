@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import subprocess
 from collections import Counter
 from dataclasses import dataclass
@@ -86,7 +87,8 @@ def convert(entries: list[dict[str, Any]]) -> list[Mutant]:
             Mutant(
                 name=entry["name"],
                 key=f"{change} #{occurrences[change]}",
-                file=Path(entry["file"]),
+                # A module with a `path` attribute is listed with "..".
+                file=Path(os.path.normpath(entry["file"])),
                 body_start=body_start,
                 faulty_body=text[body_start:start] + entry["replacement"] + text[end:body_end],
             )

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from listing import Mutant, list_mutants, shuffled
 from planting import build_with
-from search import find_failing_tests
+from search import Test, find_failing_tests
 
 # About a third of the mutants do not compile, so a sample needs spare ones.
 PLANTED_PER_SAMPLED = 2
@@ -101,7 +101,7 @@ def choose_candidates(options: argparse.Namespace, folder: Path, survivors_file:
     return groups
 
 
-def print_report(groups: dict[Path, list[Mutant]], found: dict[Mutant, str]) -> None:
+def print_report(groups: dict[Path, list[Mutant]], found: dict[Mutant, Test]) -> None:
     print()
     for group in groups.values():
         for mutant in sorted(group, key=lambda mutant: mutant.name):

@@ -2,13 +2,11 @@
 
 Each test first runs without mutants, which shows its duration and the switches that it passes. Then the tests run
 from the quickest on, each with all mutants that it reaches and that no test has found yet. If it fails, the halves of that
-group are tried in turn. A mutant is found if a test fails or hangs twice with that mutant alone.
-
-Two mutants can hide each other, so a reported survivor may be none. A run with fewer mutants shows that.
+group are tried in turn. If it passes, the mutants that others have kept it from reaching are tried again.
+A mutant is found if a test fails or hangs twice with that mutant alone.
 """
 
 import os
-import signal
 import subprocess
 import tempfile
 import time
@@ -23,6 +21,8 @@ from planting import Build
 FIRST_PROGRAMS = ("lib", "it", "sim")
 # It reads the sources, and so fails for any mutant.
 SKIPPED_PROGRAM = "tidy"
+# This test runs all scripts, which takes too long to repeat. So each script counts as a test.
+SCRIPTS_TEST = "scripts_against_a_single_member"
 
 # The limit without mutants.
 LIMIT_SECONDS = 900.0
@@ -37,11 +37,22 @@ DATA_LIMIT_BYTES = 6 << 30
 class Test:
     program: Path
     name: str
+    script: str | None = None
+
+    def __str__(self) -> str:
+        return f"the script {self.script}" if self.script else self.name
+
+
+@dataclass(frozen=True)
+class Survey:
+    """What a test does without mutants."""
+
+    test: Test
     seconds: float
     reached: frozenset[int]
 
 
-def find_failing_tests(mutants: list[Mutant], build: Build) -> dict[Mutant, str]:
+def find_failing_tests(mutants: list[Mutant], build: Build) -> dict[Mutant, Test]:
     search = Search(mutants, build)
     later = sorted(build.programs.keys() - {*FIRST_PROGRAMS, SKIPPED_PROGRAM})
 
@@ -52,16 +63,21 @@ def find_failing_tests(mutants: list[Mutant], build: Build) -> dict[Mutant, str]
                 break
             print(f"{len(search.left)} mutants are left for the tests of {name}", flush=True)
 
-            program = build.programs[name]
-            surveys = [pool.submit(search.survey, program, test) for test in list_tests(program)]
-            tests = [test for survey in surveys if (test := survey.result())]
-            tests.sort(key=lambda test: test.seconds)
-            list(pool.map(search.try_test, tests))
+            outcomes = pool.map(search.survey, list_tests(build.programs[name], build.source))
+            surveys = sorted(filter(None, outcomes), key=lambda survey: survey.seconds)
+            list(pool.map(search.try_test, surveys))
     return search.found
 
 
-def list_tests(program: Path) -> list[str]:
-    return sorted(names_of(program) - names_of(program, "--ignored"))
+def list_tests(program: Path, source: Path) -> list[Test]:
+    names = sorted(names_of(program) - names_of(program, "--ignored"))
+    tests = [Test(program, name) for name in names if name != SCRIPTS_TEST]
+
+    if SCRIPTS_TEST in names:
+        root = source / "tests/scripts"
+        scripts = sorted(path.relative_to(root) for path in root.glob("*/**/*") if path.is_file())
+        tests += [Test(program, SCRIPTS_TEST, str(script)) for script in scripts]
+    return tests
 
 
 def names_of(program: Path, *options: str) -> set[str]:
@@ -74,66 +90,75 @@ class Search:
         self.source = build.source
         # The mutants that no test has found yet, by the number of their switch.
         self.left = {build.switches[mutant]: mutant for mutant in mutants}
-        self.found: dict[Mutant, str] = {}
+        self.found: dict[Mutant, Test] = {}
 
-    def survey(self, program: Path, name: str) -> Test | None:
-        with tempfile.NamedTemporaryFile("r") as record:
-            # One test runs its server as another user.
-            os.chmod(record.name, 0o666)
-            began = time.monotonic()
-            if not self.passes(program, name, {"STELE_MUTANTS_REACHED": record.name}, LIMIT_SECONDS):
-                print(f"NOT USED, because it fails without mutants: {name}", flush=True)
-                return None
+    def survey(self, test: Test) -> Survey | None:
+        began = time.monotonic()
+        reached = self.run(test, [], LIMIT_SECONDS)
+        if reached is None:
+            print(f"NOT USED, because it fails without mutants: {test}", flush=True)
+            return None
+        return Survey(test, time.monotonic() - began, reached)
 
-            reached = frozenset(int(line) for line in record)
-            return Test(program, name, time.monotonic() - began, reached)
+    def try_test(self, survey: Survey) -> None:
+        self.try_group(survey, sorted(survey.reached))
 
-    def try_test(self, test: Test) -> None:
-        self.try_group(test, sorted(test.reached))
-
-    def try_group(self, test: Test, numbers: list[int]) -> None:
+    def try_group(self, survey: Survey, numbers: list[int]) -> None:
         numbers = [number for number in numbers if number in self.left]
-        if not numbers or self.passes_with(test, numbers):
+        if not numbers:
             return
 
-        if len(numbers) > 1:
+        limit_seconds = HANG_FACTOR * survey.seconds + HANG_MARGIN_SECONDS
+        reached = self.run(survey.test, numbers, limit_seconds)
+        if reached is not None:
+            hidden = [number for number in numbers if number not in reached]
+            if hidden != numbers:
+                self.try_group(survey, hidden)
+        elif len(numbers) > 1:
             middle = len(numbers) // 2
-            self.try_group(test, numbers[:middle])
-            self.try_group(test, numbers[middle:])
-        elif not self.passes_with(test, numbers):
-            self.record(test, numbers[0])
+            self.try_group(survey, numbers[:middle])
+            self.try_group(survey, numbers[middle:])
+        elif self.run(survey.test, numbers, limit_seconds) is None:
+            self.record(survey.test, numbers[0])
 
     def record(self, test: Test, number: int) -> None:
         # Another thread may have found it meanwhile.
         mutant = self.left.pop(number, None)
         if mutant:
-            self.found[mutant] = test.name
-            print(f"found {mutant.name}\n    by {test.name}", flush=True)
+            self.found[mutant] = test
+            print(f"found {mutant.name}\n    by {test}", flush=True)
 
-    def passes_with(self, test: Test, numbers: list[int]) -> bool:
-        variables = {"STELE_MUTANTS": ",".join(str(number) for number in numbers)}
-        return self.passes(test.program, test.name, variables, HANG_FACTOR * test.seconds + HANG_MARGIN_SECONDS)
-
-    def passes(self, program: Path, name: str, variables: dict[str, str], limit_seconds: float) -> bool:
-        # A killed test leaves its files behind, so it gets a folder of its own.
+    def run(self, test: Test, numbers: list[int], limit_seconds: float) -> frozenset[int] | None:
+        """Runs a test with these mutants. Returns the switches that it has passed, or None if it fails."""
+        # A killed test leaves its files behind, so it gets a folder of its own. Its reaper kills its servers.
         with tempfile.TemporaryDirectory(prefix="m", ignore_cleanup_errors=True) as scratch:
+            record = Path(scratch, "reached")
+            record.touch()
+            # One test runs its server as another user.
             os.chmod(scratch, 0o1777)
-            environment = {"STELE_CASES_PERCENT": "10", **os.environ, **variables, "TMPDIR": scratch}
-            # proptest would otherwise shrink each failure, and write its seed into the sources.
-            environment |= {"PROPTEST_MAX_SHRINK_ITERS": "0", "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1"}
-            command = ["prlimit", f"--data={DATA_LIMIT_BYTES}", "--core=0", str(program), "--exact", name]
+            record.chmod(0o666)
 
-            with subprocess.Popen(
-                command,
-                cwd=self.source,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-            ) as process:
-                try:
-                    return process.wait(limit_seconds) == 0
-                except subprocess.TimeoutExpired:
-                    # The test's reaper then kills its servers.
-                    process.send_signal(signal.SIGKILL)
-                    return False
+            variables = {
+                "STELE_CASES_PERCENT": os.environ.get("STELE_CASES_PERCENT", "10"),
+                "STELE_MUTANTS": ",".join(str(number) for number in numbers),
+                "STELE_MUTANTS_REACHED": str(record),
+                "STELE_SCRIPTS": test.script or "*",
+                "TMPDIR": scratch,
+                # proptest would otherwise shrink each failure, and write its seed into the sources.
+                "PROPTEST_MAX_SHRINK_ITERS": "0",
+                "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1",
+            }
+            try:
+                subprocess.run(
+                    ["prlimit", f"--data={DATA_LIMIT_BYTES}", "--core=0", test.program, "--exact", test.name],
+                    cwd=self.source,
+                    env=os.environ | variables,
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    timeout=limit_seconds,
+                    check=True,
+                )
+            except (subprocess.CalledProcessError, subprocess.TimeoutExpired):
+                return None
+            return frozenset(int(line) for line in record.read_text().splitlines())
