@@ -143,6 +143,59 @@ mod tests {
         machine
     }
 
+    /// A crash between the install and the log's record of it leaves the store ahead of a sound log.
+    #[test]
+    fn a_state_counts_as_just_installed_until_it_applies_an_entry() {
+        let root = tempfile::tempdir().unwrap();
+        let [theirs, copy, ours] = ["theirs", "copy", "ours"].map(|dir| root.path().join(dir));
+        open_at(&theirs, 9).engine.checkpoint(&copy).unwrap();
+        let mut receiver = open_at(&ours, 3);
+        assert_eq!(is_just_installed(&receiver.engine), Ok(false));
+
+        receiver.install(&copy, (9, 1)).unwrap();
+        assert_eq!(is_just_installed(&receiver.engine), Ok(true));
+
+        receiver.skip(10, 1);
+        receiver.commit().unwrap();
+        assert_eq!(is_just_installed(&receiver.engine), Ok(false));
+    }
+
+    #[test]
+    fn a_state_that_is_not_newer_or_not_the_announced_one_replaces_nothing() {
+        for (index, announced) in [(9, (8, 1)), (9, (9, 2)), (3, (3, 1)), (2, (2, 1))] {
+            let root = tempfile::tempdir().unwrap();
+            let [theirs, copy, ours] = ["theirs", "copy", "ours"].map(|dir| root.path().join(dir));
+            open_at(&theirs, index).engine.checkpoint(&copy).unwrap();
+
+            let mut receiver = open_at(&ours, 3);
+            let error = receiver.install(&copy, announced).unwrap_err();
+            assert!(
+                error.to_string().contains("its sender announced"),
+                "{error}"
+            );
+            assert_eq!(receiver.applied(), (3, 1));
+        }
+    }
+
+    /// Such a state has another history, and clients would see the revision go back.
+    #[test]
+    fn a_state_with_a_lower_revision_replaces_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        let [theirs, copy, ours] = ["theirs", "copy", "ours"].map(|dir| root.path().join(dir));
+        open_at(&theirs, 9).engine.checkpoint(&copy).unwrap();
+
+        let mut receiver = open(&ours);
+        let mut staged = receiver.writer.begin();
+        staged.put("key".into(), "".into(), 0).unwrap();
+        staged.finish();
+        receiver.skip(3, 1);
+        receiver.commit().unwrap();
+
+        let error = receiver.install(&copy, (9, 1)).unwrap_err();
+        assert!(error.to_string().contains("ends at revision 1"), "{error}");
+        assert_eq!(receiver.writer.revision(), 2);
+    }
+
     #[test]
     fn a_state_that_cannot_be_read_replaces_nothing() {
         for row in [

@@ -142,6 +142,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_release_is_shown_without_its_suffix() {
+        let release = Release::parse("3.5.32-k3s1").unwrap();
+        assert_eq!(release.to_string(), "3.5.32");
+    }
+
+    #[test]
     fn each_line_has_its_lowest_safe_release() {
         let below = |minor, patch| Compatibility::AppliesDifferently {
             lowest_safe: Release::new(3, minor, patch),

@@ -1,6 +1,8 @@
 //! Tests of the machine's own decisions: refused commands, alarms, leases, quotas, members and
 //! reopening. tests/scripts covers the behaviour that clients see.
 
+mod rights;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -429,6 +431,8 @@ fn a_forced_cluster_ignores_old_membership_changes() {
     let mut fixture = fixture.reopen();
     assert_eq!(fixture.machine.conf().voters, [1]);
     assert_eq!(fixture.count("kept"), 1);
+    let changes = fixture.store.changes().unwrap();
+    assert_eq!(Contents::forced_term_in(&changes), Ok(5));
     // Simulate a membership change that was logged before `--force-new-cluster` was used.
     let add = change(MemberChangeKind::Add, member(3, "http://c:1"));
     fixture.term = 5;
@@ -446,6 +450,10 @@ fn an_entry_of_a_later_release_is_not_applied() {
     change.kind = 77;
     let commands = [
         (None, UnknownCommand::Body),
+        (
+            Some(command::AuthChange::default().into()),
+            UnknownCommand::Body,
+        ),
         (Some(change.into()), UnknownCommand::MemberChange(77)),
     ];
     let applied = fixture.machine.last_applied();
@@ -759,4 +767,25 @@ fn a_quota_needs_every_member_and_locks_out_earlier_releases() {
     assert_eq!(published.cluster_version().unwrap().commands, 2);
     fixture.run(quota("a", 1, 0)).unwrap();
     assert_eq!(published.cluster_version(), Some(Version::QUOTAS));
+}
+
+#[test]
+fn an_import_keeps_a_downgrade_that_etcd_has_begun() {
+    let imported = ImportedCluster {
+        applied: (5, 1),
+        members: vec![member(1, "http://a:1")],
+        downgrade: Some(Version::FIRST),
+        ..ImportedCluster::default()
+    };
+    let fixture = Fixture::new();
+    imported.write(&fixture.engine, None).unwrap();
+
+    let published = fixture.reopen().machine.published();
+    assert_eq!(published.downgrade(), Some(Version::FIRST));
+}
+
+#[test]
+fn publishing_a_member_has_etcds_label_in_the_metrics() {
+    let body = Body::from(publish(1, None));
+    assert_eq!(body.metric_label(), Some("ClusterMemberAttrSet"));
 }
