@@ -466,6 +466,21 @@ fn values_replaced_before_a_restore_are_removed() {
     assert_eq!(values.len(), 1);
 }
 
+/// A nested transaction can do that (TXN-23).
+#[test]
+fn a_key_that_one_revision_has_put_twice_is_restored_with_its_history() {
+    let mut fixture = Fixture::after(&[Step::Put(0, 10, 0)]);
+    let mut staged = fixture.writer.begin();
+    for value in ["first", "second"] {
+        staged.put(key(0), value.into(), 0).unwrap();
+    }
+    staged.finish();
+    fixture.commit();
+
+    let restored = Fixture::restore(&fixture.stream(), 0).unwrap();
+    assert_eq!(restored.view(), fixture.view());
+}
+
 /// A running etcd could change the file while we read it.
 #[test]
 fn a_database_in_use_is_refused() {

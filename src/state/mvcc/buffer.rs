@@ -31,6 +31,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_megabyte_of_small_copies_needs_few_chunks() {
+        let mut buffer = Buffer::default();
+        let copies = Vec::from_iter((0..1024).map(|_| buffer.copy(&[0; 1024])));
+
+        let pairs = copies.windows(2);
+        let breaks = pairs.filter(|pair| pair[0].as_ptr_range().end != pair[1].as_ptr());
+        assert!(breaks.count() < 12);
+    }
+
+    #[test]
     fn copies_share_chunks_and_keep_their_bytes() {
         let mut buffer = Buffer::default();
         let copies: Vec<Bytes> = (0..2000u32)

@@ -88,3 +88,35 @@ fn pages_of_candidates_contain_every_changed_key_once() {
     ));
     assert!(matches!(between(150, 151), Err(ReadError::FutureRevision)));
 }
+
+#[test]
+fn pages_of_recent_changes_list_every_kept_revision_of_a_range_once() {
+    let (fixture, changes) = random_history();
+    let view = fixture.store.view().unwrap();
+    let range = KeyRange::new(b"c", b"p");
+
+    let mut expected = Vec::new();
+    for (revision, key, is_deletion) in changes.into_iter().rev() {
+        if revision > COMPACTED && range.contains(key.as_bytes()) {
+            let deleted = u64::from(is_deletion);
+            expected.push((revision, key.into_bytes(), 1 - deleted, deleted));
+        }
+    }
+
+    let mut found = Vec::new();
+    let mut next = Some(0);
+    while let Some(start) = next {
+        let page = view.recent_changes(&range, start, 3).unwrap();
+        assert!(page.revisions.len() <= 3);
+        for each in page.revisions {
+            found.push((
+                each.revision,
+                each.first_key.to_vec(),
+                each.put,
+                each.deleted,
+            ));
+        }
+        next = Some(page.next).filter(|&next| next > 0);
+    }
+    assert_eq!(found, expected);
+}

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Fixture, all_at, get};
-use crate::state::mvcc::{EventsRequest, ReadError, Store};
+use super::{Fixture, all_at, get, put};
+use crate::state::mvcc::{EventRun, EventsRequest, ReadError, Store};
 use crate::state::storage::{Batch, Column, Lookup as _, StorageError, keys};
 
 /// Expects an error about this column and row.
@@ -66,6 +66,31 @@ fn a_cut_or_missing_log_row() {
     );
 }
 
+/// A watcher must not get the other events as if they were the whole revision.
+#[test]
+fn a_missing_event_among_those_of_one_revision() {
+    for missing in 0..3 {
+        let mut fixture = Fixture::new();
+        fixture.command(|staged| {
+            for key in ["a", "b", "c"] {
+                put(staged, key, "");
+            }
+        });
+        let key = keys::log(2, missing);
+        let mut batch = Batch::new();
+        batch.delete(Column::Log, &key);
+        fixture.engine.write(batch).unwrap();
+
+        let name = format!("\"{}\"", key.escape_ascii());
+        let view = fixture.store.view().unwrap();
+        let run = EventRun {
+            revision: 2,
+            subs: 0..3,
+        };
+        assert_corrupt(view.event_rows().read(&[run], false, 1000), "log", &name);
+    }
+}
+
 #[test]
 fn a_store_without_its_revision() {
     let mut fixture = Fixture::new();
@@ -109,6 +134,77 @@ fn a_check_finds_each_missing_row() {
     assert!(fixture.store.check().problems.is_empty());
 }
 
+/// Puts a well-formed row in a place where it does not belong, one at a time.
+#[test]
+fn a_check_finds_each_row_that_contradicts_another() {
+    let mut fixture = Fixture::with(4);
+    let row =
+        |fixture: &Fixture, column, key: &[u8]| fixture.engine.get(column, key).unwrap().unwrap();
+    fixture.put("a", "1");
+    fixture.put("large", "large");
+    fixture.put("large", "larger");
+    fixture.put("b", "1");
+    let live_b = row(&fixture, Column::Current, b"b");
+    fixture.delete("b", "");
+
+    let mut other = Fixture::with(4);
+    other.put("a", "2");
+    let other_a = row(&other, Column::Current, b"a");
+    for _ in 0..9 {
+        other.put("a", "2");
+    }
+    let future_a = row(&other, Column::Current, b"a");
+    let older_value = row(&fixture, Column::Values, &keys::log(3, 0));
+    let put_of_revision_6 = row(&other, Column::Log, &keys::log(6, 0));
+
+    let cases: [(Column, &[u8], _, &str); 5] = [
+        (
+            Column::Current,
+            b"a",
+            other_a,
+            "differs from its last change",
+        ),
+        (
+            Column::Current,
+            b"a",
+            future_a,
+            "later than the store's revision",
+        ),
+        (
+            Column::Current,
+            b"b",
+            live_b,
+            "the deleted key still exists",
+        ),
+        (
+            Column::Values,
+            &keys::log(4, 0),
+            older_value,
+            "another revision than its row",
+        ),
+        (
+            Column::Log,
+            &keys::log(6, 0),
+            put_of_revision_6,
+            "a put at the deletion's revision",
+        ),
+    ];
+    for (column, key, wrong_row, expected) in cases {
+        let mut repair = Batch::new();
+        match fixture.engine.get(column, key).unwrap() {
+            Some(right_row) => repair.put(column, key, &right_row),
+            None => repair.delete(column, key),
+        }
+
+        overwrite(&fixture, column, key, &wrong_row);
+        let problems = format!("{:?}", fixture.store.check().problems);
+        assert!(problems.contains(expected), "{expected}: {problems}");
+
+        fixture.engine.write(repair).unwrap();
+        assert_eq!(fixture.store.check().problems, []);
+    }
+}
+
 #[test]
 fn saved_counts_that_cannot_be_decoded_are_replaced() {
     let mut fixture = Fixture::new();
@@ -135,4 +231,18 @@ fn a_sweep_that_cannot_be_erased_fails_the_commit() {
     overwrite(&fixture, Column::Deleted, b"r not a revision", b"");
     super::delete(&mut fixture.writer.begin(), "a", "z");
     assert!(fixture.writer.commit(9, 1).is_err());
+}
+
+/// The index is in memory, and a block for each key would take as much as the keys.
+#[test]
+fn counts_that_are_made_anew_have_several_keys_in_a_block() {
+    let mut fixture = Fixture::new();
+    for key in ["a", "b", "c"] {
+        fixture.put(key, "");
+    }
+    overwrite(&fixture, Column::Meta, b"sizes", b"another layout");
+
+    let fixture = fixture.reopen();
+    let committed = fixture.store.shared().load();
+    assert_eq!(committed.counts.fence_below(None), b"");
 }

@@ -2,9 +2,11 @@
 //!
 //! [`random`] runs random histories against [`model`], a simple in-memory store; [`vectors`] holds
 //! fixed cases; [`recorded`] compares hashes with those recorded from etcd; [`concurrent`] reads
-//! while a writer writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read.
+//! while a writer writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read;
+//! [`commands`] reads before a commit.
 
 mod browsing;
+mod commands;
 mod concurrent;
 mod corrupt;
 mod costs;

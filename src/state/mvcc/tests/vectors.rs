@@ -44,6 +44,27 @@ fn a_range_that_the_caller_stops_has_no_records() {
     }
 }
 
+#[test]
+fn a_descending_page_that_the_caller_stops_has_no_records() {
+    let mut fixture = Fixture::new();
+    for key in ["a", "b", "c"] {
+        fixture.put(key, "");
+    }
+    let request = RangeRequest {
+        sort_order: SortOrder::Descend.into(),
+        ..list("a", "z", 0, 3)
+    };
+
+    let stopped = fixture
+        .store
+        .range_while(&request, &mut |so_far| match so_far.records {
+            0 => ControlFlow::Continue(()),
+            _ => ControlFlow::Break(()),
+        });
+    let stopped = stopped.unwrap();
+    assert!(stopped.is_cut && stopped.kvs.is_empty());
+}
+
 /// Reading a result in parts gives the same records in the same order, for any part size.
 #[test]
 fn records_are_read_later_part_by_part() {
