@@ -431,6 +431,34 @@ mod tests {
         assert!(rows.0.is_empty(), "rows left: {:?}", rows.0);
     }
 
+    /// Counts the range deletions, and keeps no rows.
+    struct RangeDeletions(usize);
+
+    impl MetaRows for RangeDeletions {
+        fn put_meta(&mut self, _: &[u8], _: &[u8]) {}
+
+        fn delete_meta(&mut self, _: &[u8]) {}
+
+        fn delete_meta_range(&mut self, _: &[u8], _: &[u8]) {
+            self.0 += 1;
+        }
+    }
+
+    /// A range deletion for each ordinary lease would slow down all reads of the column.
+    #[test]
+    fn only_many_or_long_keys_are_detached_by_a_range_deletion() {
+        for (keys, key_bytes, expected) in [(1, 1, 0), (MANY_KEYS, 1, 1), (1, MANY_KEY_BYTES, 1)] {
+            let (mut table, mut rows) = (LeaseTable::default(), RangeDeletions(0));
+            table.grant(&mut rows, 1, 60).unwrap();
+            for number in 0..keys {
+                table.attach(&mut rows, vec![number as u8; key_bytes].into(), 1, 0);
+            }
+
+            table.revoke(&mut rows, 1).unwrap();
+            assert_eq!(rows.0, expected, "{keys} keys of {key_bytes} bytes");
+        }
+    }
+
     #[test]
     fn reopens_with_leases_and_attachments() {
         let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());

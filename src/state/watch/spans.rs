@@ -131,3 +131,36 @@ impl SpanNode {
         self.max_end = ends.fold(&self.span.end, Ord::max).clone();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks that no node has a higher priority than its parent, and counts the nodes.
+    fn count_below(tree: &Spans, parent_priority: u32) -> usize {
+        let Some(node) = &tree.0 else { return 0 };
+        assert!(node.priority <= parent_priority);
+
+        let [left, right] = &node.children;
+        1 + count_below(left, node.priority) + count_below(right, node.priority)
+    }
+
+    /// That order keeps the tree shallow, whichever ranges a client chooses.
+    #[test]
+    fn insertions_and_removals_keep_the_order_of_priorities() {
+        let span = |number: u8| KeySpan {
+            start: vec![number].into(),
+            end: SpanEnd::Open,
+        };
+        let mut tree = Spans::default();
+        for number in 0..200 {
+            tree.insert(&span(number), 0);
+        }
+        assert_eq!(count_below(&tree, u32::MAX), 200);
+
+        for number in (0..200).step_by(2) {
+            tree.remove(&span(number), 0);
+        }
+        assert_eq!(count_below(&tree, u32::MAX), 100);
+    }
+}

@@ -317,3 +317,27 @@ fn an_expired_lease_is_known_until_it_is_revoked() {
     lessor.revoke(1);
     assert_eq!(lessor.standing(1, 1, at(41.0)), None);
 }
+
+#[test]
+fn the_granted_ttl_is_known_until_the_revocation() {
+    let lessor = lessor([(1, 60)]);
+    assert_eq!(lessor.granted_ttl(1), Some(60));
+
+    lessor.revoke(1);
+    assert_eq!(lessor.granted_ttl(1), None);
+}
+
+/// The member has led term 1, and the renewal was confirmed in that term.
+#[test]
+fn a_late_renewal_of_the_last_term_does_not_extend_a_lease_of_the_new_term() {
+    let lessor = lessor([]);
+    lessor.lead(1, at(0.0));
+    lessor.grant(1, 10, 2);
+    assert_eq!(
+        lessor.renew_in_term(1, &[1], || at(0.0)),
+        Some(vec![renewed(10)])
+    );
+
+    lessor.lead(2, at(5.0));
+    assert_eq!(lessor.ttl(1, 5.0), Some((5, 10)));
+}

@@ -10,6 +10,7 @@ mod read_errors;
 mod schedules;
 mod scripted;
 mod store;
+mod turns;
 
 use std::sync::Arc;
 
