@@ -1,6 +1,7 @@
 //! Replicas without threads, disk or clock. Each test decides when messages arrive and when
 //! writes become durable.
 
+mod bookkeeping;
 mod distance;
 mod early_apply;
 mod elections;

@@ -38,6 +38,7 @@ fn only_a_voters_request_of_the_leaders_term_confirms_the_leader() {
         };
         let sent = group.at(1).carry_out();
         assert_eq!(sent[0].msg_type, expected, "from {from} in term {term}");
+        assert_eq!(sent[0].from, 1);
     }
 }
 
