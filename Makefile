@@ -321,6 +321,10 @@ mutants: prerequisites ## plant small faults, and list those that no test finds;
 coverage: prerequisites ## list the lines that `make test` never runs; OPTIONS='--lib mvcc' for some tests
 	tests/coverage/run.sh '$(target)' $(OPTIONS)
 
+.PHONY: sanitizer
+sanitizer: prerequisites ## the storage's tests and clusters under load, with AddressSanitizer; compiles RocksDB once more
+	tests/sanitizer/run.sh '$(target)'
+
 .PHONY: h2spec
 h2spec: prerequisites ## the HTTP/2 server under the conformance suite h2spec
 	@scripts/build-reference.sh $(reference) h2spec
