@@ -385,9 +385,10 @@ robustness: prerequisites etcd ## clusters of real processes under faults; STELE
 	    $(cargo_test) --test robustness -- --ignored --nocapture random_faults
 
 .PHONY: robustness-short
-robustness-short: prerequisites ## eight robustness trials, in about two minutes
+robustness-short: prerequisites ## nine robustness trials, in about three minutes
 	STELE_ROBUSTNESS=short $(cargo_test) --test robustness -- --ignored --test-threads 1 \
-	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375 locks::failed_calls
+	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375 locks::failed_calls \
+	    a_hash_that_takes_over_a_minute
 
 .PHONY: conditions
 conditions: $(chosen_server) etcd failover-client ## etcd and stele on slow networks and disks, in 27 minutes; tests/robustness/conditions/mod.rs lists the settings

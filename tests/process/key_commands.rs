@@ -40,8 +40,7 @@ pub async fn start() -> Server {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_session_of_the_readme_prints_what_it_says() {
-    let readme =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
+    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
     let (_, rest) = readme.split_once("```console\n$ ").unwrap();
     let (session, _) = rest.split_once("```").unwrap();
     let server = start().await;

@@ -17,7 +17,7 @@ use crate::support::wait::Wait;
 
 const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/log.md");
 
-static PAGE: LazyLock<String> = LazyLock::new(|| std::fs::read_to_string(PAGE_PATH).unwrap());
+static PAGE: LazyLock<String> = LazyLock::new(|| fs::read_to_string(PAGE_PATH).unwrap());
 
 const READY: &str = "ready to serve client requests";
 const STATUS: &str = "grpc service status changed";

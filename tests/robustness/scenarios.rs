@@ -313,7 +313,7 @@ async fn a_member_with_different_data_is_detected() {
 
 /// A peer's hash of a large store takes longer than the minute that a small one gets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow; `make robustness` runs it"]
+#[ignore = "slow; `make robustness-short` runs it"]
 async fn a_hash_that_takes_over_a_minute_is_compared() {
     let slow = |number: usize, server: &mut Server| {
         let seconds = if number == 0 { 3 } else { 70 };
