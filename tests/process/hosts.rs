@@ -124,6 +124,28 @@ async fn a_failing_statfs_stops_nothing() {
     assert_eq!(server.client().put("key", "").await, revision + 1);
 }
 
+/// A reserve without space would count as free space, and the alarm would come too late.
+#[tokio::test]
+async fn a_member_has_no_reserve_where_space_cannot_be_allocated_ahead() {
+    let (settings, _dir) = preloading("tests/process/no_allocation.c");
+    for errno in [0, libc::EOPNOTSUPP, libc::EINVAL] {
+        let settings = settings.clone().log_level("info");
+        let settings = settings.variable("ALLOCATION_ERRNO", &errno.to_string());
+        let mut server = Server::start(settings).await;
+        server.client().put("key", "").await;
+        server.stop().await;
+
+        let log = std::fs::read_to_string(server.log_path()).unwrap();
+        assert_eq!(
+            log.matches("cannot allocate space ahead").count(),
+            1,
+            "{log}"
+        );
+        let reserve = server.data_dir().join("member/snap/reserve.tmp");
+        assert_eq!(reserve.read_dir().unwrap().count(), 0, "{errno}");
+    }
+}
+
 /// The lookups of joining, of dialing and of the peer's certificate check all take six seconds.
 #[tokio::test]
 async fn a_member_joins_although_the_name_server_is_slow() {

@@ -22,6 +22,7 @@ mod deletions;
 mod file_systems;
 mod full_disk;
 mod majority;
+mod margins;
 mod memory;
 mod random;
 mod requests;

@@ -145,6 +145,13 @@ impl Volume {
         pieces.map_or(0, Iterator::count) as u64
     }
 
+    /// Opens each piece of the reserve.
+    pub fn open_reserve(&self) -> Vec<File> {
+        let pieces = fs::read_dir(self.path(RESERVE)).unwrap();
+        let open = |piece: io::Result<fs::DirEntry>| File::open(piece?.path());
+        pieces.map(open).collect::<io::Result<_>>().unwrap()
+    }
+
     /// For a member that started on an empty volume of 64 MiB to 1 GiB. Its log takes some room, so
     /// below 272 MiB this is a little too low.
     fn whole_reserve_mib(&self) -> u64 {

@@ -101,3 +101,56 @@ impl Pacer {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::storage::{Engine, Settings};
+
+    fn store_with_a_key(dir: &tempfile::TempDir) -> Store {
+        let engine = Engine::open(&dir.path().join("state"), &Settings::default()).unwrap();
+        let (store, mut writer) = Store::open(engine.into()).unwrap();
+        let mut staged = writer.begin();
+        staged.put("key".into(), "value".into(), 0).unwrap();
+        staged.finish();
+        writer.commit(1, 1).unwrap();
+        store
+    }
+
+    /// Hashes the store as if both a pause and a measurement of the disk were due.
+    fn hash(store: &Store, cancelled: CancellationToken) -> Result<HashKv, BackgroundHashError> {
+        let now = Instant::now();
+        let pacer = Pacer {
+            store: store.clone(),
+            cancelled,
+            resumed_at: Cell::new(now.checked_sub(SLICE).unwrap()),
+            measured_at: Cell::new(now.checked_sub(MEASURE_INTERVAL).unwrap()),
+        };
+        store.changes()?.hash_kv_paced(0, &|| pacer.pace())
+    }
+
+    #[test]
+    fn a_hash_gives_up_when_the_disk_is_short_of_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store_with_a_key(&dir);
+        let paced = hash(&store, CancellationToken::new()).unwrap();
+        assert_eq!(paced.hash, store.hash_kv(0).unwrap().hash);
+
+        // This engine has no ballast, and its reserve lacks more than the disk has.
+        store.engine().reserve().refill(1 << 60, 0).unwrap();
+        let outcome = hash(&store, CancellationToken::new());
+        assert!(matches!(outcome, Err(BackgroundHashError::NoRoom)));
+    }
+
+    /// A stop of the member waits for the hash's thread.
+    #[test]
+    fn a_cancelled_hash_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store_with_a_key(&dir);
+        let cancelled = CancellationToken::new();
+        cancelled.cancel();
+
+        let outcome = hash(&store, cancelled);
+        assert!(matches!(outcome, Err(BackgroundHashError::Cancelled)));
+    }
+}

@@ -277,6 +277,9 @@ mod tests {
         assert!(!is_source(|report| report.members[0].id += 1));
         assert!(!is_source(|report| report.is_damaged = true));
         assert!(!is_source(|report| report.applied_index -= 1));
+
+        // The copy would fill the disk.
+        assert!(!is_source(|report| report.state_bytes = 1 << 60));
     }
 
     /// The log may have been trimmed during the transfer.

@@ -140,6 +140,21 @@ mod tests {
         }
     }
 
+    /// For example, `tempfile` adds the path to an error, and thereby hides its number.
+    #[test]
+    fn an_error_without_a_number_is_classified_by_its_kind() {
+        for (kind, expected) in [
+            (io::ErrorKind::StorageFull, Full),
+            (io::ErrorKind::QuotaExceeded, Full),
+            (io::ErrorKind::UnexpectedEof, Corrupt),
+            (io::ErrorKind::NotFound, Corrupt),
+            (io::ErrorKind::PermissionDenied, Other),
+        ] {
+            let error = io::Error::new(kind, "at some path");
+            assert_eq!(FailureKind::of(&error), expected, "{kind}");
+        }
+    }
+
     #[test]
     fn a_clients_key_decides_nothing() {
         let error = StorageError::corrupt(Column::Current, b": No space left on device", "short");

@@ -401,6 +401,22 @@ mod tests {
         assert_eq!(reserve.ballast_bytes(), whole_bytes);
     }
 
+    /// Another member on the volume may have given that space back for its flush.
+    #[test]
+    fn a_refill_leaves_recently_freed_space_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = SpaceReserve::open(dir.path()).unwrap();
+
+        // A rise in the future stays recent, however long this test takes.
+        let later = Instant::now() + Duration::from_secs(3600);
+        reserve.recent.lock().record(0, later);
+        reserve.recent.lock().record(u64::MAX, later);
+
+        // The first refill of a roomy volume has a path of its own.
+        reserve.refill(16 * PIECE_BYTES, 0).unwrap();
+        assert_eq!(reserve.ballast_bytes(), 0);
+    }
+
     #[test]
     fn ballast_goes_only_for_a_lack_of_space_and_returns_after_the_write() {
         let dir = tempfile::tempdir().unwrap();
