@@ -226,6 +226,18 @@ mod tests {
         }
     }
 
+    /// A new directory would be on the wrong disk, and the volume would hide it when it returns.
+    #[test]
+    fn a_directory_that_has_gone_is_not_created_again() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = prepared(root.path());
+        fs::remove_dir(&directory.path).unwrap();
+
+        directory.prepare(&[]).unwrap_err();
+        assert!(directory.create("run/start").is_err());
+        assert!(!directory.path.exists());
+    }
+
     #[test]
     fn a_write_that_is_under_way_does_not_bring_the_directory_back() {
         let root = tempfile::tempdir().unwrap();

@@ -2,7 +2,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::{
     AlarmRequest, AlarmType, DeleteRangeRequest, RangeRequest,
@@ -120,7 +124,14 @@ async fn a_founder_waits_for_a_missing_a_living_and_an_unclear_archive() {
     assert_eq!(place.lines().len(), 2);
     place.tool("prune", &[&empty, "--yes"]).unwrap();
     assert_eq!(fs::read_dir(place.path("archive")).unwrap().count(), 1);
-    founder.restart().await;
+
+    // The archive's volume comes late. The founder tries again by itself.
+    place.set_away(true);
+    fs::write(founder.log_path(), "").unwrap();
+    founder.spawn();
+    wait_for_log(&founder, "the directory is missing").await;
+    place.set_away(false);
+    founder.wait_until_ready().await.unwrap();
     assert_eq!(founder.client().count("keys", 0).await, 1);
     assert!(!founder.data_dir().join("stele-replay-founder").exists());
 
@@ -355,13 +366,10 @@ async fn several_members_share_one_bump_and_cannot_repeat_it() {
     );
 }
 
-/// With a wrong endpoint, a server may answer with its list of buckets, or a proxy with its own page.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_takes_no_other_xml_for_an_empty_bucket() {
+/// Returns a bucket whose requests go to `router`.
+async fn served_by(router: Router) -> Place {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    let page = async || "<ListAllMyBucketsResult></ListAllMyBucketsResult>";
-    let router = axum::Router::new().fallback(page);
     tokio::spawn(axum::serve(listener, router).into_future());
 
     let mut place = Place::directory();
@@ -371,8 +379,41 @@ async fn a_founder_takes_no_other_xml_for_an_empty_bucket() {
         ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
         ("AWS_ENDPOINT_URL", endpoint),
     ];
+    place
+}
+
+/// With a wrong endpoint, a server may answer with its list of buckets, or a proxy with its own page.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_takes_no_other_xml_for_an_empty_bucket() {
+    let page = async || "<ListAllMyBucketsResult></ListAllMyBucketsResult>";
+    let place = served_by(Router::new().fallback(page)).await;
     let mut founder = Server::create(place.settings().argument(RESTORE));
     founder.spawn();
     wait_for_log(&founder, "waiting to restore the archive").await;
     assert!(founder.log_tail().contains("no-such-object"));
+}
+
+/// A restore that began again after each outage of the server might never end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_keeps_repeating_a_request_once_it_has_listed_the_archive() {
+    const RUN: &str = "cluster/20261228T000000Z-0000000000000007-aaaaaaaaaaaaaaaa";
+    /// The first listing would give up after this many.
+    const FAILURES: usize = 4;
+    static ATTEMPTS: AtomicUsize = AtomicUsize::new(0);
+
+    let read_start = async || {
+        if ATTEMPTS.fetch_add(1, Ordering::Relaxed) < FAILURES {
+            return StatusCode::SERVICE_UNAVAILABLE;
+        }
+        StatusCode::NOT_FOUND
+    };
+    let list = async || {
+        let runs = format!("<CommonPrefixes><Prefix>{RUN}/</Prefix></CommonPrefixes>");
+        format!("<ListBucketResult>{runs}</ListBucketResult>")
+    };
+    let router = Router::new().route(&format!("/backup/{RUN}/start"), get(read_start));
+    let place = served_by(router.fallback(list)).await;
+
+    let outcome = place.tool("list", &[]);
+    assert!(ATTEMPTS.load(Ordering::Relaxed) > FAILURES, "{outcome:?}");
 }

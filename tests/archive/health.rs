@@ -95,6 +95,26 @@ async fn a_change_of_leader_keeps_the_age_and_a_joint_stop_loses_nothing() {
     assert_eq!(place.restore(&[]).unwrap().0, last);
 }
 
+/// All members may be stopping, so the successor may never archive anything. Here it has no archive.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_stops_archives_its_last_write_after_the_handover() {
+    let place = Place::directory();
+    let prepare = |number, server: &mut Server| {
+        if number == 1 {
+            let arguments = &mut server.settings_mut().arguments;
+            arguments.push("--stele-archive=".into());
+        }
+    };
+    let mut cluster = Cluster::start_with(&[Program::Stele; 2], place.settings(), prepare).await;
+    cluster.lead(0).await;
+    let client = cluster.servers[0].client();
+    place.wait_for(client.put("key", "").await).await;
+
+    let last = client.put("key", "").await;
+    cluster.servers[0].stop().await;
+    assert_eq!(place.restore(&[]).unwrap().0, last);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn a_volume_that_leaves_an_empty_mount_point_loses_nothing() {

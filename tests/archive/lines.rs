@@ -189,6 +189,7 @@ async fn an_empty_cluster_does_not_replace_a_line_whose_last_run_is_bare() {
 async fn many_leaderships_without_a_segment_make_no_new_line() {
     let place = Place::directory();
     let mut server = Server::start(place.settings()).await;
+    place.wait_for(1).await;
     write_and_stop(&place, &mut server, "before", 1).await;
 
     let run = fs::read_dir(place.path("archive")).unwrap().next().unwrap();
@@ -202,4 +203,8 @@ async fn many_leaderships_without_a_segment_make_no_new_line() {
     server.restart().await;
     let state = write_and_stop(&place, &mut server, "after", 1).await;
     assert_eq!(place.restore(&[]), Ok(state));
+
+    // A new line would have a base of its own, and would hide the first one.
+    let line = place.wait_for(state.0).await;
+    assert_eq!(line["restores"][0]["from"]["revision"], 1, "{line}");
 }

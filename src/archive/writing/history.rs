@@ -260,23 +260,29 @@ impl LocalHistory {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::formats::wal::{Entry, HardState, Metadata, WalSettings};
     use crate::state::storage::{Engine, Settings};
 
     /// An empty store, and a log with five entries of term 1. Entries 2 and 5 are proposals.
     fn history_in(dir: &tempfile::TempDir) -> LocalHistory {
+        history_of(dir, &["", "put", "", "", "put"])
+    }
+
+    /// An empty store, and a log of term 1 whose entries have this data.
+    pub(in crate::archive::writing) fn history_of(
+        dir: &tempfile::TempDir,
+        data: &[&'static str],
+    ) -> LocalHistory {
         let engine = Engine::open(&dir.path().join("state"), &Settings::default()).unwrap();
         let (store, _writer) = Store::open(engine.into()).unwrap();
-        let entries = (1..)
-            .zip(["", "put", "", "", "put"])
-            .map(|(index, data)| Entry {
-                index,
-                term: 1,
-                data: data.into(),
-                ..Entry::default()
-            });
+        let entries = (1..).zip(data).map(|(index, &data)| Entry {
+            index,
+            term: 1,
+            data: data.into(),
+            ..Entry::default()
+        });
         let wal_dir = dir.path().join("wal");
         let settings = WalSettings::on_disk(&wal_dir);
         let entries: Vec<_> = entries.collect();

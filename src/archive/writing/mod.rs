@@ -209,9 +209,7 @@ impl Archiver {
     /// Publishes the age at each tick. It waits for no disk and no bucket, so the metric cannot freeze.
     async fn keep_publishing_age(&self) {
         loop {
-            let age = self.update_age();
-            let is_significant = self.consensus.status().is_leader || age > FOLLOWER_PRECISION;
-            let shown = if is_significant { age } else { Duration::ZERO };
+            let shown = age_to_show(self.update_age(), self.consensus.status().is_leader);
             self.shown_age.send_replace(shown);
             metrics::STELE_ARCHIVE_AGE_SECONDS.set(shown.as_millis() as f64 / 1000.0);
             sleep(TICK).await;
@@ -466,4 +464,23 @@ impl Archiver {
 fn time_between_segments() -> Duration {
     fail::fail_point!("archive_hurries", |_| Duration::from_millis(2));
     TICK
+}
+
+fn age_to_show(age: Duration, is_leader: bool) -> Duration {
+    let is_significant = is_leader || age > FOLLOWER_PRECISION;
+    if is_significant { age } else { Duration::ZERO }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The leader may have no archive, or may be unable to report its own age.
+    #[test]
+    fn a_follower_shows_an_age_that_a_healthy_archive_cannot_have() {
+        let healthy = 2 * MAX_HEARTBEAT_INTERVAL;
+        assert_eq!(age_to_show(healthy, true), healthy);
+        assert_eq!(age_to_show(healthy, false), Duration::ZERO);
+        assert_eq!(age_to_show(2 * healthy, false), 2 * healthy);
+    }
 }

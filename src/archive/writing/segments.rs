@@ -203,3 +203,67 @@ async fn encode(
     };
     tasks::spawn_blocking(encode).await?
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use tokio::sync::watch;
+
+    use super::super::history::tests::history_of;
+    use super::*;
+    use crate::archive::Bucket;
+    use crate::archive::format::{RunName, RunStart};
+
+    /// The next check would miss such a segment, and report a hole.
+    #[tokio::test]
+    async fn a_merge_deletes_no_segment_that_the_chain_lists() {
+        // The run begins with an empty entry, so its first segment reaches back before the group.
+        let mut data = ["put"; 1 + 2 * SEGMENTS_PER_GROUP];
+        data[1] = "";
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = Bucket::open(dir.path().to_str().unwrap(), None).unwrap();
+        let run = OpenRun {
+            bucket: &bucket,
+            retrying_bucket: bucket.clone(),
+            history: &history_of(&dir, &data).into(),
+            chain: &watch::Sender::default(),
+            name: RunName::after(None, 1).into(),
+            start: RunStart::default(),
+            began: Instant::now(),
+            heartbeat_interval: RETRY_PAUSE,
+            base_size: None.into(),
+        };
+        run.put_start().await.unwrap();
+
+        let apply_singly = async {
+            for index in 2..=data.len() as u64 {
+                let moment = Moment {
+                    index,
+                    ..Moment::default()
+                };
+                run.history.observed.send_replace(moment);
+                run.until_uploaded(index).await;
+            }
+        };
+        let (replaced, mut queue) = mpsc::channel(MAX_WAITING_GROUPS);
+        let start = SegmentStart {
+            first: 2,
+            before: None,
+        };
+        tokio::select! {
+            () = upload(&run, start, &replaced) => panic!("the log has every entry"),
+            () = apply_singly => {}
+        }
+
+        // A group is deleted only after the next merge.
+        assert!(queue.try_recv().unwrap().is_empty());
+        let deleted = queue.try_recv().unwrap();
+        assert!(!deleted.is_empty());
+        let mut chain = run.chain.borrow().clone();
+        for segment in &deleted {
+            let object = run.name.segment(segment);
+            assert!(!chain.remove_lost(&object), "{object}");
+        }
+    }
+}

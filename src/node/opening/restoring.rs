@@ -68,7 +68,7 @@ fn remove(dir: &Path) -> io::Result<()> {
 /// The founder must try again. The reason is logged, and a pause has passed.
 pub(in crate::node) struct NotRestored;
 
-/// Builds a store from the archive. Returns `None` without the option, or if the archive is empty.
+/// Builds a store from the archive. Returns `None` if there is no archive, or if it is empty.
 /// Writes only below `data_dir`, and never to the archive. Dropping the future ends the work.
 pub(in crate::node) async fn attempt(
     config: &Config,
@@ -76,9 +76,6 @@ pub(in crate::node) async fn attempt(
     identity: Identity,
     members: &[Member],
 ) -> Result<Option<RestoredStore>, NotRestored> {
-    if !config.private().restores_archive {
-        return Ok(None);
-    }
     let Some(archive) = config.archive.clone() else {
         return Ok(None);
     };
