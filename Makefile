@@ -291,7 +291,10 @@ archive: $(chosen_server) ## the continuous backup with a real S3 server, Azurit
 	STELE_MINIO=$$(CARGO_TARGET_DIR=$(target) scripts/install-s3.sh) STELE_BINARY=$${STELE_BINARY:-$(server)} \
 	    STELE_AZURITE=$$(CARGO_TARGET_DIR=$(target) scripts/install-azurite.sh) \
 	    $(cargo_test) --test archive -- --ignored --nocapture --test-threads 1 --skip upgrade:: --skip disk:: $(OPTIONS)
-	$(if $(OPTIONS),,$(own_mounts) -u STELE_BINARY $(cargo_test) --test archive -- --ignored disk::)
+
+.PHONY: archive-disk
+archive-disk: prerequisites ## the continuous backup and the tools on small and unmounted volumes
+	$(own_mounts) -u STELE_BINARY $(cargo_test) --test archive -- --ignored disk::$(OPTIONS)
 
 .PHONY: archive-alerts
 archive-alerts: $(chosen_server) etcd ## a real Prometheus watches broken and healthy archives, for nine minutes; OPTIONS=hole_heals for one

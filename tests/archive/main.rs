@@ -1,7 +1,7 @@
 //! Tests the continuous backup with real processes.
 //!
 //! Most tests archive to a directory. Those in `s3`, `faults` and `azure` need a server, and
-//! `make archive` runs them. Without OPTIONS, it also runs those in `disk`, which mount a volume and
+//! `make archive` runs them. `make archive-disk` runs those in `disk`, which mount a volume and
 //! need a server with failpoints.
 //!
 //! | variable | meaning | default |
