@@ -80,6 +80,50 @@ async fn a_received_but_uninstalled_database_is_imported() {
     check_import(&server).await;
 }
 
+/// Before 3.6.12, a change of a learner's URLs cleared the flag in its row, but not in raft. With one
+/// more voter, this member would have no quorum.
+#[tokio::test]
+async fn a_learner_that_etcd_3_6_lists_as_a_voter_stays_a_learner() {
+    const FLAG: &[u8] = br#","isLearner":true"#;
+    let mut server = unpack("etcd-3.6");
+    let path = server.data_dir().join("member/snap/db");
+    let mut database = fs::read(&path).unwrap();
+    let places = Vec::from_iter(memchr::memmem::find_iter(&database, FLAG));
+    assert!(!places.is_empty());
+    for place in places {
+        database[place..place + FLAG.len()].fill(b' ');
+    }
+    fs::write(path, database).unwrap();
+
+    // The later entries remove that learner.
+    end_log_before(&server, b"unflushed");
+    server.restart().await;
+    let list = server.client().must(MemberListRequest::default()).await;
+    let learners = list.members.iter().filter(|member| member.is_learner);
+    let urls = Vec::from_iter(learners.map(|learner| &learner.peer_ur_ls[0]));
+    assert_eq!(urls, ["unix://first:1"]);
+}
+
+/// Erases etcd's log from the first record that contains `text`.
+fn end_log_before(server: &Server, text: &[u8]) {
+    let path = server.data_dir().join(SEGMENT);
+    let mut log = fs::read(&path).unwrap();
+    let place = memchr::memmem::find(&log, text).unwrap();
+
+    // A record follows its length of eight bytes, and is padded to a multiple of eight.
+    let mut start = 0;
+    loop {
+        let len = u32::from_le_bytes(log[start..start + 4].try_into().unwrap());
+        let end = start + 8 + len.next_multiple_of(8) as usize;
+        if end > place {
+            break;
+        }
+        start = end;
+    }
+    log[start..].fill(0);
+    fs::write(path, log).unwrap();
+}
+
 #[tokio::test]
 async fn a_damaged_snapshot_file_is_skipped() {
     let mut server = unpack("etcd-3.5");

@@ -51,6 +51,14 @@ async fn add_user(client: &Client, name: &str) {
     client.must(request).await;
 }
 
+async fn enable_auth(client: &Client) {
+    add_user(client, ROOT).await;
+    let user = ROOT.to_owned();
+    let role = ROOT.to_owned();
+    client.must(AuthUserGrantRoleRequest { user, role }).await;
+    client.must(AuthEnableRequest {}).await;
+}
+
 /// Saves the store that `fill` makes as the file `name`.
 async fn save(dir: &TempDir, name: &str, fill: impl AsyncFnOnce(&Client)) {
     let server = Server::start(settings()).await;
@@ -157,6 +165,22 @@ async fn a_common_url_is_not_used_if_the_endpoints_have_each_member() {
     let (code, text) = shell("$STELE check cluster", &cluster.urls()).await;
     assert_eq!(code, 0, "{text}");
     assert!(service.accept().is_err(), "the common URL was dialled");
+}
+
+/// The members sign with different keys. etcd before 3.5.3 and later releases reject each other's tokens too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_rejects_the_token_of_another_gets_its_own_login() {
+    let prepare = |number: usize, server: &mut Server| {
+        let name = ["rsa.pub", "p521.pub"][number];
+        let key = format!("{}/tests/data/jwt/{name}", env!("CARGO_MANIFEST_DIR"));
+        let flag = format!("--auth-token=jwt,priv-key={key},sign-method=HS512");
+        server.settings_mut().arguments.push(flag);
+    };
+    let cluster = Cluster::start_with(&[Program::Stele; 2], settings(), prepare).await;
+    enable_auth(&cluster.root(0).await).await;
+
+    let checked = run_stele("check cluster", &cluster.urls(), true).await;
+    assert!(checked.status.success(), "{}", printed(&checked));
 }
 
 /// The member's client URL cannot be reached, as from outside a tunnel. Its peers tell whether it runs.
@@ -319,11 +343,7 @@ async fn calls_agree_with_auth_a_learner_and_clients_that_write_and_compact() {
     let mut cluster = Cluster::start(&[Program::Stele; 2], settings()).await;
     let learner = cluster.reserve();
     cluster.join(learner, Program::Stele, 0).await;
-    let client = cluster.root(0).await;
-    add_user(&client, ROOT).await;
-    let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
-    client.must(AuthUserGrantRoleRequest { user, role }).await;
-    client.must(AuthEnableRequest {}).await;
+    enable_auth(&cluster.root(0).await).await;
 
     let root = cluster.servers[0].client().log_in(ROOT).await.unwrap();
     let options = format!("--user={ROOT}:{PASSWORD}");

@@ -48,6 +48,26 @@ async fn a_learner_is_the_last_choice_among_the_endpoints() {
     assert!(get.status.success(), "{}", printed(&get));
 }
 
+/// The given options name no CA file, and the system's CAs have not signed the peer's certificate.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_move_fails_if_the_member_could_not_dial_a_peer() {
+    let settings = Settings::new(Program::Stele).peer_tls();
+    let settings = settings.argument("--peer-auto-tls");
+    let cluster = Cluster::start(&[Program::Stele; 2], settings).await;
+
+    let output = Command::new(Program::Stele.path())
+        .args(["check", "move", "--endpoints", &cluster.servers[0].url()])
+        .args(["--", "--name=member0"])
+        .output()
+        .unwrap();
+
+    let text = printed(&output);
+    let words = format!("cannot dial {}", cluster.servers[1].advertised_peer_url());
+    let finding = text.lines().find(|line| line.contains(&words));
+    assert!(finding.expect(&text).starts_with("fail"), "{text}");
+    assert_eq!(output.status.code(), Some(1), "{text}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_move_only_warns_if_the_ca_file_holds_only_other_members() {
     let mut cluster = Cluster::start(&[Program::Stele], Settings::new(Program::Stele)).await;
