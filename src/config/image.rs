@@ -33,8 +33,18 @@ pub(super) fn place_data(
         Vec::new()
     });
     let mounts = Mounts::parse(&String::from_utf8_lossy(&table));
+    place_data_in(&mounts, ".".as_ref(), values, has_bitnami_default, notices)
+}
+
+fn place_data_in(
+    mounts: &Mounts,
+    working_dir: &Path,
+    values: &mut FlagValues,
+    has_bitnami_default: bool,
+    notices: &mut Vec<String>,
+) -> Result<(), ConfigError> {
     // Without a working directory, opening the store reports the error.
-    let absolute = |dir: PathBuf| std::path::absolute(&dir).unwrap_or(dir);
+    let absolute = |dir: PathBuf| std::path::absolute(working_dir.join(&dir)).unwrap_or(dir);
     let name = values.get(flags::NAME);
     let of_etcd = absolute(default_data_dir(&name));
     let given = path(values, flags::DATA_DIR);
@@ -51,7 +61,7 @@ pub(super) fn place_data(
     let mut others = vec![of_etcd.clone(), of_old_etcd, bitnami::DATA_DIR.into()];
     others.dedup();
     others.retain(|dir| *dir != default);
-    let chosen = choose(&default, &others, &mounts, notices)?;
+    let chosen = choose(&default, &others, mounts, notices)?;
     if !has_data(chosen) && !mounts.is_in_volume(chosen) {
         mounts.check_none_hidden(&of_etcd)?;
     }
@@ -193,6 +203,12 @@ fn is_anonymous(source: &str) -> bool {
 mod tests {
     use super::*;
 
+    /// The image runs in its volume.
+    fn place_with(flag: &str, mounts: &Mounts) -> Result<(), ConfigError> {
+        let mut values = FlagValues::from_args([flag.to_owned()]).unwrap();
+        place_data_in(mounts, VOLUME.as_ref(), &mut values, false, &mut Vec::new())
+    }
+
     #[test]
     fn data_counts_more_than_a_volume_and_the_default_wins_a_tie() {
         for (with_data, volumes, expected) in [
@@ -227,7 +243,8 @@ mod tests {
     fn a_relative_directory_is_refused_if_its_data_is_below_the_root() {
         let former = tempfile::tempdir().unwrap();
         let given = former.path().strip_prefix("/").unwrap();
-        let check = || check_none_below_root(given, &Path::new(VOLUME).join(given));
+        let flag = format!("--data-dir={}", given.display());
+        let check = || place_with(&flag, &Mounts::default());
         check().unwrap();
         fs::create_dir(former.path().join("member")).unwrap();
         let refusal = check().unwrap_err().to_string();
@@ -249,8 +266,10 @@ mod tests {
                 "2 1 8:1 /volumes/data/_data {other} /dev/sda rw\n\
                  3 2 8:1 /volumes/{name}/_data {VOLUME} rw - ext4 /dev/sda rw\n"
             ));
-            let outcome = mounts.check_none_hidden(Path::new("/var/lib/etcd/data"));
-            assert_eq!(outcome.is_err(), is_hidden, "{name} {other}");
+            for flag in ["--data-dir=/var/lib/etcd/data/unused", "--name=unused"] {
+                let outcome = place_with(flag, &mounts);
+                assert_eq!(outcome.is_err(), is_hidden, "{flag} {name} {other}");
+            }
         }
     }
 }

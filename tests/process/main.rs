@@ -21,6 +21,7 @@ mod frames;
 mod grpc_health;
 mod health;
 mod hosts;
+mod image_paths;
 mod isolation;
 mod key_commands;
 mod leader;
