@@ -3,6 +3,7 @@
 Each test first runs without mutants, which shows its duration and the switches that it passes. Then the tests run
 from the quickest on, each with all mutants that it reaches and that no test has found yet. If it fails, the halves of that
 group are tried in turn. If it passes, the mutants that others have kept it from reaching are tried again.
+One mutant can also undo the effect of another, so a second round repeats the tests whose mutants have become fewer.
 A mutant is found if a test fails or hangs twice with that mutant alone.
 """
 
@@ -23,6 +24,8 @@ FIRST_PROGRAMS = ("lib", "it", "sim")
 SKIPPED_PROGRAM = "tidy"
 # This test runs all scripts, which takes too long to repeat. So each script counts as a test.
 SCRIPTS_TEST = "scripts_against_a_single_member"
+
+ROUNDS = 2
 
 # The limit without mutants.
 LIMIT_SECONDS = 900.0
@@ -65,7 +68,8 @@ def find_failing_tests(mutants: list[Mutant], build: Build) -> dict[Mutant, Test
 
             outcomes = pool.map(search.survey, list_tests(build.programs[name], build.source))
             surveys = sorted(filter(None, outcomes), key=lambda survey: survey.seconds)
-            list(pool.map(search.try_test, surveys))
+            for _ in range(ROUNDS):
+                list(pool.map(search.try_test, surveys))
     return search.found
 
 
@@ -91,6 +95,8 @@ class Search:
         # The mutants that no test has found yet, by the number of their switch.
         self.left = {build.switches[mutant]: mutant for mutant in mutants}
         self.found: dict[Mutant, Test] = {}
+        # The mutants with which each test has begun its last round.
+        self.tried: dict[Test, list[int]] = {}
 
     def survey(self, test: Test) -> Survey | None:
         began = time.monotonic()
@@ -101,7 +107,10 @@ class Search:
         return Survey(test, time.monotonic() - began, reached)
 
     def try_test(self, survey: Survey) -> None:
-        self.try_group(survey, sorted(survey.reached))
+        numbers = [number for number in sorted(survey.reached) if number in self.left]
+        if numbers != self.tried.get(survey.test):
+            self.tried[survey.test] = numbers
+            self.try_group(survey, numbers)
 
     def try_group(self, survey: Survey, numbers: list[int]) -> None:
         numbers = [number for number in numbers if number in self.left]

@@ -33,11 +33,12 @@ mod tests {
     #[test]
     fn a_megabyte_of_small_copies_needs_few_chunks() {
         let mut buffer = Buffer::default();
-        let copies = Vec::from_iter((0..1024).map(|_| buffer.copy(&[0; 1024])));
-
-        let pairs = copies.windows(2);
-        let breaks = pairs.filter(|pair| pair[0].as_ptr_range().end != pair[1].as_ptr());
-        assert!(breaks.count() < 12);
+        let mut chunks = 0;
+        for _ in 0..1024 {
+            chunks += usize::from(buffer.chunk.capacity() < 1024);
+            buffer.copy(&[0; 1024]);
+        }
+        assert!(chunks < 12, "{chunks} chunks");
     }
 
     #[test]
