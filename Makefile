@@ -17,7 +17,7 @@ endif
 reference := $(target)/reference
 # Early patches of etcd, such as those of kubeadm and of public Compose files, and two corrected ones.
 older_etcd := 3.5.0 3.5.9 3.5.21 3.5 3.6.5 3.6 3.7.0
-clients := etcdctl grpcurl tours pages cluster status alerts go go35 streams python targets etcd3gw patroni \
+clients := etcdctl grpcurl tours pages cluster status alerts containers go go35 streams python targets etcd3gw patroni \
     browser console rust java javascript protoloader erlang generated examples explore coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
@@ -52,6 +52,7 @@ portable := $(target)/portable
 # unoptimised one.
 quick_server := $(target)/bin/stele
 # With TEST_BUILD=1, `make run` and `make diff` use that unoptimised one, which is ready soon after an edit.
+$(if $(filter-out 0 1,$(TEST_BUILD)),$(error TEST_BUILD is $(TEST_BUILD), but must be 1 or 0))
 tried_build := $(if $(filter 1,$(TEST_BUILD)),test-server,quick-server)
 tried_server := $(if $(filter 1,$(TEST_BUILD)),$(target)/quick/stele,$(quick_server))
 # These variables point a test to the release build of stele and to real etcd.

@@ -1,9 +1,12 @@
-//! Checks that some make target runs each ignored test.
+//! Checks that some make target runs each ignored test, and each suite of `tests/clients`.
 //!
 //! The Makefile is read as text, with empty `OPTIONS`. A test that is ignored only without a feature
 //! needs no check, because `make test` has the features.
 
+use std::path::Path;
+
 use crate::Findings;
+use crate::citations::entries;
 use crate::source::{Source, read_below};
 
 const CARGO_TEST: &str = "$(cargo_test)";
@@ -19,6 +22,25 @@ fn a_make_target_runs_each_ignored_test() {
         }
     }
     wrong.assert_none();
+}
+
+#[test]
+fn a_make_target_runs_each_suite_of_clients() {
+    let makefile = include_str!("../../Makefile").replace("\\\n", " ");
+    let list = makefile.lines().find(|line| line.starts_with("clients :="));
+    let listed = Vec::from_iter(list.unwrap().split_whitespace());
+
+    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients");
+    for folder in entries(&clients) {
+        let name = folder.file_name().unwrap().to_str().unwrap();
+        let is_run =
+            listed.contains(&name) || makefile.contains(&format!("clients/{name}/main.sh"));
+        let is_suite = folder.join("main.sh").exists();
+        assert!(
+            is_run || !is_suite,
+            "add {name} to `clients` in the Makefile"
+        );
+    }
 }
 
 #[test]
