@@ -8,6 +8,7 @@ import sys
 from collections import Counter
 from pathlib import Path
 
+UNIT_TESTS = re.compile(r"\n(?:pub\S*(?: \S+)? )?mod tests \{\n")
 FUNCTION = re.compile(r"\bfn (\w+)")
 
 
@@ -60,7 +61,7 @@ def is_product(file: Path) -> bool:
 
 def without_tests(file: Path, lines: dict[int, int]) -> dict[int, int]:
     """A file's own unit tests are at its end."""
-    product, _, _ = file.read_text().partition("\nmod tests {\n")
+    product = UNIT_TESTS.split(file.read_text())[0]
     last = product.count("\n") + 1
     return {number: count for number, count in lines.items() if number <= last}
 

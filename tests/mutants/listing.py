@@ -44,7 +44,11 @@ def list_mutants(paths: list[Path], since_commit: str | None, folder: Path) -> l
         if subprocess.run([*arguments, since_commit, "--", "src"], stdout=output).returncode != 0:
             raise SystemExit(f"--diff needs a commit, but git cannot compare with {since_commit!r}")
     changed = {entry["name"] for entry in run_listing([*command, "--in-diff", str(diff)])}
-    return [mutant for mutant in mutants if mutant.name in changed]
+
+    # The diff lacks the files that git does not know yet.
+    untracked = ["git", "ls-files", "-z", "--others", "--exclude-standard", "src"]
+    new_files = subprocess.run(untracked, check=True, stdout=subprocess.PIPE, text=True).stdout.split("\0")
+    return [mutant for mutant in mutants if mutant.name in changed or str(mutant.file) in new_files]
 
 
 def shuffled(mutants: list[Mutant], seed: str) -> list[Mutant]:

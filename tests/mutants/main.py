@@ -30,16 +30,20 @@ PLANTED_PER_SAMPLED = 2
 
 def main() -> int:
     options = parse_options()
-    folder = options.target.resolve() / "mutants"
+    target = options.target.resolve()
+    folder = target / "mutants"
     folder.mkdir(parents=True, exist_ok=True)
     survivors_file = folder / "survivors.txt"
 
     groups = choose_candidates(options, folder, survivors_file)
     candidates = [mutant for group in groups.values() for mutant in group]
+    if options.again and not candidates:
+        print("No survivor of the last run is left.")
+        return 0
     if not candidates:
         raise SystemExit("there is no mutant in the chosen code")
 
-    build = build_with(candidates, folder / "source")
+    build = build_with(candidates, folder / "source", target)
     for name, group in groups.items():
         compiled = [mutant for mutant in group if mutant in build.switches]
         groups[name] = compiled[: options.sample]

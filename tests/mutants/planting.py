@@ -34,7 +34,7 @@ class Branch:
     end: int
 
 
-def build_with(mutants: list[Mutant], source: Path) -> Build:
+def build_with(mutants: list[Mutant], source: Path, target: Path) -> Build:
     switches = {mutant: number for number, mutant in enumerate(mutants)}
 
     # The unit tests alone reject nearly all bad mutants, for half of the work.
@@ -42,7 +42,7 @@ def build_with(mutants: list[Mutant], source: Path) -> Build:
         while True:
             print(f"Compiling {len(switches)} mutants ({selection})", flush=True)
             branches = write_copy(switches, source)
-            messages = compile_tests(source, selection)
+            messages = compile_tests(source, target, selection)
             errors = [message["message"] for message in messages if is_error(message)]
             if not errors:
                 break
@@ -104,9 +104,13 @@ def plant(text: str, switches: dict[Mutant, int]) -> tuple[bytes, list[Branch]]:
     return content + text[copied:].encode(), branches
 
 
-def compile_tests(source: Path, selection: str) -> list[dict[str, Any]]:
+def compile_tests(source: Path, target: Path, selection: str) -> list[dict[str, Any]]:
     command = ["make", "--silent", "-C", str(source), "test", f"OPTIONS={selection} --no-run --message-format json"]
-    variables = {"RUSTC_WORKSPACE_WRAPPER": str(source / "tests/mutants/rustc.sh"), "MAKEFLAGS": ""}
+    variables = {
+        "CARGO_TARGET_DIR": str(target),
+        "RUSTC_WORKSPACE_WRAPPER": str(source / "tests/mutants/rustc.sh"),
+        "MAKEFLAGS": "",
+    }
     result = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
 
     messages = [json.loads(line) for line in result.stdout.splitlines() if line.startswith("{")]

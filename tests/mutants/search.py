@@ -4,7 +4,7 @@ Each test first runs without mutants, which shows its duration and the switches 
 from the quickest on, each with all mutants that it reaches and that no test has found yet. If it fails, the halves of that
 group are tried in turn. If it passes, the mutants that others have kept it from reaching are tried again.
 One mutant can also undo the effect of another, so a second round repeats the tests whose mutants have become fewer.
-A mutant is found if a test fails or hangs twice with that mutant alone.
+A mutant is found if a test fails or hangs twice with that mutant alone, and then passes without it.
 """
 
 import os
@@ -127,8 +127,13 @@ class Search:
             middle = len(numbers) // 2
             self.try_group(survey, numbers[:middle])
             self.try_group(survey, numbers[middle:])
-        elif self.run(survey.test, numbers, limit_seconds) is None:
+        elif self.fails_only_with(survey.test, numbers[0], limit_seconds):
             self.record(survey.test, numbers[0])
+
+    def fails_only_with(self, test: Test, number: int, limit_seconds: float) -> bool:
+        if self.run(test, [number], limit_seconds) is not None:
+            return False
+        return self.run(test, [], limit_seconds) is not None
 
     def record(self, test: Test, number: int) -> None:
         # Another thread may have found it meanwhile.

@@ -59,6 +59,17 @@ check_planted_faults() {
     done
 }
 
+# run_tests PROGRAM FILTER [OPTION]...: Cargo would succeed if the filter matched no test.
+run_tests() {
+    local listed
+    listed=$(sanitized_cargo test "$1" -- --list "${@:2}") || return
+    if [[ $listed != *': test'* ]]; then
+        echo "No test matches $2. Correct the filter in tests/sanitizer/run.sh." >&2
+        return 1
+    fi
+    sanitized_cargo test "$1" -- "${@:2}"
+}
+
 ASAN_SYMBOLIZER_PATH=$(scripts/install-llvm-tools.sh "$common_target/tools")/llvm-symbolizer
 export ASAN_SYMBOLIZER_PATH ASAN_OPTIONS=detect_leaks=0
 # Another server would have no sanitizer.
@@ -73,9 +84,10 @@ mkdir -p "$reports"
 ASAN_OPTIONS+=":log_path='$reports/process'"
 
 status=0
-sanitized_cargo test --lib state::storage:: || status=$?
-STELE_REPAIR_SHORT=1 sanitized_cargo test --test robustness -- --include-ignored --test-threads 1 \
-    crash::transfer:: repair::store::one_sound_member repair::damages:: || status=$?
+run_tests --lib state::storage:: || status=$?
+for tests in crash::transfer:: repair::store::one_sound_member repair::damages::; do
+    STELE_REPAIR_SHORT=1 run_tests --test=robustness $tests --include-ignored --test-threads 1 || status=$?
+done
 
 if compgen -G "$reports/*" >/dev/null; then
     tail --verbose --lines +1 "$reports"/*

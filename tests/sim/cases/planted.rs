@@ -226,6 +226,7 @@ fn read_a_watch_late(world: &mut World, at: usize) {
 
 /// Plays `case` on new clusters, without the fault and with it. `case` gets the leader's index.
 fn check(fault: Fault, expected: &str, members: u64, case: impl Fn(&mut World, usize)) {
+    assert!(Fault::ALL.contains(&fault), "`make sim-faults` lacks it");
     let runtime = idle_runtime();
     let _entered = runtime.enter();
     for seed in (0..SEEDS).map(|number| 4 * number) {
