@@ -1,6 +1,7 @@
 //! With `--initial-cluster-state auto`, a member without a usable log replaces its former self.
 
 use std::fs;
+use std::path::Path;
 
 use stele::proto::client::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
@@ -11,11 +12,13 @@ use tonic::Code;
 use super::files::{self, BLOB, CURRENT, SEGMENT};
 use super::keys::IN_TABLES;
 use super::member::{
-    self, AUTO, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_metric, wait_for_voters,
+    self, AUTO, NewLog, OPPORTUNITY, check_keys, defaults, start_filled, wait_for_metric,
+    wait_for_voters,
 };
 use crate::support::client::{PASSWORD, ROOT};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server};
+use crate::support::volume::run_script;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make repair` runs it"]
@@ -36,6 +39,31 @@ async fn a_wiped_member_returns_with_auth_and_peer_tls() {
     replace_first(&mut cluster, files::empty).await;
     let anonymous = client.insist(IN_TABLES.list_request()).await;
     assert_eq!(anonymous.unwrap_err().code(), Code::InvalidArgument);
+}
+
+/// A member that moves gives up its membership, and could not join again on such a volume.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; `make repair` runs it"]
+async fn a_member_moves_onto_its_late_volume_only_when_that_is_writable() {
+    const MOVING: &str = "restarts on it and joins again";
+    let mut cluster = start_filled(3, defaults().argument(AUTO)).await;
+    let data_dir = cluster.servers[0].data_dir();
+    let volume = data_dir.with_file_name("volume");
+    let run = |command: &str| run_script(Path::new("/"), &format!("{command} {data_dir:?}"));
+    replace_first(&mut cluster, |_| fs::rename(&data_dir, &volume).unwrap()).await;
+
+    let server = &mut cluster.servers[0];
+    let log = NewLog::of(server);
+    run(&format!("mount --bind --read-only {volume:?}"));
+    log.wait_for(server, "the data directory was replaced")
+        .await;
+    sleep(2 * OPPORTUNITY).await;
+    assert!(!log.text(server).contains(MOVING));
+
+    run("mount -o remount,bind,rw");
+    log.wait_for(server, MOVING).await;
+    server.stop().await;
+    run("umount --lazy");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

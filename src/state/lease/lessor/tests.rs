@@ -341,3 +341,17 @@ fn a_late_renewal_of_the_last_term_does_not_extend_a_lease_of_the_new_term() {
     lessor.lead(2, at(5.0));
     assert_eq!(lessor.ttl(1, 5.0), Some((5, 10)));
 }
+
+/// With an earlier time, a renewal could extend a lease whose revocation is already proposed.
+#[test]
+fn a_renewal_reads_the_clock_while_it_holds_the_lock() {
+    let lessor = lessor([(1, 60)]);
+    let clock = || {
+        assert!(lessor.state.is_locked());
+        at(1.0)
+    };
+
+    lessor.renew_in_term(1, &[1], clock).unwrap();
+    lessor.record_cleared(1, [1], clock);
+    assert_eq!(lessor.ttl(1, 1.0), Some((60, 60)));
+}
