@@ -29,7 +29,10 @@ jobs:
     # Without a cache, RocksDB and the crates are compiled twice: for the server, and for the tests.
     timeout-minutes: 180
     steps:
+      # `stele --version` names the last commit of the product, which needs the history.
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: scripts/release.sh build artifacts
       - uses: actions/upload-artifact@v7
