@@ -70,6 +70,8 @@ def parse_options() -> argparse.Namespace:
 
     if not (options.paths or options.diff or options.again):
         parser.error("name a file or a folder, or pass --diff or --again")
+    if options.again and (options.paths or options.diff):
+        parser.error("--again tries all survivors, so it takes neither paths nor --diff")
     if options.sample is not None and options.sample < 1:
         parser.error(f"--sample is {options.sample}, but must be at least 1")
     for path in options.paths:

@@ -4,6 +4,7 @@ Each test first runs without mutants, which shows its duration and the switches 
 from the quickest on, each with all mutants that it reaches and that no test has found yet. If it fails, the halves of that
 group are tried in turn. If it passes, the mutants that others have kept it from reaching are tried again.
 One mutant can also undo the effect of another, so a second round repeats the tests whose mutants have become fewer.
+That is no guarantee: before you write a test for a survivor, plant it by hand.
 A mutant is found if a test fails or hangs twice with that mutant alone, and then passes without it.
 """
 
@@ -133,7 +134,10 @@ class Search:
     def fails_only_with(self, test: Test, number: int, limit_seconds: float) -> bool:
         if self.run(test, [number], limit_seconds) is not None:
             return False
-        return self.run(test, [], limit_seconds) is not None
+        if self.run(test, [], limit_seconds) is None:
+            print(f"NOT COUNTED, because it now fails without mutants too: {test}", flush=True)
+            return False
+        return True
 
     def record(self, test: Test, number: int) -> None:
         # Another thread may have found it meanwhile.
