@@ -72,6 +72,7 @@ scale := STELE_SCALE_CASES='$(OPTIONS)' STELE_BINARY=$${STELE_BINARY:-$(server)}
     $(cargo_test) --test scale -- --ignored --nocapture
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 kubeload_go := "$$(scripts/install-go.sh)/go" -C benches/kubernetes
+rows_go := "$$(scripts/install-go.sh)/go" -C benches/rows
 # k8s.io/apiserver v0.38.0 needs this Go.
 kubernetes_go := GOTOOLCHAIN=go1.27.3
 # A binary needs libraries as new as those of the machine that built it. A release's binary is
@@ -456,6 +457,12 @@ bench-scale: $(chosen_server) etcd ## memory, lists and restarts with ten millio
 bench-cluster: $(chosen_server) etcd ## three members of etcd and of stele: puts, gets, a new member
 	$(load) -- --cluster
 
+.PHONY: bench-rows
+bench-rows: $(chosen_server) etcd ## stele's share of etcd's costs in about 100 kinds of ordinary work: 35 minutes; OPTIONS=--help
+	$(rows_go) build -o '$(abspath $(target))/bench/rows-tool' .
+	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
+	    '$(target)/bench/rows-tool' --data '$(target)/bench' --out '$(target)/bench/rows' $(OPTIONS)
+
 .PHONY: bench-etcd
 bench-etcd: $(chosen_server) etcd ## etcd's own load generator on etcd and on stele: 15 minutes
 	scripts/etcd-benchmark.sh $(reference) $${STELE_BINARY:-$(server)}
@@ -511,10 +518,12 @@ kubernetes-samples: etcd ## record the values of `make bench-kubernetes` from a 
 lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
 	scripts/lint-scripts.sh $(target)/tools
 	tests/clients/console/lint.sh $(target)/tools
-	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes tests/clients/go/failover \
+	"$$($(kubeload_go) env GOROOT)/bin/gofmt" -d benches/kubernetes benches/rows tests/clients/go/failover \
 	    tests/clients/kubernetes/storage tests/clients/generated examples/generated-client | diff /dev/null -
 	$(kubeload_go) vet . stele.dev/launcher
 	$(kubeload_go) test .
+	$(rows_go) vet .
+	$(rows_go) test .
 	$(failover_go) vet .
 	$(failover_go) test .
 	cargo fmt --check

@@ -1,11 +1,12 @@
 // Package launcher starts and stops the servers of a benchmark. They end with the program.
 //
-// It is a module of its own, because its two users have different dependencies.
+// It is a module of its own, because its users have different dependencies.
 package launcher
 
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/url"
 	"os"
@@ -67,6 +68,8 @@ func Environment() []string {
 type Group struct {
 	// A process's log file is this path with the process's name added.
 	LogStem string
+	// This program writes the logs, so they do not count as bytes that the processes have written.
+	CopiesLogs bool
 	// Called if a process exits by itself.
 	OnExit func(error)
 	// In the order of their starts.
@@ -76,12 +79,19 @@ type Group struct {
 // Process is a running server.
 type Process struct {
 	*os.Process
+	// Has the process's use of resources, once Stop has succeeded.
+	State      *os.ProcessState
 	isStopping atomic.Bool
 	exited     chan struct{}
 }
 
 // Starter starts the command in a special way. The channel is closed when the process has exited.
 type Starter func(command *exec.Cmd, exited <-chan struct{}) error
+
+// LogFile returns the path of a process's log. Each launch appends to it.
+func (g *Group) LogFile(name string) string {
+	return g.LogStem + "-" + name + ".log"
+}
 
 // Launch starts the command, and adds its process to the group.
 func (g *Group) Launch(name string, command *exec.Cmd) error {
@@ -90,28 +100,34 @@ func (g *Group) Launch(name string, command *exec.Cmd) error {
 
 // LaunchWith is like Launch, but leaves the start itself to the caller.
 func (g *Group) LaunchWith(name string, command *exec.Cmd, start Starter) error {
-	log, err := os.OpenFile(g.LogStem+"-"+name+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	log, err := os.OpenFile(g.LogFile(name), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
-	defer log.Close()
+	var output io.Writer = log
+	if g.CopiesLogs {
+		// The process gets a pipe for any writer that is not a file.
+		output = struct{ io.Writer }{log}
+	}
 
 	command.Env = Environment()
-	command.Stdout = log
-	command.Stderr = log
+	command.Stdout = output
+	command.Stderr = output
 	// In its own process group, the server does not get the terminal's Ctrl-C.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	exited := make(chan struct{})
 	if err := start(command, exited); err != nil {
-		return err
+		return errors.Join(err, log.Close())
 	}
 
 	p := &Process{Process: command.Process, exited: exited}
 	g.Running = append(g.Running, p)
 	go func() {
+		defer log.Close()
 		if err := command.Wait(); !p.isStopping.Load() {
 			g.OnExit(fmt.Errorf("%s has exited (%v); see %s", name, err, log.Name()))
 		}
+		p.State = command.ProcessState
 		close(p.exited)
 	}()
 	return nil
