@@ -10,7 +10,7 @@ use stele::proto::etcdserverpb::request_op::Request as Operation;
 use stele::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use tokio::task::JoinSet;
 
-use crate::keys::{KeySpace, random_value};
+use crate::keys::random_value;
 use crate::measure::{Interval, Sample, latencies, record};
 use crate::target::Target;
 use crate::wire;
@@ -21,31 +21,11 @@ pub const BATCH: usize = 100;
 /// The number of concurrent transactions. A higher number does not make etcd faster.
 pub const IN_FLIGHT: usize = 16;
 
-#[derive(Clone)]
-pub struct DataSet {
-    pub keys: KeySpace,
-    pub value_bytes: usize,
-    /// The lease of all keys, or 0 for none.
-    pub lease: i64,
-}
-
 /// Puts all of the target's keys. `times` is the number of passes over them. Each transaction is
 /// one revision with [`BATCH`] changes. Operations are counted per put, and latency is measured per
 /// transaction.
 pub async fn put_all(target: &mut Target, times: usize) -> Sample {
-    let data = DataSet {
-        keys: target.keys.clone(),
-        value_bytes: target.value_bytes,
-        lease: 0,
-    };
-    let (revision, sample) = put(target, &data, times).await;
-    target.loaded_revision = target.loaded_revision.max(revision);
-    sample
-}
-
-/// Like [`put_all`], for the given data set. Also returns the last revision.
-pub async fn put(target: &Target, data: &DataSet, times: usize) -> (i64, Sample) {
-    let keys = data.keys.len();
+    let keys = target.keys.len();
     assert!(keys.is_multiple_of(BATCH), "whole transactions only");
     let interval = Interval::begin(target.processes());
     let per_turn = keys / BATCH;
@@ -54,7 +34,8 @@ pub async fn put(target: &Target, data: &DataSet, times: usize) -> (i64, Sample)
     for (number, wire) in target.wires(IN_FLIGHT).into_iter().enumerate() {
         let mut wire = wire;
         let next = Arc::clone(&next);
-        let data = data.clone();
+        let space = target.keys.clone();
+        let value_bytes = target.value_bytes;
         let mut random = StdRng::seed_from_u64(number as u64);
         tasks.spawn(async move {
             let mut revision = 0;
@@ -66,9 +47,8 @@ pub async fn put(target: &Target, data: &DataSet, times: usize) -> (i64, Sample)
                 }
                 let first = batch % per_turn * BATCH;
                 let puts = (first..first + BATCH).map(|number| PutRequest {
-                    key: data.keys.key(number),
-                    value: random_value(&mut random, data.value_bytes),
-                    lease: data.lease,
+                    key: space.key(number),
+                    value: random_value(&mut random, value_bytes),
                     ..PutRequest::default()
                 });
                 let request = all_of(puts);
@@ -83,14 +63,13 @@ pub async fn put(target: &Target, data: &DataSet, times: usize) -> (i64, Sample)
             }
         });
     }
-    let mut last = 0;
     let mut all = latencies();
     for (revision, latencies) in tasks.join_all().await {
-        last = last.max(revision);
+        target.loaded_revision = target.loaded_revision.max(revision);
         all.add(latencies).expect("the same bounds");
     }
     let ended = interval.end();
-    (last, ended.sample_of((keys * times) as u64, &all))
+    ended.sample_of((keys * times) as u64, &all)
 }
 
 /// One transaction of puts without a condition.

@@ -117,8 +117,8 @@ fn measure(options: &Options) -> ExitCode {
 
 async fn run_all(options: &Options) -> Vec<Row> {
     let mut rows = Vec::new();
-    for group in scenarios::suites(options) {
-        rows.extend(rounds::run(group, options).await);
+    for suite in scenarios::suites(options) {
+        rows.extend(rounds::run(suite, options).await);
     }
     rows
 }
@@ -132,7 +132,7 @@ async fn stop_signal() {
 }
 
 fn list(options: &Options) {
-    for suite in scenarios::suites(options).into_iter().flatten() {
+    for suite in scenarios::suites(options) {
         for step in suite.steps {
             if options.selects(step.name()) {
                 println!("{}", step.name());

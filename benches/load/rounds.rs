@@ -1,7 +1,7 @@
 //! Runs a suite: starts fresh servers, loads their data, and runs each scenario for several rounds.
 //! The servers (*targets*) take turns in each round, so a slowdown of the machine affects them all.
-//! The suites of a group take turns too. Only one server is under load at a time, and it finishes
-//! its background work before the next server's turn.
+//! Only one server is under load at a time, and it finishes its background work before the next
+//! server's turn.
 
 use std::time::{Duration, Instant};
 
@@ -46,43 +46,30 @@ impl Row {
     }
 }
 
-/// Runs the selected scenarios of a group of suites: first the first step of each suite, and so on.
-pub async fn run(mut group: Vec<Suite>, options: &Options) -> Vec<Row> {
-    for suite in &mut group {
-        suite.keep_selected(options);
+/// Runs the selected scenarios of a suite.
+pub async fn run(mut suite: Suite, options: &Options) -> Vec<Row> {
+    suite.keep_selected(options);
+    if suite.steps.is_empty() {
+        return Vec::new();
     }
-    group.retain(|suite| !suite.steps.is_empty());
-    let mut servers = Vec::new();
-    for suite in &group {
-        eprintln!("{}:", suite.name);
-        servers.push(start(suite, options).await);
-    }
-    let longest = group.iter().map(|suite| suite.steps.len()).max();
+    eprintln!("{}:", suite.name);
+    let mut targets = start(&suite, options).await;
     let mut rows = Vec::new();
-    for number in 0..longest.unwrap_or(0) {
-        let mut trials = Vec::new();
-        for (suite, targets) in group.iter().zip(&mut servers) {
-            match suite.steps.get(number) {
-                Some(Step::Load {
-                    name,
-                    times,
-                    value_bytes,
-                    headline,
-                }) => {
-                    for target in targets.iter_mut() {
-                        target.value_bytes = *value_bytes;
-                    }
-                    rows.push(load_all(name, *times, *headline, targets).await);
+    for step in &suite.steps {
+        match step {
+            Step::Load {
+                name,
+                times,
+                value_bytes,
+                headline,
+            } => {
+                for target in &mut targets {
+                    target.value_bytes = *value_bytes;
                 }
-                Some(Step::Measure(scenario)) => trials.push(Trial {
-                    scenario,
-                    targets,
-                    measured: Vec::new(),
-                }),
-                None => {}
+                rows.push(load_all(name, *times, *headline, &mut targets).await);
             }
+            Step::Measure(scenario) => rows.push(measure(scenario, &mut targets, options).await),
         }
-        rows.extend(measure(trials, options).await);
     }
     rows.retain(|row| options.selects(&row.scenario));
     rows
@@ -156,24 +143,24 @@ async fn load_all(name: &str, times: usize, headline: Headline, targets: &mut [T
     row
 }
 
-async fn measure(mut trials: Vec<Trial<'_>>, options: &Options) -> Vec<Row> {
+async fn measure(scenario: &Scenario, targets: &mut [Target], options: &Options) -> Row {
     let timing = Timing {
         warm_up: WARM_UP,
         measured: options.measured,
     };
     let began = Instant::now();
-    for round in 0..options.rounds {
-        for trial in &mut trials {
-            if round == 0 || !trial.scenario.is_once {
-                trial.run_round(round, timing).await;
-            }
-        }
+    let mut trial = Trial {
+        scenario,
+        targets,
+        measured: Vec::new(),
+    };
+    let rounds = if scenario.is_once { 1 } else { options.rounds };
+    for round in 0..rounds {
+        trial.run_round(round, timing).await;
     }
-    let rows: Vec<Row> = trials.into_iter().map(Trial::into_row).collect();
-    for row in &rows {
-        eprintln!("  {} ({:.0} s)", row.line(), began.elapsed().as_secs_f64());
-    }
-    rows
+    let row = trial.into_row();
+    eprintln!("  {} ({:.0} s)", row.line(), began.elapsed().as_secs_f64());
+    row
 }
 
 /// A scenario with its servers, and the rounds that have run so far.

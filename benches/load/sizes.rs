@@ -20,8 +20,6 @@ pub struct Sizes {
     pub leases: usize,
     /// The number of keys that are repeatedly put with large values.
     pub large_values: usize,
-    /// The number of keys that one request deletes.
-    pub deleted: usize,
 }
 
 impl Sizes {
@@ -37,7 +35,6 @@ impl Sizes {
                 watched_keys: 10_000,
                 leases: 100_000,
                 large_values: 2_000,
-                deleted: 200_000,
             },
             Mode::Quick => Sizes {
                 points: 10_000,
@@ -49,7 +46,6 @@ impl Sizes {
                 watched_keys: 1_000,
                 leases: 5_000,
                 large_values: 500,
-                deleted: 20_000,
             },
             Mode::Scale => Sizes {
                 large: 10_000_000,

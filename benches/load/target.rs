@@ -67,7 +67,6 @@ pub struct Target {
     pub has_accounts: bool,
     /// The token that clients send while auth is on.
     pub token: Option<String>,
-    pub is_compacted: bool,
     pub tls: Option<TlsPort>,
     /// Whether even small calls use tonic's client instead of [`LeanClient`].
     pub is_tonic_only: bool,
@@ -117,7 +116,6 @@ impl Target {
             leases: Vec::new(),
             has_accounts: false,
             token: None,
-            is_compacted: false,
             tls: None,
             is_tonic_only: false,
         }

@@ -7,11 +7,10 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use stele::proto::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RangeStreamResponse, ResponseHeader, SnapshotRequest, SnapshotResponse, TxnRequest,
-    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RangeStreamResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
+    TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use stele::proto::mvccpb::{Event, KeyValue};
 use stele::proto::space::{UsageRequest, UsageResponse};
@@ -70,19 +69,12 @@ impl Wire {
     pub async fn put(&mut self, request: PutRequest) -> PutResponse {
         let path = "/etcdserverpb.KV/Put";
         loop {
-            if let Some(answer) = unless_late(path, self.ask(path, request.clone()).await) {
-                return answer;
+            match self.ask(path, request.clone()).await {
+                Ok(answer) => return answer,
+                Err(status) if status.message() == "etcdserver: request timed out" => {}
+                Err(status) => panic!("{path}: {status}"),
             }
         }
-    }
-
-    /// Returns `None` if the request timed out on the server.
-    pub async fn delete_range(
-        &mut self,
-        request: DeleteRangeRequest,
-    ) -> Option<DeleteRangeResponse> {
-        let path = "/etcdserverpb.KV/DeleteRange";
-        unless_late(path, self.ask(path, request).await)
     }
 
     pub async fn txn(&mut self, request: TxnRequest) -> TxnResponse {
@@ -95,12 +87,6 @@ impl Wire {
 
     pub async fn grant(&mut self, request: LeaseGrantRequest) -> LeaseGrantResponse {
         self.unary("/etcdserverpb.Lease/LeaseGrant", request).await
-    }
-
-    /// Returns `None` if the request timed out on the server.
-    pub async fn revoke(&mut self, request: LeaseRevokeRequest) -> Option<LeaseRevokeResponse> {
-        let path = "/etcdserverpb.Lease/LeaseRevoke";
-        unless_late(path, self.ask(path, request).await)
     }
 
     pub async fn range_stream(&mut self, request: RangeRequest) -> Streaming<RangeStreamResponse> {
@@ -204,14 +190,6 @@ impl Wire {
             .ready()
             .await
             .unwrap_or_else(|error| panic!("{path}: no connection: {error}"));
-    }
-}
-
-fn unless_late<A>(path: &str, answer: Result<A, Status>) -> Option<A> {
-    match answer {
-        Ok(answer) => Some(answer),
-        Err(status) if status.message() == "etcdserver: request timed out" => None,
-        Err(status) => panic!("{path}: {status}"),
     }
 }
 

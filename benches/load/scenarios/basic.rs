@@ -1,9 +1,8 @@
-//! Scenarios for single keys, large values, deletions, watches, leases and users.
+//! Scenarios for single keys, large values, watches, leases and users.
 
 use super::{Headline, Step, Suite, Work, load, scenario};
 use crate::keys::short;
 use crate::sizes::Sizes;
-use crate::workloads::deletion::{By, Deletion};
 use crate::workloads::leases::LeaseWork;
 use crate::workloads::lists::List;
 use crate::workloads::points::Point;
@@ -43,7 +42,6 @@ pub fn points(sizes: Sizes) -> Suite {
                 headline: Headline::None,
             },
             scenario("list-500-of-4KB/8".to_owned(), Work::List(List::Page), 8),
-            scenario("list-all-of-4KB/1".to_owned(), Work::List(List::Whole), 1),
             point("get-4KB", get(false), 64),
         ],
     }
@@ -55,44 +53,18 @@ pub fn large_values(sizes: Sizes) -> Suite {
         let put = Work::Point(Point::Put { value_bytes });
         scenario(format!("{name}/{clients}"), put, clients)
     };
-    let mut steps = vec![
+    let steps = vec![
         load(format!("load-{}", short(sizes.large_values)), 1),
         put("put-16KB", 16 << 10, 64),
         put("put-100KB", 100 << 10, 64),
         put("put-1MB", 1 << 20, 8),
     ];
-    steps.extend(deletions(sizes));
     Suite {
-        name: "large values and deletions",
+        name: "large values",
         members: 1,
         keys: sizes.large_values,
         steps,
     }
-}
-
-fn deletions(sizes: Sizes) -> Vec<Step> {
-    let deletion = |name: &str, keys, value_bytes, by| {
-        let deletion = Deletion {
-            keys,
-            value_bytes,
-            by,
-        };
-        let name = name.replace('#', &short(keys));
-        scenario(name, Work::Deletion(deletion), 1).once()
-    };
-    let (many, most) = (sizes.deleted, 10 * sizes.deleted);
-    vec![
-        deletion("delete-#-of-100B", many, 100, By::Prefix),
-        deletion("delete-#-of-2KB", many, 2 << 10, By::Prefix),
-        deletion(
-            "delete-#-of-2KB-with-prev-kv",
-            many,
-            2 << 10,
-            By::PrefixWithPrevious,
-        ),
-        deletion("delete-#-of-100B", most, 100, By::Prefix),
-        deletion("revoke-lease-of-#", many, 100, By::Lease),
-    ]
 }
 
 pub fn watches(sizes: Sizes) -> Suite {

@@ -7,7 +7,6 @@
 
 mod basic;
 mod cluster;
-mod costs;
 mod ranges;
 
 use serde::Serialize;
@@ -19,9 +18,7 @@ use crate::target::{Kind, Target};
 use crate::workloads::accounts;
 use crate::workloads::catch_up;
 use crate::workloads::compaction;
-use crate::workloads::deletion::{self, Deletion};
 use crate::workloads::fairness::{self, Neighbour};
-use crate::workloads::history::{self, Scan};
 use crate::workloads::leases::{self, LeaseWork};
 use crate::workloads::lists::{self, List};
 use crate::workloads::points::{self, Point, VALUE_BYTES};
@@ -86,12 +83,7 @@ pub enum Work {
     Compaction {
         versions: usize,
     },
-    Deletion(Deletion),
     Lease(LeaseWork),
-    FirstVersion {
-        versions: usize,
-    },
-    Scan(Scan),
     Beside(Neighbour),
     BesideAskers(Point, Askers),
     /// Compares the same load with and without auth.
@@ -103,29 +95,28 @@ pub enum Work {
     Rejoin,
 }
 
-/// The suites, in groups. The suites of a group run side by side, so their times can be compared.
-pub fn suites(options: &Options) -> Vec<Vec<Suite>> {
+/// The suites, in the order in which they run.
+pub fn suites(options: &Options) -> Vec<Suite> {
     let sizes = Sizes::of(options.mode);
     if options.is_cluster {
         return vec![
-            vec![cluster::suite(sizes)],
-            vec![cluster::saturation()],
-            vec![cluster::rejoin(sizes)],
+            cluster::suite(sizes),
+            cluster::saturation(),
+            cluster::rejoin(sizes),
         ];
     }
     match options.mode {
         Mode::Full | Mode::Quick => vec![
-            vec![basic::points(sizes)],
-            vec![basic::large_values(sizes)],
-            vec![ranges::small(sizes)],
-            vec![basic::watches(sizes)],
-            vec![basic::leases(sizes)],
-            vec![basic::accounts(sizes)],
-            vec![ranges::large(sizes)],
-            vec![costs::old_revisions(sizes)],
-            vec![costs::scans(sizes.large), costs::scans(2 * sizes.large)],
+            basic::points(sizes),
+            basic::large_values(sizes),
+            ranges::small(sizes),
+            basic::watches(sizes),
+            basic::leases(sizes),
+            basic::accounts(sizes),
+            ranges::large(sizes),
+            ranges::old_pages(sizes),
         ],
-        Mode::Scale => vec![vec![ranges::scale(sizes)]],
+        Mode::Scale => vec![ranges::scale(sizes)],
     }
 }
 
@@ -209,10 +200,7 @@ impl Scenario {
             Work::Compaction { versions } => {
                 compaction::run(target, versions, clients, timing).await
             }
-            Work::Deletion(deletion) => deletion::run(target, deletion).await,
             Work::Lease(work) => leases::run(target, work, clients, timing).await,
-            Work::FirstVersion { versions } => history::get_first_version(target, versions).await,
-            Work::Scan(scan) => history::scan_after_compaction(target, scan).await,
             Work::Beside(neighbour) => fairness::run(target, neighbour, clients, timing).await,
             Work::BesideAskers(point, askers) => {
                 progress::run(target, point, askers, clients, timing).await

@@ -63,22 +63,37 @@ pub fn large(sizes: Sizes) -> Suite {
             .by_p99()
     };
     let writers = Neighbour::Writes { writers: 1000 };
-    let mut steps = vec![
+    let steps = vec![
         load_large(&keys),
         list(format!("list-500-of-{keys}/8"), List::Page, 8).with_limit(),
-        list(format!("count-{keys}/1"), List::Count, 1).with_limit(),
         list(format!("list-all-{keys}/1"), List::Whole, 1).with_limit(),
         list(format!("stream-all-{keys}/1"), List::Stream, 1).with_limit(),
         beside(format!("get-beside-lists-of-{keys}/1"), Neighbour::Lists),
         beside("get-beside-1000-writers/1".to_owned(), writers),
         list(format!("pages-pinned-of-{keys}/8"), List::PinnedPages, 8),
+        restart_after_kill(&keys),
     ];
-    steps.extend(restarts(&keys));
     Suite {
         name: "large lists",
         members: 1,
         keys: sizes.large,
         steps,
+    }
+}
+
+/// Lists at an old revision, whose cost must not grow with the later history of another key.
+pub fn old_pages(sizes: Sizes) -> Suite {
+    let keys = short(sizes.points);
+    let revisions = sizes.history;
+    let name = format!("pages-of-{keys}-after-{}-revisions/1", short(revisions));
+    Suite {
+        name: "old revisions",
+        members: 1,
+        keys: sizes.points,
+        steps: vec![
+            load(format!("load-before-history-{keys}"), 1),
+            scenario(name, Work::List(List::OldPages { revisions }), 1).once(),
+        ],
     }
 }
 
@@ -91,7 +106,7 @@ pub fn scale(sizes: Sizes) -> Suite {
     let get = Point::Get {
         is_serializable: false,
     };
-    let mut steps = vec![
+    let steps = vec![
         load_large(&keys),
         point(&format!("get-of-{keys}/64"), get),
         point(
@@ -101,8 +116,13 @@ pub fn scale(sizes: Sizes) -> Suite {
         list(format!("list-500-of-{keys}/8"), List::Page, 8),
         list(format!("count-{keys}/1"), List::Count, 1),
         list(format!("prefix-size-of-{keys}/1"), List::PrefixSize, 1),
+        scenario(
+            format!("restart-clean-{keys}"),
+            Work::Restart(Stop::Clean),
+            1,
+        ),
+        restart_after_kill(&keys),
     ];
-    steps.extend(restarts(&keys));
     Suite {
         name: "scale",
         members: 1,
@@ -111,17 +131,7 @@ pub fn scale(sizes: Sizes) -> Suite {
     }
 }
 
-fn restarts(keys: &str) -> [Step; 2] {
-    [
-        scenario(
-            format!("restart-clean-{keys}"),
-            Work::Restart(Stop::Clean),
-            1,
-        ),
-        scenario(
-            format!("restart-killed-{keys}"),
-            Work::Restart(Stop::Kill),
-            64,
-        ),
-    ]
+fn restart_after_kill(keys: &str) -> Step {
+    let name = format!("restart-killed-{keys}");
+    scenario(name, Work::Restart(Stop::Kill), 64)
 }

@@ -23,7 +23,7 @@ pub enum LeaseWork {
 }
 
 /// TTL of leases that must not expire during a run.
-pub const LONG_SECONDS: i64 = 24 * 3600;
+const LONG_SECONDS: i64 = 24 * 3600;
 
 const GRANTING_CLIENTS: usize = 64;
 
@@ -45,7 +45,7 @@ impl Client for Granting {
     }
 }
 
-pub async fn grant(wire: &mut Wire, ttl_seconds: i64) -> i64 {
+async fn grant(wire: &mut Wire, ttl_seconds: i64) -> i64 {
     let request = LeaseGrantRequest {
         ttl: ttl_seconds,
         id: 0,

@@ -8,13 +8,13 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use stele::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use stele::proto::space::UsageRequest;
+use tokio::task::JoinSet;
 
 use crate::keys::{KeySpace, random_value};
 use crate::load::{BATCH, all_of};
 use crate::measure::{Client, Sample, Timing, closed_loop, repeat};
 use crate::target::{Kind, Target};
 use crate::wire::{Wire, is_record, next, revision};
-use crate::workloads::history;
 
 /// The limit of a paged list. Kubernetes uses the same page size.
 pub const PAGE: usize = 500;
@@ -43,7 +43,7 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
     let pinned = match list {
         List::PinnedPages => pin(target).await,
         List::OldPages { revisions } => {
-            history::fill_hot_key(target, revisions).await;
+            rewrite_other_key(target, revisions).await;
             target.loaded_revision
         }
         _ => 0,
@@ -86,6 +86,27 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
 
 /// How many times a client lists a whole data set in a round.
 const WHOLE_COUNT: usize = 2;
+
+/// Puts a key outside the data set at least `times` times.
+async fn rewrite_other_key(target: &Target, times: usize) {
+    /// Enough clients for large group commits.
+    const WRITERS: usize = 1000;
+    let put = PutRequest {
+        key: "/registry/leases/hot".into(),
+        value: "value".into(),
+        ..PutRequest::default()
+    };
+    let mut writers = JoinSet::new();
+    for mut wire in target.lean_wires(WRITERS) {
+        let put = put.clone();
+        writers.spawn(async move {
+            for _ in 0..times.div_ceil(WRITERS) {
+                wire.put(put.clone()).await;
+            }
+        });
+    }
+    writers.join_all().await;
+}
 
 /// Changes a tenth of the keys and returns the revision before those changes. The fixed seed makes
 /// the same changes on every target.

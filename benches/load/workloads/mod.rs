@@ -4,9 +4,7 @@
 pub mod accounts;
 pub mod catch_up;
 pub mod compaction;
-pub mod deletion;
 pub mod fairness;
-pub mod history;
 pub mod leases;
 pub mod lists;
 pub mod points;

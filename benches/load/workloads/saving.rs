@@ -26,7 +26,7 @@ pub async fn run(target: &Target, writers: usize, timing: Timing) -> Sample {
 }
 
 /// Reads a snapshot to its end and returns its size in bytes.
-pub async fn download(wire: &mut Wire) -> usize {
+async fn download(wire: &mut Wire) -> usize {
     let mut pieces = wire.snapshot().await;
     let mut saved_bytes = 0;
     loop {
