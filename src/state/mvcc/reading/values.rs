@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::state::mvcc::buffer::Buffer;
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::record::{self, Fields};
-use crate::state::storage::{Column, Columns, StorageError, Value};
+use crate::state::storage::{Bounds, Column, Columns, Rows, StorageError, Value};
 
 /// Records are read in batches of this size. Larger batches let more records share one block read.
 const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
@@ -155,6 +155,45 @@ impl<'a> Values<'a> {
     }
 }
 
+/// Like [`Values`], for a scan in revision order. Its one iterator reads each block of `Values` once,
+/// and evicts nothing from the caches.
+pub(crate) struct ValueScan<'a> {
+    columns: Columns<'a>,
+    /// At the last record that was read. A store without large values may lack the column.
+    rows: Option<Rows<'a>>,
+}
+
+impl<'a> ValueScan<'a> {
+    pub(crate) fn new(columns: Columns<'a>) -> ValueScan<'a> {
+        ValueScan {
+            columns,
+            rows: None,
+        }
+    }
+
+    /// Returns `stored` itself if it is a record, or reads the whole record if it is a stub.
+    pub(crate) fn whole<'s>(&'s mut self, stored: &'s [u8]) -> Result<&'s [u8], StorageError> {
+        if !record::is_stub(stored) {
+            return Ok(stored);
+        }
+        let stub = record::parse_in(Column::Values, stored, stored)?;
+        let row_key = stub.put_at().to_bytes();
+
+        let open = || self.columns.rows(Column::Values, Bounds::default().bulk());
+        let rows = self.rows.get_or_insert_with(open);
+        // The next row is usually the wanted one, and a step is much cheaper than a seek.
+        if rows.row()?.is_some() {
+            rows.step();
+        }
+        if rows.row()?.is_none_or(|(key, _)| key != row_key) {
+            rows.seek(&row_key);
+        }
+
+        let row = rows.row()?.filter(|(key, _)| *key == row_key);
+        check(&stub, row.map(|(_, record)| record))
+    }
+}
+
 /// The number of records in the next batch: at least one.
 fn batch_len(stored: &[Bytes]) -> usize {
     let mut bytes = 0;
@@ -167,7 +206,7 @@ fn batch_len(stored: &[Bytes]) -> usize {
 }
 
 /// Checks that a record exists and matches its stub.
-fn check<'a>(stub: &Fields<'_>, record: Option<Value<'a>>) -> Result<Value<'a>, StorageError> {
+fn check<R: Deref<Target = [u8]>>(stub: &Fields<'_>, record: Option<R>) -> Result<R, StorageError> {
     let len = stub.stub.map(|head| head.whole_len);
     let prefix = &stub.record[..stub.before_value];
     let problem = match record {

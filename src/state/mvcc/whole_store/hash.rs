@@ -90,15 +90,21 @@ fn append_survivors<E: From<StorageError>>(
     };
     let mut sorter = changes.snapshot().sorter();
     let is_any_live = fill(&mut sorter)?;
+
+    let mut values = changes.values();
     let append = |RowHead { main, sub, summary }, stub: &[u8]| {
         if stub.is_empty() {
             *hash = append_crc(*hash, summary as u32, (summary >> 32) as usize);
             return pace();
         }
-        changes.visit_stored(Revision::new(main, sub), false, stub, &mut |change| {
-            *hash = append_change(*hash, change);
-            pace()
-        })
+        let change = Change {
+            main,
+            sub,
+            is_tombstone: false,
+            record: values.whole(stub)?,
+        };
+        *hash = append_change(*hash, change);
+        pace()
     };
     let sorted = sorter.finish();
     sorted.visit(true, |sorter| fill(sorter).map(drop), append)?;

@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
 use crate::state::mvcc::range::KeyRange;
-use crate::state::mvcc::reading::values::Values;
+use crate::state::mvcc::reading::values::ValueScan;
 use crate::state::mvcc::revision::{NEVER_COMPACTED, Revision};
 use crate::state::mvcc::rows::etcd_row::{Change, ChangeKey};
 use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
@@ -112,9 +112,14 @@ impl Changes {
         pace: impl Fn() -> Result<(), E>,
         mut visit: impl FnMut(Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
+        let mut values = self.values();
         self.visit_compacted(true, pace, |head, stored| {
-            let at = Revision::new(head.main, head.sub);
-            self.visit_stored(at, head.summary & IS_TOMBSTONE != 0, stored, &mut visit)
+            visit(Change {
+                main: head.main,
+                sub: head.sub,
+                is_tombstone: head.summary & IS_TOMBSTONE != 0,
+                record: values.whole(stored)?,
+            })
         })?;
         self.visit_log(self.revision, &mut visit)
     }
@@ -223,26 +228,19 @@ impl Changes {
         visit: &mut impl FnMut(Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let first = self.compacted_revision.max(0) + 1;
+        let mut values = self.values();
         read_log(&self.snapshot, first..=last, |at, row| {
-            self.visit_stored(at, row.is_tombstone, etcd_record(row), visit)
+            visit(Change {
+                main: at.main,
+                sub: at.sub,
+                is_tombstone: row.is_tombstone,
+                record: values.whole(etcd_record(row))?,
+            })
         })
     }
 
-    /// Visits one change. If `stored` is a stub (a record without its large value), reads the value
-    /// first.
-    pub(super) fn visit_stored<E: From<StorageError>>(
-        &self,
-        at: Revision,
-        is_tombstone: bool,
-        stored: &[u8],
-        visit: &mut impl FnMut(Change<'_>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        visit(Change {
-            main: at.main,
-            sub: at.sub,
-            is_tombstone,
-            record: &Values::of(self.snapshot.columns().bulk()).whole(stored)?,
-        })
+    pub(super) fn values(&self) -> ValueScan<'_> {
+        ValueScan::new(self.snapshot.columns())
     }
 }
 
