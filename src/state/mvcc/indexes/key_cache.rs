@@ -79,11 +79,22 @@ impl KeyCache {
         }
     }
 
-    /// Records that the commit of `revision` will put or delete `key`.
-    pub(crate) fn update(&self, key: &[u8], revision: i64, put: Option<(Revision, &[u8])>) {
+    /// Records that the commit of `revision` will overwrite `key`.
+    pub(crate) fn update(&self, key: &[u8], revision: i64, put: (Revision, &[u8])) {
         let (mut shard, hash) = self.shard(key);
         shard.changed_revision = revision;
-        shard.set(hash, key, put, self.max_shard_bytes);
+        shard.set(hash, key, Some(put), self.max_shard_bytes);
+    }
+
+    /// Records that the commit of `revision` will delete `key`. This evicts all entries with the key's
+    /// hash, because comparing their keys would read memory that is rarely in the processor's cache.
+    pub(crate) fn delete(&self, key: &[u8], revision: i64) {
+        let (mut shard, hash) = self.shard(key);
+        shard.changed_revision = revision;
+        while let Ok(slot) = shard.entries.find_entry(hash, |entry| entry.hash == hash) {
+            let (entry, _) = slot.remove();
+            shard.bytes -= entry_bytes(&entry.stored);
+        }
     }
 
     /// Records that the commit of `revision` will create `key`. The key is cached only if there is
@@ -235,8 +246,8 @@ mod tests {
     fn a_reader_sees_no_later_put_and_cannot_bring_back_an_old_one() {
         let commits: [fn(&KeyCache); 4] = [
             |cache| cache.create(b"a", 3, (Revision::new(3, 0), &record(b'a', 9))),
-            |cache| cache.update(b"a", 3, Some((Revision::new(3, 0), &record(b'a', 9)))),
-            |cache| cache.update(b"a", 3, None),
+            |cache| cache.update(b"a", 3, (Revision::new(3, 0), &record(b'a', 9))),
+            |cache| cache.delete(b"a", 3),
             |cache| cache.invalidate(3),
         ];
         for commit in commits {

@@ -80,6 +80,9 @@ pub(crate) enum Kv<'a> {
     Message(&'a KeyValue),
     /// A valid record or stub, and its version.
     Encoded(&'a [u8], i64),
+    /// A key, and the main revision of its deletion. As a message, it would take several times as
+    /// long to encode, because prost compares its empty value with `memcmp`.
+    Tombstone(&'a [u8], i64),
 }
 
 impl Kv<'_> {
@@ -87,6 +90,7 @@ impl Kv<'_> {
         match self {
             Kv::Message(kv) => (kv.encoded_len(), kv.version),
             Kv::Encoded(stored, version) => (stored.len(), version),
+            Kv::Tombstone(key, main) => (record::tombstone_len(key, main), 0),
         }
     }
 }
@@ -147,6 +151,7 @@ pub(crate) fn encode_event(out: &mut Vec<u8>, kv: Kv<'_>, prev: Option<&[u8]>) -
     match kv {
         Kv::Message(kv) => kv.encode_raw(out),
         Kv::Encoded(stored, _) => out.put_slice(stored),
+        Kv::Tombstone(key, main) => record::encode_tombstone(key, main, out),
     }
     if let Some(prev) = prev {
         out.put_u8(PREV_KV_FIELD);
@@ -293,6 +298,12 @@ mod tests {
         assert_eq!((&row[start..], &row[place]), (parsed.event, parsed.stored));
         let mut alone = Vec::new();
         let place = encode_event(&mut alone, Kv::Message(&server_kv), parsed.prev);
+        if parsed.is_tombstone {
+            let mut tombstone = Vec::new();
+            let kv = Kv::Tombstone(&kv.key, kv.mod_revision);
+            assert_eq!(encode_event(&mut tombstone, kv, parsed.prev), place);
+            assert_eq!(tombstone, alone);
+        }
         assert_eq!(place.end, parsed.without_prev_len);
         assert_eq!((&alone[..], &alone[place]), (parsed.event, parsed.stored));
         assert_eq!(

@@ -20,7 +20,7 @@
 //! [`Values`](crate::state::mvcc::reading::values::Values) turns stubs into whole records.
 
 use bytes::{BufMut, Bytes};
-use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
+use prost::encoding::{WireType, decode_key, decode_varint, encode_varint, encoded_len_varint};
 
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::revision::{FIRST_MAIN, Revision};
@@ -60,6 +60,28 @@ pub(crate) struct StubHead {
     /// The sub-revision of the put.
     pub(crate) sub: u32,
     pub(crate) whole_len: usize,
+}
+
+/// A put, as a row of `Current` or of `Log` has it.
+#[derive(Clone, Copy)]
+pub(in crate::state::mvcc) struct StoredPut<'a> {
+    pub(in crate::state::mvcc) at: Revision,
+    /// The record or its stub.
+    pub(in crate::state::mvcc) stored: &'a [u8],
+    pub(in crate::state::mvcc) key: &'a [u8],
+    pub(in crate::state::mvcc) create_revision: i64,
+}
+
+impl<'a> StoredPut<'a> {
+    #[inline(always)]
+    pub(in crate::state::mvcc) fn new(sub: u32, stored: &'a [u8], fields: &Fields<'a>) -> Self {
+        StoredPut {
+            at: Revision::new(fields.mod_revision, sub),
+            stored,
+            key: fields.key,
+            create_revision: fields.create_revision,
+        }
+    }
 }
 
 pub(crate) fn is_stub(stored: &[u8]) -> bool {
@@ -276,6 +298,21 @@ pub(crate) fn tombstone(key: Bytes, main: i64) -> KeyValue {
     }
 }
 
+/// Appends the encoded [`tombstone`].
+pub(crate) fn encode_tombstone(key: &[u8], main: i64, out: &mut Vec<u8>) {
+    out.put_u8(KEY_FIELD);
+    encode_varint(key.len() as u64, out);
+    out.put_slice(key);
+    out.put_u8(MOD_REVISION_FIELD);
+    encode_varint(main as u64, out);
+}
+
+/// The length of the encoded [`tombstone`].
+pub(crate) fn tombstone_len(key: &[u8], main: i64) -> usize {
+    let key_field_len = 1 + encoded_len_varint(key.len() as u64) + key.len();
+    key_field_len + 1 + encoded_len_varint(main as u64)
+}
+
 /// The format of a row of `Current`: the sub-revision of the key's last put (u32,
 /// big-endian), then its record or stub.
 pub(crate) mod current_row {
@@ -299,10 +336,20 @@ pub(crate) mod current_row {
         user_key: &[u8],
         value: &'a [u8],
     ) -> Result<(Revision, &'a [u8]), StorageError> {
+        let put = parse_fields(user_key, value)?;
+        Ok((put.at, put.stored))
+    }
+
+    /// Like [`parse_put`], with the record's fields.
+    #[inline(always)]
+    pub(in crate::state::mvcc) fn parse_fields<'a>(
+        user_key: &[u8],
+        value: &'a [u8],
+    ) -> Result<StoredPut<'a>, StorageError> {
         let (sub, stored) = split(user_key, value)?;
         let fields = Fields::parse_inline(stored).map_err(|problem| corrupt(user_key, problem))?;
         check_key(user_key, Some(fields.key))?;
-        Ok((Revision::new(fields.mod_revision, sub), stored))
+        Ok(StoredPut::new(sub, stored, &fields))
     }
 
     #[inline(always)]
@@ -426,7 +473,7 @@ mod tests {
     fn numbers_of_every_length_are_decoded() {
         for number in (0..64).flat_map(|bits| [1_u64 << bits, (1 << bits) - 1]) {
             let mut field = vec![LEASE_FIELD];
-            prost::encoding::encode_varint(number, &mut field);
+            encode_varint(number, &mut field);
             assert!(take_int64(&mut &field[..field.len() - 1], LEASE_FIELD).is_err());
             field.push(7);
             let mut rest = &field[..];

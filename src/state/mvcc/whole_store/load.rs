@@ -5,8 +5,6 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
-
 use crate::state::mvcc::revision::{FIRST_MAIN, NEVER_COMPACTED, Revision};
 use crate::state::mvcc::rows::etcd_row::{Change, FoundChange};
 use crate::state::mvcc::rows::log_row::{self, Kv, Predecessor};
@@ -108,10 +106,8 @@ impl<'e> Loader<'e> {
                 }
             }
         };
-        let tombstone;
         let kv = if change.is_tombstone {
-            tombstone = record::tombstone(Bytes::copy_from_slice(found.user_key), at.main);
-            Kv::Message(&tombstone)
+            Kv::Tombstone(found.user_key, at.main)
         } else {
             Kv::Encoded(&stored, found.version)
         };

@@ -183,11 +183,8 @@ impl KeyState {
         i64::from(self.stored().is_some()) - i64::from(self.was_live)
     }
 
-    /// Adds the rows of a changed key to a batch.
-    pub(crate) fn write(&self, key: &[u8], batch: &mut Batch) {
-        if let Some(at) = self.deleted_at {
-            batch.delete(Column::Deleted, &keys::deleted_by_revision(at.main, at.sub));
-        }
+    /// Adds the rows of a changed key that are sorted by key: those of `Current`, and some of `Deleted`.
+    pub(crate) fn write_by_key(&self, key: &[u8], batch: &mut Batch) {
         match &self.latest {
             Latest::Live { at, stored } => {
                 batch.put_parts(Column::Current, key, &[&at.sub.to_be_bytes(), stored]);
@@ -200,13 +197,19 @@ impl KeyState {
                     batch.delete(Column::Current, key);
                 }
                 batch.put(Column::Deleted, &keys::deleted_by_key(key), &at.to_bytes());
-                batch.put(
-                    Column::Deleted,
-                    &keys::deleted_by_revision(at.main, at.sub),
-                    key,
-                );
             }
             Latest::Unknown => unreachable!("a staged key was changed"),
+        }
+    }
+
+    /// Adds the other rows of a changed key, which index its deletion by revision.
+    pub(crate) fn write_by_revision(&self, key: &[u8], batch: &mut Batch) {
+        if let Some(at) = self.deleted_at {
+            batch.delete(Column::Deleted, &keys::deleted_by_revision(at.main, at.sub));
+        }
+        if let Latest::Deleted { at } = self.latest {
+            let row_key = keys::deleted_by_revision(at.main, at.sub);
+            batch.put(Column::Deleted, &row_key, key);
         }
     }
 }

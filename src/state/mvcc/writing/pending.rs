@@ -241,7 +241,10 @@ impl Pending {
             sweep.write(&mut batch);
         }
         for (key, state) in &self.keys {
-            state.write(key, &mut batch);
+            state.write_by_key(key, &mut batch);
+        }
+        for (key, state) in &self.keys {
+            state.write_by_revision(key, &mut batch);
         }
         for (from, to) in &self.deleted_meta {
             batch.delete_range(Column::Meta, from, to);
@@ -263,7 +266,8 @@ impl Pending {
         for (key, state) in &self.keys {
             match state.last_put() {
                 Some(put) if state.growth() > 0 => cache.create(key, revision, put),
-                put => cache.update(key, revision, put),
+                Some(put) => cache.update(key, revision, put),
+                None => cache.delete(key, revision),
             }
         }
     }

@@ -210,11 +210,10 @@ impl SweepBuilder {
         size: Size,
         at: Revision,
     ) -> Result<(), StorageError> {
-        let tombstone = record::tombstone(key.clone(), at.main);
         let prev = state.stored().map(Bytes::as_ref);
         let (row, predecessor) = (&mut self.scratch, state.predecessor(at.main));
         row.clear();
-        log_row::encode(row, Kv::Message(&tombstone), predecessor, prev);
+        log_row::encode(row, Kv::Tombstone(key, at.main), predecessor, prev);
         self.by_revision.put(Column::Log, &at.to_bytes(), row);
         let by_revision = keys::deleted_by_revision(at.main, at.sub);
         self.by_revision.put(Column::Deleted, &by_revision, key);

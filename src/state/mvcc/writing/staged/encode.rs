@@ -62,6 +62,7 @@ impl Staged<'_> {
                 record::encode_stub(record, at.sub, &mut stub);
                 Kv::Encoded(&stub, kv.version)
             }
+            None if is_tombstone => Kv::Tombstone(&kv.key, at.main),
             None => Kv::Message(kv),
         };
         let (row, in_row) = encode_row(in_row, state.predecessor(at.main), prev);
