@@ -97,6 +97,12 @@ impl Store {
         self.shared.load().counts.total().keys
     }
 
+    /// The number of live keys in a range, less up to 200 at its edges. Reads no row.
+    pub(crate) fn approximate_count(&self, range: &KeyRange<'_>) -> usize {
+        let whole = self.shared.load().counts.whole_blocks(range);
+        whole.map_or(0, |whole| whole.size.keys as usize)
+    }
+
     /// Whether queries for sizes would have to wait for the commit of a very large deletion.
     pub fn is_committing_sweep(&self) -> bool {
         self.shared.sweep_commit.is_locked_exclusive()

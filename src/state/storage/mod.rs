@@ -58,6 +58,6 @@ pub use sizes::EngineStats;
 #[cfg(test)]
 pub(crate) use {
     generation::damage::DamageMark,
-    tests::work::rows_touched,
+    tests::work::{bytes_read, rows_touched},
     tests::{MemoryRows, copy_dir},
 };

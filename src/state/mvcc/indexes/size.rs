@@ -11,11 +11,6 @@ use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
 use crate::state::mvcc::rows::record::{self, Fields, current_row};
 use crate::state::storage::{Bounds, Column, Columns, StorageError, keys};
 
-/// The count index and the history index publish their sizes after at most this many changes.
-/// Publishing after every overwrite would copy too much memory. Readers get the unpublished changes
-/// from the log, which takes about 0.1 ms.
-pub(super) const MAX_UNPUBLISHED_CHANGES: usize = if cfg!(test) { 5 } else { 256 };
-
 /// A count of keys or old versions, and their total bytes. Both numbers can be negative if the
 /// value is the difference between two sizes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,19 +96,37 @@ impl SizeChange<'_> {
     }
 }
 
+/// How much of the log a reader expects to visit.
+#[derive(Clone, Copy)]
+pub(crate) enum LogExtent {
+    /// Any number of changes. Their rows stay out of the block cache.
+    Bulk,
+    AtMost(u64),
+}
+
 /// Visits the changes in the revisions `older + 1..=newer`, in order. Returns false if some are
-/// missing from the log. `is_bulk` keeps the rows out of the block cache.
+/// missing from the log, or are beyond the `extent`.
 pub(crate) fn visit_log(
     columns: Columns<'_>,
     (older, newer): (i64, i64),
-    is_bulk: bool,
+    extent: LogExtent,
     mut visit: impl FnMut(SizeChange<'_>) -> Result<(), StorageError>,
 ) -> Result<bool, StorageError> {
-    let end = Some(keys::log(newer + 1, 0).to_vec());
-    let mut rows = columns.rows(Column::Log, Bounds { end, is_bulk });
+    let bounds = Bounds::until(keys::log(newer + 1, 0));
+    let (bounds, mut changes_left) = match extent {
+        LogExtent::Bulk => (bounds.bulk(), u64::MAX),
+        LogExtent::AtMost(changes) => (bounds, changes),
+    };
+
+    let mut rows = columns.rows(Column::Log, bounds);
     rows.seek(&keys::log(older + 1, 0));
     let (mut seen, mut is_whole) = (older, true);
     while let Some((row_key, value)) = rows.row()? {
+        if changes_left == 0 {
+            return Ok(false);
+        }
+        changes_left -= 1;
+
         let at = Revision::from_log_key(row_key)?;
         is_whole &= at.main <= seen + 1;
         seen = at.main;

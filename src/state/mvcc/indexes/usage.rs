@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use parking_lot::RwLockReadGuard;
 
-use super::size;
+use super::size::{self, LogExtent};
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::space::{Child, ChildrenRequest, ChildrenResponse, Usage, UsageResponse};
 use crate::state::mvcc::range::{DisjointRanges, KeyRange, prefix_range};
@@ -168,24 +168,29 @@ impl UsageReader<'_> {
 
         let history_revision = history.revision.max(compacted);
         let revisions = (history_revision.min(counts.bytes_revision()), self.revision);
-        let is_whole = size::visit_log(self.columns, revisions, false, |change| {
-            let Some(range) = ranges.position(change.key) else {
-                return Ok(());
-            };
-            // The count index supplied the sizes of the key blocks that are entirely inside the
-            // range, and it may lack this change. Keys outside those blocks were read from the
-            // snapshot, and need no correction.
-            if let (size, Some(blocks)) = &mut live[range]
-                && change.at.main > counts.bytes_revision()
-                && blocks.contains(change.key)
-            {
-                *size += change.growth();
-            }
-            if change.at.main > history_revision {
-                old[range] += change.old_versions().sum();
-            }
-            Ok(())
-        })?;
+        let is_whole = size::visit_log(
+            self.columns,
+            revisions,
+            LogExtent::AtMost(u64::MAX),
+            |change| {
+                let Some(range) = ranges.position(change.key) else {
+                    return Ok(());
+                };
+                // The count index supplied the sizes of the key blocks that are entirely inside the
+                // range, and it may lack this change. Keys outside those blocks were read from the
+                // snapshot, and need no correction.
+                if let (size, Some(blocks)) = &mut live[range]
+                    && change.at.main > counts.bytes_revision()
+                    && blocks.contains(change.key)
+                {
+                    *size += change.growth();
+                }
+                if change.at.main > history_revision {
+                    old[range] += change.old_versions().sum();
+                }
+                Ok(())
+            },
+        )?;
         if !is_whole {
             let (after, problem) = (keys::log(revisions.0, 0), "a later row is missing");
             return Err(StorageError::corrupt(Column::Log, &after, problem));

@@ -96,7 +96,7 @@ impl<'a> Source<'a> for CurrentSource<'a> {
         if whole.is_none() || self.counts.revision() == self.revision {
             return Ok(whole);
         }
-        let counts = self.counts.as_of(self.revision, self.columns)?;
+        let counts = self.counts.as_of(self.revision, self.columns, u64::MAX)?;
         Ok(counts.and_then(|counts| counts.whole_blocks(range)))
     }
 }

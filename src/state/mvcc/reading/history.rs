@@ -1,31 +1,34 @@
 //! A [`Source`] that reads keys at an old revision.
 //!
 //! A key that was live at revision R is either still in `Current` or in `Deleted`. Both columns are
-//! read in key order. If a key has changed after R, the read walks back through the key's
-//! predecessors in the log, to its last change at or before R. [`Shortcuts`] keep that walk short
-//! for keys with many versions.
+//! read in key order. If a key has changed after R, a [`Walk`] finds its last change at or before R.
 
-use super::shortcuts::Shortcuts;
 use super::source::{self, LiveKey, Source};
 use super::values::Values;
+use super::walk::{Walk, Wanted};
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::indexes::counts::{Counts, WholeBlocks};
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::revision::Revision;
-use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
+use crate::state::mvcc::rows::log_row::LogRow;
 use crate::state::mvcc::rows::record::{self, current_row};
-use crate::state::mvcc::shared::Shared;
-use crate::state::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
+use crate::state::mvcc::shared::{Committed, Shared};
+use crate::state::storage::{Bounds, Column, Rows, Snapshot, keys};
 
 /// If counting a range reads more keys than this, the count is cached for the list's next page. A
 /// count that uses the count index reads only two blocks of about 64 keys, so it stays below this
 /// threshold.
 const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 
+/// Reading a row of the log costs as much as counting about this many keys.
+const KEYS_PER_LOG_ROW: u64 = if cfg!(test) { 1 } else { 4 };
+
 /// Reads the state after a change from a RocksDB snapshot. The change must not be below the
 /// snapshot's compacted revision.
 pub(super) struct HistorySource<'a> {
     walk: Walk<'a>,
+    snapshot: &'a Snapshot,
+    shared: &'a Shared,
     live: Rows<'a>,
     /// Ends at `end`, or else at the end of `range`.
     deleted: Rows<'a>,
@@ -35,8 +38,7 @@ pub(super) struct HistorySource<'a> {
     counts: &'a Counts,
     /// Keys looked at so far, live or not.
     keys_read: usize,
-    /// The row last returned.
-    key: Vec<u8>,
+    /// The record or stub last returned.
     stored: Vec<u8>,
 }
 
@@ -46,22 +48,18 @@ impl<'a> HistorySource<'a> {
         shared: &'a Shared,
         target: Revision,
         range: &KeyRange<'a>,
-        counts: &'a Counts,
+        committed: &'a Committed,
     ) -> HistorySource<'a> {
         HistorySource {
-            walk: Walk {
-                snapshot,
-                shared,
-                target,
-                shortcuts: Shortcuts::new(snapshot, target.main, *range),
-            },
+            walk: Walk::new(snapshot, shared, &committed.history, target, *range),
+            snapshot,
+            shared,
             live: snapshot.rows(Column::Current, range.bounds()),
             deleted: snapshot.rows(Column::Deleted, range.deleted_bounds()),
             range: *range,
             end: None,
-            counts,
+            counts: &committed.counts,
             keys_read: 0,
-            key: Vec::new(),
             stored: Vec::new(),
         }
     }
@@ -69,21 +67,21 @@ impl<'a> HistorySource<'a> {
     /// The indexes know only whole revisions. So this counts either the range's keys, or the previous
     /// revision plus the creations and deletions up to the target, whichever has fewer rows.
     fn count_within_revision(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
-        let target = self.walk.target;
+        let target = self.walk.target();
         self.seek(range.start, None)?;
         let mut live_keys = 0;
         for _ in 0..=target.sub {
-            match self.advance()? {
+            match self.advance(Wanted::Existence)? {
                 Some(found) => live_keys += i64::from(found.is_some()),
                 None => return Ok(live_keys),
             }
         }
-        self.walk.target = Revision::end_of(target.main - 1);
+        self.walk.set_target(Revision::end_of(target.main - 1));
         let counted = self.count(range);
-        self.walk.target = target;
+        self.walk.set_target(target);
         let mut count = counted?;
         let end = keys::log(target.main, target.sub + 1);
-        let mut rows = self.walk.snapshot.rows(Column::Log, Bounds::until(end));
+        let mut rows = self.snapshot.rows(Column::Log, Bounds::until(end));
         rows.seek(&keys::log(target.main, 0));
         while let Some((row_key, row)) = rows.row()? {
             let row = LogRow::parse(Revision::from_log_key(row_key)?, row)?;
@@ -96,8 +94,8 @@ impl<'a> HistorySource<'a> {
     }
 
     /// Consumes the next live or deleted key, or returns `None` at the end. If the key was live at
-    /// the target revision, returns its sub-revision and fills `key` and `stored`.
-    fn advance(&mut self) -> Result<Option<Option<u32>>, ReadError> {
+    /// the target revision, returns the sub-revision of the put that it copies to `stored`.
+    fn advance(&mut self, wanted: Wanted) -> Result<Option<Option<u32>>, ReadError> {
         let is_before_end = |key: &[u8]| self.end.as_deref().is_none_or(|end| key < end);
         let live = self.live.row()?.filter(|(key, _)| is_before_end(key));
         let deleted = match self.deleted.row()? {
@@ -110,19 +108,17 @@ impl<'a> HistorySource<'a> {
                 // This row belongs to a large deletion that is not committed, so the key is still
                 // live.
                 self.deleted.step();
-                return self.advance();
+                return self.advance(wanted);
             }
             (Some((key, value)), deleted) if deleted.is_none_or(|(deleted, _)| key < deleted) => {
-                key.clone_into(&mut self.key);
-                let (at, stored) = current_row::parse_put(key, value)?;
-                let sub = self.walk.back(key, at, Some(stored), &mut self.stored)?;
+                let last = current_row::parse_fields(key, value)?;
+                let sub = self.walk.from_put(last, wanted, &mut self.stored)?;
                 self.live.step();
                 sub
             }
             (_, Some((key, at))) => {
-                key.clone_into(&mut self.key);
                 let at = Revision::of_deletion(key, at)?;
-                let sub = self.walk.back(key, at, None, &mut self.stored)?;
+                let sub = self.walk.back(key, at, wanted, &mut self.stored)?;
                 self.deleted.step();
                 sub
             }
@@ -141,7 +137,7 @@ impl<'a> Source<'a> for HistorySource<'a> {
                 Some(end) => Bounds::until(keys::deleted_by_key(end)),
                 None => self.range.deleted_bounds(),
             };
-            self.deleted = self.walk.snapshot.rows(Column::Deleted, bounds);
+            self.deleted = self.snapshot.rows(Column::Deleted, bounds);
         }
 
         self.live.seek(start);
@@ -151,11 +147,11 @@ impl<'a> Source<'a> for HistorySource<'a> {
     }
 
     fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError> {
-        while let Some(found) = self.advance()? {
+        while let Some(found) = self.advance(Wanted::Record)? {
             self.keys_read += 1;
             if let Some(sub) = found {
                 return Ok(Some(LiveKey {
-                    key: &self.key,
+                    key: record::key_of(&self.stored).expect("the record was parsed"),
                     sub,
                     stored: &self.stored,
                 }));
@@ -164,8 +160,18 @@ impl<'a> Source<'a> for HistorySource<'a> {
         Ok(None)
     }
 
+    fn skip(&mut self) -> Result<bool, ReadError> {
+        while let Some(found) = self.advance(Wanted::Existence)? {
+            self.keys_read += 1;
+            if found.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn values(&self) -> Values<'a> {
-        Values::of(self.walk.snapshot.columns())
+        Values::of(self.snapshot.columns())
     }
 
     fn counts(&self) -> &'a Counts {
@@ -173,11 +179,11 @@ impl<'a> Source<'a> for HistorySource<'a> {
     }
 
     fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
-        if !self.walk.target.is_end() {
+        if !self.walk.target().is_end() {
             return self.count_within_revision(range);
         }
-        let counted = &self.walk.shared.counted_ranges;
-        let larger = counted.containing(self.walk.target.main, range);
+        let counted = &self.shared.counted_ranges;
+        let larger = counted.containing(self.walk.target().main, range);
         let read_before = self.keys_read;
         let keys = match &larger {
             Some(larger) => {
@@ -186,26 +192,28 @@ impl<'a> Source<'a> for HistorySource<'a> {
             None => source::count(self, range)?,
         };
         if larger.is_some() || self.keys_read - read_before > EXPENSIVE_COUNT_KEYS {
-            counted.keep(self.walk.target.main, range, keys);
+            counted.keep(self.walk.target().main, range, keys);
         }
         Ok(keys)
     }
 
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {
-        let compacted_revision = || self.walk.shared.load().compacted_revision;
-        let past = &self.walk.shared.past_counts;
-        let target = self.walk.target.main;
+        let compacted_revision = || self.shared.load().compacted_revision;
+        let past = &self.shared.past_counts;
+        let target = self.walk.target().main;
         let nearest = past.nearest(target, self.counts, compacted_revision());
         let Some(whole) = nearest.whole_blocks(range) else {
             return Ok(None);
         };
+
+        // Beyond this many changes, it is cheaper to count the keys than to adjust the counts.
+        let max_changes = whole.size.keys.unsigned_abs() / KEYS_PER_LOG_ROW;
         let distance = nearest.revision().abs_diff(target);
-        if distance > whole.size.keys.unsigned_abs() {
-            // Adjusting the counts would read more log rows than the blocks have keys. It is
-            // cheaper to count the keys directly.
+        if distance > max_changes {
             return Ok(None);
         }
-        let counts = nearest.as_of(target, self.walk.snapshot.columns())?;
+        let counts = nearest.as_of(target, self.snapshot.columns(), max_changes)?;
+
         // A compaction during the read may have dropped some of a revision's log rows. `as_of`
         // detects only revisions that are missing entirely.
         let is_reliable = compacted_revision() <= nearest.revision().min(target);
@@ -217,79 +225,5 @@ impl<'a> Source<'a> for HistorySource<'a> {
             past.keep(counts);
         }
         Ok(whole)
-    }
-}
-
-/// The walk from a key's last change back to its state at `target`.
-struct Walk<'a> {
-    snapshot: &'a Snapshot,
-    shared: &'a Shared,
-    /// The last change that the read sees.
-    target: Revision,
-    shortcuts: Shortcuts<'a>,
-}
-
-impl Walk<'_> {
-    /// Walks back from the key's last change. `at` is that change's revision, and `last` is its
-    /// record or stub, or `None` for a deletion. If the key was live at the target, copies its
-    /// record or stub to `out` and returns its sub-revision.
-    fn back(
-        &mut self,
-        key: &[u8],
-        mut at: Revision,
-        last: Option<&[u8]>,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<u32>, ReadError> {
-        if at <= self.target {
-            last.unwrap_or_default().clone_into(out);
-            return Ok(last.map(|_| at.sub));
-        }
-        let mut steps = 0;
-        loop {
-            at = self.shortcuts.skip(key, at, steps)?;
-            steps += 1;
-            let value = self
-                .snapshot
-                .get(Column::Log, &at.to_bytes())?
-                .ok_or_else(|| self.missing(at))?;
-            let row = LogRow::parse(at, &value)?;
-            if at <= self.target {
-                // The key was changed again later in the same revision.
-                row.stored.clone_into(out);
-                return Ok(Some(at.sub));
-            }
-            let earlier = match row.predecessor {
-                Predecessor::None => return Ok(None),
-                Predecessor::Tombstone(revision) if revision <= self.target => {
-                    return Ok(None);
-                }
-                Predecessor::Tombstone(revision) | Predecessor::Put(revision) => revision,
-                Predecessor::Inline { sub, stored } => {
-                    let main = record::parse_in(Column::Log, &at.to_bytes(), stored)?.mod_revision;
-                    let put_at = Revision::new(main, sub);
-                    if put_at <= self.target {
-                        stored.clone_into(out);
-                        return Ok(Some(sub));
-                    }
-                    put_at
-                }
-            };
-            if earlier >= at {
-                let problem = format!("the predecessor {earlier} is not earlier");
-                return Err(StorageError::corrupt(Column::Log, &at.to_bytes(), problem).into());
-            }
-            at = earlier;
-        }
-    }
-
-    /// Returns the error for a missing log row: `Compacted` if the target revision has been
-    /// compacted, and corruption otherwise. The test is reliable because a compaction publishes its
-    /// revision before it drops files.
-    fn missing(&self, at: Revision) -> ReadError {
-        if self.shared.load().compacted_revision > self.target.main {
-            ReadError::Compacted
-        } else {
-            StorageError::corrupt(Column::Log, &at.to_bytes(), "the row is missing").into()
-        }
     }
 }

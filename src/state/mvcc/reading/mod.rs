@@ -1,6 +1,6 @@
 //! Reads keys and events, on any thread.
 //!
-//! A `view` picks a `source` of keys: `current`, or `history` with its `shortcuts`. `select` then
+//! A `view` picks a `source` of keys: `current`, or `history` with its `walk`. `select` then
 //! applies the request's filters, order and limit, and sorts in a `ranking`. `values` fetches large
 //! values, which `unread` leaves in the store until they are sent. `events` reads pages of the past
 //! for watchers, and `event_runs` reads single events of a revision that is too large for a page.
@@ -12,8 +12,8 @@ pub(super) mod events;
 mod history;
 mod ranking;
 pub(super) mod select;
-mod shortcuts;
 pub(super) mod source;
 pub(super) mod unread;
 pub(super) mod values;
 pub(super) mod view;
+mod walk;

@@ -24,6 +24,11 @@ pub(crate) trait Source<'a>: Sized {
     /// The next live key. The bytes stay valid until the next call.
     fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError>;
 
+    /// Like [`Source::next`], for a caller that only counts. Returns false at the end.
+    fn skip(&mut self) -> Result<bool, ReadError> {
+        Ok(self.next()?.is_some())
+    }
+
     /// Resolves the stubs that this source yields.
     fn values(&self) -> Values<'a>;
 
@@ -67,7 +72,7 @@ pub(super) fn count_rows<'a>(
 ) -> Result<i64, ReadError> {
     source.seek(start, end)?;
     let mut count = 0;
-    while source.next()?.is_some() {
+    while source.skip()? {
         count += 1;
     }
     Ok(count)

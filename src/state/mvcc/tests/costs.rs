@@ -1,16 +1,13 @@
 //! Checks that an operation's cost depends on the size of its result, not on the history's size.
 
-use prost::Message as _;
-
 use super::{Fixture, bytes, delete, get, list, put, temp_dir};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::SortOrder;
-use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::{EventsRequest, ReadError, Reads as _, Staged, Store};
-use crate::state::storage::{Column, Lookup as _, Settings, rows_touched};
+use crate::state::storage::{Column, Lookup as _, Settings, bytes_read, rows_touched};
 
 /// A store that never flushes, so that every run touches the same number of rows.
-fn fixture() -> Fixture {
+pub(super) fn fixture() -> Fixture {
     let settings = Settings {
         is_stepped: true,
         ..Settings::default()
@@ -19,7 +16,7 @@ fn fixture() -> Fixture {
 }
 
 /// Puts each key once per round. `keys` is the number of keys. Each put gets its own revision.
-fn fill(fixture: &mut Fixture, prefix: &str, keys: usize, rounds: usize) {
+pub(super) fn fill(fixture: &mut Fixture, prefix: &str, keys: usize, rounds: usize) {
     for put in 0..keys * rounds {
         let key = format!("{prefix}/{:04}", put % keys);
         let mut staged = fixture.writer.begin();
@@ -29,15 +26,8 @@ fn fill(fixture: &mut Fixture, prefix: &str, keys: usize, rounds: usize) {
     fixture.commit();
 }
 
-fn versions_at(fixture: &Fixture, revision: i64) -> Vec<i64> {
-    let request = list("a/", "a0", revision, 0);
-    let kvs = fixture.store.range(&request).unwrap().kvs;
-    let version = |record| KeyValue::decode(record).unwrap().version;
-    kvs.into_iter().map(version).collect()
-}
-
 #[track_caller]
-fn assert_touches_at_most(max_rows: u64, work: impl FnOnce()) {
+pub(super) fn assert_touches_at_most(max_rows: u64, work: impl FnOnce()) {
     let rows = rows_touched(work);
     assert!((1..=max_rows).contains(&rows), "{rows} rows were touched");
 }
@@ -84,31 +74,6 @@ fn the_size_of_a_prefix_with_a_long_history() {
     }
 }
 
-#[test]
-fn an_old_revision_of_a_hot_key() {
-    let mut fixture = fixture();
-    fill(&mut fixture, "a", 1, 2000);
-    for (revision, versions) in [(1, &[][..]), (2, &[1]), (1000, &[999])] {
-        assert_touches_at_most(30, || assert_eq!(versions_at(&fixture, revision), versions));
-    }
-}
-
-#[test]
-fn an_old_revision_of_a_key_that_became_hot_much_later() {
-    let mut fixture = fixture();
-    fill(&mut fixture, "a", 1, 1);
-    fill(&mut fixture, "b", 1, 3000);
-    fill(&mut fixture, "a", 1, 3000);
-    assert_touches_at_most(300, || assert_eq!(versions_at(&fixture, 2), [1]));
-}
-
-#[test]
-fn an_old_revision_of_many_hot_keys() {
-    let mut fixture = fixture();
-    fill(&mut fixture, "a", 100, 50);
-    assert_touches_at_most(1000, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
-}
-
 /// Visits all changes twice, as the export to a snapshot file does, and checks their revisions.
 fn visit_twice(fixture: &Fixture, expected: impl Iterator<Item = i64> + Clone) {
     let changes = fixture.store.changes().unwrap();
@@ -131,6 +96,26 @@ fn a_hash_and_a_snapshot_read_each_compacted_key_once() {
     let store = &fixture.store;
     assert_touches_at_most(520, || assert_eq!(store.hash_kv(0).unwrap().hash, hash));
     assert_touches_at_most(520, || visit_twice(&fixture, 2..=501));
+}
+
+#[test]
+fn a_hash_and_a_snapshot_read_each_block_of_large_values_once() {
+    let mut fixture = fixture();
+    for round in 0..2 {
+        for key in 0..300 {
+            fixture.put(&format!("a/{round}/{key}"), &"large".repeat(500));
+        }
+    }
+    // Half of the values are survivors of this compaction, and half are in the history.
+    fixture.compact(301);
+    fixture.engine.flush().unwrap();
+    let store = &fixture.store;
+    let max_bytes = 2 * store.total_bytes();
+
+    let hashed_bytes = bytes_read(|| assert!(store.hash_kv(0).is_ok()));
+    assert!((1..max_bytes).contains(&hashed_bytes), "{hashed_bytes}");
+    let visited_bytes = bytes_read(|| visit_twice(&fixture, 2..=601));
+    assert!(visited_bytes < 2 * max_bytes, "{visited_bytes}");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //!
 //! [`random`] runs random histories against [`model`], a simple in-memory store; [`vectors`] holds
 //! fixed cases; [`recorded`] compares hashes with those recorded from etcd; [`concurrent`] reads
-//! while a writer writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read;
-//! [`commands`] reads before a commit.
+//! while a writer writes; [`corrupt`] breaks rows; [`costs`] and [`old_revisions`] count the rows
+//! that are read; [`commands`] reads before a commit.
 
 mod browsing;
 mod commands;
@@ -11,6 +11,7 @@ mod concurrent;
 mod corrupt;
 mod costs;
 mod model;
+mod old_revisions;
 mod random;
 mod recorded;
 mod sizes;

@@ -562,7 +562,7 @@ fn a_lookup_reads_only_a_small_part_of_a_large_filter() {
     }
     engine.flush().unwrap();
     engine.compact_all();
-    let bytes = work::bytes_read(|| {
+    let bytes = bytes_read(|| {
         for key in 0..100 {
             let absent = (2 * key * (KEYS / 100) + 1).to_be_bytes();
             assert_eq!(engine.get(Column::Deleted, &absent).unwrap(), None);

@@ -33,7 +33,7 @@ pub(crate) fn rows_touched(work: impl FnOnce()) -> u64 {
 }
 
 /// Runs `work` and counts the bytes that it reads from table files.
-pub(in crate::state::storage) fn bytes_read(work: impl FnOnce()) -> u64 {
+pub(crate) fn bytes_read(work: impl FnOnce()) -> u64 {
     let tickers = [Ticker::LastLevelReadBytes, Ticker::NonLastLevelReadBytes];
     growth(&tickers, work)
 }

@@ -13,7 +13,7 @@ use super::{
     Block, BlockGrowth, Counts, Group, MAX_BLOCK_KEYS, MAX_GROUP_BLOCKS, MIN_BLOCK_KEYS, Position,
     TARGET_BLOCK_KEYS,
 };
-use crate::state::mvcc::indexes::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
+use crate::state::mvcc::indexes::size::{self, LogExtent, Size, SizeChange};
 use crate::state::storage::{Batch, Bounds, Column, Generation, Rows, StorageError};
 
 #[derive(Debug)]
@@ -28,6 +28,10 @@ pub(crate) struct CountIndex {
     saved: SavedCounts,
     log_bytes_since_save: usize,
 }
+
+/// The byte sizes are published after at most this many changes. Publishing after every overwrite
+/// would copy too much memory. Readers get the later changes from the log, which takes about 0.1 ms.
+const MAX_UNPUBLISHED_CHANGES: usize = if cfg!(test) { 5 } else { 256 };
 
 /// Startup replays the log written since the last save. This many bytes take about 10 ms.
 const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 2 << 10 } else { 2 << 20 };
@@ -77,10 +81,11 @@ impl CountIndex {
     /// Returns false if the log is incomplete or contradicts the index.
     fn replay(&mut self, generation: &Generation, revision: i64) -> Result<bool, StorageError> {
         let (revisions, mut is_sound) = ((self.counts.revision, revision), true);
-        let is_whole = size::visit_log(generation.columns(), revisions, true, |change| {
-            is_sound &= self.add(change);
-            Ok(())
-        })?;
+        let is_whole =
+            size::visit_log(generation.columns(), revisions, LogExtent::Bulk, |change| {
+                is_sound &= self.add(change);
+                Ok(())
+            })?;
         if is_whole && is_sound {
             self.advance(generation, revision)?;
             self.update_bytes();

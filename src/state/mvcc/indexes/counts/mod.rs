@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::size::{self, Size};
+use super::size::{self, LogExtent, Size};
 use crate::state::mvcc::range::{KeyRange, RangeEnd};
 use crate::state::storage::{Column, Columns, StorageError};
 pub(crate) use index::CountIndex;
@@ -244,11 +244,12 @@ impl Counts {
 
     /// Derives the counts of another revision from the creations and deletions between the two
     /// revisions. Byte sizes are not updated. Returns `None` if a compaction has dropped log rows
-    /// that are needed.
+    /// that are needed, or if there are more than `max_changes`.
     pub(crate) fn as_of(
         &self,
         revision: i64,
         columns: Columns<'_>,
+        max_changes: u64,
     ) -> Result<Option<Counts>, StorageError> {
         let mut counts = self.clone();
         counts.revision = revision;
@@ -260,7 +261,8 @@ impl Counts {
         // Sum the changes before applying them. When moving to an older revision, a key that was
         // created and then deleted could otherwise make its block's count briefly negative.
         let mut growth = BTreeMap::<Position, i64>::new();
-        let is_whole = size::visit_log(columns, (older, newer), false, |change| {
+        let extent = LogExtent::AtMost(max_changes);
+        let is_whole = size::visit_log(columns, (older, newer), extent, |change| {
             let keys = change.growth().keys;
             if keys != 0 {
                 *growth.entry(self.position(change.key)).or_default() += sign * keys;

@@ -1,4 +1,5 @@
-//! The history index: the exact size of the old versions in any key range.
+//! The history index: the exact size of the old versions in any key range. Reads at an old revision
+//! also [`search`] it for a key's next change.
 //!
 //! An overwrite adds one old version to the history. A deletion adds two: the deleted key-value
 //! pair and the tombstone. Those versions are removed when a compaction reaches the revision of the
@@ -21,6 +22,7 @@
 //! since the last save, or the whole log if the state has no saved index.
 
 mod merge;
+pub(crate) mod search;
 pub(crate) mod segment;
 mod tail;
 
@@ -29,13 +31,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
-use super::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
+use super::size::{self, LogExtent, Size, SizeChange};
 use crate::state::mvcc::range::DisjointRanges;
 use crate::state::mvcc::revision::FIRST_MAIN;
 use crate::state::storage::{Batch, Column, Columns, StorageError, decode_meta};
 use merge::SegmentMerge;
 use segment::{HistorySegment, SegmentBuilder};
-use tail::HistoryTail;
+use tail::{Chunk, HistoryTail, TailChunks};
 
 /// Writes a batch to the RocksDB instance that the index belongs to.
 pub(crate) type WriteRows<'a> = &'a dyn Fn(Batch) -> Result<(), StorageError>;
@@ -48,6 +50,10 @@ const ROW: &[u8] = b"history";
 const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 const LOG_BYTES_PER_SAVED_BYTE: usize = if cfg!(test) { 1 } else { 32 };
 
+/// The index is published after at most this many changes. Readers get the later ones from the log.
+/// Publishing after each change would copy too much memory.
+const MAX_UNPUBLISHED_CHANGES: usize = if cfg!(test) { 5 } else { 32 };
+
 #[derive(Message)]
 struct SavedHistory {
     #[prost(int64, tag = "1")]
@@ -56,13 +62,16 @@ struct SavedHistory {
     segments: Vec<HistorySegment>,
     #[prost(bytes = "bytes", repeated, tag = "3")]
     tail: Vec<Bytes>,
+    /// The sub-revisions of each chunk of `tail`.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    tail_subs: Vec<Bytes>,
 }
 
 /// The index as of one revision, for readers.
 pub(crate) struct HistorySizes {
     pub(crate) revision: i64,
     segments: Arc<Vec<HistorySegment>>,
-    tail: Vec<Bytes>,
+    tail: TailChunks,
 }
 
 impl HistorySizes {
@@ -78,8 +87,8 @@ impl HistorySizes {
         compacted_revision: i64,
     ) -> Result<Vec<Size>, StorageError> {
         let mut sizes = segment::measure(columns, &self.segments, ranges, compacted_revision)?;
-        for version in tail::versions(&self.tail) {
-            if version.revision > compacted_revision
+        for version in self.tail.versions() {
+            if version.at.main > compacted_revision
                 && let Some(range) = ranges.position(version.key)
             {
                 sizes[range] += Size::one(version.bytes as usize);
@@ -104,14 +113,24 @@ impl HistoryIndex {
     pub(crate) fn load(columns: Columns<'_>) -> Result<HistoryIndex, StorageError> {
         let row = columns.get(Column::Meta, ROW)?;
         let saved: SavedHistory = decode_meta(ROW, row.as_deref().unwrap_or_default())?;
+
+        let mut tail = HistoryTail::default();
+        let mut all_subs = saved.tail_subs.into_iter();
+        for versions in saved.tail {
+            let subs = all_subs.next().unwrap_or_default();
+            for version in (Chunk { versions, subs }).versions() {
+                tail.push(version);
+            }
+        }
+
         let published = HistorySizes {
             revision: saved.revision.max(FIRST_MAIN),
             segments: Arc::new(saved.segments),
-            tail: saved.tail,
+            tail: tail.chunks(),
         };
         Ok(HistoryIndex {
             segments: Arc::clone(&published.segments),
-            tail: HistoryTail::from_chunks(&published.tail),
+            tail,
             merge: None,
             published: Arc::new(published),
             unpublished_changes: 0,
@@ -135,7 +154,9 @@ impl HistoryIndex {
             write(batch)?;
         }
         let revisions = (saved_revision.max(compacted_revision), revision);
-        if !size::visit_log(columns, revisions, true, |change| self.add(change, write))? {
+        if !size::visit_log(columns, revisions, LogExtent::Bulk, |change| {
+            self.add(change, write)
+        })? {
             tracing::warn!("some revisions are missing; run `stele inspect DATA_DIR check`");
         }
         self.advance(revision, write)?;
@@ -262,10 +283,13 @@ impl HistoryIndex {
     ) -> Result<(), StorageError> {
         self.publish(revision);
         self.log_bytes_since_save = 0;
+        let chunks = self.published.tail.iter().cloned();
+        let (tail, tail_subs) = chunks.map(|chunk| (chunk.versions, chunk.subs)).unzip();
         let saved = SavedHistory {
             revision,
             segments: self.segments.to_vec(),
-            tail: self.published.tail.clone(),
+            tail,
+            tail_subs,
         };
         batch.put_shared(Column::Meta, ROW, saved.encode_to_vec().into());
         write(batch)
@@ -279,4 +303,24 @@ impl HistoryIndex {
             tail: self.tail.chunks(),
         });
     }
+}
+
+/// Rewrites the saved index as release 0.6.0 would have written it.
+#[cfg(test)]
+pub(in crate::state::mvcc) fn remove_subs(engine: &crate::state::storage::Engine) {
+    use crate::state::storage::Lookup as _;
+
+    let row = engine.get(Column::Meta, ROW).unwrap().unwrap();
+    let mut saved: SavedHistory = decode_meta(ROW, &row).unwrap();
+    saved.tail_subs.clear();
+    let mut batch = Batch::new();
+    batch.put(Column::Meta, ROW, &saved.encode_to_vec());
+
+    for (key, row) in engine
+        .scan_prefix(Column::Meta, b"history/versions/")
+        .unwrap()
+    {
+        batch.put(Column::Meta, &key, &row[..row.len() / 3 * 2]);
+    }
+    engine.write(batch).unwrap();
 }

@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `history/pages/`, id, the page's last key | the size of all earlier pages; then for each key: the length of the prefix shared with the previous key, the suffix length, the suffix, its size |
 //! | `history/merged/`, id, level (u8), the page's last key | the same, for a [merged](super::merge) segment |
-//! | `history/versions/`, id | for each version in key order: its distance from the last revision (u32), its bytes (u32) |
+//! | `history/versions/`, id | for each version in key order: its distance from the last revision (u32), its bytes (u32); then the sub-revision of each (u32) |
 //!
-//! Numbers in a page are varints. A size is two numbers: a version count and a byte count. The
-//! `versions` row is read only while the segment is partly compacted. The segment of a very large
-//! deletion (a sweep) has no such row: it covers a single revision, so it is never partly
+//! Numbers in a page are varints. A size is two numbers: a version count and a byte count. Releases up
+//! to 0.6.0 ignore the sub-revisions and do not write them. A missing one counts as 0.
+//!
+//! A size query reads the `versions` row only while the segment is partly compacted. The segment of a very
+//! large deletion (a sweep) has no such row: it covers a single revision, so it is never partly
 //! compacted. A merged segment has none either, because its parts replace it when it is partly
 //! compacted.
 
@@ -25,12 +27,13 @@ use super::tail::OldVersion;
 use crate::state::mvcc::indexes::size::Size;
 use crate::state::mvcc::range::DisjointRanges;
 use crate::state::mvcc::revision::Revision;
-use crate::state::storage::{Batch, Bounds, Column, Columns, Rows, StorageError, keys};
+use crate::state::storage::{Batch, Bounds, Column, Columns, Rows, StorageError, Value, keys};
 
 const MERGED_PAGES: &[u8] = b"history/merged/";
 const PAGES: &[u8] = b"history/pages/";
 const VERSIONS: &[u8] = b"history/versions/";
 const VERSION_BYTES: usize = 8;
+const SUB_BYTES: usize = 4;
 
 /// A page holds about 100 keys. On average, a query decodes half of them.
 const PAGE_BYTES: usize = if cfg!(test) { 16 } else { 1 << 10 };
@@ -69,6 +72,10 @@ impl HistorySegment {
         self.parts.first().map_or(0, |part| part.level() + 1)
     }
 
+    pub(super) fn parts(&self) -> &[HistorySegment] {
+        &self.parts
+    }
+
     fn page_key(&self, key: &[u8]) -> Vec<u8> {
         match self.level() {
             0 => [PAGES, &self.id().to_bytes(), key].concat(),
@@ -94,6 +101,52 @@ impl HistorySegment {
             (revision > compacted).then(|| Size::one(version.get_u32() as usize))
         };
         Some(versions.chunks(VERSION_BYTES).filter_map(size).sum())
+    }
+}
+
+/// The changes that have made the versions of a segment of level 0.
+pub(super) struct SegmentVersions<'a> {
+    id: Revision,
+    count: usize,
+    /// `None` for a sweep, and if a compaction has deleted the segment.
+    row: Option<Value<'a>>,
+}
+
+impl<'a> SegmentVersions<'a> {
+    pub(super) fn read(
+        columns: Columns<'a>,
+        segment: &HistorySegment,
+    ) -> Result<SegmentVersions<'a>, StorageError> {
+        Ok(SegmentVersions {
+            id: segment.id(),
+            count: segment.versions as usize,
+            row: columns.get(Column::Meta, &segment.versions_key())?,
+        })
+    }
+
+    /// The first change after `target` among the versions at `positions`. It may be wrong.
+    pub(super) fn first_after(
+        &self,
+        target: Revision,
+        positions: Range<usize>,
+    ) -> Option<Revision> {
+        let changes = positions.filter_map(|position| self.change(position));
+        changes.filter(|at| *at > target).min()
+    }
+
+    fn change(&self, position: usize) -> Option<Revision> {
+        let Some(row) = &self.row else {
+            // A sweep usually deletes in key order, from its id on. Each deletion makes two versions.
+            let earlier_deletions = u32::try_from(position / 2).ok()?;
+            let sub = self.id.sub.checked_add(earlier_deletions)?;
+            return Some(Revision::new(self.id.main, sub));
+        };
+
+        let number_at = |offset: usize| row.get(offset..)?.try_get_u32().ok();
+        let distance = number_at(position * VERSION_BYTES)?;
+        let sub = number_at(self.count * VERSION_BYTES + position * SUB_BYTES);
+        let main = self.id.main - i64::from(distance);
+        Some(Revision::new(main, sub.unwrap_or(0)))
     }
 }
 
@@ -180,6 +233,25 @@ pub(super) struct PageCursor {
 }
 
 impl PageCursor {
+    /// About the memory of a cursor among keys like this one.
+    pub(super) fn usual_bytes(key: &[u8]) -> usize {
+        PAGE_BYTES + 3 * key.len()
+    }
+
+    /// The positions of a key's versions among all of the segment's, if it has any. The key must not
+    /// decrease from one call to the next.
+    pub(super) fn find(
+        &mut self,
+        key: &[u8],
+        segment: &HistorySegment,
+        rows: &mut Rows<'_>,
+    ) -> Result<Option<Range<usize>>, StorageError> {
+        let is_found =
+            key >= &segment.lowest_key[..] && self.move_to(key, segment, rows)? && self.key == key;
+        let first = self.below.keys as usize;
+        Ok(is_found.then(|| first..first + self.size.keys as usize))
+    }
+
     /// The size of all keys below `bound`. The bound must not decrease from one call to the next.
     fn size_below(
         &mut self,
@@ -190,18 +262,31 @@ impl PageCursor {
         if bound <= &segment.lowest_key[..] {
             return Ok(Size::ZERO);
         }
-        if cut(bound) > &segment.highest_key[..] {
+        if !self.move_to(bound, segment, rows)? {
             return Ok(segment.total());
-        }
-        if bound > &self.last_key_of_page[..] && !self.load_page(bound, segment, rows)? {
-            return Ok(segment.total());
-        }
-        while &self.key[..] < bound {
-            if !self.step(segment, rows)? {
-                return Err(corrupt(&segment.page_key(bound)));
-            }
         }
         Ok(self.below)
+    }
+
+    /// Moves on to the first key `>= key`. Returns false if there is none.
+    fn move_to(
+        &mut self,
+        key: &[u8],
+        segment: &HistorySegment,
+        rows: &mut Rows<'_>,
+    ) -> Result<bool, StorageError> {
+        if cut(key) > &segment.highest_key[..] {
+            return Ok(false);
+        }
+        if key > &self.last_key_of_page[..] && !self.load_page(key, segment, rows)? {
+            return Ok(false);
+        }
+        while &self.key[..] < key {
+            if !self.step(segment, rows)? {
+                return Err(corrupt(&segment.page_key(key)));
+            }
+        }
+        Ok(true)
     }
 
     /// Moves to the next key. Returns false if there is none.
@@ -288,7 +373,7 @@ impl SegmentBuilder {
     }
 
     pub(super) fn parts(&self) -> &[HistorySegment] {
-        &self.segment.parts
+        self.segment.parts()
     }
 
     /// Makes a segment and its rows from versions in key order.
@@ -299,14 +384,17 @@ impl SegmentBuilder {
             builder.add(of_key[0].key, sizes.sum(), &mut rows);
         }
         let mut segment = builder.finish(&mut rows);
-        let mut row = Vec::with_capacity(versions.len() * VERSION_BYTES);
+        let mut row = Vec::with_capacity(versions.len() * (VERSION_BYTES + SUB_BYTES));
         for version in versions {
             // The distance from the segment's last revision fits in a u32. Each revision in between
             // has either added a version to this segment or created a key, and there are far fewer
             // than 2^32 of those.
-            row.put_u32(u32::try_from(id.main - version.revision).expect("fewer than 2^32 keys"));
+            row.put_u32(u32::try_from(id.main - version.at.main).expect("fewer than 2^32 keys"));
             row.put_u32(version.bytes);
-            segment.first_revision = segment.first_revision.min(version.revision);
+            segment.first_revision = segment.first_revision.min(version.at.main);
+        }
+        for version in versions {
+            row.put_u32(version.at.sub);
         }
         rows.put_shared(Column::Meta, &segment.versions_key(), row.into());
         (segment, rows)

@@ -215,14 +215,12 @@ impl View {
         if target.main < self.compacted_revision {
             return Err(ReadError::Compacted);
         }
-        let mut source = HistorySource::new(
-            &self.snapshot,
-            &self.shared,
-            target,
-            &range,
-            &self.committed.counts,
-        );
+        let mut source = self.history(target, &range);
         select::select(&mut source, request, self.revision, on_progress)
+    }
+
+    fn history<'a>(&'a self, target: Revision, range: &KeyRange<'a>) -> HistorySource<'a> {
+        HistorySource::new(&self.snapshot, &self.shared, target, range, &self.committed)
     }
 
     fn current(&self, range: &KeyRange<'_>) -> CurrentSource<'_> {

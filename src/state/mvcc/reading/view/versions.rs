@@ -3,7 +3,6 @@
 
 use super::View;
 use crate::proto::console::{KeyVersion, VersionsResponse};
-use crate::state::mvcc::reading::history::HistorySource;
 use crate::state::mvcc::reading::source::Source as _;
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
@@ -67,9 +66,7 @@ impl View {
     }
 
     fn put_in_force(&self, key: &[u8], revision: i64) -> Result<Option<KeyChange>, ReadError> {
-        let (range, counts) = (KeyRange::new(key, b""), &self.committed.counts);
-        let target = Revision::end_of(revision);
-        let mut source = HistorySource::new(&self.snapshot, &self.shared, target, &range, counts);
+        let mut source = self.history(Revision::end_of(revision), &KeyRange::new(key, b""));
         source.seek(key, None)?;
         let live = source.next()?;
         live.map(|live| put(key, live.sub, live.stored)).transpose()

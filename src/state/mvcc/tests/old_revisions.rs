@@ -1,0 +1,185 @@
+//! Checks that a read at an old revision touches few rows, however often its keys have changed since.
+
+use prost::Message as _;
+
+use super::costs::{assert_touches_at_most, fill, fixture};
+use super::{Fixture, get, list, put};
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::etcdserverpb::range_request::SortOrder;
+use crate::proto::mvccpb::KeyValue;
+use crate::state::mvcc::Store;
+use crate::state::mvcc::indexes::history_sizes::remove_subs;
+
+/// Puts the keys `a/0000` and following in one revision, from the highest down.
+fn put_together(fixture: &mut Fixture, keys: usize) -> i64 {
+    fixture.command(|staged| {
+        for key in (0..keys).rev() {
+            put(staged, &format!("a/{key:04}"), "value");
+        }
+    });
+    fixture.store.revision()
+}
+
+/// Merges the history index, and flushes, because a read steps over overwritten rows in the memtable.
+fn settle(fixture: &mut Fixture) {
+    while fixture.writer.can_merge() {
+        fixture.writer.merge_step(100).unwrap();
+    }
+    fixture.engine.flush().unwrap();
+}
+
+/// Opens the store again, on the same engine.
+fn reload(fixture: &mut Fixture) {
+    (fixture.store, fixture.writer) = Store::open(fixture.engine.clone()).unwrap();
+}
+
+fn versions(fixture: &Fixture, request: &RangeRequest) -> Vec<i64> {
+    let kvs = fixture.store.range(request).unwrap().kvs;
+    let version = |record| KeyValue::decode(record).unwrap().version;
+    kvs.into_iter().map(version).collect()
+}
+
+fn versions_at(fixture: &Fixture, revision: i64) -> Vec<i64> {
+    versions(fixture, &list("a/", "a0", revision, 0))
+}
+
+fn first_key_at(revision: i64) -> RangeRequest {
+    RangeRequest {
+        revision,
+        ..get("a/0000")
+    }
+}
+
+#[test]
+fn each_version_of_a_hot_key() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 1, 500);
+    settle(&mut fixture);
+
+    assert_touches_at_most(20, || assert!(versions_at(&fixture, 1).is_empty()));
+    for version in 1..500 {
+        let read = || assert_eq!(versions_at(&fixture, version + 1), [version]);
+        assert_touches_at_most(25, read);
+    }
+}
+
+#[test]
+fn a_key_that_became_hot_much_later() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 1, 1);
+    for _ in 0..1000 {
+        fill(&mut fixture, "0", 1, 1);
+        fill(&mut fixture, "b", 1, 1);
+    }
+    fill(&mut fixture, "a", 1, 1000);
+    settle(&mut fixture);
+
+    assert_touches_at_most(30, || assert_eq!(versions_at(&fixture, 2), [1]));
+}
+
+#[test]
+fn many_hot_keys_in_both_orders() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 100, 50);
+    settle(&mut fixture);
+
+    assert_touches_at_most(1300, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
+    let descending = RangeRequest {
+        sort_order: SortOrder::Descend.into(),
+        ..list("a/", "a0", 101, 100)
+    };
+    let read = || assert_eq!(versions(&fixture, &descending), [1; 100]);
+    assert_touches_at_most(1600, read);
+}
+
+#[test]
+fn a_key_that_changes_late_in_long_transactions() {
+    let mut fixture = fixture();
+    let rounds = Vec::from_iter((0..30).map(|_| put_together(&mut fixture, 200)));
+    settle(&mut fixture);
+
+    let read = || assert_eq!(versions(&fixture, &first_key_at(rounds[0])), [1]);
+    assert_touches_at_most(25, read);
+}
+
+#[test]
+fn the_saved_tail_keeps_the_places_of_changes_in_their_transactions() {
+    let mut fixture = fixture();
+    for round in 0..5 {
+        // A creation adds nothing to the tail.
+        fixture.command(|staged| {
+            for key in 0..200 {
+                put(staged, &format!("b/{round}/{key}"), "");
+            }
+            put(staged, "a/0000", "");
+        });
+    }
+    fixture.writer.prepare_close().unwrap();
+    reload(&mut fixture);
+
+    let read = || assert_eq!(versions(&fixture, &first_key_at(2)), [1]);
+    assert_touches_at_most(20, read);
+}
+
+#[test]
+fn an_index_of_release_0_6_costs_one_look_up_for_each_change_of_a_transaction() {
+    let mut fixture = fixture();
+    let rounds = Vec::from_iter((0..200).map(|_| put_together(&mut fixture, 10)));
+    settle(&mut fixture);
+    fixture.writer.prepare_close().unwrap();
+    remove_subs(&fixture.engine);
+    reload(&mut fixture);
+
+    for (revision, version) in rounds.into_iter().zip(1..) {
+        let read = || assert_eq!(versions(&fixture, &first_key_at(revision)), [version]);
+        assert_touches_at_most(40, read);
+    }
+    assert_eq!(fixture.store.usage(b"a/").unwrap().history_versions, 1990);
+}
+
+#[test]
+fn a_key_that_large_deletions_remove_again_and_again() {
+    let mut fixture = fixture();
+    for _ in 0..100 {
+        put_together(&mut fixture, 10);
+        fixture.delete("a/", "a0");
+    }
+    settle(&mut fixture);
+
+    let last_key = RangeRequest {
+        revision: 2,
+        ..get("a/0009")
+    };
+    assert_touches_at_most(30, || assert_eq!(versions(&fixture, &last_key), [1]));
+}
+
+#[test]
+fn a_count_reads_no_history_of_keys_that_were_created_earlier() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 100, 20);
+    settle(&mut fixture);
+    let count = RangeRequest {
+        count_only: true,
+        ..list("a/", "a0", 101, 0)
+    };
+
+    let read = || assert_eq!(fixture.store.range(&count).unwrap().count, 100);
+    assert_touches_at_most(110, read);
+}
+
+#[test]
+fn a_count_does_not_undo_more_changes_than_its_range_has_keys() {
+    let mut fixture = fixture();
+    let revision = put_together(&mut fixture, 100);
+    for _ in 0..20 {
+        put_together(&mut fixture, 100);
+    }
+    settle(&mut fixture);
+    let count = RangeRequest {
+        count_only: true,
+        ..list("a/", "a0", revision, 0)
+    };
+
+    let read = || assert_eq!(fixture.store.range(&count).unwrap().count, 100);
+    assert_touches_at_most(220, read);
+}
