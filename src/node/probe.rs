@@ -95,11 +95,10 @@ impl web::MemberProbe for Probe {
     }
 }
 
+/// Looks up one key, as etcd does. It need not exist.
 fn read_any_key(store: &Store) -> Result<(), String> {
     let any_key = RangeRequest {
         key: Bytes::from_static(&[0]),
-        range_end: Bytes::from_static(&[0]),
-        limit: 1,
         keys_only: true,
         ..RangeRequest::default()
     };

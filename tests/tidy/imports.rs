@@ -211,7 +211,10 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("undo", &[]),
     ("h2", &[]),
     ("net", &["h2"]),
-    ("web", &["h2::STALL_LIMIT", "mistakes", "net"]),
+    (
+        "web",
+        &["h2::STALL_LIMIT", "mistakes", "net", "storage::if_cached"],
+    ),
     // The log shows pinned paths as the real ones.
     ("logging", &["storage::data_dir::pinned"]),
     // The exporter needs `net` to dial the collector.

@@ -19,6 +19,7 @@ use crate::limits::tasks;
 use crate::metrics;
 use crate::net::response::{GetOrHead, NOSNIFF, error};
 use crate::proto::etcdserverpb::AlarmType;
+use crate::state::storage::if_cached;
 
 /// The pairs of a query string, in order, repeated names included.
 type QueryPairs = Query<Vec<(String, String)>>;
@@ -63,6 +64,10 @@ impl HealthCheck {
 }
 
 async fn read_local(member: &Arc<dyn MemberProbe>) -> Result<(), String> {
+    if let Some(outcome) = if_cached(|| member.read_local()) {
+        return outcome;
+    }
+
     let member = member.clone();
     let read = tasks::spawn_blocking(move || member.read_local());
     read.await.map_err(|error| error.to_string())?

@@ -310,10 +310,16 @@ pub fn is_stored(engine: &Engine, id: i64) -> Result<bool, StorageError> {
 /// Reads a lease's keys from the committed state, sorted. Any thread may call this. The result is
 /// empty if the lease does not exist.
 pub fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageError> {
-    let prefix = attach_row(id, b"");
-    let rows = engine.scan_prefix(Column::Meta, &prefix)?;
-    let key = |(row, _)| Bytes::from(row).slice(prefix.len()..);
-    Ok(rows.into_iter().map(key).collect())
+    let mut bytes = Vec::new();
+    let mut places = Vec::new();
+    scan_attached(engine, Some(id), |_, key| {
+        places.push(bytes.len()..bytes.len() + key.len());
+        bytes.extend_from_slice(key);
+        ControlFlow::Continue(())
+    })?;
+
+    let bytes = Bytes::from(bytes);
+    Ok(places.into_iter().map(|key| bytes.slice(key)).collect())
 }
 
 /// The first of the [`attached_keys`] at or after `from`.

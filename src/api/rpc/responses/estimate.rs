@@ -6,7 +6,7 @@ use super::metered::stop_if;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
-use crate::state::mvcc::{RangeProgress, ReadError, Store};
+use crate::state::mvcc::{KeyRange, RangeProgress, ReadError, Store};
 
 /// A sample has at most this many keys, and little more than this many bytes.
 const SAMPLE_KEYS: usize = 64;
@@ -103,8 +103,21 @@ impl Estimate {
     }
 }
 
+/// About how many keys a read would examine at the current revision. Reads no row.
+pub(super) fn examined_keys(store: &Store, request: &RangeRequest) -> usize {
+    if request.range_end.is_empty() || request.count_only {
+        return 1;
+    }
+
+    let count = store.approximate_count(&KeyRange::new(&request.key, &request.range_end));
+    match usize::try_from(request.limit) {
+        Ok(limit @ 1..) if stops_at_limit(request) => limit.min(count),
+        _ => count,
+    }
+}
+
 /// Whether a read examines little more keys than it returns.
-pub(super) fn stops_at_limit(request: &RangeRequest) -> bool {
+fn stops_at_limit(request: &RangeRequest) -> bool {
     // Without an order, the limit applies before the sort (RNG-15).
     let is_by_key = request.sort_target() == SortTarget::Key;
     (is_by_key || request.sort_order() == SortOrder::None) && !request.has_filters()

@@ -3,8 +3,8 @@
 //!
 //! | attempt | thread | gives up at |
 //! |---|---|---|
-//! | 1, if the request names few keys | the serving thread | a cache miss, or [`IN_PLACE`] |
-//! | 2 | the blocking pool | [`IN_POOL`] |
+//! | 1, if it examines few keys | the serving thread | a cache miss, or [`IN_PLACE`] |
+//! | 2, unless it examines very many keys | the blocking pool | [`IN_POOL`] |
 //! | 3, once its memory is reserved | the low-priority pool for long reads | the largest message |
 //!
 //! An attempt that gives up passes its [`Estimate`] to the next attempt.
@@ -20,7 +20,7 @@ use tonic::Result;
 
 use super::blocking::{run_blocking, run_with_permit, spawn_on};
 use super::deferred::Deferred;
-use super::estimate::{Estimate, stops_at_limit};
+use super::estimate::{Estimate, examined_keys};
 use super::list::{ListResponse, Split};
 use super::memory::{HoldError, MemoryBudget};
 use super::metered::{Usage, read_txn, stop_if};
@@ -29,6 +29,7 @@ use crate::api::rpc::header::HeaderSource;
 use crate::api::rpc::status::{self, StoreFailure, log_storage_error};
 use crate::api::rpc::timing::{Timer, read_clock};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
+use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 use crate::state::machine::reply::HasLists;
 use crate::state::mvcc::{RangeProgress, RangeResult, ReadError, Store, Unread};
@@ -39,11 +40,7 @@ use crate::state::storage::if_cached;
 pub(crate) const MAX_DISK_READS: usize = 64;
 
 /// Reading this many cached keys takes at most a millisecond.
-const SHORT_RANGE_KEYS: i64 = 1000;
-
-/// A single-key read stays on the serving thread if it goes back at most this many revisions. Each
-/// revision may cost a look-up of a few microseconds.
-const SHORT_HISTORY_REVISIONS: i64 = 200;
+const SHORT_RANGE_KEYS: usize = 1000;
 
 /// Examining this many cached keys takes about ten milliseconds. A longer read gets a low priority.
 const MAX_POOL_KEYS: usize = 32 << 10;
@@ -102,7 +99,7 @@ pub(crate) struct KvReader {
 impl KvReader {
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<ListResponse<RangeResponse>> {
         let timer = Timer::range();
-        let attempt = match is_short(&request, || self.store.revision()) {
+        let attempt = match is_short(&self.store, &request) {
             true => {
                 let read = |reader: &Self, request: &_| reader.try_range(request, IN_PLACE);
                 self.short_read(&request, read).await?
@@ -120,7 +117,7 @@ impl KvReader {
     }
 
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
-        if is_short_txn(&request)
+        if is_short_txn(&self.store, &request)
             && let Some(response) = self.short_read(&request, Self::try_txn).await?
         {
             read_clock();
@@ -187,6 +184,13 @@ impl KvReader {
         Ok(held.map_err(|bytes| Estimate { bytes, keys }))
     }
 
+    fn try_in_pool(&self, request: &RangeRequest) -> Result<Attempt<RangeResponse>, StoreFailure> {
+        if examined_keys(&self.store, request) > MAX_POOL_KEYS {
+            return Ok(Err(Estimate::of_range(&self.store, request)?));
+        }
+        self.try_range(request, IN_POOL)
+    }
+
     async fn slow_range(
         &self,
         request: RangeRequest,
@@ -194,11 +198,7 @@ impl KvReader {
     ) -> Result<ListResponse<RangeResponse>> {
         if !is_long(estimate) {
             let (reader, request) = (self.clone(), request.clone());
-            let read = move || {
-                reader
-                    .try_range(&request, IN_POOL)
-                    .map_err(log_storage_error)
-            };
+            let read = move || reader.try_in_pool(&request).map_err(log_storage_error);
             match run_blocking(read).await? {
                 Ok(response) => return Ok(response),
                 Err(better) => estimate = better,
@@ -251,7 +251,7 @@ impl KvReader {
 
     async fn long_txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
         let request = Arc::new(request);
-        if !is_short_txn(&request) {
+        if !is_short_txn(&self.store, &request) {
             let reader = self.clone();
             let request = Arc::clone(&request);
             let attempt = move || reader.try_txn(&request).map_err(log_storage_error);
@@ -402,43 +402,42 @@ fn is_long(estimate: Estimate) -> bool {
     estimate.bytes > IN_POOL.bytes || estimate.keys > MAX_POOL_KEYS
 }
 
-/// Whether a range touches few keys, judging by the request alone. At an old revision a small limit
-/// does not help, because computing `count` may require reading the whole range.
-fn is_short(request: &RangeRequest, store_revision: impl FnOnce() -> i64) -> bool {
-    if request.revision > 0 {
-        let is_recent = store_revision() - request.revision <= SHORT_HISTORY_REVISIONS;
-        return is_recent && request.range_end.is_empty();
+/// Whether a read touches few rows. The range of an old revision may have had any number of keys, and
+/// a sort by value reads each large value.
+fn is_short(store: &Store, request: &RangeRequest) -> bool {
+    if request.range_end.is_empty() {
+        return true;
     }
-    has_few_keys(request)
-}
-
-fn has_few_keys(request: &RangeRequest) -> bool {
-    let is_bounded = (1..=SHORT_RANGE_KEYS).contains(&request.limit) && stops_at_limit(request);
-    request.range_end.is_empty() || is_bounded || request.count_only
+    request.revision <= 0
+        && request.sort_target() != SortTarget::Value
+        && examined_keys(store, request) <= SHORT_RANGE_KEYS
 }
 
 /// Whether a transaction reads few keys. Any read at an old revision counts as long here, because a
 /// transaction may contain many of them. So does a nested transaction.
-fn is_short_txn(request: &TxnRequest) -> bool {
+fn is_short_txn(store: &Store, request: &TxnRequest) -> bool {
     let mut compares = request.compare.iter();
     let mut ops = request.success.iter().chain(&request.failure);
-    let is_short = |op: &RequestOp| {
+    let is_short_op = |op: &RequestOp| {
         let range = op.as_range();
-        range.is_some_and(|range| range.revision <= 0 && has_few_keys(range))
+        range.is_some_and(|range| range.revision <= 0 && is_short(store, range))
     };
-    compares.all(|compare| compare.range_end.is_empty()) && ops.all(is_short)
+    compares.all(|compare| compare.range_end.is_empty()) && ops.all(is_short_op)
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
+    use bytes::Bytes;
     use futures_util::FutureExt as _;
+    use prost::Message as _;
 
     use super::*;
     use crate::api::rpc::tests::{Fixture, filled_range, filled_store};
     use crate::limits::Overload;
     use crate::proto::etcdserverpb::request_op::Request;
+    use crate::proto::mvccpb::KeyValue;
 
     /// Also covers the size limit of a response (LIM-4).
     #[tokio::test(flavor = "multi_thread")]
@@ -565,29 +564,42 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_short_if_its_request_bounds_the_work() {
-        let range = |range_end: &'static str, limit, sort_target| RangeRequest {
-            key: "a".into(),
-            range_end: range_end.into(),
-            limit,
-            sort_target,
-            ..RangeRequest::default()
+    fn a_range_is_short_if_its_keys_or_its_limit_bound_the_work() {
+        let (_dir, store) = filled_store(3000, 1);
+        let is_short = |request: RangeRequest| is_short(&store, &request);
+        assert!(is_short(filled_range(500)));
+        assert!(!is_short(filled_range(0)));
+        assert!(!is_short(filled_range(1_000_000)));
+
+        let count = |revision| RangeRequest {
+            count_only: true,
+            revision,
+            ..filled_range(0)
         };
-        let is_short = |request: &RangeRequest| is_short(request, || 10);
-        assert!(is_short(&range("", 0, 4)));
-        assert!(is_short(&range("b", 500, 0)));
-        let mut count = range("b", 0, 0);
-        count.count_only = true;
-        assert!(is_short(&count));
-        count.revision = 5;
-        assert!(!is_short(&count));
-        assert!(!is_short(&range("b", 0, 0)));
-        let ordered = |sort_target| RangeRequest {
+        assert!(is_short(count(0)));
+        assert!(!is_short(count(2)));
+
+        let descending = |target: SortTarget, range| RangeRequest {
             sort_order: 2,
-            ..range("b", 5, sort_target)
+            sort_target: target.into(),
+            ..range
         };
-        assert!(is_short(&ordered(0)));
-        assert!(!is_short(&ordered(4)));
-        assert!(!is_short(&range("b", 1_000_000, 0)));
+        assert!(is_short(descending(SortTarget::Key, filled_range(5))));
+        assert!(!is_short(descending(SortTarget::Create, filled_range(5))));
+
+        let hundred_keys = RangeRequest {
+            range_end: store.range(&filled_range(101)).map(last_key).unwrap(),
+            ..filled_range(0)
+        };
+        assert!(is_short(hundred_keys.clone()));
+        assert!(is_short(descending(
+            SortTarget::Create,
+            hundred_keys.clone()
+        )));
+        assert!(!is_short(descending(SortTarget::Value, hundred_keys)));
+    }
+
+    fn last_key(mut result: RangeResult) -> Bytes {
+        KeyValue::decode(result.kvs.pop().unwrap()).unwrap().key
     }
 }
