@@ -10,9 +10,12 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// jemalloc's defaults, which `MALLOC_CONF` overrides. It would make four arenas for each core of the
 /// host, and each keeps freed memory of its own. Threads allocate from their own caches most of the time.
+///
+/// It would also keep freed pages for ten seconds, which can double the memory of a small member. Under
+/// load, the pages of memtables and batches are needed again within a second.
 #[allow(unsafe_code, reason = "jemalloc looks for this symbol")]
 #[unsafe(export_name = "malloc_conf")]
-static ALLOCATOR_OPTIONS: &[u8; 10] = b"narenas:8\0";
+static ALLOCATOR_OPTIONS: &[u8; 30] = b"narenas:8,dirty_decay_ms:1000\0";
 
 /// Explains an old CPU before an illegal instruction kills the process. The loader calls this
 /// before RocksDB's constructors, which run before `main`.

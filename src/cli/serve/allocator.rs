@@ -2,19 +2,10 @@
 
 #![allow(unsafe_code, reason = "jemalloc's settings have only a C interface")]
 
-use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_ulong, c_void};
+use std::ffi::{CStr, c_char, c_int, c_ulong, c_void};
 use std::{io, ptr};
 
 use rustix::io::Errno;
-
-/// From this limit on, there is room for the freed pages.
-const AMPLE_BYTES: usize = 512 << 20;
-
-/// Under load, the memory of memtables and batches is needed again within this time.
-const DECAY_MS: isize = 1000;
-
-/// The setting for arenas that do not exist yet.
-const DEFAULT_DECAY: &CStr = c"arenas.dirty_decay_ms";
 
 unsafe extern "C" {
     /// RocksDB links jemalloc, so the library has this function even without `main.rs`.
@@ -40,46 +31,6 @@ pub(super) fn avoid_huge_pages() -> io::Result<()> {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
-}
-
-/// jemalloc keeps freed pages for ten seconds, because reusing them is cheaper than getting new ones.
-/// After a very large command they can amount to 70 MB, which a small limit cannot spare.
-pub(super) fn fit_to(limit_bytes: usize) -> io::Result<()> {
-    if limit_bytes >= AMPLE_BYTES {
-        return Ok(());
-    }
-    // `MALLOC_CONF` may have set a shorter time. -1 means never.
-    let configured: isize = read(DEFAULT_DECAY)?;
-    if (0..=DECAY_MS).contains(&configured) {
-        return Ok(());
-    }
-    set_decay(DEFAULT_DECAY)?;
-    let arenas: c_uint = read(c"arenas.narenas")?;
-    for arena in 0..arenas {
-        let name = CString::new(format!("arena.{arena}.dirty_decay_ms"))?;
-        match set_decay(&name) {
-            // The arena does not exist yet. It will get the default that was set above.
-            Err(Errno::FAULT) => {}
-            outcome => outcome?,
-        }
-    }
-    Ok(())
-}
-
-fn set_decay(name: &CStr) -> rustix::io::Result<()> {
-    let mut decay_ms = DECAY_MS;
-    let new = (&raw mut decay_ms).cast();
-    // SAFETY: the name ends with a zero byte, and `new` points to as many bytes as are stated.
-    let status = unsafe {
-        mallctl(
-            name.as_ptr(),
-            ptr::null_mut(),
-            ptr::null_mut(),
-            new,
-            size_of::<isize>(),
-        )
-    };
-    check(status)
 }
 
 /// `name` must be an option whose value is a string.

@@ -130,9 +130,6 @@ fn serve(config: Config, parent: Option<Parent>) -> ExitCode {
         warn!(%error, "failed to turn off transparent huge pages; the member may need more memory");
     }
     if let Some(total_bytes) = config.memory.total_bytes {
-        if let Err(error) = allocator::fit_to(total_bytes) {
-            warn!(%error, "failed to make the allocator return freed memory sooner");
-        }
         info!(
             total_bytes,
             cache_bytes = config.memory.cache_bytes,
