@@ -50,13 +50,21 @@ pub(super) fn read_error(error: rocksdb::Error) -> StorageError {
     error.into()
 }
 
+/// Call this before long work. In [`if_cached`], it counts as a miss.
+pub(crate) fn check_may_wait(reason: &str) -> Result<(), StorageError> {
+    if is_cache_only() {
+        MODE.set(Mode::Missed);
+        return Err(StorageError::Engine(reason.to_owned()));
+    }
+    Ok(())
+}
+
 impl Engine {
     /// Call this before taking a snapshot. That needs RocksDB's mutex, which a flush holds during one
     /// sync. So in [`if_cached`], a running flush counts as a miss.
     pub(crate) fn check_snapshot_is_quick(&self) -> Result<(), StorageError> {
-        if is_cache_only() && self.memory.is_flushing.load(Ordering::Relaxed) {
-            MODE.set(Mode::Missed);
-            return Err(StorageError::Engine("a flush is running".to_owned()));
+        if self.memory.is_flushing.load(Ordering::Relaxed) {
+            check_may_wait("a flush is running")?;
         }
         Ok(())
     }

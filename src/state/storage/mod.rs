@@ -31,7 +31,7 @@ mod tests;
 pub(crate) mod workers;
 
 pub use batch::{Batch, MetaRows};
-pub(crate) use cached::if_cached;
+pub(crate) use cached::{check_may_wait, if_cached};
 pub use columns::Column;
 pub(crate) use copies::damaged::{DamagedStore, Hole, Unreadable};
 pub use copies::live_copy::{HeldFiles, Hold, IncompleteState};

@@ -185,7 +185,7 @@ impl KvReader {
     }
 
     fn try_in_pool(&self, request: &RangeRequest) -> Result<Attempt<RangeResponse>, StoreFailure> {
-        if examined_keys(&self.store, request) > MAX_POOL_KEYS {
+        if request.revision <= 0 && examined_keys(&self.store, request) > MAX_POOL_KEYS {
             return Ok(Err(Estimate::of_range(&self.store, request)?));
         }
         self.try_range(request, IN_POOL)
@@ -467,6 +467,25 @@ mod tests {
         let text = "grpc: trying to send message larger than max (2147483648 vs. 2147483647)";
         assert_eq!(refusal.message(), text);
         assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
+    }
+
+    /// A list at another revision may be short, or may fail, so it must not wait for memory first.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_a_list_of_very_many_current_keys_skips_the_first_pool() {
+        let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(40_000, 1));
+        let reader = KvReader {
+            store,
+            ..fixture.services.api.kv.reader.clone()
+        };
+        let keys_at = |revision| RangeRequest {
+            revision,
+            keys_only: true,
+            ..filled_range(0)
+        };
+
+        let estimate = reader.try_in_pool(&keys_at(0)).unwrap().err().unwrap();
+        assert_eq!(estimate.keys, 40_000);
+        assert!(reader.try_in_pool(&keys_at(i64::MAX)).is_err());
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -94,7 +94,7 @@ impl<'a> HistorySource<'a> {
     }
 
     /// Consumes the next live or deleted key, or returns `None` at the end. If the key was live at
-    /// the target revision, returns the sub-revision of the put that it copies to `stored`.
+    /// the target revision, returns what [`Walk::back`] returns, and fills `stored`.
     fn advance(&mut self, wanted: Wanted) -> Result<Option<Option<u32>>, ReadError> {
         let is_before_end = |key: &[u8]| self.end.as_deref().is_none_or(|end| key < end);
         let live = self.live.row()?.filter(|(key, _)| is_before_end(key));

@@ -17,6 +17,10 @@ use crate::state::storage::{Bounds, Column, Columns, Rows, StorageError, Value};
 /// Records are read in batches of this size. Larger batches let more records share one block read.
 const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
+/// An iterator keeps the memtables and files that the column had when it was opened. So a scan opens a
+/// new one after it has read this much.
+const ITERATOR_BYTES: usize = if cfg!(test) { 200 << 10 } else { 16 << 20 };
+
 /// Turns stubs into whole records.
 ///
 /// A missing record is reported as corruption. A reader without a RocksDB snapshot can get that
@@ -155,12 +159,14 @@ impl<'a> Values<'a> {
     }
 }
 
-/// Like [`Values`], for a scan in revision order. Its one iterator reads each block of `Values` once,
+/// Like [`Values`], for a scan in revision order. Its iterator reads each block of `Values` once,
 /// and evicts nothing from the caches.
 pub(crate) struct ValueScan<'a> {
     columns: Columns<'a>,
     /// At the last record that was read. A store without large values may lack the column.
     rows: Option<Rows<'a>>,
+    /// The size of the records that `rows` has returned.
+    read_bytes: usize,
 }
 
 impl<'a> ValueScan<'a> {
@@ -168,6 +174,7 @@ impl<'a> ValueScan<'a> {
         ValueScan {
             columns,
             rows: None,
+            read_bytes: 0,
         }
     }
 
@@ -179,9 +186,15 @@ impl<'a> ValueScan<'a> {
         let stub = record::parse_in(Column::Values, stored, stored)?;
         let row_key = stub.put_at().to_bytes();
 
+        if self.read_bytes >= ITERATOR_BYTES {
+            *self = ValueScan::new(self.columns);
+        }
+        self.read_bytes += record::whole_len(stored);
+
         let open = || self.columns.rows(Column::Values, Bounds::default().bulk());
         let rows = self.rows.get_or_insert_with(open);
-        // The next row is usually the wanted one, and a step is much cheaper than a seek.
+        // The next row is usually the wanted one, and a step is much cheaper than a seek. If it is
+        // not, its value is read in vain.
         if rows.row()?.is_some() {
             rows.step();
         }

@@ -1,27 +1,36 @@
 //! The walk from a key's last change back to its state at an old revision, the *target*.
 //!
-//! Each row of the log names the key's previous change, so a step is one look-up. The walk may start at
-//! any change after the target, and a [`ChangeSearch`] usually finds the first one. So a read takes one or
-//! two steps for a key, however often the key has changed since.
+//! Each row of the log names the key's previous change, so a step is one look-up. The walk may continue
+//! at any change after the target, and a [`ChangeSearch`] suggests the first one. So a read usually takes
+//! one or two steps for a key, however often the key has changed since.
+//!
+//! If the suggested row is another key's, each further step also tries the next row of that revision. So
+//! a wrong suggestion at most doubles the look-ups.
 //!
 //! Most keys have changed only once, and their first step is cheaper than a search. So a walk searches
-//! after its first step. It searches at once if that has saved a step for the read's previous key.
+//! after its first step, but at once if the read's last changed key has changed several times.
 
 use crate::state::mvcc::ReadError;
 use crate::state::mvcc::indexes::history_sizes::HistorySizes;
-use crate::state::mvcc::indexes::history_sizes::search::{ChangeSearch, LoggedChange};
+use crate::state::mvcc::indexes::history_sizes::search::ChangeSearch;
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::revision::Revision;
 use crate::state::mvcc::rows::log_row::{LogRow, Predecessor};
 use crate::state::mvcc::rows::record::{self, StoredPut};
 use crate::state::mvcc::shared::Shared;
-use crate::state::storage::{Column, Snapshot, StorageError};
+use crate::state::storage::{Column, Snapshot, StorageError, Value, check_may_wait};
+
+/// A longer walk leaves the thread that serves connections.
+const MAX_STEPS_IN_PLACE: u64 = 100;
+
+/// A change, and its row of `Log`.
+type LoggedChange<'a> = (Revision, Value<'a>);
 
 #[derive(Clone, Copy)]
 pub(super) enum Wanted {
     /// The key's last put at or before the target.
     Record,
-    /// Any put which shows that the key existed at the target. It is not copied.
+    /// Only whether the key existed at the target. The record and its sub-revision are then arbitrary.
     Existence,
 }
 
@@ -95,13 +104,19 @@ impl<'a> Walk<'a> {
 
         let searching_step = if self.searches_at_once { 0 } else { 1 };
         let mut next = last;
+        let mut suggested = None;
         for step in 0_u64.. {
-            let mut found = None;
             if step == searching_step {
-                found = self.search(key)?.filter(|(first, _)| *first <= next);
-                self.searches_at_once = found.as_ref().is_some_and(|(first, _)| *first < last);
+                let first = self.search(key, last)?;
+                self.searches_at_once = first < last;
+                suggested = Some(first);
             }
-            let (at, value) = match found {
+            if step == MAX_STEPS_IN_PLACE {
+                check_may_wait("a key's history is long")?;
+            }
+
+            suggested.take_if(|suggested| *suggested >= next);
+            let (at, value) = match self.try_suggested(key, &mut suggested)? {
                 Some(change) => change,
                 None => self.read(next)?,
             };
@@ -149,10 +164,31 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn search(&mut self, key: &[u8]) -> Result<Option<LoggedChange<'a>>, StorageError> {
+    fn search(&mut self, key: &[u8], last: Revision) -> Result<Revision, StorageError> {
         let columns = self.snapshot.columns();
         let begin = || ChangeSearch::new(self.history, columns, self.target, self.range);
-        self.search.get_or_insert_with(begin).first_change(key)
+        let search = self.search.get_or_insert_with(begin);
+        search.first_change(key, last)
+    }
+
+    /// Returns the suggested change if it is the key's. Otherwise suggests the revision's next change.
+    fn try_suggested(
+        &self,
+        key: &[u8],
+        suggested: &mut Option<Revision>,
+    ) -> Result<Option<LoggedChange<'a>>, StorageError> {
+        let Some(at) = suggested.take() else {
+            return Ok(None);
+        };
+        let Some(row) = self.snapshot.get(Column::Log, &at.to_bytes())? else {
+            return Ok(None);
+        };
+        if LogRow::parse(at, &row)?.fields.key == key {
+            return Ok(Some((at, row)));
+        }
+
+        *suggested = Some(Revision::new(at.main, at.sub + 1));
+        Ok(None)
     }
 
     /// A missing row is corruption, unless the target has been compacted. That test is reliable,

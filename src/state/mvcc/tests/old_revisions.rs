@@ -9,6 +9,7 @@ use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::proto::mvccpb::KeyValue;
 use crate::state::mvcc::Store;
 use crate::state::mvcc::indexes::history_sizes::remove_subs;
+use crate::state::storage::if_cached;
 
 /// Puts the keys `a/0000` and following in one revision, from the highest down.
 fn put_together(fixture: &mut Fixture, keys: usize) -> i64 {
@@ -122,7 +123,7 @@ fn the_saved_tail_keeps_the_places_of_changes_in_their_transactions() {
 }
 
 #[test]
-fn an_index_of_release_0_6_costs_one_look_up_for_each_change_of_a_transaction() {
+fn an_index_of_release_0_6_costs_two_look_ups_for_each_change_of_a_transaction() {
     let mut fixture = fixture();
     let rounds = Vec::from_iter((0..200).map(|_| put_together(&mut fixture, 10)));
     settle(&mut fixture);
@@ -132,9 +133,50 @@ fn an_index_of_release_0_6_costs_one_look_up_for_each_change_of_a_transaction() 
 
     for (revision, version) in rounds.into_iter().zip(1..) {
         let read = || assert_eq!(versions(&fixture, &first_key_at(revision)), [version]);
-        assert_touches_at_most(40, read);
+        assert_touches_at_most(50, read);
     }
     assert_eq!(fixture.store.usage(b"a/").unwrap().history_versions, 1990);
+}
+
+#[test]
+fn a_wrong_suggestion_costs_no_more_than_the_walk() {
+    let mut fixture = fixture();
+    let rounds = Vec::from_iter((0..3).map(|_| put_together(&mut fixture, 300)));
+    fixture.writer.prepare_close().unwrap();
+    remove_subs(&fixture.engine);
+    reload(&mut fixture);
+    settle(&mut fixture);
+
+    let read = || assert_eq!(versions(&fixture, &first_key_at(rounds[0])), [1]);
+    assert_touches_at_most(30, read);
+}
+
+#[test]
+fn a_long_walk_leaves_the_serving_thread() {
+    let mut fixture = fixture();
+    let rounds = Vec::from_iter((0..110).map(|_| put_together(&mut fixture, 110)));
+    let read = |fixture: &Fixture| if_cached(|| fixture.store.range(&first_key_at(rounds[0])));
+    assert!(read(&fixture).is_some());
+
+    fixture.writer.prepare_close().unwrap();
+    remove_subs(&fixture.engine);
+    reload(&mut fixture);
+    assert!(read(&fixture).is_none());
+    assert_eq!(versions(&fixture, &first_key_at(rounds[0])), [1]);
+}
+
+/// The sweep's segment precedes the key's earlier changes, which are still in the tail.
+#[test]
+fn changes_just_before_a_large_deletion() {
+    let mut fixture = fixture();
+    put_together(&mut fixture, 1);
+    fill(&mut fixture, "0", 3, 1);
+    fill(&mut fixture, "a", 1, 5);
+    fixture.delete("0", "b");
+    settle(&mut fixture);
+
+    let read = || assert_eq!(versions(&fixture, &first_key_at(2)), [1]);
+    assert_touches_at_most(9, read);
 }
 
 #[test]

@@ -113,14 +113,17 @@ impl Changes {
         mut visit: impl FnMut(Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut values = self.values();
-        self.visit_compacted(true, pace, |head, stored| {
+        let visit_survivor = |head: RowHead, stored: &[u8]| {
             visit(Change {
                 main: head.main,
                 sub: head.sub,
                 is_tombstone: head.summary & IS_TOMBSTONE != 0,
                 record: values.whole(stored)?,
             })
-        })?;
+        };
+        self.visit_compacted(true, pace, visit_survivor)?;
+        drop(values);
+
         self.visit_log(self.revision, &mut visit)
     }
 

@@ -1,13 +1,13 @@
-//! Finds a key's first change after a revision, for a read at that revision.
+//! Suggests a key's first change after a revision, for a read at that revision.
 //!
 //! The history index has an entry for each overwrite and deletion, so it is also an index of the
-//! changes by key. A search asks the segments after the revision, oldest first, and then the tail. It
-//! skips the parts of a merged segment that lacks the key. So its cost follows the number of levels,
-//! and not the number of the key's changes.
+//! changes by key. A search asks only the segments that could have an earlier change than it has found so
+//! far, and skips the parts of a merged segment that lacks the key. So its cost follows the number of
+//! levels, and not the number of the key's changes.
 //!
-//! **The index only suggests a change, and the log confirms it.** A search may therefore miss the first
-//! change, and return a later one or none. It misses creations, the changes that are not published yet,
-//! and segments that a compaction has just deleted. Its caller then walks further.
+//! **The caller must confirm the suggestion in the log.** The index lacks creations, the changes that are
+//! not published yet, and segments that a compaction has just deleted. The sub-revision is a guess for a
+//! sweep, and 0 if release 0.6.0 or an earlier one has indexed the change.
 
 use foldhash::HashMap;
 
@@ -16,21 +16,10 @@ use super::segment::{self, HistorySegment, PageCursor, SegmentVersions};
 use super::tail::OldVersion;
 use crate::state::mvcc::range::KeyRange;
 use crate::state::mvcc::revision::Revision;
-use crate::state::mvcc::rows::log_row::LogRow;
-use crate::state::storage::{Column, Columns, Rows, StorageError, Value};
-
-/// Releases up to 0.6.0 stored no sub-revisions, so the search tries this many changes of a revision.
-/// That is etcd's default limit on the operations of a transaction.
-const MAX_TRIED_CHANGES: u32 = 128;
-
-/// The limit on the memory of one read's cursors. That is enough for thousands of segments.
-const MAX_CURSORS_BYTES: usize = if cfg!(test) { 100 } else { 4 << 20 };
+use crate::state::storage::{Columns, Rows, StorageError};
 
 /// One read keeps the versions of this many segments, which take about 3 MB.
 const MAX_KEPT_VERSIONS: usize = if cfg!(test) { 2 } else { 16 };
-
-/// A change, and its row of `Log`.
-pub(crate) type LoggedChange<'a> = (Revision, Value<'a>);
 
 /// The searches of one read. They are cheapest if their keys ascend.
 pub(crate) struct ChangeSearch<'a> {
@@ -73,54 +62,56 @@ impl<'a> ChangeSearch<'a> {
         }
     }
 
-    /// Returns a change of `key` after the target, usually the first one. The key must be in the range.
+    /// Returns the first change of `key` after the target, or `known` if it finds no earlier one. The key
+    /// must be in the range.
     pub(crate) fn first_change(
         &mut self,
         key: &[u8],
-    ) -> Result<Option<LoggedChange<'a>>, StorageError> {
-        let cursors_bytes = self.cursors.len() * PageCursor::usual_bytes(key);
-        if key < &self.last_key[..] || cursors_bytes > MAX_CURSORS_BYTES {
+        known: Revision,
+    ) -> Result<Revision, StorageError> {
+        if key < &self.last_key[..] {
             self.cursors.clear();
         }
         key.clone_into(&mut self.last_key);
 
-        if let Some(change) = self.search_segments(&self.history.segments, key)? {
-            return Ok(Some(change));
-        }
-        match self.search_tail(key) {
-            Some(suggested) => self.confirm(key, suggested),
-            None => Ok(None),
-        }
+        let first = self.search_segments(&self.history.segments, key, known)?;
+        Ok(self.search_tail(key, first))
     }
 
+    /// The segments are not quite in order, because that of a sweep can precede earlier changes.
     fn search_segments(
         &mut self,
         segments: &[HistorySegment],
         key: &[u8],
-    ) -> Result<Option<LoggedChange<'a>>, StorageError> {
+        mut first: Revision,
+    ) -> Result<Revision, StorageError> {
         for segment in segments {
-            if segment.last_revision < self.target.main {
-                continue;
-            }
-            if let Some(change) = self.search_segment(segment, key)? {
-                return Ok(Some(change));
+            if segment.last_revision >= self.target.main && segment.first_revision <= first.main {
+                first = self.search_segment(segment, key, first)?;
             }
         }
-        Ok(None)
+        Ok(first)
     }
 
     fn search_segment(
         &mut self,
         segment: &HistorySegment,
         key: &[u8],
-    ) -> Result<Option<LoggedChange<'a>>, StorageError> {
+        known: Revision,
+    ) -> Result<Revision, StorageError> {
         let id = segment.id();
         let cursor = self.cursors.entry((id, segment.level())).or_default();
-        let Some(positions) = cursor.find(key, segment, &mut self.pages)? else {
-            return Ok(None);
+        let positions = cursor.find(key, segment, &mut self.pages)?;
+        if cursor.has_long_keys() {
+            // The cursors of all segments together could take much memory.
+            *cursor = PageCursor::default();
+        }
+
+        let Some(positions) = positions else {
+            return Ok(known);
         };
         if segment.level() > 0 {
-            return self.search_segments(segment.parts(), key);
+            return self.search_segments(segment.parts(), key, known);
         }
 
         if !self.versions.contains_key(&id) {
@@ -130,16 +121,18 @@ impl<'a> ChangeSearch<'a> {
             let versions = SegmentVersions::read(self.columns, segment)?;
             self.versions.insert(id, versions);
         }
-        match self.versions[&id].first_after(self.target, positions) {
-            Some(suggested) => self.confirm(key, suggested),
-            None => Ok(None),
-        }
+        let first = self.versions[&id].first_after(self.target, positions);
+        Ok(first.map_or(known, |first| first.min(known)))
     }
 
     /// Continues one scan for all keys of the read.
-    fn search_tail(&mut self, key: &[u8]) -> Option<Revision> {
+    fn search_tail(&mut self, key: &[u8], known: Revision) -> Revision {
+        let oldest = self.history.tail.versions().next();
+        if oldest.is_none_or(|oldest| oldest.at >= known) {
+            return known;
+        }
         if let Some(first) = self.first_in_tail.get(key) {
-            return Some(*first);
+            return known.min(*first);
         }
 
         for version in &mut self.tail {
@@ -148,27 +141,9 @@ impl<'a> ChangeSearch<'a> {
             }
             self.first_in_tail.entry(version.key).or_insert(version.at);
             if version.key == key {
-                return Some(version.at);
+                return known.min(version.at);
             }
         }
-        None
-    }
-
-    /// Reads the key's change at `suggested`, or shortly after it in the same revision.
-    fn confirm(
-        &self,
-        key: &[u8],
-        suggested: Revision,
-    ) -> Result<Option<LoggedChange<'a>>, StorageError> {
-        for sub in suggested.sub..suggested.sub.saturating_add(MAX_TRIED_CHANGES) {
-            let at = Revision::new(suggested.main, sub);
-            let Some(row) = self.columns.get(Column::Log, &at.to_bytes())? else {
-                break;
-            };
-            if LogRow::parse(at, &row)?.fields.key == key {
-                return Ok(Some((at, row)));
-            }
-        }
-        Ok(None)
+        known
     }
 }

@@ -38,6 +38,9 @@ const SUB_BYTES: usize = 4;
 /// A page holds about 100 keys. On average, a query decodes half of them.
 const PAGE_BYTES: usize = if cfg!(test) { 16 } else { 1 << 10 };
 
+/// A page ends after the key that fills it, so it is larger than this only if that key is long.
+const MAX_USUAL_PAGE_BYTES: usize = 4 * PAGE_BYTES;
+
 /// A segment's lowest and highest keys are kept in memory, truncated to this length.
 const MAX_BOUND_BYTES: usize = if cfg!(test) { 2 } else { 64 };
 
@@ -229,13 +232,14 @@ pub(super) struct PageCursor {
     below: Size,
     /// The page's entries after `key`.
     rest: Bytes,
+    page_bytes: usize,
     last_key_of_page: Vec<u8>,
 }
 
 impl PageCursor {
-    /// About the memory of a cursor among keys like this one.
-    pub(super) fn usual_bytes(key: &[u8]) -> usize {
-        PAGE_BYTES + 3 * key.len()
+    /// Whether the cursor holds much more than a usual page.
+    pub(super) fn has_long_keys(&self) -> bool {
+        self.page_bytes + self.last_key_of_page.len() > MAX_USUAL_PAGE_BYTES
     }
 
     /// The positions of a key's versions among all of the segment's, if it has any. The key must not
@@ -248,8 +252,16 @@ impl PageCursor {
     ) -> Result<Option<Range<usize>>, StorageError> {
         let is_found =
             key >= &segment.lowest_key[..] && self.move_to(key, segment, rows)? && self.key == key;
+        if !is_found {
+            return Ok(None);
+        }
+
         let first = self.below.keys as usize;
-        Ok(is_found.then(|| first..first + self.size.keys as usize))
+        let end = first.saturating_add(self.size.keys as usize);
+        if end > segment.versions as usize {
+            return Err(corrupt(&segment.page_key(&self.last_key_of_page)));
+        }
+        Ok(Some(first..end))
     }
 
     /// The size of all keys below `bound`. The bound must not decrease from one call to the next.
@@ -319,6 +331,7 @@ impl PageCursor {
         *self = PageCursor {
             below: take_size(&mut page).ok_or_else(|| corrupt(row_key))?,
             rest: Bytes::copy_from_slice(page),
+            page_bytes: page.len(),
             last_key_of_page: row_key[prefix.len()..].to_vec(),
             ..PageCursor::default()
         };
