@@ -106,10 +106,10 @@ fn a_key_that_changes_late_in_long_transactions() {
 #[test]
 fn the_saved_tail_keeps_the_places_of_changes_in_their_transactions() {
     let mut fixture = fixture();
-    for round in 0..5 {
+    for round in 0..12 {
         // A creation adds nothing to the tail.
         fixture.command(|staged| {
-            for key in 0..200 {
+            for key in 0..20 {
                 put(staged, &format!("b/{round}/{key}"), "");
             }
             put(staged, "a/0000", "");
@@ -117,9 +117,10 @@ fn the_saved_tail_keeps_the_places_of_changes_in_their_transactions() {
     }
     fixture.writer.prepare_close().unwrap();
     reload(&mut fixture);
+    settle(&mut fixture);
 
     let read = || assert_eq!(versions(&fixture, &first_key_at(2)), [1]);
-    assert_touches_at_most(20, read);
+    assert_touches_at_most(8, read);
 }
 
 #[test]
