@@ -112,7 +112,7 @@ impl<'a> HistorySource<'a> {
             }
             (Some((key, value)), deleted) if deleted.is_none_or(|(deleted, _)| key < deleted) => {
                 let last = current_row::parse_fields(key, value)?;
-                let sub = self.walk.from_put(last, wanted, &mut self.stored)?;
+                let sub = self.walk.back_from_put(last, wanted, &mut self.stored)?;
                 self.live.step();
                 sub
             }

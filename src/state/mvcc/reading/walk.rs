@@ -77,7 +77,7 @@ impl<'a> Walk<'a> {
 
     /// Like [`Walk::back`], for a key whose last change is the put `last`.
     #[inline]
-    pub(super) fn from_put(
+    pub(super) fn back_from_put(
         &mut self,
         last: StoredPut<'_>,
         wanted: Wanted,
