@@ -10,6 +10,7 @@ use tower::ServiceExt as _;
 
 use super::*;
 use crate::proto::etcdserverpb::{AlarmType, Member};
+use crate::state::storage::check_may_wait;
 
 const NOT_FOUND: &str = "404 page not found\n";
 
@@ -18,6 +19,7 @@ pub(super) struct FakeMember {
     status: Mutex<MemberStatus>,
     alarms: Mutex<Vec<AlarmType>>,
     linearizable_error: Mutex<Option<String>>,
+    needs_disk: AtomicBool,
     is_refreshed: AtomicBool,
     is_auth_enabled: AtomicBool,
     members: Mutex<Vec<Member>>,
@@ -42,6 +44,9 @@ impl MemberProbe for FakeMember {
     }
 
     fn read_local(&self) -> Result<(), String> {
+        if self.needs_disk.load(Ordering::Relaxed) {
+            check_may_wait("the key is not cached").map_err(|error| error.to_string())?;
+        }
         Ok(())
     }
 
@@ -223,6 +228,13 @@ async fn checks_are_listed_on_request_and_on_failure() {
     let path = "/readyz/non_learner?exclude=non_learner";
     check(&router, path, 503, one).await;
     check(&router, "/livez?exclude=serializable_read", 200, "ok\n").await;
+}
+
+#[tokio::test]
+async fn a_member_that_must_read_its_disk_is_alive() {
+    let fake = FakeMember::healthy();
+    fake.needs_disk.store(true, Ordering::Relaxed);
+    check(&paths(&fake), "/livez", 200, "ok\n").await;
 }
 
 #[tokio::test]

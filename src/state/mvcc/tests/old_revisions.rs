@@ -93,6 +93,16 @@ fn many_hot_keys_in_both_orders() {
     assert_touches_at_most(1600, read);
 }
 
+/// The search keeps no cursors among such keys.
+#[test]
+fn hot_keys_that_are_longer_than_a_page_of_the_index() {
+    let mut fixture = fixture();
+    fill(&mut fixture, &format!("a/{}", "x".repeat(100)), 5, 100);
+    settle(&mut fixture);
+
+    assert_touches_at_most(100, || assert_eq!(versions_at(&fixture, 11), [2; 5]));
+}
+
 #[test]
 fn a_key_that_changes_late_in_long_transactions() {
     let mut fixture = fixture();
