@@ -86,7 +86,7 @@ impl<'a> ChangeSearch<'a> {
         mut first: Revision,
     ) -> Result<Revision, StorageError> {
         for segment in segments {
-            if segment.last_revision >= self.target.main && segment.first_revision <= first.main {
+            if segment.last_revision > self.target.main && segment.first_revision <= first.main {
                 first = self.search_segment(segment, key, first)?;
             }
         }
@@ -121,7 +121,7 @@ impl<'a> ChangeSearch<'a> {
             let versions = SegmentVersions::read(self.columns, segment)?;
             self.versions.insert(id, versions);
         }
-        let first = self.versions[&id].first_after(self.target, positions);
+        let first = self.versions[&id].first_after(self.target.main, positions);
         Ok(first.map_or(known, |first| first.min(known)))
     }
 

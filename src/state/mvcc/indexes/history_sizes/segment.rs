@@ -127,29 +127,32 @@ impl<'a> SegmentVersions<'a> {
         })
     }
 
-    /// The first change after `target` among the versions at `positions`. It may be wrong.
-    pub(super) fn first_after(
-        &self,
-        target: Revision,
-        positions: Range<usize>,
-    ) -> Option<Revision> {
-        let changes = positions.filter_map(|position| self.change(position));
-        changes.filter(|at| *at > target).min()
-    }
-
-    fn change(&self, position: usize) -> Option<Revision> {
+    /// Among the versions at `positions`, a change of the first main revision after `target`.
+    pub(super) fn first_after(&self, target: i64, positions: Range<usize>) -> Option<Revision> {
         let Some(row) = &self.row else {
             // A sweep usually deletes in key order, from its id on. Each deletion makes two versions.
-            let earlier_deletions = u32::try_from(position / 2).ok()?;
+            let earlier_deletions = u32::try_from(positions.start / 2).ok()?;
             let sub = self.id.sub.checked_add(earlier_deletions)?;
-            return Some(Revision::new(self.id.main, sub));
+            return (self.id.main > target).then(|| Revision::new(self.id.main, sub));
         };
 
-        let number_at = |offset: usize| row.get(offset..)?.try_get_u32().ok();
-        let distance = number_at(position * VERSION_BYTES)?;
-        let sub = number_at(self.count * VERSION_BYTES + position * SUB_BYTES);
-        let main = self.id.main - i64::from(distance);
-        Some(Revision::new(main, sub.unwrap_or(0)))
+        // A hot key has thousands of versions here, so this loop reads nothing but their distances.
+        let (versions, _) = row.as_chunks::<VERSION_BYTES>();
+        let target_distance = self.id.main - target;
+        let mut first_distance = -1;
+        let mut first_position = None;
+        for (version, position) in versions.get(positions.clone())?.iter().zip(positions) {
+            let distance = (u64::from_be_bytes(*version) >> 32) as i64;
+            if first_distance < distance && distance < target_distance {
+                first_distance = distance;
+                first_position = Some(position);
+            }
+        }
+
+        let sub_offset = self.count * VERSION_BYTES + first_position? * SUB_BYTES;
+        let mut subs = row.get(sub_offset..).unwrap_or_default();
+        let sub = subs.try_get_u32().unwrap_or(0);
+        Some(Revision::new(self.id.main - first_distance, sub))
     }
 }
 
