@@ -101,7 +101,7 @@ impl Compaction {
         Ok(false)
     }
 
-    /// Removes the rows of compacted deletions. Returns true if more rows may remain.
+    /// Removes the rows of compacted deletions. Returns true if more rows remain.
     fn clear_deleted(
         &mut self,
         generation: &Generation,
@@ -111,21 +111,25 @@ impl Compaction {
         let end = keys::deleted_by_revision(self.scheduled_revision.max(0) + 1, 0);
         let mut rows = generation.rows(Column::Deleted, Bounds::until(end));
         rows.seek(&self.next_deletion);
-        for _ in 0..max_rows.max(1) {
-            let Some((row_key, user_key)) = rows.row()? else {
-                self.next_deletion = end.to_vec();
-                return Ok(false);
-            };
-            // The two rows of a deletion are always written and removed together.
-            batch.delete(Column::Deleted, row_key);
+        let mut by_revision = Vec::new();
+        while by_revision.len() < max_rows.max(1)
+            && !batch.is_full()
+            && let Some((row_key, user_key)) = rows.row()?
+        {
             batch.delete(Column::Deleted, &keys::deleted_by_key(user_key));
-            self.next_deletion = keys::successor(row_key);
-            if batch.is_full() {
-                break;
-            }
+            by_revision.push(row_key.to_vec());
             rows.step();
         }
-        Ok(true)
+
+        // The two rows of a deletion are always written and removed together. They must not alternate
+        // in the batch, because the memtable inserts ascending keys fastest.
+        for row_key in &by_revision {
+            batch.delete(Column::Deleted, row_key);
+        }
+
+        let next_row = rows.row()?;
+        self.next_deletion = next_row.map_or(&end[..], |(row_key, _)| row_key).to_vec();
+        Ok(next_row.is_some())
     }
 
     /// Removes superseded large values. Returns true if more rows may remain.
