@@ -4,7 +4,7 @@ use super::{Fixture, bytes, delete, get, list, put, temp_dir};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::state::mvcc::{EventsRequest, ReadError, Reads as _, Staged, Store};
-use crate::state::storage::{Column, Lookup as _, Settings, bytes_read, rows_touched};
+use crate::state::storage::{Column, Lookup as _, Settings, bytes_read, if_cached, rows_touched};
 
 /// A store that never flushes, so that every run touches the same number of rows.
 pub(super) fn fixture() -> Fixture {
@@ -50,6 +50,31 @@ fn a_key_that_was_overwritten_or_read_lately_needs_no_look_up() {
         fixture.put("key", "2");
     };
     assert_eq!(rows_touched(update), 0);
+}
+
+#[test]
+fn only_a_long_list_without_values_leaves_the_cache_alone() {
+    let keys_until = |end, limit| RangeRequest {
+        keys_only: true,
+        ..list("a/", end, 0, limit)
+    };
+    let cases = [
+        (keys_until("a0", 0), false),
+        (keys_until("a0", 2500), true),
+        (keys_until("a/0900", 0), true),
+        (list("a/", "a0", 0, 0), true),
+    ];
+    for (request, is_cached) in cases {
+        let mut fixture = fixture();
+        fill(&mut fixture, "a", 3000, 1);
+        fixture.engine.flush().unwrap();
+
+        let view = fixture.store.view().unwrap();
+        assert!(view.range(&request).unwrap().kvs.len() >= 900);
+
+        let again = if_cached(|| view.range(&request));
+        assert_eq!(again.is_some(), is_cached, "{request:?}");
+    }
 }
 
 #[test]

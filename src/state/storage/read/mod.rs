@@ -173,9 +173,9 @@ impl<'a> Columns<'a> {
             self.generation.is_listed.store(true, Ordering::Relaxed);
         }
         // Bulk scans are rare, and those that look for damage must read every block.
-        if column == Column::Current && !bounds.is_bulk && !self.is_bulk {
+        if column == Column::Current && !bounds.is_bulk {
             let snapshot = self.snapshot.map(|it| &it.snapshot);
-            return Rows::jumping(self.generation, snapshot, bounds.end);
+            return Rows::jumping(self.generation, snapshot, bounds.end, !self.is_bulk);
         }
         let mut options = self.options();
         if let Some(end) = bounds.end {

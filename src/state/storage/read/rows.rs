@@ -45,6 +45,7 @@ struct Jumps<'a> {
     /// The lowest key at which the last move could end.
     from: Vec<u8>,
     end: Edge,
+    fills_cache: bool,
     read_rows: u64,
 }
 
@@ -84,27 +85,30 @@ impl<'a> Rows<'a> {
         generation: &'a Generation,
         snapshot: Option<&'a Snapshot<'a>>,
         end: Option<Vec<u8>>,
+        fills_cache: bool,
     ) -> Rows<'a> {
         let latest = || HeldSnapshot::Owned(generation.db.snapshot());
         let snapshot = snapshot.map_or_else(latest, HeldSnapshot::Borrowed);
-        Rows::jumping_in(generation, Some(snapshot), end)
+        Rows::jumping_in(generation, Some(snapshot), end, fills_cache)
     }
 
     /// Like [`Rows::jumping`], for the thread that writes `Current`, while it writes nothing. It
     /// usually needs no snapshot, which would take RocksDB's mutex.
     pub(crate) fn between_writes(generation: &'a Generation, end: Option<Vec<u8>>) -> Rows<'a> {
-        Rows::jumping_in(generation, None, end)
+        Rows::jumping_in(generation, None, end, true)
     }
 
     fn jumping_in(
         generation: &'a Generation,
         snapshot: Option<HeldSnapshot<'a>>,
         end: Option<Vec<u8>>,
+        fills_cache: bool,
     ) -> Rows<'a> {
         let jumps = Jumps {
             snapshot,
             from: Vec::new(),
             end: end.map_or(Edge::End, Edge::Key),
+            fills_cache,
             read_rows: 0,
         };
         let mut options = jumps.options_until(&jumps.end);
@@ -209,6 +213,7 @@ impl<'a> Jumps<'a> {
 
     fn options_until(&self, end: &Edge) -> ReadOptions {
         let mut options = read_options(self.snapshot.as_ref().map(HeldSnapshot::get));
+        options.fill_cache(self.fills_cache);
         if let Edge::Key(end) = end {
             options.set_iterate_upper_bound(end.clone());
         }

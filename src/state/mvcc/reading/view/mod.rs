@@ -25,7 +25,11 @@ use crate::state::mvcc::revision::{CommandPosition, Revision};
 use crate::state::mvcc::rows::record::{self, current_row};
 use crate::state::mvcc::shared::{Committed, Shared};
 use crate::state::mvcc::{QuotaError, RangeResult, ReadError};
-use crate::state::storage::{Column, Snapshot};
+use crate::state::storage::{Column, Columns, Snapshot};
+
+/// A list of more keys than this, without their values, does not fill the block cache. The blocks
+/// consist mostly of those values, and fresh pages for them would double the list's cost.
+const MAX_CACHED_KEYS: i64 = if cfg!(test) { 1000 } else { 32 << 10 };
 
 /// The reads of a transaction, whether it is read-only ([`View`]) or also writes
 /// ([`Staged`](crate::state::mvcc::Staged)).
@@ -209,7 +213,7 @@ impl View {
             return Err(ReadError::FutureRevision);
         }
         if target == Revision::end_of(self.revision) {
-            let mut source = self.current(&range);
+            let mut source = self.current(self.columns_for(request, &range), &range);
             return select::select(&mut source, request, self.revision, on_progress);
         }
         if target.main < self.compacted_revision {
@@ -223,13 +227,20 @@ impl View {
         HistorySource::new(&self.snapshot, &self.shared, target, range, &self.committed)
     }
 
-    fn current(&self, range: &KeyRange<'_>) -> CurrentSource<'_> {
-        CurrentSource::new(
-            self.snapshot.columns(),
-            self.revision,
-            range,
-            &self.committed.counts,
-        )
+    fn current<'a>(&'a self, columns: Columns<'a>, range: &KeyRange<'_>) -> CurrentSource<'a> {
+        CurrentSource::new(columns, self.revision, range, &self.committed.counts)
+    }
+
+    fn columns_for(&self, request: &RangeRequest, range: &KeyRange<'_>) -> Columns<'_> {
+        let columns = self.snapshot.columns();
+        if !request.keys_only || request.count_only || request.limit > 0 {
+            return columns;
+        }
+
+        match self.committed.counts.whole_blocks(range) {
+            Some(whole) if whole.size.keys > MAX_CACHED_KEYS => columns.bulk(),
+            _ => columns,
+        }
     }
 }
 
@@ -246,7 +257,8 @@ impl Reads for View {
         visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         let range = KeyRange::new(key, range_end);
-        scan(&mut self.current(&range), &range, needs_values, visit)
+        let mut source = self.current(self.snapshot.columns(), &range);
+        scan(&mut source, &range, needs_values, visit)
     }
 
     fn revision(&self) -> i64 {
