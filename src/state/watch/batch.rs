@@ -11,6 +11,11 @@ pub(super) const EVENT_OVERHEAD_BYTES: usize = size_of::<Bytes>();
 /// What a batch with gaps costs besides, because it needs a response of its own.
 const RESPONSE_OVERHEAD_BYTES: usize = 256;
 
+/// Limits of a response with several revisions. The limit on revisions is the same as in etcd. The
+/// size stays well below 4 MB, the default message limit of gRPC clients.
+pub(super) const MAX_SHARED_REVISIONS: usize = 1000;
+pub(super) const MAX_SHARED_BYTES: usize = 1 << 20;
+
 #[derive(Default)]
 pub(super) struct EventBatch {
     /// Encoded events, and placeholders for `gaps`.

@@ -17,6 +17,7 @@ use super::ring::Ring;
 use super::shared::{HubShared, WATCHERS_PER_LOCK};
 use super::source::EventSource;
 use super::stream::{self, Responses, StreamHandle};
+use super::waiting::BURST_RESPONSES;
 use crate::state::mvcc::RevisionEvents;
 
 /// The limits of the hub's memory.
@@ -146,7 +147,16 @@ impl Hub {
 
     /// Opens a stream. Returns a handle for the client's requests and a receiver for the responses.
     pub fn open_stream(&self) -> (StreamHandle, Responses) {
-        let queue = ResponseQueue::new(self.settings.queue_responses, self.settings.queue_bytes);
+        self.open_stream_with(BURST_RESPONSES)
+    }
+
+    /// Opens a stream on which events join their waiting responses once `burst_responses` wait.
+    pub(super) fn open_stream_with(&self, burst_responses: usize) -> (StreamHandle, Responses) {
+        let queue = ResponseQueue::new(
+            self.settings.queue_responses,
+            self.settings.queue_bytes,
+            burst_responses,
+        );
         stream::open(&self.shared, Arc::new(queue))
     }
 

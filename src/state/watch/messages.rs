@@ -117,11 +117,13 @@ impl Response {
     /// even if other queues share them.
     pub(super) fn queued_bytes(&self) -> usize {
         const PER_RESPONSE: usize = 64;
-        let events = self
-            .events()
-            .iter()
-            .map(|event| EVENT_OVERHEAD_BYTES + event.len());
-        PER_RESPONSE + events.sum::<usize>()
+        PER_RESPONSE + Response::queued_bytes_of(self.events())
+    }
+
+    /// What these events add to [`Response::queued_bytes`].
+    pub(super) fn queued_bytes_of(events: &[Bytes]) -> usize {
+        let events = events.iter();
+        events.map(|event| EVENT_OVERHEAD_BYTES + event.len()).sum()
     }
 
     pub(super) fn events(&self) -> &[Bytes] {

@@ -44,6 +44,7 @@ mod state;
 mod stream;
 mod turn;
 mod unread;
+mod waiting;
 mod watcher;
 
 #[cfg(test)]

@@ -9,13 +9,14 @@
 //! The queue can exceed its limits by one response, which may be large, because a revision is never
 //! split (WAT-22). It also takes all that a turn of the catch-up thread has collected for it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 
 use super::messages::{Body, Response, StreamEnd};
 use super::unread::EventGaps;
+use super::waiting::{QueuedResponse, WaitingResponses};
 use crate::metrics;
 use crate::state::mvcc::EventRun;
 
@@ -29,19 +30,8 @@ pub(super) struct ResponseQueue {
     queue: Mutex<QueueState>,
 }
 
-pub(super) struct QueuedResponse {
-    pub(super) response: Response,
-    /// Set if some of its events must be read from the store.
-    pub(super) gaps: Option<Box<EventGaps>>,
-}
-
-#[derive(Default)]
 struct QueueState {
-    responses: VecDeque<QueuedResponse>,
-    /// Number of control responses in `responses`.
-    control: usize,
-    /// Total size of the other responses.
-    bytes: usize,
+    responses: WaitingResponses,
     /// Wakes the sending task when a response is queued.
     sender: Option<Waker>,
     /// Wakes the task that reads requests when a control response is removed.
@@ -58,16 +48,11 @@ impl QueueState {
         if self.end.is_some() {
             return;
         }
-        if response.is_control() {
-            self.control += 1;
-        } else {
-            self.bytes += response.queued_bytes();
-        }
         let events = response.events().len();
         if events > 0 {
             metrics::DEBUGGING_MVCC_PENDING_EVENTS_TOTAL.add(events as i64);
         }
-        self.responses.push_back(QueuedResponse { response, gaps });
+        self.responses.push(QueuedResponse { response, gaps });
         if let Some(sender) = self.sender.take() {
             sender.wake();
         }
@@ -81,15 +66,12 @@ impl QueueState {
     }
 
     fn pop(&mut self) -> Option<QueuedResponse> {
-        let queued = self.responses.pop_front()?;
+        let queued = self.responses.pop()?;
         let response = &queued.response;
-        if response.is_control() {
-            self.control -= 1;
-            if let Some(reader) = self.reader.take() {
-                reader.wake();
-            }
-        } else {
-            self.bytes -= response.queued_bytes();
+        if response.is_control()
+            && let Some(reader) = self.reader.take()
+        {
+            reader.wake();
         }
         let events = response.events().len();
         if events > 0 {
@@ -100,11 +82,23 @@ impl QueueState {
 }
 
 impl ResponseQueue {
-    pub(super) fn new(limit_responses: usize, limit_bytes: usize) -> ResponseQueue {
+    pub(super) fn new(
+        limit_responses: usize,
+        limit_bytes: usize,
+        burst_responses: usize,
+    ) -> ResponseQueue {
+        let state = QueueState {
+            responses: WaitingResponses::new(burst_responses),
+            sender: None,
+            reader: None,
+            has_parked: false,
+            is_complete: false,
+            end: None,
+        };
         ResponseQueue {
             limit_responses,
             limit_bytes,
-            queue: Mutex::default(),
+            queue: Mutex::new(state),
         }
     }
 
@@ -123,7 +117,7 @@ impl ResponseQueue {
     pub(super) fn room_bytes(&self) -> usize {
         let queue = self.queue.lock();
         match self.has_room(&queue, 1) {
-            true => self.limit_bytes - queue.bytes,
+            true => self.limit_bytes - queue.responses.limited_bytes(),
             false => 0,
         }
     }
@@ -221,7 +215,7 @@ impl ResponseQueue {
     /// Ready when there is room for another control response.
     pub(super) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut queue = self.queue.lock();
-        if queue.control < CONTROL_LIMIT {
+        if queue.responses.control_responses() < CONTROL_LIMIT {
             return Poll::Ready(());
         }
         queue.reader = Some(context.waker().clone());
@@ -251,7 +245,7 @@ impl ResponseQueue {
 
     /// Whether the queue is less than `1 / share` full.
     fn has_room(&self, queue: &QueueState, share: usize) -> bool {
-        queue.responses.len() - queue.control < self.limit_responses.div_ceil(share)
-            && queue.bytes < self.limit_bytes.div_ceil(share)
+        queue.responses.limited_responses() < self.limit_responses.div_ceil(share)
+            && queue.responses.limited_bytes() < self.limit_bytes.div_ceil(share)
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of single behaviours of the hub, which delivers events to watchers. All use a real store.
-//! The submodules cover lost permissions, neighbours, progress, random schedules and compactions.
+//! The submodules cover bursts, lost permissions, neighbours, progress, random schedules and compactions.
 
+mod bursts;
 mod denials;
 mod limits;
 mod neighbours;

@@ -30,6 +30,8 @@ struct Watched {
     request: CreateRequest,
     /// Every wanted event below this revision was received.
     next: i64,
+    /// The revision of the last received event.
+    last_event: i64,
     /// The compacted revision when the watcher was created. No later history is lost here.
     compacted: i64,
 }
@@ -61,7 +63,8 @@ impl Watched {
 
 impl Client {
     fn new(hub: &Hub, script: &Scripted) -> Client {
-        let (handle, responses) = hub.open_stream();
+        // These queues are short, so bursts must begin early.
+        let (handle, responses) = hub.open_stream_with(3);
         Client {
             handle,
             responses,
@@ -112,6 +115,7 @@ impl Client {
                 let watched = Watched {
                     request,
                     next,
+                    last_event: 0,
                     compacted,
                 };
                 let previous = self.watchers.insert(watch_id, watched);
@@ -134,6 +138,7 @@ impl Client {
                 }
                 assert!(revision >= last, "header {revision}, event {last}");
                 watched.next = last + 1;
+                watched.last_event = last;
                 let missing = watched.owed(&script, revision);
                 assert_eq!(missing.first(), None, "{watch_id} got header {revision}");
             }
@@ -156,6 +161,7 @@ impl Client {
                     let missing = watched.owed(&script, revision);
                     assert_eq!(missing.first(), None, "{id} got progress {revision}");
                     assert!(watched.request.start_revision <= revision);
+                    assert!(watched.last_event <= revision, "{id}: an event has passed");
                     watched.next = watched.next.max(revision + 1);
                 }
                 if is_of_all {

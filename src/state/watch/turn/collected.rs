@@ -1,20 +1,15 @@
 //! Merges the revisions that a turn collects for one watcher into responses (WAT-25).
 //!
-//! **Revisions share a response only if it is known to stay within [`RESPONSE_BYTES`].** So a client
+//! **Revisions share a response only if it is known to stay within [`MAX_SHARED_BYTES`].** So a client
 //! that can receive each revision alone can also receive them when it is behind.
 
 use std::mem;
 
-use crate::state::watch::batch::EventBatch;
-
-/// Limits of a response with several revisions. The limit on revisions is the same as in etcd. The
-/// size stays well below 4 MB, the default message limit of gRPC clients.
-const RESPONSE_REVISIONS: usize = 1000;
-const RESPONSE_BYTES: usize = 1 << 20;
+use crate::state::watch::batch::{EventBatch, MAX_SHARED_BYTES, MAX_SHARED_REVISIONS};
 
 /// If a response is smaller than this, its events are copied out of their page of history.
 /// Otherwise one queued event could keep a whole page in memory.
-const COPIED_BELOW_BYTES: usize = RESPONSE_BYTES / 4;
+const COPIED_BELOW_BYTES: usize = MAX_SHARED_BYTES / 4;
 
 #[derive(Default)]
 pub(super) struct CollectedEvents {
@@ -64,7 +59,7 @@ impl CollectedEvents {
 impl MergedRevisions {
     fn can_take(&self, revision: &EventBatch) -> bool {
         let sizes = self.batch.sent_bytes().zip(revision.sent_bytes());
-        let fits = sizes.is_some_and(|(own, further)| own + further <= RESPONSE_BYTES);
-        fits && self.revisions < RESPONSE_REVISIONS
+        let fits = sizes.is_some_and(|(own, further)| own + further <= MAX_SHARED_BYTES);
+        fits && self.revisions < MAX_SHARED_REVISIONS
     }
 }
