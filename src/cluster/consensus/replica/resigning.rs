@@ -77,7 +77,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if message.reject {
             self.confirm_earlier_reads(&mut message);
         }
-        self.step_with_small_retry(message);
+        self.step_with_empty_retry(message);
     }
 
     /// Transfers the leadership if there is a reason to resign, and steps down if that fails. The

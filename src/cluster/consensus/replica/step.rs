@@ -38,6 +38,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             }
             MessageType::MsgSnapshot if self.writes.is_installing() => {}
             MessageType::MsgAppendResponse if message.reject => self.step_rejection(message),
+            MessageType::MsgAppendResponse => self.step_acknowledgement(message),
             // The leader sends the entries again after a heartbeat.
             MessageType::MsgAppend if self.backlog.bytes() > self.max_append_backlog_bytes => {}
             MessageType::MsgAppend if message.entries.is_empty() => self.step_empty_append(message),

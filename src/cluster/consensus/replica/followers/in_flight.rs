@@ -47,11 +47,11 @@ impl Window {
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    /// After each heartbeat response, raft sends an append even beyond the window, in case the others
-    /// were lost. As in etcd, an append without entries finds that out. Each read causes a heartbeat,
-    /// so entries would flood a slow link, or exceed what a follower with a slow disk keeps. A
-    /// repeated probe has one entry.
-    pub(in crate::cluster::consensus::replica) fn step_with_small_retry(
+    /// After each heartbeat response, raft sends an append even beyond the window, or repeats its probe,
+    /// in case the earlier appends were lost. An append without entries finds that out too. Each read
+    /// causes a heartbeat, so entries would flood a slow link, or exceed what a follower with a slow
+    /// disk keeps.
+    pub(in crate::cluster::consensus::replica) fn step_with_empty_retry(
         &mut self,
         heartbeat_response: Message,
     ) {
@@ -72,13 +72,32 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Empties the append that raft has just queued beyond the follower's window.
+    /// Ends the probing of a follower whose log is known to match where the probe begins, as etcd's
+    /// raft does. Raft 0.7 ignores an acknowledgement without news, which is all that an empty probe
+    /// may get.
+    pub(in crate::cluster::consensus::replica) fn step_acknowledgement(&mut self, ack: Message) {
+        let follower = ack.from;
+        let index = ack.index;
+        let progress = self.node.raft.prs().get(follower);
+        let was_probed = progress.is_some_and(|progress| progress.state == ProgressState::Probe);
+        let is_current = self.led_term() == Some(ack.term);
+        self.step_raft(ack);
+
+        let raft = &mut self.node.raft;
+        if is_current
+            && was_probed
+            && let Some(progress) = raft.mut_prs().get_mut(follower)
+            && progress.state == ProgressState::Probe
+            && progress.next_idx == index + 1
+        {
+            progress.become_replicate();
+            raft.send_append(follower);
+        }
+    }
+
+    /// Empties the append that raft has just queued for a follower that has not answered the last ones.
     fn take_back_entries(&mut self, follower: u64, queued_before: usize) {
         let raft = &mut self.node.raft;
-        let progress = raft.prs().get(follower);
-        if progress.is_none_or(|progress| progress.state != ProgressState::Replicate) {
-            return;
-        }
         let Some(append) = raft.msgs.get_mut(queued_before) else {
             return;
         };

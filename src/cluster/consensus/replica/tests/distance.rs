@@ -65,3 +65,37 @@ fn a_response_ends_only_the_read_rounds_that_began_before_its_request() {
     group.tick_all(ELECTION_TICKS);
     assert_eq!(group.at(2).reads.len(), 3);
 }
+
+/// Member 3 has missed five entries, and the leader probes it.
+fn group_with_probed_follower() -> Group {
+    let mut group = Group::led(3);
+    group.cut = vec![3];
+    group.write(5);
+    group.at(1).replica.unreachable(3);
+    group.cut.clear();
+    group
+}
+
+#[test]
+fn a_repeated_probe_has_no_entries() {
+    let mut group = group_with_probed_follower();
+    let leader = group.at(1);
+    let mut probe_lengths = Vec::new();
+    for _ in 0..3 {
+        leader.replica.step(message(MsgHeartbeatResponse, 3, 1, 0));
+        let sent = leader.carry_out();
+        probe_lengths.extend(sent.iter().map(|append| append.entries.len()));
+    }
+    assert_eq!(probe_lengths, [1, 0, 0]);
+}
+
+#[test]
+fn a_follower_catches_up_although_its_probe_was_lost() {
+    let mut group = group_with_probed_follower();
+    group.lost = Some(MsgAppend);
+    group.tick(1);
+
+    group.lost = None;
+    group.tick(1);
+    assert_eq!(group.at(3).commands.len(), 5);
+}
