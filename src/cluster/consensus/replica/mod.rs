@@ -53,6 +53,7 @@
 //! | `elections` | what has happened since the leader was lost |
 //! | `resigning` | which voters respond to the leader, and whose disks are late |
 //! | `applying/lag` | for how long committed entries wait for the machine |
+//! | `log_lag` | whether this member has long lacked a committed entry |
 //! | `log_loss` | whether this member has lost its log or the end of it |
 //! | `serving_state` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
@@ -65,6 +66,7 @@ mod early_apply;
 mod elections;
 mod followers;
 mod held;
+mod log_lag;
 mod log_loss;
 mod log_view;
 mod members;
@@ -98,6 +100,7 @@ use followers::in_flight::Windows;
 use followers::transfers::Transfers;
 use followers::trimming::Trimming;
 use held::HeldMessages;
+use log_lag::LogLag;
 pub(super) use log_loss::LogLoss;
 use log_loss::StartedPeers;
 pub(super) use log_view::LogView;
@@ -159,6 +162,7 @@ pub struct Replica<L: StoredLog, W, R> {
     contact: Contact,
     stuck_timer: StuckTimer,
     apply_lag: ApplyLag,
+    log_lag: LogLag,
     started_peers: StartedPeers,
 
     // Input that waits for raft.
@@ -228,6 +232,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             contact: Contact::default(),
             stuck_timer: StuckTimer::default(),
             apply_lag: ApplyLag::default(),
+            log_lag: LogLag::default(),
             started_peers,
             proposals: Proposals::new(),
             reads: ReadRounds::new(id, start.run, start.read_retry_ticks),
@@ -339,7 +344,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
         self.backlog.tick();
         self.tick_stuck_timer();
-        self.tick_apply_lag(applied);
+        self.tick_lags(applied);
         self.tick_raft();
         self.tick_contact();
         if let Some(response) = self.late_response.take() {

@@ -1,19 +1,20 @@
 //! Whether this member can serve its clients.
 //!
-//! There are three kinds of trouble:
+//! There are four kinds of trouble:
 //!
 //! - It is *out of touch* with its leader or its majority.
 //! - Its disk is [overdue](super::backlog).
+//! - It is [behind](super::log_lag): it lacks a committed entry, because its link or its disk is slow.
 //! - The log is *stuck*: an entry waits, and nothing commits. The cause may be on other members.
 //!
 //! The longer the trouble lasts, the more the member does. Times are in election timeouts:
 //!
-//! | the member | out of touch | overdue | stuck |
-//! |---|---|---|---|
-//! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 (a) | 4 |
-//! | sends clients to other members | 2 | 1 (a, b) | |
-//! | ends streams that require a leader | 3 (c, d) | | |
-//! | is not ready | 3 (c) | 3 (b) | 4 |
+//! | the member | out of touch | overdue | behind | stuck |
+//! |---|---|---|---|---|
+//! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 (a) | | 4 |
+//! | sends clients to other members | 2 | | 1 (a) | |
+//! | ends streams that require a leader | 3 (c, d) | | | |
+//! | is not ready | 3 (c) | 3 (b) | | 4 |
 //!
 //! (a) Not while the member keeps up by [applying early](super::early_apply).
 //! (b) Only if the others have committed an entry that this disk lacks.
@@ -106,7 +107,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
         ServingState {
             redirects_clients: out_of_touch_timeouts >= self.election.longest_timeouts()
-                || stalled_ticks.min(self.apply_lag.ticks()) >= self.election_ticks,
+                || self.log_lag.is_behind(),
             is_cut_off,
             refuses_streams: self.node.raft.leader_id == 0 && !was_just_in_touch,
             ends_streams: is_cut_off && self.contact.leaderless_ticks >= leaderless_limit,
@@ -136,9 +137,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             .max(self.apply_lag.read_index)
     }
 
-    pub(super) fn tick_apply_lag(&mut self, applied: u64) {
+    pub(super) fn tick_lags(&mut self, applied: u64) {
         let committed = self.known_commit();
         self.apply_lag.tick(applied, committed, self.election_ticks);
+
+        let held = self.durable_index().max(applied);
+        self.log_lag.tick(held, committed, self.election_ticks);
     }
 
     /// Entries stay in memory until they are committed and durable.
@@ -210,9 +214,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Sends a read index request without readers, to confirm that messages reach the leader, or to
-    /// learn how far a late disk has left this member behind.
+    /// learn how far behind this member is.
     fn probe_leader(&mut self) {
-        let has_reason = self.contact.is_unconfirmed || self.is_disk_late();
+        let has_reason =
+            self.contact.is_unconfirmed || self.is_disk_late() || self.log_lag.is_behind();
         let leader = self.node.raft.leader_id;
         if has_reason && !self.is_leader() && self.has_heard(leader, self.pause_ticks()) {
             let context = Entry {

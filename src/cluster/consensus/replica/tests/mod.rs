@@ -88,6 +88,8 @@ struct Group {
     cut: Vec<u64>,
     /// Messages of this type are lost.
     lost: Option<raft::eraftpb::MessageType>,
+    /// A member with a slow link, and the last entry that can reach it.
+    slow_link: Option<(u64, u64)>,
     /// The number of messages that have arrived.
     delivered: usize,
 }
@@ -407,8 +409,11 @@ impl Group {
     /// Runs all members until they are idle.
     fn settle(&mut self) {
         self.collect();
-        while let Some(message) = self.messages.pop_front() {
+        while let Some(mut message) = self.messages.pop_front() {
             let (from, to) = (message.from, message.to);
+            if let Some((_, last)) = self.slow_link.filter(|(id, _)| *id == to) {
+                message.entries.retain(|entry| entry.index <= last);
+            }
             let is_lost = self.cut.contains(&from)
                 || self.cut.contains(&to)
                 || self.lost == Some(message.msg_type);

@@ -177,3 +177,67 @@ fn an_early_election_refuses_no_stream() {
     group.tick_all(1);
     assert!(group.at(3).replica.serving_state().refuses_streams);
 }
+
+#[test]
+fn a_member_that_returns_far_behind_redirects_clients_until_it_has_caught_up() {
+    let mut group = Group::led(3);
+    group.cut = vec![3];
+    group.write(5);
+    group.tick_all(4 * ELECTION_TICKS);
+
+    // Heartbeats and reads have their own lane, so they pass the entries on a slow link.
+    group.cut.clear();
+    group.lost = Some(MsgAppend);
+    group.tick_all(ELECTION_TICKS + 1);
+    let redirecting = ServingState {
+        redirects_clients: true,
+        ..ServingState::default()
+    };
+    assert_eq!(group.at(3).replica.serving_state(), redirecting);
+    for id in [1, 2] {
+        assert!(!group.at(id).replica.serving_state().redirects_clients);
+    }
+
+    group.lost = None;
+    group.tick_all(2);
+    assert_eq!(group.at(3).replica.serving_state(), ServingState::default());
+}
+
+#[test]
+fn a_member_stays_behind_while_the_others_write_as_fast_as_it_catches_up() {
+    let mut group = Group::led(3);
+    let mut reached = group.at(3).applied;
+    group.cut = vec![3];
+    group.write(3 * ELECTION_TICKS as u64);
+    group.tick_all(4 * ELECTION_TICKS);
+
+    group.cut.clear();
+    group.slow_link = Some((3, reached));
+    group.tick_all(ELECTION_TICKS + 1);
+    for _ in 0..10 * ELECTION_TICKS {
+        reached += 1;
+        group.slow_link = Some((3, reached));
+        group.write(1);
+        group.tick_all(1);
+        assert_eq!(group.at(3).applied, reached);
+        assert!(group.at(3).replica.serving_state().redirects_clients);
+    }
+
+    group.slow_link = None;
+    group.tick_all(3);
+    assert_eq!(group.at(3).replica.serving_state(), ServingState::default());
+}
+
+/// A long command delays the apply thread, and the log is always one write behind the others.
+#[test]
+fn a_busy_member_whose_log_follows_the_leader_redirects_no_client() {
+    let mut group = Group::led(3);
+    group.at(3).is_disk_fast = false;
+    group.at(3).stuck_at = Some(group.at(3).applied);
+    for id in 0..3 * ELECTION_TICKS as u64 {
+        group.at(1).propose(id, "x");
+        group.tick_all(1);
+        assert!(!group.at(3).replica.serving_state().redirects_clients);
+        group.sync(3);
+    }
+}
