@@ -16,7 +16,7 @@ use prometheus::Registry;
 pub(crate) use budgets::{budget_of_permits, register_budget};
 pub use extensive::{is_extensive, set_extensive};
 pub use identity::set_identity;
-pub(crate) use peers::forget_peer;
+pub(crate) use peers::{forget_peer, record_removed_peer};
 pub use scrape::render;
 pub use table::*;
 

@@ -311,7 +311,7 @@ metrics! {
         metric("etcd_network_active_peers", "Live connections to peers.").by(&["Local", "Remote"]);
     NETWORK_KNOWN_PEERS: IntGaugeVec = metric(
         "etcd_network_known_peers",
-        "1 for each peer this member knows.",
+        "1 for each peer this member knows, and 0 for the last 32 removed ones.",
     ).by(&["Local", "Remote"]);
     NETWORK_DISCONNECTED_PEERS_TOTAL: IntCounterVec = metric(
         "etcd_network_disconnected_peers_total",

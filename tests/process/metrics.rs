@@ -360,7 +360,7 @@ async fn maintenance(client: &Client) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_leaves_no_series() {
+async fn a_removed_member_leaves_only_a_zero_among_the_known_peers() {
     let mut cluster = Cluster::start(&[Program::Stele], Settings::new(Program::Stele)).await;
     let learner = cluster.reserve();
     cluster.join(learner, Program::Stele, 0).await;
@@ -371,8 +371,11 @@ async fn a_removed_member_leaves_no_series() {
     assert!(page().await.contains(&label));
 
     cluster.remove(learner, 0).await;
-    let wait = Wait::until("the member's series are gone");
-    while let Some(line) = page().await.lines().find(|line| line.contains(&label)) {
+    let is_known_peer = |line: &str| line.starts_with("etcd_network_known_peers");
+    let is_other_series = |line: &&str| line.contains(&label) && !is_known_peer(line);
+    let wait = Wait::until("the member's other series are gone");
+    while let Some(line) = page().await.lines().find(is_other_series) {
         wait.again(line).await;
     }
+    assert!(page().await.contains(&format!("Remote={label}}} 0\n")));
 }

@@ -216,6 +216,7 @@ impl PeerGroup {
         for (id, remote) in known.extract_if(|id, _| removed.contains(id)) {
             unlisted.remove(&id);
             let local_id = self.local.settings.member_id;
+            crate::metrics::record_removed_peer(local_id, id);
             let removed_ids = removed_ids.to_vec();
             tasks::spawn_on(&self.local.runtime, async move {
                 tokio::time::sleep(LINGER).await;
