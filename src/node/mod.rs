@@ -282,7 +282,7 @@ impl Node {
             member.incoming.clone(),
         );
         let for_peers = PortServices::new(
-            peer_grpc.into_axum_router(),
+            web::peer_grpc_router(peer_grpc),
             web::peer_router(
                 probes.clone(),
                 member.responder(&config).into_service(etcd_protocol),

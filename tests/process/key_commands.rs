@@ -140,6 +140,8 @@ async fn options_are_read_as_etcdctl_reads_them() {
     let peer = format!("stele get a --endpoints {}", server.peer_address());
     let (code, text) = output_of(&mut shell(&server, &peer));
     assert!(code == 1 && text.contains("not a peer port"), "{text}");
+    // This part is the server's, so any other client shows it too.
+    assert!(text.contains("this port serves only members"), "{text}");
     let line = r#"stele status -w table --endpoints "$ETCDCTL_ENDPOINTS,unix:///missing""#;
     let (code, text) = output_of(&mut shell(&server, line));
     assert!(code == 1 && text.contains(" true │"), "{text}");

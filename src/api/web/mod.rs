@@ -22,4 +22,5 @@ mod tests;
 pub use console::{Console, ConsoleMode};
 pub use gateway::Gateway;
 pub use member::{BoxFuture, MemberProbe, MemberStatus, RouteState};
+pub(crate) use routes::peer_grpc_router;
 pub use routes::{metrics_router, peer_router, router};

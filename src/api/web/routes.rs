@@ -7,6 +7,8 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::{Method, StatusCode, Uri, header};
+use tonic::Status;
+use tonic::service::Routes;
 use tower::ServiceExt as _;
 
 use super::{Console, Gateway, RouteState, health, paths};
@@ -58,6 +60,14 @@ pub fn peer_router(state: RouteState, members: GrpcChannel) -> Router {
         .fallback_service(members)
         .with_state(state);
     paths::normalize(router)
+}
+
+/// The gRPC services of the peer port. A client that calls any other learns of its mistake.
+pub(crate) fn peer_grpc_router(services: Routes) -> Router {
+    const HINT: &str =
+        "this port serves only members; use a client port, such as 2379, and not a peer port";
+    let refuse = async || Status::unimplemented(HINT).into_http::<axum::body::Body>();
+    services.into_axum_router().fallback(refuse)
 }
 
 fn probes() -> Router<RouteState> {
