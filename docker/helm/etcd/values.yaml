@@ -138,12 +138,11 @@ livenessProbe:
   failureThreshold: 5
 readinessProbe:
   enabled: true
-  # With several pods, 0 means 30. A rolling update must not stop the next pod while the cluster's DNS
-  # cache still has this pod's old address. Without such a cache, 1 is enough.
-  initialDelaySeconds: 0
+  # With several pods, initialDelaySeconds is 30 by default. A rolling update must not stop the next pod
+  # while the cluster's DNS cache still has this pod's old address. Without such a cache, set it to 0.
+  # Beside successThreshold, as in a copy of an earlier chart's values, 0 means that default.
   periodSeconds: 5
   timeoutSeconds: 5
-  successThreshold: 1
   failureThreshold: 5
 startupProbe:
   enabled: false

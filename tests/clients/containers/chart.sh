@@ -54,7 +54,11 @@ equals "three pods" 2 "$(budget 3)"
 equals "four pods" 3 "$(budget 4)"
 pass "a drain is possible, and leaves a majority"
 
-equals "the delay of readiness" 30 "$(probe readinessProbe --set replicaCount=3 | field initialDelaySeconds)"
+delay() { probe readinessProbe --set replicaCount=3 "$@" | field initialDelaySeconds; }
+equals "the delay of readiness" 30 "$(delay)"
+equals "a chosen delay of 0" 0 "$(delay --set readinessProbe.initialDelaySeconds=0)"
+equals "the values of an older chart" 30 \
+    "$(delay --set readinessProbe.initialDelaySeconds=0,readinessProbe.successThreshold=1)"
 pass "a rolling update waits for the DNS cache"
 
 equals readinessProbe '[healthcheck, "2379"]' "$(probe readinessProbe | field command)"

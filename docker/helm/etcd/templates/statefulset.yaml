@@ -140,8 +140,10 @@ spec:
               containerPort: {{ .Values.containerPorts.peer }}
           {{- range $key := list "livenessProbe" "readinessProbe" "startupProbe" }}
           {{- $probe := get $.Values $key }}
-          {{- /* This default is not in values.yaml, because `--reuse-values` keeps an older chart's 0. */}}
-          {{- if and (eq $key "readinessProbe") (gt (int $.Values.replicaCount) 1) (not $probe.initialDelaySeconds) }}
+          {{- /* Earlier charts had 0 in values.yaml, beside successThreshold. Copies of it and `--reuse-values` keep both. */}}
+          {{- $isOldDefault := and (not $probe.initialDelaySeconds) (hasKey $probe "successThreshold") }}
+          {{- $isUnset := or (kindIs "invalid" $probe.initialDelaySeconds) $isOldDefault }}
+          {{- if and (eq $key "readinessProbe") (gt (int $.Values.replicaCount) 1) $isUnset }}
           {{- $probe = set (deepCopy $probe) "initialDelaySeconds" 30 }}
           {{- end }}
           {{- if $probe.enabled }}
