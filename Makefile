@@ -128,7 +128,7 @@ portable-server:
 	install -D --compare '$(portable)'/$$architecture/stele '$(target)/release-check/stele'
 
 .PHONY: dist
-dist: $(if $(STELE_BINARY),prerequisites,portable) ## tar archives, .debs, SBOMs and checksums, in dist/ of the target directory; ARCHITECTURES=amd64 for one
+dist: $(if $(STELE_BINARY),,portable) ## tar archives, .debs, SBOMs and checksums, in dist/ of the target directory; ARCHITECTURES=amd64 for one
 	rm -rf '$(target)/dist'
 	for binary in $(if $(STELE_BINARY),"$$STELE_BINARY",$(ARCHITECTURES:%='$(portable)/%/stele')); do \
 	    scripts/dist.sh "$$binary" '$(target)/dist'; \
@@ -524,7 +524,7 @@ lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts an
 	$(kubeload_go) test .
 	$(rows_go) vet .
 	$(rows_go) test .
-	$(failover_go) vet .
+	$(failover_go) vet ./...
 	$(failover_go) test .
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml

@@ -8,7 +8,8 @@
 # `start`, and `down` deletes it.
 #
 # A copy of this file works in any repository, given the image: the target `drop-in` of stele's
-# Dockerfile. Services that you add reach the members at stele1:2379, stele2:2379 and stele3:2379.
+# Dockerfile. Services that you add reach all members at dns:///stele:2379, and single ones at
+# stele1:2379, stele2:2379 and stele3:2379.
 name: stele-test-cluster
 
 x-member: &member
@@ -21,11 +22,17 @@ x-member: &member
 x-environment: &environment
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
-  ETCD_INITIAL_CLUSTER: stele1=http://stele1:2380,stele2=http://stele2:2380,stele3=http://stele3:2380
-  # Passed on from your shell.
+  ETCD_INITIAL_CLUSTER: stele1=http://stele1-peer:2380,stele2=http://stele2-peer:2380,stele3=http://stele3-peer:2380
+  # Lets gRPC clients leave a member that cannot serve.
+  ETCD_STELE_REPORT_HEALTH: ${ETCD_STELE_REPORT_HEALTH:-true}
+  # Give these a value here before you start the cluster. Without one, they come from your shell.
   ETCD_STELE_CONSOLE: # `read` or `write` serves http://localhost:2379/console/.
-  ETCD_STELE_REPORT_HEALTH: # `true` lets gRPC clients leave a member that cannot serve.
   ETCD_STELE_TAKE_TURNS: # The prefixes of contested keys.
+
+# The peers have their own network, so that you can cut off a member while clients still reach it.
+networks:
+  peers:
+    internal: true
 
 # The members advertise the host's ports, because `etcdctl --cluster` and clientv3's Sync dial them.
 services:
@@ -34,8 +41,9 @@ services:
     environment:
       <<: *environment
       ETCD_NAME: stele1
-      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele1:2380
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele1-peer:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:2379
+    networks: {default: {aliases: [stele]}, peers: {aliases: [stele1-peer]}}
     ports: ["127.0.0.1:2379:2379"]
 
   stele2:
@@ -43,8 +51,9 @@ services:
     environment:
       <<: *environment
       ETCD_NAME: stele2
-      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele2:2380
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele2-peer:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:22379
+    networks: {default: {aliases: [stele]}, peers: {aliases: [stele2-peer]}}
     ports: ["127.0.0.1:22379:2379"]
 
   stele3:
@@ -52,6 +61,7 @@ services:
     environment:
       <<: *environment
       ETCD_NAME: stele3
-      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele3:2380
+      ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele3-peer:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://127.0.0.1:32379
+    networks: {default: {aliases: [stele]}, peers: {aliases: [stele3-peer]}}
     ports: ["127.0.0.1:32379:2379"]

@@ -1,6 +1,6 @@
 """Keeps an exact counter, a watch and a lease while members fail, with a client generated from proto/.
 
-"Use three members" in docs/use/clients.md has the command that runs it. main.go is its twin.
+docs/use/three-members.md has the command that runs it. main.go is its twin.
 
 STELE_ENDPOINT is the server's address, by default localhost:2379, or several with commas between them.
 The program counts for STELE_SECONDS, by default 1, or until Ctrl-C.

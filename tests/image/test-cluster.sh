@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
 # Runs the README's Compose command on a copy of its file in another folder, and prints how long it
 # takes. The members must serve the four calls, survive a kill and a cut, and leave nothing after `down`.
+# A generated client in the same project must keep its counter, its watch and its lease meanwhile.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
-source tests/support/page.sh
+source tests/clients/generated/build.sh
+source scripts/apt.sh
 
 reference=${CARGO_TARGET_DIR:-$PWD/target}/reference
 [[ -x $reference/grpcurl ]] || scripts/build-reference.sh "$reference" grpcurl
-PATH=$reference:$PATH
+command -v protoc >/dev/null || install_packages protobuf-compiler
+PATH=$reference:$(scripts/install-go.sh):$PATH
 ports=(2379 22379 32379)
 
 everything() {
@@ -63,22 +66,59 @@ in_time 'a put without stele1' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeti
 compose up --wait
 expect 'stele1 has caught up' again "$(etcdctl get greeting --print-value-only)"
 
+# run_block NUMBER [LINE]: runs a code block of the page, or one line of it.
 run_block() {
     local commands
-    commands=$(code_block docs/start/containers.md 'A cluster for tests' "$1")
+    commands=$(code_block docs/start/containers.md 'A cluster for tests' "$1" | sed -n "${2:-}p")
     eval "${commands//stele-test-cluster/$COMPOSE_PROJECT_NAME}"
 }
 has_health() { [[ $(grpcurl -plaintext -max-time 5 127.0.0.1:2379 grpc.health.v1.Health/Check) == *\"$1\"* ]]; }
+# Prints the lowest of the clients' counters.
+count() { "$ETCDCTL" --endpoints 127.0.0.1:22379 get --prefix generated/ --print-value-only | sort -n | sed -n 1p; }
+has_counted_beyond() { (($(count) > $1 + 10)); }
 
-compose down
-ETCD_STELE_REPORT_HEALTH=true ETCD_STELE_TAKE_TURNS=/counters/ run_block 2
-expect 'the prefix of turns' /counters/ "$(compose exec -T stele1 printenv ETCD_STELE_TAKE_TURNS)"
+# Earlier releases documented this command.
+containers=$(compose ps --quiet)
+ETCD_STELE_REPORT_HEALTH=true compose -f docker/test-cluster-peers.yaml up --wait
+expect 'the containers after a command with both files' "$containers" "$(compose ps --quiet)"
+
+mkdir "$scratch/app"
+(run_go_block 1 "$scratch/app")
+(build_go_example "$scratch/app")
+# Each of the three clients has its streams on any member, so one is likely to meet each fault.
+clients=()
+for _ in 1 2 3; do
+    start --network "${COMPOSE_PROJECT_NAME}_default" --volume "$scratch/app/bin:/app:ro" --no-healthcheck \
+        --env STELE_ENDPOINT=dns:///stele:2379 --env STELE_SECONDS=3600 --entrypoint /app/app "$STELE_DROP_IN_IMAGE"
+    clients+=("$container")
+done
+in_time 'the clients count' has_counted_beyond 0
+
 run_block 3
 in_time 'stele1 reports the cut' has_health NOT_SERVING
 in_time 'a put during the cut' "$ETCDCTL" --endpoints 127.0.0.1:22379 put greeting cut
+# A lease of 30 s ends in this time, unless its stream leaves the member.
+sleep 33
+in_time 'the clients count during the cut' has_counted_beyond "$(count)"
 run_block 4
 in_time 'stele1 serves again' has_health SERVING
 expect 'stele1 has caught up after the cut' cut "$(etcdctl get greeting --print-value-only)"
 
-compose -f docker/test-cluster-peers.yaml down
+run_block 2 1
+in_time 'the clients count without stele1' has_counted_beyond "$(count)"
+run_block 2 2
+in_time 'stele1 serves after its start' has_health SERVING
+expect 'the containers after the faults' "$containers" "$(compose ps --quiet)"
+
+for client in "${clients[@]}"; do
+    docker kill --signal INT "$client" >/dev/null
+    expect "a client's counter, events and lease" 0 "$(docker wait "$client")"
+    remove "$client"
+done
+
+compose down
+ETCD_STELE_TAKE_TURNS=/counters/ compose up --wait
+expect 'the prefix of turns' /counters/ "$(compose exec -T stele1 printenv ETCD_STELE_TAKE_TURNS)"
+
+compose down
 expect 'containers, networks and volumes' "$before" "$(everything)"

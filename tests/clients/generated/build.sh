@@ -12,6 +12,13 @@ run_go_block() {
     eval "${commands//\/tmp\/app/$2}"
 }
 
+# build_go_example FOLDER: builds bin/app in a folder that has the generated code. It needs no C library.
+build_go_example() {
+    cp examples/generated-client/* "$1"
+    go -C "$1/go.etcd.io/etcd/api/v3" mod init go.etcd.io/etcd/api/v3
+    CGO_ENABLED=0 go -C "$1" build -mod=mod -o bin/ .
+}
+
 # generate_python FOLDER: also puts a Python with gRPC on the PATH. Unlike the page's, its packages are
 # pinned, and kept for the next run.
 generate_python() {
@@ -26,5 +33,6 @@ generate_python() {
 # add_go_probe FOLDER: adds the package ./probe to the example's module in that folder.
 add_go_probe() {
     mkdir "$1/probe"
-    cp tests/clients/generated/probes/probe.go examples/generated-client/connect.go proto/service-config.json "$1/probe"
+    cp tests/clients/generated/probes/probe.go examples/generated-client/{channel,connect}.go "$1/probe"
+    cp proto/service-config.json "$1/probe"
 }

@@ -14,6 +14,10 @@ trap 'kill_servers; rm -rf "$scratch"' EXIT
 python3 "$here/service_config.py"
 pass 'the service config repeats no write'
 
+code_block docs/use/three-members.md Go 1 | diff - examples/generated-client/channel.go
+code_block docs/use/three-members.md Python 1 | diff - examples/generated-client/channel.py
+pass "the examples connect with exactly the page's lines"
+
 run_go_block 1 "$scratch"
 
 # The page generates only etcd's main files. All others must have a Go package too.
@@ -29,7 +33,7 @@ generate_python "$scratch"
 # run_twin ADDRESSES
 run_twin() {
     local commands
-    commands=$(code_block docs/use/clients.md 'Use three members' 2)
+    commands=$(code_block docs/use/three-members.md 'Try it' 1)
     commands=${commands//127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379/$1}
     commands=${commands//STELE_SECONDS=60/STELE_SECONDS=1}
     eval "${commands//\/tmp\/client/$scratch}" | diff "$scratch/output" -
@@ -46,5 +50,5 @@ fi
 
 # This server refuses a list of addresses as the authority.
 ETCD_STELE_HTTP2_SERVER=tonic start_server 0 "$STELE_SERVER"
-run_twin "127.0.0.1:$(client_port 0),localhost:$(client_port 0)"
-pass "the twin in Python, with host names and on tonic's server"
+run_twin "http://127.0.0.1:$(client_port 0),localhost:$(client_port 0)"
+pass "the twin in Python, with a URL and a host name, and on tonic's server"

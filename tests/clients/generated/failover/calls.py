@@ -38,7 +38,7 @@ def survive(members: Members, fault: Fault, hits_leader: bool) -> None:
         bound_seconds = HEALTH_BOUND_SECONDS
         # grpc-js has no health check. If it gets one, the manual must change.
         if last_failures.pop("node") < FAULT_SECONDS - 2 and fault is cut:
-            raise Failure("grpc-js has left the member, but docs/use/clients.md says that it cannot")
+            raise Failure("grpc-js has left the member, but docs/use/three-members.md says that it cannot")
     if late := [name for name, seconds in last_failures.items() if seconds >= bound_seconds]:
         raise Failure(f"calls of {late} have failed that began {bound_seconds} s or more after the fault")
 

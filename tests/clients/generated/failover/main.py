@@ -1,9 +1,11 @@
-"""Tests the recipe "Use three members" of docs/use/clients.md. Each case has a new cluster.
+"""Tests the recipe of docs/use/three-members.md. Each case has a new cluster.
 
 calls-*      Clients in Go, Python, Java and Node run while a member has a fault for 30 s. No call may
              fail that begins 3 s or more after the fault, or after the pings' timeout if the member is
              frozen. Node must meet the first bound only if it watches the health itself.
              Without any member, calls must wait for their deadline.
+behind       A follower returns 60 MB behind, through a slow link. The first bound holds from its return,
+             also for etcd's Go client, and the follower is sent at most 1.5 times what it lacks.
 examples-*   Both examples keep their counter exact, miss no event and keep their lease.
 elections    Twenty killed leaders never make both survivors NOT_SERVING.
 etcd-*       The examples run on a healthy etcd. Its cuts are measured, and not judged.
@@ -20,6 +22,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+import behind
 import calls
 import counters
 import elections
@@ -32,6 +35,7 @@ CASES: dict[str, Callable[[Members], object]] = {
     "calls-leader-stalled": partial(calls.survive, fault=stall, hits_leader=True),
     "calls-leader-frozen": partial(calls.survive, fault=freeze, hits_leader=True),
     "calls-no-member": calls.wait_without_members,
+    "behind": behind.catch_up,
     "examples-cut": partial(counters.survive, fault=cut, seconds=counters.BEYOND_TTL_SECONDS),
     "examples-frozen": partial(counters.survive, fault=freeze, seconds=counters.BEYOND_TTL_SECONDS),
     "examples-killed": partial(counters.survive, fault=kill, seconds=3),

@@ -20,10 +20,10 @@ built=$(mktemp -d)
 trap 'rm -rf "$built"' EXIT
 
 run_go_block 1 "$built"
-cp examples/generated-client/* "$built"
+build_go_example "$built"
 add_go_probe "$built"
-go -C "$built/go.etcd.io/etcd/api/v3" mod init go.etcd.io/etcd/api/v3
-go -C "$built" build -mod=mod -o bin/ . ./probe
+CGO_ENABLED=0 go -C "$built" build -mod=mod -o bin/ ./probe
+go -C tests/clients/go/failover build -o "$built/bin/clientv3" ./probe
 
 generate_python "$built"
 cp "$here"/../probes/probe.{js,py} tests/clients/javascript/package*.json "$built"

@@ -1,7 +1,7 @@
 // The probe in Node; ../failover/calls.py says what a probe does.
 //
 // grpc-js ignores the service config's health check. With --watch-health, the probe does that work
-// itself, as docs/use/clients.md advises.
+// itself, as docs/use/three-members.md advises.
 const { readFileSync } = require("node:fs");
 const grpc = require("@grpc/grpc-js");
 const loader = require("@grpc/proto-loader");
