@@ -54,7 +54,7 @@ This page lists all known differences. [Ten differences](docs/start/differences.
 most. If a call, flag, feature gate, endpoint or metric of etcd is not listed, stele has it, and the tests
 against real etcd find no difference. A flag or gate marked **not yet** is accepted with a warning.
 
-[docs/reference/behaviour.md](docs/reference/behaviour.md) has the text of statements such as `WAT-36`.
+[docs/internals/behaviour.md](docs/internals/behaviour.md) has the text of statements such as `WAT-36`.
 
 <!-- Written by `make compat-page`, from tests/data and from what a running server answers. -->
 ";

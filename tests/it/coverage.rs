@@ -1,4 +1,4 @@
-//! Every statement of `docs/reference/behaviour.md` must be cited in a script, or be listed here with the
+//! Every statement of `docs/internals/behaviour.md` must be cited in a script, or be listed here with the
 //! reason why no script can test it.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Finds the statement IDs in `docs/reference/behaviour.md`, and their citations in other files.
+//! Finds the statement IDs in `docs/internals/behaviour.md`, and their citations in other files.
 //!
 //! An ID has three capitals, a number and an optional letter: `LEA-19`, `GEN-11a`. Any word of that
 //! form counts as a citation.
@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/behaviour.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/behaviour.md");
 
 static TEXT: LazyLock<String> = LazyLock::new(|| std::fs::read_to_string(PAGE).unwrap());
 

@@ -1,5 +1,5 @@
 //! Checks references in comments and docs. For example, every cited ID such as `LEA-19` must exist
-//! in `docs/reference/behaviour.md`.
+//! in `docs/internals/behaviour.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ fn every_cited_statement_exists() {
     }
     assert!(
         wrong.is_empty(),
-        "not in docs/reference/behaviour.md:\n{}",
+        "not in docs/internals/behaviour.md:\n{}",
         wrong.join("\n")
     );
 }
