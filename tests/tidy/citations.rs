@@ -142,7 +142,7 @@ fn is_path(text: &str) -> bool {
 /// Each client version in the table must appear in the file that its row links to.
 #[test]
 fn the_page_of_clients_has_the_pinned_versions() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/use");
     let page = fs::read_to_string(root.join("clients.md")).expect("the page is there");
     let mut checked = 0;
     for row in page.lines().filter(|line| line.contains("](../../tests/")) {
