@@ -26,7 +26,7 @@ before_finish() {
 }
 
 yaml=docker/cluster.yaml
-command=$(code_block docs/start/containers.md 'A lasting cluster' 1)
+command=$(code_block docs/operate/compose.md 'Start the cluster' 1)
 command=${command//-p stele-cluster/-p $COMPOSE_PROJECT_NAME}
 # Without buildx, Compose warns of this machine's Docker, regardless of the files.
 docker buildx version &>/dev/null || export DOCKER_BUILDKIT=0

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/start/containers.md, with the tests' own names for images, volumes and
-# projects.
+# Runs the commands of docs/start/containers.md and docs/operate/compose.md, with the tests' own names
+# for images, volumes and projects.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 # shellcheck source=tests/support/page.sh
@@ -16,10 +16,10 @@ start_documented() {
     wait_until_healthy "$container"
 }
 
-# Runs that code block of the section "A lasting cluster".
+# Runs that code block of the section "Start the cluster".
 run_compose_block() {
     local commands
-    commands=$(code_block "$page" 'A lasting cluster' "$1")
+    commands=$(code_block docs/operate/compose.md 'Start the cluster' "$1")
     eval "${commands//-p stele-cluster/-p $COMPOSE_PROJECT_NAME}"
     in_time "three members after block $1" etcdctl endpoint health --cluster
 }

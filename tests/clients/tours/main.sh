@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Tests README.md, docs/start/tour.md and docs/start/cluster.md. The blocks between a page's two marks
-# run in one shell. Each sh block must print the text block that follows it, and a console block has
-# both commands and output. The server must be empty, since the output includes revisions. So the
-# README gets a second server, and the cluster tour starts its own members.
+# Tests README.md and docs/start/tour.md. The blocks between a page's two marks run in one shell.
+# Each sh block must print the text block that follows it, and a console block has both commands
+# and output. The server must be empty, since the output includes revisions. So the README gets a
+# second server.
 #
 # With the endpoint of an empty server as its argument, this script runs only the README, on that server.
 set -euo pipefail
@@ -18,7 +18,7 @@ PATH=$scratch/bin:$PATH
 use_servers "$scratch" 0
 finish() {
     stop_server 0
-    # Stop the members if a tour fails.
+    # Stop the background jobs if a tour fails.
     jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true
     rm -r "$scratch"
 }
@@ -89,6 +89,5 @@ other_job=$!
 start_server 0 "$STELE_SERVER"
 run_tour README.md "127.0.0.1:$(client_port 0)"
 run_tour docs/start/tour.md "${STELE_ENDPOINT:-localhost:2379}"
-run_tour docs/start/cluster.md "${STELE_ENDPOINT:-localhost:2379}"
 kill $other_job
 echo "the tours: $passed steps passed"
