@@ -121,4 +121,9 @@ ETCD_STELE_TAKE_TURNS=/counters/ compose up --wait
 expect 'the prefix of turns' /counters/ "$(compose exec -T stele1 printenv ETCD_STELE_TAKE_TURNS)"
 
 compose down
+
+# On macOS and Windows, the cluster uses the image that `docker compose up` has built.
+STELE_DROP_IN_IMAGE=$STELE_IMAGE compose up --wait
+etcdctl endpoint health --cluster
+compose down --volumes
 expect 'containers, networks and volumes' "$before" "$(everything)"

@@ -57,7 +57,6 @@ fn the_index_lists_every_page() {
     let (index, docs) = (read("docs/README.md"), Path::new(ROOT).join("docs"));
     for page in pages() {
         if let Ok(name) = page.strip_prefix(&docs)
-            && !name.starts_with("internals")
             && name != "README.md"
         {
             assert!(

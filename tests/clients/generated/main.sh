@@ -18,6 +18,9 @@ code_block docs/use/three-members.md Go 1 | diff - examples/generated-client/cha
 code_block docs/use/three-members.md Python 1 | diff - examples/generated-client/channel.py
 pass "the examples connect with exactly the page's lines"
 
+code_block README.md 'A generated client' 1 | diff - <(code_block docs/use/clients.md 'Generate a client' 1)
+pass "the README generates the client as the page does"
+
 run_go_block 1 "$scratch"
 
 # The page generates only etcd's main files. All others must have a Go package too.
@@ -41,6 +44,10 @@ run_twin() {
 
 run_twin "$STELE_ENDPOINTS"
 pass 'the twin in Python'
+
+commands=$(code_block README.md 'A generated client' 2)
+eval "STELE_ENDPOINT=$STELE_ENDPOINTS ${commands//\/tmp\/client/$scratch}" | diff "$scratch/output" -
+pass "the README's command for the twin"
 
 # The test of the image has only its containers.
 if [[ -z ${STELE_SERVER:-} ]]; then
