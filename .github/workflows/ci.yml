@@ -12,7 +12,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    # Well above the time of a run without caches; see CONTRIBUTING.md.
+    # Well above the time of a run without caches; see docs/internals/suites.md.
     timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
