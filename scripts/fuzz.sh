@@ -1,8 +1,15 @@
 #!/usr/bin/env bash
 # Builds the fuzzer and runs the given targets, or all, one after the other. Fails on a finding.
-# docs/internals/fuzzing.md lists the settings.
+# tests/fuzz/targets/mod.rs says what to do about one.
 #
 #   scripts/fuzz.sh [h2] [json] [bolt] [wal]
+#
+# STELE_FUZZ_SECONDS   the wall time of each target (default: 1800)
+# STELE_SEED           the seed of the mutations (default: random; in `make test`, 0)
+# STELE_FUZZ_BINARY    a fuzzer that is already built
+#
+# A target's corpus, log and findings are below `fuzz` in the target directory. The next run continues
+# with that corpus, so a seed alone does not repeat a run.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 target=${CARGO_TARGET_DIR:-$PWD/target}

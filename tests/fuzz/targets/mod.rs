@@ -1,4 +1,27 @@
-//! The fuzz targets, which `make test` and `make fuzz` share. `docs/internals/fuzzing.md` is the guide.
+//! The fuzz targets, which `make test` and `make fuzz` share.
+//!
+//! `make fuzz` runs libFuzzer, with stable Rust, on the parsers that we wrote for untrusted bytes.
+//! `scripts/fuzz.sh` lists its settings. `make test OPTIONS='--test fuzz'` runs the seeds, past
+//! findings and blind mutations, in seconds.
+//!
+//! Each harness describes its input and its checks, generates valid seeds, and computes the
+//! checksums. A panic, an overflow, an allocation over 128 MiB, 2 GiB of memory in all, and an input
+//! that takes two minutes are findings too.
+//!
+//! After a finding:
+//!
+//! 1. Replay it with the command that the run has printed.
+//! 2. Copy the file to the target's folder in `tests/fuzz/findings`, and name it after the problem.
+//!    `make test` now runs it, but without the limits on memory and time.
+//! 3. Repair the parser.
+//!
+//! The limits:
+//!
+//! - Only stele's code is instrumented, and there is no sanitizer.
+//! - An input has at most 8 KiB. `tests/h2` and `make scale` test the size limits.
+//! - `h2` uses a test service without a request budget, and no sockets.
+//! - `bolt` and `wal` do not decode the content of rows and entries. The old raft-engine format is
+//!   not fuzzed.
 
 mod bolt;
 #[path = "../../h2/client.rs"]
