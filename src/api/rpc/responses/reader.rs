@@ -4,7 +4,7 @@
 //! | attempt | thread | gives up at |
 //! |---|---|---|
 //! | 1, if it examines few keys | the serving thread | a cache miss, or [`IN_PLACE`] |
-//! | 2, unless it examines very many keys | the blocking pool | [`IN_POOL`] |
+//! | 2 | the blocking pool | [`IN_POOL`] |
 //! | 3, once its memory is reserved | the low-priority pool for long reads | the largest message |
 //!
 //! An attempt that gives up passes its [`Estimate`] to the next attempt.
@@ -166,7 +166,8 @@ impl KvReader {
             let estimate = estimate.get_or_insert_with(|| {
                 Estimate::from_sample(&self.store, request, so_far, examined)
             });
-            if memory.is_none() && matches!(estimate, Ok(whole) if whole.bytes <= limits.bytes) {
+            let fits = |whole: &Estimate| whole.bytes <= limits.bytes && !is_long(*whole);
+            if memory.is_none() && estimate.as_ref().is_ok_and(fits) {
                 memory = self.memory.try_reserve(limits.bytes);
             }
             stop_if(memory.is_none() || so_far.bytes >= limits.bytes || keys > MAX_POOL_KEYS)
@@ -184,13 +185,6 @@ impl KvReader {
         Ok(held.map_err(|bytes| Estimate { bytes, keys }))
     }
 
-    fn try_in_pool(&self, request: &RangeRequest) -> Result<Attempt<RangeResponse>, StoreFailure> {
-        if request.revision <= 0 && examined_keys(&self.store, request) > MAX_POOL_KEYS {
-            return Ok(Err(Estimate::of_range(&self.store, request)?));
-        }
-        self.try_range(request, IN_POOL)
-    }
-
     async fn slow_range(
         &self,
         request: RangeRequest,
@@ -198,7 +192,11 @@ impl KvReader {
     ) -> Result<ListResponse<RangeResponse>> {
         if !is_long(estimate) {
             let (reader, request) = (self.clone(), request.clone());
-            let read = move || reader.try_in_pool(&request).map_err(log_storage_error);
+            let read = move || {
+                reader
+                    .try_range(&request, IN_POOL)
+                    .map_err(log_storage_error)
+            };
             match run_blocking(read).await? {
                 Ok(response) => return Ok(response),
                 Err(better) => estimate = better,
@@ -434,10 +432,11 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::api::rpc::tests::{Fixture, filled_range, filled_store};
+    use crate::api::rpc::tests::{Fixture, filled_range, filled_store, store_with_values};
     use crate::limits::Overload;
     use crate::proto::etcdserverpb::request_op::Request;
     use crate::proto::mvccpb::KeyValue;
+    use crate::state::storage::rows_touched;
 
     /// Also covers the size limit of a response (LIM-4).
     #[tokio::test(flavor = "multi_thread")]
@@ -469,23 +468,41 @@ mod tests {
         assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
     }
 
-    /// A list at another revision may be short, or may fail, so it must not wait for memory first.
     #[tokio::test(flavor = "multi_thread")]
-    async fn only_a_list_of_very_many_current_keys_skips_the_first_pool() {
-        let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(40_000, 1));
+    async fn a_list_of_very_many_keys_leaves_the_first_pool_after_its_sample() {
+        let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(40_000, 70));
         let reader = KvReader {
             store,
             ..fixture.services.api.kv.reader.clone()
         };
-        let keys_at = |revision| RangeRequest {
-            revision,
-            keys_only: true,
+
+        let rows = rows_touched(|| {
+            let attempt = reader.try_range(&filled_range(0), IN_POOL).unwrap();
+            let estimate = attempt.err().unwrap();
+            assert_eq!(estimate.keys, 40_000);
+            assert!(estimate.bytes < IN_POOL.bytes);
+        });
+        assert!((1..20_000).contains(&rows), "{rows}");
+    }
+
+    /// A few keys are too small a sample: they would suggest a response of 400 MB.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_small_response_needs_no_memory_although_its_long_range_begins_with_large_values() {
+        let (_dir, store) = store_with_values(40_000, |key| if key < 70 { 10_000 } else { 1 });
+        let fixture = Fixture::alone();
+        let reader = KvReader {
+            store,
+            memory: Arc::new(MemoryBudget::new(4 << 20, 1, Duration::ZERO)),
+            ..fixture.services.api.kv.reader.clone()
+        };
+        let _taken = reader.memory.try_reserve(3 << 20).unwrap();
+
+        let first_keys = RangeRequest {
+            max_mod_revision: 71,
             ..filled_range(0)
         };
-
-        let estimate = reader.try_in_pool(&keys_at(0)).unwrap().err().unwrap();
-        assert_eq!(estimate.keys, 40_000);
-        assert!(reader.try_in_pool(&keys_at(i64::MAX)).is_err());
+        let response = reader.range(first_keys).await.unwrap();
+        assert!((700_000..800_000).contains(&response.bytes));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -56,6 +56,14 @@ pub(super) struct Fixture {
 /// Creates a store with `keys` keys under `k`, whose values are zeros. RocksDB does not compact it
 /// in the background, because that would replace the files whose blocks a test has cached.
 pub(super) fn filled_store(keys: usize, value_bytes: usize) -> (tempfile::TempDir, Store) {
+    store_with_values(keys, |_| value_bytes)
+}
+
+/// `value_bytes` gets the number of each key.
+pub(super) fn store_with_values(
+    keys: usize,
+    value_bytes: impl Fn(usize) -> usize,
+) -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().unwrap();
     let settings = storage::Settings {
         is_stepped: true,
@@ -65,8 +73,8 @@ pub(super) fn filled_store(keys: usize, value_bytes: usize) -> (tempfile::TempDi
     let (store, mut writer) = Store::open(Arc::new(engine)).unwrap();
     for key in 0..keys {
         let mut staged = writer.begin();
+        let value = vec![0; value_bytes(key)].into();
         let key = format!("k{key:05}");
-        let value = vec![0; value_bytes].into();
         staged.put(key.into(), value, 0).unwrap();
         staged.finish();
     }
