@@ -1,8 +1,9 @@
 //! The responses that wait in one stream's queue, and how the events of a burst share them.
 //!
-//! **Once many responses wait, and until none does, a watcher's events join its last waiting
-//! response.** etcd's watchers get a burst in few responses too, and clients depend on that: the crate
-//! h2 closes a connection that has some thousand small frames unread.
+//! **Once many responses wait, a watcher's events join its last waiting response, until as many have
+//! been sent without a join.** No response waits longer for that. etcd's watchers get a burst in few
+//! responses too, and clients depend on that: the crate h2 closes a connection that has some thousand
+//! small frames unread.
 //!
 //! Joined events pass only other watchers' events. They never pass progress, a cancellation or any
 //! other kind of response. A joined response has the header of its last part.
@@ -37,6 +38,8 @@ pub(super) struct WaitingResponses {
     burst_responses: usize,
     /// During a burst: the response that each watcher's next events may join, by watch id.
     burst: Option<FxHashMap<i64, OpenResponse>>,
+    /// The responses that have been sent since the burst's beginning or its last join.
+    sent_since_join: usize,
 }
 
 /// A watcher's last response. Only other watchers' events follow it. It may have been sent already.
@@ -54,6 +57,7 @@ impl WaitingResponses {
             bytes: 0,
             burst_responses,
             burst: None,
+            sent_since_join: 0,
         }
     }
 
@@ -95,7 +99,8 @@ impl WaitingResponses {
             self.bytes -= queued.response.queued_bytes();
         }
 
-        if self.responses.is_empty() {
+        self.sent_since_join += 1;
+        if self.responses.is_empty() && self.sent_since_join >= self.burst_responses {
             self.burst = None;
         }
         Some(queued)
@@ -106,6 +111,7 @@ impl WaitingResponses {
         let earlier = mem::take(&mut self.responses);
         self.control = 0;
         self.bytes = 0;
+        self.sent_since_join = 0;
         self.burst = Some(FxHashMap::default());
         for queued in earlier {
             self.add(queued);
@@ -167,6 +173,7 @@ impl WaitingResponses {
             return false;
         }
 
+        self.sent_since_join = 0;
         open.event_bytes = joined_bytes;
         self.bytes += Response::queued_bytes_of(more);
         events.append(more);

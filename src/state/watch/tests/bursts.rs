@@ -38,6 +38,13 @@ fn a_client_that_keeps_up_gets_a_response_for_each_revision() {
     assert_eq!(event_counts(&mut responses), [BURST_RESPONSES + 1]);
 
     put_times(2);
+    assert_eq!(event_counts(&mut responses), [2], "the burst goes on");
+
+    for _ in 1..BURST_RESPONSES {
+        put_times(1);
+        assert_eq!(event_counts(&mut responses), [1]);
+    }
+    put_times(2);
     assert_eq!(event_counts(&mut responses), [1, 1], "the burst is over");
 }
 
