@@ -143,7 +143,10 @@ impl Authorizer {
         request: R,
     ) -> Result<(R::Reply, Option<Box<CommandReport>>), WriteRefusal> {
         let timer = Timer::request(kind);
-        if caller.token.is_some() && self.consensus.redirects_clients() {
+        if caller.token.is_some()
+            && self.consensus.redirects_clients()
+            && self.name(caller).is_none()
+        {
             // The token may be newer than this member's state. Wait where the call can be sent away.
             let passed = Box::pin(self.consensus.client_read_barrier()).await;
             passed.map_err(|_| WriteRefusal::Proposal(ProposeError::NoLeader))?;

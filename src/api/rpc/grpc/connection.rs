@@ -97,13 +97,16 @@ impl GrpcConnection {
     /// Whether to send a waiting call to another member.
     fn grants_detour(&mut self, call: &mut ActiveCall, now: Instant) -> bool {
         let consensus = &self.services.api.consensus;
-        let cannot_serve = consensus.redirects_clients();
-        if !cannot_serve && !consensus.prefers_others() {
+        let has_waited = std::mem::replace(&mut call.has_waited, true);
+        let redirects = consensus.redirects_clients();
+        if !redirects && !consensus.prefers_others() {
             self.detours = None;
             return false;
         }
+
+        let can_serve = !redirects || consensus.serving_state().is_only_behind;
         let detours = self.detours.get_or_insert_with(|| Detours::new(now));
-        if detours.is_paused(now) || (!cannot_serve && detours.has_failed) {
+        if detours.is_paused(now) || (can_serve && !detours.is_worth_trying(has_waited)) {
             return false;
         }
         let Some(request) = call.detour.take() else {

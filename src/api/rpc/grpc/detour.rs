@@ -45,7 +45,7 @@ pub(super) struct Detours {
     pause_ends: Instant,
     has_reset_watch: bool,
     /// Whether some call has found no other member.
-    pub(super) has_failed: bool,
+    has_failed: bool,
 }
 
 enum Detour {
@@ -79,6 +79,12 @@ impl Detours {
 
     pub(super) fn is_paused(&self, now: Instant) -> bool {
         now < self.pause_ends
+    }
+
+    /// For a member that is able to serve the call. The client may know no other member, so the call
+    /// must lose nothing by a detour: neither the time that it has waited, nor a second search.
+    pub(super) fn is_worth_trying(&self, has_waited: bool) -> bool {
+        !has_waited && !self.has_failed
     }
 
     /// Whether to send this call away.
@@ -134,6 +140,18 @@ mod tests {
             assert!(detours.grant(b"c", deadline, began + 2000 * BACKOFF));
             assert!(detours.has_failed);
         }
+    }
+
+    #[test]
+    fn a_member_that_can_serve_sends_away_only_new_calls_until_one_comes_back() {
+        let began = Instant::now();
+        let mut detours = Detours::new(began);
+        assert!(detours.is_worth_trying(false));
+        assert!(!detours.is_worth_trying(true));
+
+        assert!(detours.grant(b"a", None, began));
+        assert!(!detours.grant(b"a", None, began + SEARCH_TIME));
+        assert!(!detours.is_worth_trying(false));
     }
 
     #[test]

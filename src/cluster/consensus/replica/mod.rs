@@ -53,7 +53,6 @@
 //! | `elections` | what has happened since the leader was lost |
 //! | `resigning` | which voters respond to the leader, and whose disks are late |
 //! | `applying/lag` | for how long committed entries wait for the machine |
-//! | `log_lag` | whether this member has long lacked a committed entry |
 //! | `log_loss` | whether this member has lost its log or the end of it |
 //! | `serving_state` | whether this member can serve its clients |
 //! | `applying` | which entries the machine has got; membership changes that are not in effect |
@@ -66,7 +65,6 @@ mod early_apply;
 mod elections;
 mod followers;
 mod held;
-mod log_lag;
 mod log_loss;
 mod log_view;
 mod members;
@@ -100,7 +98,6 @@ use followers::in_flight::Windows;
 use followers::transfers::Transfers;
 use followers::trimming::Trimming;
 use held::HeldMessages;
-use log_lag::LogLag;
 pub(super) use log_loss::LogLoss;
 use log_loss::StartedPeers;
 pub(super) use log_view::LogView;
@@ -113,7 +110,7 @@ pub use proposals::{Cancellable, Proposal};
 use reads::{ForwardedReads, ReadRounds};
 use resigning::Resigning;
 pub(crate) use serving_state::ServingState;
-use serving_state::{Contact, StuckTimer};
+use serving_state::{Contact, LogLag, StuckTimer};
 pub use writes::LogWrite;
 use writes::Writes;
 

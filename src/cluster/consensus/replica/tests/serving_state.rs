@@ -59,6 +59,7 @@ fn a_stalled_follower_is_unfit_but_still_confirms_reads() {
     assert_eq!(group.at(1).reads.len(), 1);
     let serving_state = group.at(3).replica.serving_state();
     assert!(serving_state.is_stalled && !serving_state.is_cut_off);
+    assert!(!serving_state.is_only_behind);
     group.tick_with_syncs(&[0, 0, 0], 2);
     assert_eq!(group.at(3).answered(), [7, 8]);
     assert_eq!(group.at(3).replica.serving_state(), ServingState::default());
@@ -191,6 +192,7 @@ fn a_member_that_returns_far_behind_redirects_clients_until_it_has_caught_up() {
     group.tick_all(ELECTION_TICKS + 1);
     let redirecting = ServingState {
         redirects_clients: true,
+        is_only_behind: true,
         ..ServingState::default()
     };
     assert_eq!(group.at(3).replica.serving_state(), redirecting);
@@ -226,6 +228,46 @@ fn a_member_stays_behind_while_the_others_write_as_fast_as_it_catches_up() {
     group.slow_link = None;
     group.tick_all(3);
     assert_eq!(group.at(3).replica.serving_state(), ServingState::default());
+}
+
+#[test]
+fn a_member_whose_clients_only_write_learns_that_it_is_behind() {
+    let mut group = Group::led(3);
+    group.slow_link = Some((3, group.at(3).applied));
+    group.at(3).propose(7, "x");
+    group.tick_all(ELECTION_TICKS + 2);
+
+    assert_eq!(group.at(1).texts(), ["x"]);
+    assert!(group.at(3).replica.serving_state().redirects_clients);
+}
+
+#[test]
+fn a_member_stays_behind_until_its_lag_is_well_below_an_election_timeout() {
+    let mut group = Group::led(3);
+    let timeout = ELECTION_TICKS as u64;
+    group.write(3 * timeout);
+
+    follow_with_lag(&mut group, 2 * timeout);
+    assert!(group.at(3).replica.serving_state().redirects_clients);
+
+    follow_with_lag(&mut group, timeout - 2);
+    assert!(group.at(3).replica.serving_state().redirects_clients);
+
+    follow_with_lag(&mut group, 2);
+    assert!(!group.at(3).replica.serving_state().redirects_clients);
+
+    follow_with_lag(&mut group, timeout - 2);
+    assert!(!group.at(3).replica.serving_state().redirects_clients);
+}
+
+/// For a while, member 3 writes in each tick, and gets each entry that many ticks late.
+fn follow_with_lag(group: &mut Group, lag_ticks: u64) {
+    for _ in 0..5 * ELECTION_TICKS {
+        let last_index = group.at(1).applied;
+        group.slow_link = Some((3, last_index - lag_ticks));
+        group.at(3).propose(last_index, "x");
+        group.tick_all(1);
+    }
 }
 
 /// A long command delays the apply thread, and the log is always one write behind the others.

@@ -4,7 +4,7 @@
 //!
 //! - It is *out of touch* with its leader or its majority.
 //! - Its disk is [overdue](super::backlog).
-//! - It is [behind](super::log_lag): it lacks a committed entry, because its link or its disk is slow.
+//! - It is [behind](log_lag): it lacks a committed entry, because its link or its disk is slow.
 //! - The log is *stuck*: an entry waits, and nothing commits. The cause may be on other members.
 //!
 //! The longer the trouble lasts, the more the member does. Times are in election timeouts:
@@ -24,8 +24,11 @@
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
 //! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
 
+mod log_lag;
+
 use raft::eraftpb::{Entry, MessageType};
 
+pub(super) use self::log_lag::LogLag;
 use super::{Cancellable, Replica, StoredLog};
 
 /// etcd ends no stream within this many election timeouts of a cut (GEN-19).
@@ -44,6 +47,8 @@ const TIMEOUTS_UNTIL_STUCK: u64 = 4;
 pub(crate) struct ServingState {
     /// Clients are redirected, because another member would probably answer sooner.
     pub(crate) redirects_clients: bool,
+    /// The only reason for that is a slow link, so calls that stay still get their answers.
+    pub(crate) is_only_behind: bool,
     /// The member can do nothing that needs a leader.
     pub(crate) is_cut_off: bool,
     /// The member knows no leader, and has had no contact with one for an election timeout. Before
@@ -105,9 +110,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             0
         };
 
+        let is_out_of_touch = out_of_touch_timeouts >= self.election.longest_timeouts();
+        let is_behind = self.log_lag.is_behind();
+
         ServingState {
-            redirects_clients: out_of_touch_timeouts >= self.election.longest_timeouts()
-                || self.log_lag.is_behind(),
+            redirects_clients: is_out_of_touch || is_behind,
+            is_only_behind: is_behind && !is_out_of_touch && stalled_ticks < self.election_ticks,
             is_cut_off,
             refuses_streams: self.node.raft.leader_id == 0 && !was_just_in_touch,
             ends_streams: is_cut_off && self.contact.leaderless_ticks >= leaderless_limit,
@@ -214,10 +222,13 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Sends a read index request without readers, to confirm that messages reach the leader, or to
-    /// learn how far behind this member is.
+    /// learn how far behind this member is. Heartbeats do not tell that, and a client that only writes
+    /// causes no such request.
     fn probe_leader(&mut self) {
-        let has_reason =
-            self.contact.is_unconfirmed || self.is_disk_late() || self.log_lag.is_behind();
+        let has_reason = self.contact.is_unconfirmed
+            || self.is_disk_late()
+            || self.log_lag.is_behind()
+            || self.proposals.has_waiters();
         let leader = self.node.raft.leader_id;
         if has_reason && !self.is_leader() && self.has_heard(leader, self.pause_ticks()) {
             let context = Entry {
