@@ -52,7 +52,11 @@ impl QueueState {
         if events > 0 {
             metrics::DEBUGGING_MVCC_PENDING_EVENTS_TOTAL.add(events as i64);
         }
-        self.responses.push(QueuedResponse { response, gaps });
+        self.responses.push(QueuedResponse {
+            response,
+            gaps,
+            precedes_pause: false,
+        });
         if let Some(sender) = self.sender.take() {
             sender.wake();
         }

@@ -21,7 +21,11 @@ pub(super) fn open(
         queue,
         signals: Arc::clone(&shared.signals),
     };
-    (handle.clone(), Responses(handle))
+    let responses = Responses {
+        handle: handle.clone(),
+        wants_pause: false,
+    };
+    (handle, responses)
 }
 
 /// The request side of a stream. Its methods respond through [`Responses`], and do nothing once the
@@ -134,7 +138,10 @@ impl StreamHandle {
 
 /// The responses of one stream, in order. Dropping this value closes the stream and cancels its
 /// watchers.
-pub struct Responses(StreamHandle);
+pub struct Responses {
+    handle: StreamHandle,
+    wants_pause: bool,
+}
 
 impl Responses {
     /// Returns the next response, or the reason why the stream has ended. This may read events from
@@ -167,24 +174,31 @@ impl Responses {
         &mut self,
     ) -> Result<Option<(Response, Option<UnreadEvents>)>, StreamEnd> {
         poll_fn(|context| match self.poll_recv_unread(context) {
-            Poll::Pending if self.0.queue.is_drained() => Poll::Ready(Ok(None)),
+            Poll::Pending if self.handle.queue.is_drained() => Poll::Ready(Ok(None)),
             polled => polled.map_ok(Some),
         })
         .await
     }
 
+    /// Whether the sender should pause after the last response, so that the next events can join.
+    pub(crate) fn wants_pause(&self) -> bool {
+        self.wants_pause
+    }
+
     /// For [`UnreadEvents::prefetch`].
     pub(crate) fn upcoming_runs(&self, max_runs: usize) -> Vec<EventRun> {
-        self.0.queue.upcoming_runs(max_runs)
+        self.handle.queue.upcoming_runs(max_runs)
     }
 
     /// Handles a response whose events could not be read, and of which nothing was sent. After a
     /// compaction this cancels its watcher (WAT-35), and after any other error it ends the stream.
     pub(crate) fn skip_unreadable(&self, watch_id: i64, error: &ReadError) {
-        match self.0.shared.upgrade() {
+        match self.handle.shared.upgrade() {
             Some(shared) if *error == ReadError::Compacted => {
                 let compacted = shared.source.compacted_revision();
-                shared.update(|state| state.cancel_compacted(self.0.stream, watch_id, compacted));
+                shared.update(|state| {
+                    state.cancel_compacted(self.handle.stream, watch_id, compacted)
+                });
             }
             _ => _ = self.fail(error),
         }
@@ -192,7 +206,7 @@ impl Responses {
 
     /// Waits until a compaction has reached `revision`.
     pub(crate) async fn compaction_of(&self, revision: i64) {
-        self.0.compaction_after(revision - 1).await;
+        self.handle.compaction_after(revision - 1).await;
     }
 
     /// Ends the stream, because the events of a response could not be read.
@@ -200,7 +214,7 @@ impl Responses {
         if let ReadError::Storage(error) = error {
             tracing::error!(%error, "failed to read events for a watcher; its stream ends");
         }
-        self.0.queue.end(StreamEnd::HistoryFailed);
+        self.handle.queue.end(StreamEnd::HistoryFailed);
         StreamEnd::HistoryFailed
     }
 
@@ -208,12 +222,14 @@ impl Responses {
         &mut self,
         context: &Context<'_>,
     ) -> Poll<Result<(Response, Option<UnreadEvents>), StreamEnd>> {
-        let (queued, unparks) = ready!(self.0.queue.poll_pop(context))?;
+        let (queued, unparks) = ready!(self.handle.queue.poll_pop(context))?;
         if unparks {
-            self.0.update(|state, _| state.unpark(self.0.stream));
-            self.0.continue_round(Round::Periodic);
-            self.0.continue_round(Round::Eager);
+            self.handle
+                .update(|state, _| state.unpark(self.handle.stream));
+            self.handle.continue_round(Round::Periodic);
+            self.handle.continue_round(Round::Eager);
         }
+        self.wants_pause = queued.precedes_pause;
         let mut response = queued.response;
         let unread = match (&mut response.body, queued.gaps) {
             (Body::Events { events, .. }, Some(gaps)) => {
@@ -227,8 +243,9 @@ impl Responses {
 
 impl Drop for Responses {
     fn drop(&mut self) {
-        self.0.queue.end(StreamEnd::Stopped);
-        let close = |state: &mut HubState, _| state.close_stream(self.0.stream, WATCHERS_PER_LOCK);
-        while self.0.update(close) == Some(true) {}
+        self.handle.queue.end(StreamEnd::Stopped);
+        let close =
+            |state: &mut HubState, _| state.close_stream(self.handle.stream, WATCHERS_PER_LOCK);
+        while self.handle.update(close) == Some(true) {}
     }
 }

@@ -1,9 +1,12 @@
 //! The responses that wait in one stream's queue, and how the events of a burst share them.
 //!
-//! **Once many responses wait, a watcher's events join its last waiting response, until as many have
-//! been sent without a join.** No response waits longer for that. etcd's watchers get a burst in few
-//! responses too, and clients depend on that: the crate h2 closes a connection that has some thousand
-//! small frames unread.
+//! etcd's watchers get a burst in few responses, and clients depend on that: the crate h2 closes a
+//! connection that has some thousand small frames unread. Two rules give the same result here:
+//!
+//! - **Once many responses wait, a watcher's events join its last waiting response**, until as many have
+//!   been sent without a join.
+//! - **After a round of many small responses, the sender pauses.** A *round* ends when the queue is empty.
+//!   Without the pause, a fast sender would leave nothing to join.
 //!
 //! Joined events pass only other watchers' events. They never pass progress, a cancellation or any
 //! other kind of response. A joined response has the header of its last part.
@@ -25,6 +28,8 @@ pub(super) struct QueuedResponse {
     pub(super) response: Response,
     /// Set if some of its events must be read from the store.
     pub(super) gaps: Option<Box<EventGaps>>,
+    /// Whether the sender should pause after this response. It is set when the response is removed.
+    pub(super) precedes_pause: bool,
 }
 
 pub(super) struct WaitingResponses {
@@ -40,6 +45,14 @@ pub(super) struct WaitingResponses {
     burst: Option<FxHashMap<i64, OpenResponse>>,
     /// The responses that have been sent since the burst's beginning or its last join.
     sent_since_join: usize,
+    round: Round,
+}
+
+/// The responses with events that were added since the queue was last empty, including joined ones.
+#[derive(Default)]
+struct Round {
+    responses: usize,
+    event_bytes: usize,
 }
 
 /// A watcher's last response. Only other watchers' events follow it. It may have been sent already.
@@ -58,6 +71,7 @@ impl WaitingResponses {
             burst_responses,
             burst: None,
             sent_since_join: 0,
+            round: Round::default(),
         }
     }
 
@@ -84,6 +98,12 @@ impl WaitingResponses {
     }
 
     pub(super) fn push(&mut self, queued: QueuedResponse) {
+        let events = queued.response.events();
+        if !events.is_empty() {
+            self.round.responses += 1;
+            self.round.event_bytes += total_bytes(events);
+        }
+
         if self.burst.is_none() && self.responses.len() >= self.burst_responses {
             self.begin_burst();
         }
@@ -91,7 +111,7 @@ impl WaitingResponses {
     }
 
     pub(super) fn pop(&mut self) -> Option<QueuedResponse> {
-        let queued = self.responses.pop_front()?;
+        let mut queued = self.responses.pop_front()?;
         self.first_number += 1;
         if queued.response.is_control() {
             self.control -= 1;
@@ -100,10 +120,20 @@ impl WaitingResponses {
         }
 
         self.sent_since_join += 1;
-        if self.responses.is_empty() && self.sent_since_join >= self.burst_responses {
-            self.burst = None;
+        if self.responses.is_empty() {
+            queued.precedes_pause = self.end_round();
         }
         Some(queued)
+    }
+
+    /// Returns whether the sender should pause. With more bytes, a pause would limit the stream's rate.
+    fn end_round(&mut self) -> bool {
+        if self.sent_since_join >= self.burst_responses {
+            self.burst = None;
+        }
+
+        let round = mem::take(&mut self.round);
+        round.responses > self.burst_responses && round.event_bytes <= MAX_SHARED_BYTES
     }
 
     /// The responses that already wait are part of the burst, so they are joined too.

@@ -49,6 +49,32 @@ fn a_client_that_keeps_up_gets_a_response_for_each_revision() {
 }
 
 #[test]
+fn the_sender_pauses_only_after_a_round_of_many_small_responses() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    handle.create(watch("a", 0));
+    responses.all();
+
+    let rounds = [
+        (BURST_RESPONSES, 1, false),
+        (BURST_RESPONSES + 1, 1, true),
+        (1, 1, false),
+        (BURST_RESPONSES + 1, 10_000, false),
+    ];
+    for (puts, value_bytes, wants_pause) in rounds {
+        script.lock().value_bytes = value_bytes;
+        for _ in 0..puts {
+            script.put(&hub, "a");
+        }
+        assert_eq!(event_counts(&mut responses).iter().sum::<usize>(), puts);
+        assert_eq!(
+            responses.wants_pause(),
+            wants_pause,
+            "{puts}, {value_bytes}"
+        );
+    }
+}
+
+#[test]
 fn each_watcher_gets_a_burst_in_one_response_with_the_last_header() {
     let (script, hub, _handle, mut responses) = start_bursts(&["a", "b"]);
     for key in ["a", "b", "a", "b", "a"] {

@@ -37,6 +37,9 @@ const PATH: &str = "/etcdserverpb.Watch/Watch";
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 
+/// In a burst, etcd retries its blocked watchers after the same time.
+const BURST_PAUSE: Duration = Duration::from_millis(10);
+
 /// One in this many responses of each kind is timed. Reading the clock for every response would add
 /// noticeably to the cost of an event.
 const MEASURED_EACH: u8 = 16;
@@ -222,6 +225,11 @@ impl WatchService {
                 }
             } else {
                 whole.send(pipe).await?;
+            }
+
+            if responses.wants_pause() {
+                // Boxed, to keep idle streams small.
+                Box::pin(tokio::time::sleep(BURST_PAUSE)).await;
             }
         }
         Ok(())
