@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from calls import DEADLINE_SECONDS, HEALTH_BOUND_SECONDS, OK, VICTIM, calls_of, start_probes
-from members import ADDRESSES, HOSTS, Members, cut
+from members import ADDRESSES, GROUPS, HOSTS, Members, cut, nft
 from servers import Failure
 
 VALUE_BYTES = 1_000_000
@@ -63,13 +63,18 @@ def put_values(members: Members) -> None:
 
 @contextmanager
 def slow_link() -> Iterator[None]:
-    """Limits what reaches the member's peer port."""
+    """Limits what the peers send to the member. They may also use a connection that the member has opened."""
     tc("qdisc add dev lo root handle 1: htb")
+    tc(f"class add dev lo parent 1: classid 1:1 htb rate {LINK_BYTES_PER_SECOND}bps quantum 65536")
+    nft(
+        "table ip link { chain sent { type filter hook output priority 0; }; }",
+        f"add rule link sent ip daddr {HOSTS[VICTIM]} tcp dport 2380 meta priority set 1:1",
+        f"add rule link sent ct mark {GROUPS[f'member-{VICTIM}']} tcp sport 2380 meta priority set 1:1",
+    )
     try:
-        tc(f"class add dev lo parent 1: classid 1:1 htb rate {LINK_BYTES_PER_SECOND}bps quantum 65536")
-        tc(f"filter add dev lo parent 1: u32 match ip dst {HOSTS[VICTIM]} match ip dport 2380 0xffff flowid 1:1")
         yield
     finally:
+        nft("delete table ip link")
         tc("qdisc delete dev lo root")
 
 
