@@ -19,6 +19,8 @@ LINK_BYTES_PER_SECOND = 4_000_000
 # Packet headers, heartbeats and the probes' puts add a little. A repeated window or snapshot adds more.
 MAX_SENT_BYTES = 1.5 * VALUES * VALUE_BYTES
 LEADER = VICTIM + 1
+# The class 1:1 of tc, as nft reads it.
+LINK_CLASS = '"1:1"'
 
 
 def catch_up(members: Members) -> None:
@@ -68,8 +70,8 @@ def slow_link() -> Iterator[None]:
     tc(f"class add dev lo parent 1: classid 1:1 htb rate {LINK_BYTES_PER_SECOND}bps quantum 65536")
     nft(
         "table ip link { chain sent { type filter hook output priority 0; }; }",
-        f"add rule link sent ip daddr {HOSTS[VICTIM]} tcp dport 2380 meta priority set 1:1",
-        f"add rule link sent ct mark {GROUPS[f'member-{VICTIM}']} tcp sport 2380 meta priority set 1:1",
+        f"add rule link sent ip daddr {HOSTS[VICTIM]} tcp dport 2380 meta priority set {LINK_CLASS}",
+        f"add rule link sent ct mark {GROUPS[f'member-{VICTIM}']} tcp sport 2380 meta priority set {LINK_CLASS}",
     )
     try:
         yield
