@@ -25,6 +25,10 @@ pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(200);
 /// A call is sent away for this long. That uses 12 attempts of a client with one endpoint.
 const SEARCH_TIME: Duration = Duration::from_millis(300);
 
+/// Equal calls without a deadline look like one call. Only this many within [`SEARCH_TIME`] show that
+/// it keeps coming back, and is not a client that polls.
+const MIN_FAILED_ATTEMPTS: u32 = 8;
+
 /// Deadlines are rounded to this, because each attempt's deadline includes its time in transit.
 const DEADLINE_MILLIS: u128 = 100;
 
@@ -49,7 +53,7 @@ pub(super) struct Detours {
 }
 
 enum Detour {
-    Since(Instant),
+    Since { first: Instant, attempts: u32 },
     Failed,
 }
 
@@ -103,12 +107,21 @@ impl Detours {
         let deadline = deadline.map(|time| (time - self.began).as_millis() / DEADLINE_MILLIS);
         let key = self.calls.hasher().hash_one((request, deadline));
         let detour = match self.calls.get(&key) {
-            None => Detour::Since(now),
-            Some(&Detour::Since(first)) if now < first + SEARCH_TIME => Detour::Since(first),
-            Some(_) => Detour::Failed,
+            None => Detour::Since {
+                first: now,
+                attempts: 1,
+            },
+            Some(&Detour::Since { first, attempts }) if now < first + SEARCH_TIME => {
+                let attempts = attempts + 1;
+                Detour::Since { first, attempts }
+            }
+            Some(&Detour::Since { attempts, .. }) => {
+                self.has_failed |= deadline.is_some() || attempts >= MIN_FAILED_ATTEMPTS;
+                Detour::Failed
+            }
+            Some(Detour::Failed) => Detour::Failed,
         };
         let is_searching = !matches!(detour, Detour::Failed);
-        self.has_failed |= !is_searching;
         self.calls.insert(key, detour);
         is_searching
     }
@@ -117,7 +130,7 @@ impl Detours {
         self.last_cleanup = now;
         self.calls.retain(|_, detour| match *detour {
             Detour::Failed => true,
-            Detour::Since(first) => now < first + FORGET_AFTER,
+            Detour::Since { first, .. } => now < first + FORGET_AFTER,
         });
     }
 }
@@ -149,9 +162,20 @@ mod tests {
         assert!(detours.is_worth_trying(false));
         assert!(!detours.is_worth_trying(true));
 
-        assert!(detours.grant(b"a", None, began));
-        assert!(!detours.grant(b"a", None, began + SEARCH_TIME));
+        let deadline = Some(began + Duration::from_secs(3));
+        assert!(detours.grant(b"a", deadline, began));
+        assert!(!detours.grant(b"a", deadline, began + SEARCH_TIME));
         assert!(!detours.is_worth_trying(false));
+    }
+
+    #[test]
+    fn a_client_that_polls_without_a_deadline_has_its_other_calls_sent_away() {
+        let began = Instant::now();
+        let mut detours = Detours::new(began);
+        for poll in 0..100 {
+            detours.grant(b"a", None, began + poll * Duration::from_millis(130));
+        }
+        assert!(detours.is_worth_trying(false));
     }
 
     #[test]
