@@ -226,6 +226,16 @@ impl ResponseQueue {
         Poll::Pending
     }
 
+    /// Ready when the sender should end its pause early.
+    pub(super) fn poll_end_of_pause(&self, context: &Context<'_>) -> Poll<()> {
+        let mut queue = self.queue.lock();
+        if queue.responses.ends_pause() || queue.end.is_some() {
+            return Poll::Ready(());
+        }
+        queue.sender = Some(context.waker().clone());
+        Poll::Pending
+    }
+
     /// Returns the next response, and whether to unpark the stream's watchers.
     pub(super) fn poll_pop(
         &self,

@@ -185,6 +185,11 @@ impl Responses {
         self.wants_pause
     }
 
+    /// Waits for a reason to end that pause early: progress, a reply, or the end of the stream.
+    pub(crate) async fn end_of_pause(&self) {
+        poll_fn(|context| self.handle.queue.poll_end_of_pause(context)).await;
+    }
+
     /// For [`UnreadEvents::prefetch`].
     pub(crate) fn upcoming_runs(&self, max_runs: usize) -> Vec<EventRun> {
         self.handle.queue.upcoming_runs(max_runs)
@@ -197,7 +202,7 @@ impl Responses {
             Some(shared) if *error == ReadError::Compacted => {
                 let compacted = shared.source.compacted_revision();
                 shared.update(|state| {
-                    state.cancel_compacted(self.handle.stream, watch_id, compacted)
+                    state.cancel_compacted(self.handle.stream, watch_id, compacted);
                 });
             }
             _ => _ = self.fail(error),

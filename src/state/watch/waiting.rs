@@ -48,11 +48,13 @@ pub(super) struct WaitingResponses {
     round: Round,
 }
 
-/// The responses with events that were added since the queue was last empty, including joined ones.
+/// What was added since the queue was last empty.
 #[derive(Default)]
 struct Round {
+    /// The responses with events, including joined ones.
     responses: usize,
     event_bytes: usize,
+    has_other_response: bool,
 }
 
 /// A watcher's last response. Only other watchers' events follow it. It may have been sent already.
@@ -83,6 +85,11 @@ impl WaitingResponses {
         self.responses.is_empty()
     }
 
+    /// No event may pass a response of another kind, so that response has nothing to wait for.
+    pub(super) fn ends_pause(&self) -> bool {
+        self.round.has_other_response
+    }
+
     pub(super) fn control_responses(&self) -> usize {
         self.control
     }
@@ -99,7 +106,9 @@ impl WaitingResponses {
 
     pub(super) fn push(&mut self, queued: QueuedResponse) {
         let events = queued.response.events();
-        if !events.is_empty() {
+        if events.is_empty() {
+            self.round.has_other_response = true;
+        } else {
             self.round.responses += 1;
             self.round.event_bytes += total_bytes(events);
         }

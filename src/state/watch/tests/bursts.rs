@@ -1,5 +1,7 @@
 //! Events that join their watcher's waiting response.
 
+use futures_util::FutureExt as _;
+
 use super::super::waiting::BURST_RESPONSES;
 use super::*;
 
@@ -72,6 +74,16 @@ fn the_sender_pauses_only_after_a_round_of_many_small_responses() {
             "{puts}, {value_bytes}"
         );
     }
+}
+
+#[test]
+fn progress_ends_a_pause_and_events_do_not() {
+    let (script, hub, handle, responses) = start_bursts(&["a"]);
+    script.put(&hub, "a");
+    assert_eq!(responses.end_of_pause().now_or_never(), None);
+
+    handle.progress();
+    assert_eq!(responses.end_of_pause().now_or_never(), Some(()));
 }
 
 #[test]

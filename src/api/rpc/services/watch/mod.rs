@@ -229,7 +229,7 @@ impl WatchService {
 
             if responses.wants_pause() {
                 // Boxed, to keep idle streams small.
-                Box::pin(tokio::time::sleep(BURST_PAUSE)).await;
+                let _ = Box::pin(tokio::time::timeout(BURST_PAUSE, responses.end_of_pause())).await;
             }
         }
         Ok(())
