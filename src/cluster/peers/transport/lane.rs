@@ -4,10 +4,13 @@
 //! responses and reads. The bulk lane carries appends and proposals, which may be megabytes. Each
 //! lane keeps its order, so `MsgTimeoutNow` uses the bulk lane to arrive after the appends that the
 //! transferee needs. A full lane drops new messages and tells the sender; raft tolerates the loss.
+//!
+//! **When raft goes back and sends entries again, the lane drops its earlier appends.** They would
+//! only be copies. On a slow link, copies could keep the lane full, and each loss would cause more.
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
@@ -41,25 +44,41 @@ const MESSAGE_OVERHEAD: usize = 256;
 const ENTRY_OVERHEAD: usize = 64;
 
 pub(super) struct LaneSender {
-    messages: mpsc::Sender<Message>,
-    bytes: Arc<AtomicUsize>,
+    messages: mpsc::Sender<Queued>,
+    counts: Arc<Counts>,
+    /// The last entry of the latest append.
+    last_index: AtomicU64,
 }
 
 pub(super) struct LaneReceiver {
-    messages: mpsc::Receiver<Message>,
-    bytes: Arc<AtomicUsize>,
+    messages: mpsc::Receiver<Queued>,
+    counts: Arc<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
+    bytes: AtomicUsize,
+    /// How often raft has gone back.
+    rewinds: AtomicU64,
+}
+
+struct Queued {
+    message: Message,
+    /// The count of rewinds when it was queued.
+    rewinds: u64,
 }
 
 pub(super) fn lane() -> (LaneSender, LaneReceiver) {
     let (sender, receiver) = mpsc::channel(MAX_WAITING_BYTES / MESSAGE_OVERHEAD);
-    let bytes = Arc::new(AtomicUsize::new(0));
+    let counts = Arc::new(Counts::default());
     let sender = LaneSender {
         messages: sender,
-        bytes: bytes.clone(),
+        counts: counts.clone(),
+        last_index: AtomicU64::new(0),
     };
     let receiver = LaneReceiver {
         messages: receiver,
-        bytes,
+        counts,
     };
     (sender, receiver)
 }
@@ -90,15 +109,30 @@ fn weight(message: &Message) -> usize {
 impl LaneSender {
     /// Queues a message. Returns false if the lane is full.
     pub(super) fn push(&self, message: Message) -> bool {
+        self.note_rewind(&message);
+        let rewinds = self.counts.rewinds.load(Ordering::Relaxed);
+
         let weight = weight(&message);
-        let before = self.bytes.fetch_add(weight, Ordering::Relaxed);
+        let before = self.counts.bytes.fetch_add(weight, Ordering::Relaxed);
         // An empty lane accepts even a message that exceeds the limit.
         let has_room = before == 0 || before + weight <= MAX_WAITING_BYTES;
-        if has_room && self.messages.try_send(message).is_ok() {
+        if has_room && self.messages.try_send(Queued { message, rewinds }).is_ok() {
             return true;
         }
-        self.bytes.fetch_sub(weight, Ordering::Relaxed);
+        self.counts.bytes.fetch_sub(weight, Ordering::Relaxed);
         false
+    }
+
+    /// An append without entries replaces nothing.
+    fn note_rewind(&self, message: &Message) {
+        if message.msg_type != MessageType::MsgAppend || message.entries.is_empty() {
+            return;
+        }
+
+        let last_index = message.index + message.entries.len() as u64;
+        if message.index < self.last_index.swap(last_index, Ordering::Relaxed) {
+            self.counts.rewinds.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 
@@ -110,17 +144,25 @@ impl LaneReceiver {
     }
 
     fn poll_messages(&mut self, cx: &mut Context<'_>) -> Poll<Option<Vec<RaftMessage>>> {
-        let mut next = ready!(self.messages.poll_recv(cx));
         let (mut messages, mut bytes) = (Vec::new(), 0);
-        while let Some(message) = next {
-            let weight = weight(&message);
-            self.bytes.fetch_sub(weight, Ordering::Relaxed);
-            messages.push(to_wire(message));
-            bytes += weight;
-            if bytes >= FRAME_BYTES {
+        while bytes < FRAME_BYTES {
+            let next = if messages.is_empty() {
+                ready!(self.messages.poll_recv(cx))
+            } else {
+                self.messages.try_recv().ok()
+            };
+            let Some(Queued { message, rewinds }) = next else {
                 break;
+            };
+
+            let weight = weight(&message);
+            self.counts.bytes.fetch_sub(weight, Ordering::Relaxed);
+            let is_replaced = message.msg_type == MessageType::MsgAppend
+                && rewinds < self.counts.rewinds.load(Ordering::Relaxed);
+            if !is_replaced {
+                messages.push(to_wire(message));
+                bytes += weight;
             }
-            next = self.messages.try_recv().ok();
         }
         Poll::Ready((!messages.is_empty()).then_some(messages))
     }
@@ -147,8 +189,9 @@ impl LaneReceiver {
 
     /// Drops all queued messages.
     pub(super) fn clear(&mut self) {
-        while let Ok(message) = self.messages.try_recv() {
-            self.bytes.fetch_sub(weight(&message), Ordering::Relaxed);
+        while let Ok(queued) = self.messages.try_recv() {
+            let weight = weight(&queued.message);
+            self.counts.bytes.fetch_sub(weight, Ordering::Relaxed);
         }
     }
 }
@@ -233,8 +276,39 @@ impl Reassembler {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use raft::eraftpb::Entry;
 
     use super::*;
+
+    fn append(index: u64, entries: usize) -> Message {
+        Message {
+            msg_type: MessageType::MsgAppend,
+            index,
+            entries: vec![Entry::default(); entries].into(),
+            ..Message::default()
+        }
+    }
+
+    #[test]
+    fn entries_that_are_sent_again_replace_the_queued_appends() {
+        let (sender, mut queue) = lane();
+        let transfer = Message {
+            msg_type: MessageType::MsgTimeoutNow,
+            ..Message::default()
+        };
+        let replaced = [append(10, 2), append(12, 2), append(14, 0)];
+        let kept = [transfer, append(9, 1), append(9, 0), append(10, 3)];
+        let [transfer, later @ ..] = kept.clone();
+
+        assert!(sender.push(transfer));
+        for message in replaced.into_iter().chain(later) {
+            assert!(sender.push(message));
+        }
+
+        let sent = queue.next_messages().now_or_never().unwrap().unwrap();
+        assert_eq!(sent, kept.map(to_wire));
+        assert_eq!(queue.counts.bytes.load(Ordering::Relaxed), 0);
+    }
 
     /// Each append of a full window is followed by one that raises the commit index.
     #[test]

@@ -23,7 +23,9 @@ LEADER = VICTIM + 1
 LINK_CLASS = '"1:1"'
 
 
-def catch_up(members: Members) -> None:
+def catch_up(members: Members, changes_route: bool) -> None:
+    # The member must get the log, and no snapshot.
+    members.options.append("--snapshot-count=100000")
     members.start()
     etcd_client = [f"{members.built}/bin/clientv3", ",".join(ADDRESSES)]
     members.processes.start("clientv3", etcd_client)
@@ -38,6 +40,8 @@ def catch_up(members: Members) -> None:
             # The member must have noticed the cut, so that it has a state to return from.
             time.sleep(HEALTH_BOUND_SECONDS)
         returned = time.time()
+        if changes_route:
+            delay_dials()
         members.processes.retry(lambda: members.ask([VICTIM], "get", "health", "--command-timeout=1s"))
         seconds = time.time() - returned
         sent_bytes = link_bytes()
@@ -54,6 +58,13 @@ def catch_up(members: Members) -> None:
         print(f"{name:14}{len(failed):4} of {len(calls)} calls failed")
         if failed or not calls:
             raise Failure(f"calls of {name} have failed that began {failed} s after the return")
+
+
+def delay_dials() -> None:
+    """The leader first sends through the member's connection, and then overtakes those entries on its own."""
+    nft(f"add rule peers cut ip daddr {HOSTS[VICTIM]} tcp dport 2380 reject with tcp reset")
+    time.sleep(HEALTH_BOUND_SECONDS)
+    nft("flush chain peers cut")
 
 
 def put_values(members: Members) -> None:

@@ -6,6 +6,7 @@ calls-*      Clients in Go, Python, Java and Node run while a member has a fault
              Without any member, calls must wait for their deadline.
 behind       A follower returns 60 MB behind, through a slow link. The first bound holds from its return,
              also for etcd's Go client, and the follower is sent at most 1.5 times what it lacks.
+             With -new-route, the leader changes its connection meanwhile, which reorders entries.
 examples-*   Both examples keep their counter exact, miss no event and keep their lease.
 elections    Twenty killed leaders never make both survivors NOT_SERVING.
 etcd-*       The examples run on a healthy etcd. Its cuts are measured, and not judged.
@@ -35,7 +36,8 @@ CASES: dict[str, Callable[[Members], object]] = {
     "calls-leader-stalled": partial(calls.survive, fault=stall, hits_leader=True),
     "calls-leader-frozen": partial(calls.survive, fault=freeze, hits_leader=True),
     "calls-no-member": calls.wait_without_members,
-    "behind": behind.catch_up,
+    "behind": partial(behind.catch_up, changes_route=False),
+    "behind-new-route": partial(behind.catch_up, changes_route=True),
     "examples-cut": partial(counters.survive, fault=cut, seconds=counters.BEYOND_TTL_SECONDS),
     "examples-frozen": partial(counters.survive, fault=freeze, seconds=counters.BEYOND_TTL_SECONDS),
     "examples-killed": partial(counters.survive, fault=kill, seconds=3),
