@@ -609,8 +609,8 @@ async fn a_peer_that_does_not_read_costs_bounded_memory() {
     let failures = crate::metrics::NETWORK_PEER_SENT_FAILURES_TOTAL.with_label_values(&["9"]);
     // The long election timeout keeps the connection open.
     let (mut one, two, proxy) = stalled_pair(9, Duration::from_secs(600)).await;
-    for message in vec![append(1, 9, 0, 1 << 20); 200] {
-        one.send(message);
+    for index in 0..200 {
+        one.send(append(1, 9, index, 1 << 20));
         tokio::task::yield_now().await;
     }
     let taken = 200 - failures.get();
@@ -632,7 +632,8 @@ async fn a_peer_that_does_not_read_costs_bounded_memory() {
 async fn a_heartbeat_overtakes_appends() {
     let (mut one, two) = pair().await;
     let bulk = 60;
-    one.transport.send(vec![append(1, 2, 0, 1 << 20); bulk]);
+    let appends = (0..bulk).map(|index| append(1, 2, index, 1 << 20));
+    one.transport.send(appends.collect());
     one.send(message(MsgHeartbeat, 1, 2, 0));
     let mut appends_before = 0;
     while two.receive().await.msg_type == MsgAppend {
