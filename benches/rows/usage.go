@@ -16,7 +16,8 @@ import (
 const (
 	pollInterval = 100 * time.Millisecond
 	// A member is quiet if it writes nothing, and uses at most this much CPU time between two polls.
-	maxQuietCPU = 2 * time.Millisecond
+	// On a slow machine, the timers of an idle member take up to half of that.
+	maxQuietCPU = 5 * time.Millisecond
 	// Reads leave no background work behind, so this only has to give the idle rate.
 	quietAfterReads = 2 * pollInterval
 	// After this time, any use of the CPU counts as idle. Thousands of leases or watchers can keep a

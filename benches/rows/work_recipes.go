@@ -83,7 +83,10 @@ func (c *cluster) contend(acquire func(*concurrency.Session) release) operation 
 // transfers moves amounts between 100 accounts, with the client's software transactional memory.
 func transfers(c *cluster, _ int) operation {
 	accounts := c.newData(100, 1)
+	// Its later reads are serializable at the first one's revision, which another member may still lack.
+	client := c.connect(clientv3.Config{Endpoints: []string{c.firstURL()}})
 	c.atEnd(func() {
+		check(client.Close())
 		sum := 0
 		for _, kv := range c.list(accounts).Kvs {
 			sum += balance(string(kv.Value))
@@ -98,7 +101,7 @@ func transfers(c *cluster, _ int) operation {
 			stm.Put(to, strconv.Itoa(balance(stm.Get(to))+amount))
 			return nil
 		}
-		must(concurrency.NewSTM(c.client, transfer))
+		must(concurrency.NewSTM(client, transfer))
 	}
 }
 
