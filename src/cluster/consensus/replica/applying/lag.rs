@@ -1,11 +1,12 @@
 //! Measures for how long committed entries wait until this member has applied them.
 //!
-//! One entry is timed at a time: the last committed one, from when the previous one was applied.
 //! The cause of the wait does not matter. It may be a store on a slow disk, or a long command.
 //!
 //! A member *keeps up* if no entry has waited for an election timeout during the last ten. A leader
 //! is *behind* while an entry has waited for two. The gap between the two rules keeps the leader in
 //! place when all members have the same trouble, although they do not have it at the same moments.
+
+use crate::cluster::consensus::replica::serving_state::EntryTimer;
 
 const BEHIND_TIMEOUTS: u64 = 2;
 
@@ -17,9 +18,7 @@ pub(in crate::cluster::consensus::replica) struct ApplyLag {
     /// The leader's commit index in its last response to a read. A follower whose window is full gets
     /// no appends, and learns only from these responses that it is behind.
     pub(in crate::cluster::consensus::replica) read_index: u64,
-    /// The entry whose wait is measured.
-    index: u64,
-    ticks: u64,
+    timer: EntryTimer,
     /// For how many more ticks this member does not count as keeping up.
     doubtful_ticks: u64,
 }
@@ -31,15 +30,9 @@ impl ApplyLag {
         committed: u64,
         election_ticks: u64,
     ) {
-        if applied >= self.index {
-            self.index = committed;
-            self.ticks = 0;
-        }
-        if applied < self.index {
-            self.ticks += 1;
-        }
+        self.timer.tick(applied, committed);
 
-        if self.ticks >= election_ticks {
+        if self.ticks() >= election_ticks {
             self.doubtful_ticks = KEEPING_UP_TIMEOUTS * election_ticks;
         } else {
             self.doubtful_ticks = self.doubtful_ticks.saturating_sub(1);
@@ -48,7 +41,7 @@ impl ApplyLag {
 
     /// For how long the timed entry has waited so far.
     pub(in crate::cluster::consensus::replica) fn ticks(&self) -> u64 {
-        self.ticks
+        self.timer.ticks()
     }
 
     pub(in crate::cluster::consensus::replica) fn keeps_up(&self) -> bool {
@@ -56,6 +49,6 @@ impl ApplyLag {
     }
 
     pub(in crate::cluster::consensus::replica) fn is_behind(&self, election_ticks: u64) -> bool {
-        self.ticks >= BEHIND_TIMEOUTS * election_ticks
+        self.ticks() >= BEHIND_TIMEOUTS * election_ticks
     }
 }

@@ -24,10 +24,12 @@
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
 //! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
 
+mod entry_timer;
 mod log_lag;
 
 use raft::eraftpb::{Entry, MessageType};
 
+pub(super) use self::entry_timer::EntryTimer;
 pub(super) use self::log_lag::LogLag;
 use super::{Cancellable, Replica, StoredLog};
 
