@@ -25,9 +25,9 @@ pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(200);
 /// A call is sent away for this long. That uses 12 attempts of a client with one endpoint.
 const SEARCH_TIME: Duration = Duration::from_millis(300);
 
-/// Equal calls without a deadline look like one call. Only this many within [`SEARCH_TIME`] show that
-/// it keeps coming back, and is not a client that polls.
-const MIN_FAILED_ATTEMPTS: u32 = 8;
+/// A client knows no other member once this many different calls have kept coming back. One is not
+/// enough, because the equal calls of a client that polls look like one call.
+const MAX_FAILED_SEARCHES: usize = 3;
 
 /// Deadlines are rounded to this, because each attempt's deadline includes its time in transit.
 const DEADLINE_MILLIS: u128 = 100;
@@ -48,12 +48,12 @@ pub(super) struct Detours {
     calls: HashMap<u64, Detour>,
     pause_ends: Instant,
     has_reset_watch: bool,
-    /// Whether some call has found no other member.
-    has_failed: bool,
+    /// How many of `calls` have failed.
+    failed_searches: usize,
 }
 
 enum Detour {
-    Since { first: Instant, attempts: u32 },
+    Since(Instant),
     Failed,
 }
 
@@ -65,7 +65,7 @@ impl Detours {
             calls: HashMap::new(),
             pause_ends: now,
             has_reset_watch: false,
-            has_failed: false,
+            failed_searches: 0,
         }
     }
 
@@ -86,9 +86,9 @@ impl Detours {
     }
 
     /// For a member that is able to serve the call. The client may know no other member, so the call
-    /// must lose nothing by a detour: neither the time that it has waited, nor a second search.
+    /// must not lose the time that it has waited, and only a few calls may lose that of a search.
     pub(super) fn is_worth_trying(&self, has_waited: bool) -> bool {
-        !has_waited && !self.has_failed
+        !has_waited && self.failed_searches < MAX_FAILED_SEARCHES
     }
 
     /// Whether to send this call away.
@@ -107,16 +107,10 @@ impl Detours {
         let deadline = deadline.map(|time| (time - self.began).as_millis() / DEADLINE_MILLIS);
         let key = self.calls.hasher().hash_one((request, deadline));
         let detour = match self.calls.get(&key) {
-            None => Detour::Since {
-                first: now,
-                attempts: 1,
-            },
-            Some(&Detour::Since { first, attempts }) if now < first + SEARCH_TIME => {
-                let attempts = attempts + 1;
-                Detour::Since { first, attempts }
-            }
-            Some(&Detour::Since { attempts, .. }) => {
-                self.has_failed |= deadline.is_some() || attempts >= MIN_FAILED_ATTEMPTS;
+            None => Detour::Since(now),
+            Some(&Detour::Since(first)) if now < first + SEARCH_TIME => Detour::Since(first),
+            Some(Detour::Since(_)) => {
+                self.failed_searches += 1;
                 Detour::Failed
             }
             Some(Detour::Failed) => Detour::Failed,
@@ -130,7 +124,7 @@ impl Detours {
         self.last_cleanup = now;
         self.calls.retain(|_, detour| match *detour {
             Detour::Failed => true,
-            Detour::Since { first, .. } => now < first + FORGET_AFTER,
+            Detour::Since(first) => now < first + FORGET_AFTER,
         });
     }
 }
@@ -151,31 +145,44 @@ mod tests {
             assert_eq!(granted.count(), 12);
             assert!(detours.grant(b"b", deadline, began + 1000 * BACKOFF));
             assert!(detours.grant(b"c", deadline, began + 2000 * BACKOFF));
-            assert!(detours.has_failed);
         }
     }
 
     #[test]
-    fn a_member_that_can_serve_sends_away_only_new_calls_until_one_comes_back() {
-        let began = Instant::now();
-        let mut detours = Detours::new(began);
+    fn a_member_that_can_serve_sends_away_only_new_calls() {
+        let detours = Detours::new(Instant::now());
         assert!(detours.is_worth_trying(false));
         assert!(!detours.is_worth_trying(true));
+    }
 
-        let deadline = Some(began + Duration::from_secs(3));
-        assert!(detours.grant(b"a", deadline, began));
-        assert!(!detours.grant(b"a", deadline, began + SEARCH_TIME));
-        assert!(!detours.is_worth_trying(false));
+    /// A distant client makes few attempts in a search.
+    #[test]
+    fn a_client_with_one_endpoint_keeps_its_calls_here_after_three_searches() {
+        let began = Instant::now();
+        for deadline in [None, Some(began + Duration::from_secs(60))] {
+            let mut detours = Detours::new(began);
+            let mut now = began;
+            for request in [b"a", b"b", b"c"] {
+                assert!(detours.is_worth_trying(false));
+                while detours.grant(request, deadline, now) {
+                    now += Duration::from_millis(100) + BACKOFF;
+                }
+            }
+            assert!(!detours.is_worth_trying(false));
+        }
     }
 
     #[test]
-    fn a_client_that_polls_without_a_deadline_has_its_other_calls_sent_away() {
+    fn a_client_that_polls_has_its_other_calls_sent_away() {
         let began = Instant::now();
-        let mut detours = Detours::new(began);
-        for poll in 0..100 {
-            detours.grant(b"a", None, began + poll * Duration::from_millis(130));
+        let shared_deadline = Some(began + Duration::from_secs(120));
+        for (deadline, millis) in [(None, 130), (None, 3), (shared_deadline, 130)] {
+            let mut detours = Detours::new(began);
+            for poll in 0..500 {
+                detours.grant(b"a", deadline, began + poll * Duration::from_millis(millis));
+            }
+            assert!(detours.is_worth_trying(false), "every {millis} ms");
         }
-        assert!(detours.is_worth_trying(false));
     }
 
     #[test]
