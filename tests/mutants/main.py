@@ -11,8 +11,9 @@ Mutants that do not compile are left out, and so are those outside functions.
 
 The run fails if a mutant survives. Give a survivor a test, or delete its code, or convince yourself that it changes
 nothing. Ignored tests do not run, and long tests run a tenth of their cases unless STELE_CASES_PERCENT is set.
-Build nothing else meanwhile, because that would replace the server under test. A mutant may do what the real code
-never would, such as delete the wrong file, so run this in a container or as a user with nothing to lose.
+Edit no source while it compiles, and build nothing else until it ends, because that would replace the server
+under test. A mutant may do what the real code never would, such as delete the wrong file, so run this in a
+container or as a user with nothing to lose.
 """
 
 import argparse

@@ -223,6 +223,27 @@ fn saved_counts_that_cannot_be_decoded_are_replaced() {
 }
 
 #[test]
+fn saved_counts_that_contradict_the_log_are_replaced() {
+    let mut fixture = Fixture::new();
+    for key in ["a", "b", "c"] {
+        fixture.put(key, "");
+    }
+    let before_deletions = fixture.store.revision();
+    fixture.delete("a", "");
+    fixture.delete("b", "");
+    fixture.writer.prepare_close().unwrap();
+
+    // The counts now claim an earlier revision, so a start would subtract both keys again.
+    let head = fixture.engine.get(Column::Meta, b"sizes").unwrap();
+    let mut head = head.unwrap().to_vec();
+    head[..8].copy_from_slice(&before_deletions.to_be_bytes());
+    overwrite(&fixture, Column::Meta, b"sizes", &head);
+
+    let (store, _writer) = Store::open(fixture.engine.clone()).unwrap();
+    assert_eq!(store.keys_total(), 1);
+}
+
+#[test]
 fn a_sweep_that_cannot_be_erased_fails_the_commit() {
     let mut fixture = Fixture::new();
     for key in ["a", "b", "c", "d", "e"] {

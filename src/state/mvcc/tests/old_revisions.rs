@@ -93,6 +93,25 @@ fn many_hot_keys_in_both_orders() {
     assert_touches_at_most(1600, read);
 }
 
+#[test]
+fn keys_that_have_changed_once_need_no_search() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 100, 2);
+    settle(&mut fixture);
+
+    assert_touches_at_most(210, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
+}
+
+#[test]
+fn after_a_hot_key_the_next_ones_take_no_step_before_their_search() {
+    let mut fixture = fixture();
+    let rounds = Vec::from_iter((0..3).map(|_| put_together(&mut fixture, 100)));
+    settle(&mut fixture);
+
+    let read = || assert_eq!(versions_at(&fixture, rounds[0]), [1; 100]);
+    assert_touches_at_most(720, read);
+}
+
 /// The search keeps no cursors among such keys.
 #[test]
 fn hot_keys_that_are_longer_than_a_page_of_the_index() {
