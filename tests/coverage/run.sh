@@ -60,6 +60,8 @@ check_killed_server() {
     echo "The counts of a killed server are kept."
 }
 
+# A selection of unit tests would not build the server.
+make --silent test-server
 make --silent test OPTIONS="--no-run --message-format json-render-diagnostics $*" >"$scratch/built.json"
 mapfile -t executables < <(sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' "$scratch/built.json")
 check_killed_server
