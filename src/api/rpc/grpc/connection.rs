@@ -106,13 +106,21 @@ impl GrpcConnection {
 
         let can_serve = !redirects || consensus.serving_state().is_only_behind;
         let detours = self.detours.get_or_insert_with(|| Detours::new(now));
-        if detours.is_paused(now) || (can_serve && !detours.is_worth_trying(has_waited)) {
-            return false;
-        }
-        let Some(request) = call.detour.take() else {
+        let deadline = call.deadline();
+        let Some(request) = &call.detour else {
             return false;
         };
-        detours.grant(&request, call.deadline(), now)
+        if detours.is_paused(now) {
+            return false;
+        }
+        // A call that could be served here must not lose the time that it has waited.
+        if can_serve && (has_waited || !detours.is_worth_trying(request, deadline, now)) {
+            return false;
+        }
+
+        let is_granted = detours.grant(request, deadline, now);
+        call.detour = None;
+        is_granted
     }
 }
 

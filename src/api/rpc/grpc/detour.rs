@@ -25,9 +25,9 @@ pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(200);
 /// A call is sent away for this long. That uses 12 attempts of a client with one endpoint.
 const SEARCH_TIME: Duration = Duration::from_millis(300);
 
-/// A client knows no other member once this many different calls have kept coming back. One is not
-/// enough, because the equal calls of a client that polls look like one call.
-const MAX_FAILED_SEARCHES: usize = 3;
+/// A client knows no other member while this many more searches have failed than succeeded. A few
+/// failures prove nothing, because the equal calls of a client that polls look like one call.
+const MAX_EXCESS_FAILURES: usize = 3;
 
 /// Deadlines are rounded to this, because each attempt's deadline includes its time in transit.
 const DEADLINE_MILLIS: u128 = 100;
@@ -48,8 +48,9 @@ pub(super) struct Detours {
     calls: HashMap<u64, Detour>,
     pause_ends: Instant,
     has_reset_watch: bool,
-    /// How many of `calls` have failed.
+    /// The calls that have kept coming back, and those that have not.
     failed_searches: usize,
+    successful_searches: usize,
 }
 
 enum Detour {
@@ -66,6 +67,7 @@ impl Detours {
             pause_ends: now,
             has_reset_watch: false,
             failed_searches: 0,
+            successful_searches: 0,
         }
     }
 
@@ -85,10 +87,25 @@ impl Detours {
         now < self.pause_ends
     }
 
-    /// For a member that is able to serve the call. The client may know no other member, so the call
-    /// must not lose the time that it has waited, and only a few calls may lose that of a search.
-    pub(super) fn is_worth_trying(&self, has_waited: bool) -> bool {
-        !has_waited && self.failed_searches < MAX_FAILED_SEARCHES
+    /// For a new call that this member is able to serve. The client may know no other member, so only
+    /// a few calls may lose the time of a search.
+    pub(super) fn is_worth_trying(
+        &mut self,
+        request: &[u8],
+        deadline: Option<Instant>,
+        now: Instant,
+    ) -> bool {
+        self.forget_old_calls(now);
+        if self.failed_searches < self.successful_searches + MAX_EXCESS_FAILURES {
+            return true;
+        }
+
+        // The call stays here. If it was searching, that search must not count as a success later.
+        let key = self.key(request, deadline);
+        if let Some(detour) = self.calls.get_mut(&key) {
+            *detour = Detour::Failed;
+        }
+        false
     }
 
     /// Whether to send this call away.
@@ -98,14 +115,12 @@ impl Detours {
         deadline: Option<Instant>,
         now: Instant,
     ) -> bool {
-        if now >= self.last_cleanup + SEARCH_TIME {
-            self.forget_old_calls(now);
-        }
+        self.forget_old_calls(now);
         if self.calls.len() >= MAX_CALLS {
             return false;
         }
-        let deadline = deadline.map(|time| (time - self.began).as_millis() / DEADLINE_MILLIS);
-        let key = self.calls.hasher().hash_one((request, deadline));
+
+        let key = self.key(request, deadline);
         let detour = match self.calls.get(&key) {
             None => Detour::Since(now),
             Some(&Detour::Since(first)) if now < first + SEARCH_TIME => Detour::Since(first),
@@ -120,12 +135,23 @@ impl Detours {
         is_searching
     }
 
+    fn key(&self, request: &[u8], deadline: Option<Instant>) -> u64 {
+        let deadline = deadline.map(|time| (time - self.began).as_millis() / DEADLINE_MILLIS);
+        self.calls.hasher().hash_one((request, deadline))
+    }
+
     fn forget_old_calls(&mut self, now: Instant) {
+        if now < self.last_cleanup + SEARCH_TIME {
+            return;
+        }
         self.last_cleanup = now;
+
+        let before = self.calls.len();
         self.calls.retain(|_, detour| match *detour {
             Detour::Failed => true,
             Detour::Since(first) => now < first + FORGET_AFTER,
         });
+        self.successful_searches += before - self.calls.len();
     }
 }
 
@@ -148,40 +174,49 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_member_that_can_serve_sends_away_only_new_calls() {
-        let detours = Detours::new(Instant::now());
-        assert!(detours.is_worth_trying(false));
-        assert!(!detours.is_worth_trying(true));
+    /// Whether a member that is able to serve sends this new call away.
+    fn is_sent_away(detours: &mut Detours, request: usize, now: Instant) -> bool {
+        let request = request.to_be_bytes();
+        detours.is_worth_trying(&request, None, now) && detours.grant(&request, None, now)
     }
 
-    /// A distant client makes few attempts in a search.
+    /// A call starts in each step, and all that were sent away come back in the next one.
     #[test]
-    fn a_client_with_one_endpoint_keeps_its_calls_here_after_three_searches() {
+    fn a_client_with_one_endpoint_loses_time_only_in_its_first_second() {
         let began = Instant::now();
-        for deadline in [None, Some(began + Duration::from_secs(60))] {
+        let distant = Duration::from_millis(100) + BACKOFF;
+        for step in [BACKOFF, distant] {
             let mut detours = Detours::new(began);
-            let mut now = began;
-            for request in [b"a", b"b", b"c"] {
-                assert!(detours.is_worth_trying(false));
-                while detours.grant(request, deadline, now) {
-                    now += Duration::from_millis(100) + BACKOFF;
-                }
+            let mut searching = Vec::new();
+            for number in 0..400 {
+                let elapsed = step * number;
+                searching.push(number as usize);
+                searching.retain(|call| is_sent_away(&mut detours, *call, began + elapsed));
+                assert!(searching.is_empty() || elapsed < Duration::from_secs(1));
+                assert!(!searching.is_empty() || elapsed >= SEARCH_TIME);
             }
-            assert!(!detours.is_worth_trying(false));
         }
     }
 
+    /// No call comes back, but those of a poller are equal.
     #[test]
     fn a_client_that_polls_has_its_other_calls_sent_away() {
         let began = Instant::now();
-        let shared_deadline = Some(began + Duration::from_secs(120));
-        for (deadline, millis) in [(None, 130), (None, 3), (shared_deadline, 130)] {
+        for pollers in [1, 3, 5] {
             let mut detours = Detours::new(began);
-            for poll in 0..500 {
-                detours.grant(b"a", deadline, began + poll * Duration::from_millis(millis));
+            for number in 0..200 {
+                let elapsed = Duration::from_millis(100) * number;
+                for poller in 0..pollers {
+                    is_sent_away(&mut detours, poller, began + elapsed);
+                }
+
+                let other = pollers + number as usize;
+                let is_away = is_sent_away(&mut detours, other, began + elapsed);
+                assert!(
+                    is_away || elapsed < Duration::from_secs(2),
+                    "{pollers} pollers"
+                );
             }
-            assert!(detours.is_worth_trying(false), "every {millis} ms");
         }
     }
 
