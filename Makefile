@@ -475,6 +475,12 @@ bench-kubernetes: $(chosen_server) etcd ## the load of a Kubernetes cluster on e
 	    STELE_NOTHING_BINARY=$${STELE_NOTHING_BINARY:-$(target)/bench/nothing} \
 	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/kubernetes' $(OPTIONS)
 
+.PHONY: bench-large
+bench-large: $(chosen_server) ## three members with 30 GB: a snapshot, checks and a replacement under load; 30 minutes, 57 GB of disk
+	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
+	STELE_BINARY=$${STELE_BINARY:-$(server)} \
+	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/large' --profile large --upkeep $(OPTIONS)
+
 .PHONY: bench-conditions
 bench-conditions: $(chosen_server) etcd ## one slow disk, zones, regions and little CPU time, on etcd and stele: 17 minutes; OPTIONS=--help
 	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .

@@ -98,6 +98,9 @@ func figuresOf(r *result) []figure {
 	if r.Sequential != nil {
 		return sequentialFigures(r)
 	}
+	if r.Upkeep != nil {
+		return upkeepFigures(r)
+	}
 	var quiet, noisy []window
 	failures := 0
 	for _, w := range r.Windows {

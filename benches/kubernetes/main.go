@@ -3,6 +3,7 @@
 //	options ── run ─┬─ cluster, dataset     start the servers and load them
 //	                ├─ schedule, calls      the mix, with watchers, cache and neighbour
 //	                ├─ sequential           or one client that waits for each response
+//	                ├─ upkeep               or an operator's work beside the mix
 //	                ├─ windows, usage       what happened in each window
 //	                ├─ counts               system calls, peer traffic and syncs
 //	                └─ afterwards           restart, snapshot, join, compacted size
@@ -101,8 +102,8 @@ func save(o options, results []*result) error {
 	write := func(name, text string) error {
 		return os.WriteFile(filepath.Join(o.out, name), []byte(text), 0o644)
 	}
-	// A sequential run has no course over time to draw.
-	if !o.isSequential {
+	// Only runs with windows have a course over time to draw.
+	if !o.isSequential && !o.hasUpkeep {
 		err = write("kubernetes.svg", chart(results, o.caption()))
 	}
 	return errors.Join(err, write("kubernetes.json", string(text)), write("kubernetes.txt", summary(results)))

@@ -23,7 +23,7 @@ Without options: 1,500 nodes, on three members with client and peer TLS.
                          STELE_NOTHING_BINARY. etcd and stele are also looked for in PATH.
                          The target turns is stele with --stele-take-turns=/registry/resourcequotas/.
                          With nothing, all targets have one member, no TLS and the calls of 1.37.
-  --profile LIST         500, 1500, 5000, million (default 1500)
+  --profile LIST         500, 1500, 5000, million, large (default 1500)
   --kubernetes RELEASE   1.38: gets wait for the watch cache, and watches have no prev_kv (default)
                          1.37: gets fetch their values, and watches have prev_kv
   --members 1|3          the size of the cluster (default 3)
@@ -44,6 +44,8 @@ Without options: 1,500 nodes, on three members with client and peer TLS.
   --neighbour            a runaway client overwrites its own keys in the second half of each run
   --neighbour-rate RATE  the same, and stele limits it to RATE, such as 5MB
   --afterwards           then time a restart after kill -9, a snapshot and a join, and compact fully
+  --upkeep               instead of windows, time a snapshot, check cluster, a replacement, a restart
+                         and the daily comparison under the load. It needs three members of stele.
   --keep DIR             keep the loaded data there, and start each run from a copy of it
   --stele-flag FLAG      one more flag for the targets stele and turns; may be repeated
   --scale FACTOR         multiply the numbers of nodes and pods, and so all rates (default 1)
@@ -86,7 +88,7 @@ type options struct {
 	members, runs, port            int
 	duration, window, eventTTL     time.Duration
 	hasTLS, hasTracepoints         bool
-	isSequential                   bool
+	isSequential, hasUpkeep        bool
 	isCold, hasThreads             bool
 	hasNeighbour, hasAfterwards    bool
 	neighbourRate, keep, data, out string
@@ -128,6 +130,7 @@ func readOptions(arguments []string) (options, error) {
 	set.BoolVar(&o.hasThreads, "threads", false, "")
 	set.BoolVar(&o.hasNeighbour, "neighbour", false, "")
 	set.BoolVar(&o.hasAfterwards, "afterwards", false, "")
+	set.BoolVar(&o.hasUpkeep, "upkeep", false, "")
 	set.StringVar(&o.neighbourRate, "neighbour-rate", "", "")
 	set.StringVar(&o.keep, "keep", "", "")
 	set.StringVar(&o.data, "data", os.TempDir(), "")
@@ -153,6 +156,11 @@ func readOptions(arguments []string) (options, error) {
 			return o, err
 		}
 	}
+	if o.hasUpkeep {
+		if err := adaptToUpkeep(set, given); err != nil {
+			return o, err
+		}
+	}
 	o.hasNeighbour = o.hasNeighbour || o.neighbourRate != ""
 	o.window = min(o.window, o.duration)
 	o.hasTLS, o.hasTracepoints = !*noTLS, !*noTracepoints
@@ -170,7 +178,7 @@ func readOptions(arguments []string) (options, error) {
 	for name := range strings.SplitSeq(*names, ",") {
 		at := slices.IndexFunc(profiles, func(p profile) bool { return p.name == name })
 		if at < 0 {
-			return o, fmt.Errorf("--profile %q: choose from 500, 1500, 5000 and million", name)
+			return o, fmt.Errorf("--profile %q: choose from 500, 1500, 5000, million and large", name)
 		}
 		p := profiles[at]
 		p.nodes, p.pods = int(float64(p.nodes)**scale), int(float64(p.pods)**scale)
@@ -251,6 +259,17 @@ func (o *options) adaptToConditions(set *flag.FlagSet, given map[string]bool) er
 	}
 	o.window = o.duration
 	return set.Set("no-tls", "true")
+}
+
+// adaptToUpkeep selects the target stele, and refuses the options that do not suit --upkeep.
+func adaptToUpkeep(set *flag.FlagSet, given map[string]bool) error {
+	const refused = "target members conditions sequential duration window cold threads neighbour neighbour-rate afterwards keep incompressible"
+	for name := range strings.FieldsSeq(refused) {
+		if given[name] {
+			return fmt.Errorf("--%s cannot be combined with --upkeep: leave it out", name)
+		}
+	}
+	return set.Set("target", "stele")
 }
 
 func (o options) check() error {

@@ -57,6 +57,8 @@ var profiles = []profile{
 		targets: "stele", list: 150 * time.Second},
 	{name: "million", nodes: 5000, pods: 1_000_000, podBytes: 15_000, compaction: time.Minute,
 		targets: "stele", steleFlags: []string{"--stele-memory-bytes=1073741824"}},
+	{name: "large", nodes: 1000, pods: 2_000_000, podBytes: 15_000, compaction: time.Minute,
+		targets: "stele", steleFlags: []string{"--stele-memory-bytes=1073741824"}},
 }
 
 func (p profile) title() string {

@@ -24,6 +24,8 @@ type result struct {
 	Failure    string      `json:"failure,omitempty"`
 	Windows    []window    `json:"windows"`
 	Afterwards *afterwards `json:"afterwards,omitempty"`
+	// Such a run has no windows.
+	Upkeep []upkeepStep `json:"upkeep,omitempty"`
 	// By the kind of call. Such a run has no other windows.
 	Sequential map[string]window `json:"sequential,omitempty"`
 	// The reason for each count that is missing.
@@ -77,6 +79,11 @@ func withCluster(ctx context.Context, o options, p profile, t target, name strin
 
 func runMix(ctx context.Context, o options, p profile, c *cluster, m *mix, out *result) (err error) {
 	t := c.target
+	if o.hasUpkeep {
+		if err := checkRoom(o.data, p); err != nil {
+			return err
+		}
+	}
 	if m.dataset, err = newDataset(p); err != nil {
 		return err
 	}
@@ -98,6 +105,9 @@ func runMix(ctx context.Context, o options, p profile, c *cluster, m *mix, out *
 			return err
 		}
 	}
+	if o.hasUpkeep {
+		return runUpkeep(ctx, p, c, m, out)
+	}
 	if err := applyLoad(ctx, o, p, c, m, out); err != nil {
 		return err
 	}
@@ -116,7 +126,7 @@ func applyLoad(ctx context.Context, o options, p profile, c *cluster, m *mix, ou
 		background.Wait()
 		m.disconnect()
 	}()
-	if err := getReady(ctx, c, m); err != nil {
+	if err := getReady(ctx, c, m, c.size); err != nil {
 		return err
 	}
 	if o.isCold {
@@ -164,11 +174,11 @@ func applyLoad(ctx context.Context, o options, p profile, c *cluster, m *mix, ou
 	return m.checkWatchers(ctx)
 }
 
-// getReady connects the API servers, and waits until the members have nothing left to do.
-func getReady(ctx context.Context, c *cluster, m *mix) error {
+// getReady connects the API servers to the first members, and waits until all have nothing left to do.
+func getReady(ctx context.Context, c *cluster, m *mix, usedMembers int) error {
 	for i, r := range m.all() {
 		for server := range apiServers {
-			client, err := c.connect(ctx, (i*apiServers+server)%c.size)
+			client, err := c.connect(ctx, (i*apiServers+server)%usedMembers)
 			if err != nil {
 				return err
 			}

@@ -50,7 +50,9 @@ type job struct {
 type schedule struct {
 	recorder *recorder
 	// Ends the run.
-	abort   context.CancelCauseFunc
+	abort context.CancelCauseFunc
+	// Once it is closed, no further call starts. It may be nil.
+	stop    <-chan struct{}
 	idle    chan job
 	workers sync.WaitGroup
 	started atomic.Int64
@@ -76,6 +78,8 @@ func (s *schedule) plan(ctx context.Context, a activity, duration time.Duration)
 		timer.Reset(next.planned - s.recorder.now())
 		select {
 		case <-ctx.Done():
+			return
+		case <-s.stop:
 			return
 		case <-timer.C:
 		}

@@ -94,7 +94,7 @@ func (t *trial) underLoad(ctx context.Context, duration time.Duration, work func
 	defer m.disconnect()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if err := getReady(ctx, t.cluster, m); err != nil {
+	if err := getReady(ctx, t.cluster, m, t.cluster.size); err != nil {
 		return err
 	}
 

@@ -126,6 +126,16 @@ func (r *recorder) latency(kind string) latency {
 	return latencyOf(r.times[kind])
 }
 
+// takeWindow returns the latencies and the failures of the current window, and begins the next one.
+func (r *recorder) takeWindow() (map[string][]time.Duration, int) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	times, failures := r.times, r.failures
+	r.times = map[string][]time.Duration{}
+	r.failures = 0
+	return times, failures
+}
+
 func (r *recorder) failureCount() int {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
@@ -162,10 +172,8 @@ func (m *meter) begin() error {
 func (m *meter) closeWindow() (window, error) {
 	r, c := m.recorder, m.cluster
 	w := window{EndSeconds: r.now().Seconds(), Latencies: map[string]latency{}, ThreadCPU: map[string]float64{}}
-	r.mutex.Lock()
-	times := r.times
-	w.Failures, r.failures, r.times = r.failures, 0, map[string][]time.Duration{}
-	r.mutex.Unlock()
+	times, failures := r.takeWindow()
+	w.Failures = failures
 
 	now, err := c.readCounters()
 	seconds, neighbourBytes := now.at.Sub(m.last.at).Seconds(), r.neighbourBytes.Swap(0)
