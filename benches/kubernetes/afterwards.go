@@ -66,14 +66,19 @@ func measureAfterwards(ctx context.Context, c *cluster, acknowledged int64, isCo
 
 func (a *afterwards) snapshot(ctx context.Context, client *clientv3.Client) error {
 	begun := time.Now()
-	response, err := client.SnapshotWithVersion(ctx)
-	if err != nil {
-		return err
-	}
-	defer response.Snapshot.Close()
-	length, err := io.Copy(io.Discard, response.Snapshot)
+	length, err := discardSnapshot(ctx, client)
 	a.SnapshotSeconds, a.SnapshotBytes = time.Since(begun).Seconds(), float64(length)
 	return err
+}
+
+// discardSnapshot reads a snapshot to its end, and returns its length.
+func discardSnapshot(ctx context.Context, client *clientv3.Client) (int64, error) {
+	response, err := client.SnapshotWithVersion(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer response.Snapshot.Close()
+	return io.Copy(io.Discard, response.Snapshot)
 }
 
 func (a *afterwards) join(ctx context.Context, c *cluster, client *clientv3.Client, revision int64) error {

@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
 	"math"
 	"os"
 	"os/exec"
@@ -29,7 +28,7 @@ import (
 
 const (
 	// The member that the load does not use.
-	spareMember = 2
+	spareMember = otherFollower
 	// The first step has only the load, for comparison. It includes a compaction.
 	undisturbedTime = 70 * time.Second
 	stepTimeout     = time.Hour
@@ -188,12 +187,7 @@ func (u *upkeep) wait(ctx context.Context) error {
 
 // streamSnapshot keeps nothing, so it needs no room on the members' disk. Its time lacks that of writing a file.
 func (u *upkeep) streamSnapshot(ctx context.Context) error {
-	response, err := u.client.SnapshotWithVersion(ctx)
-	if err != nil {
-		return err
-	}
-	defer response.Snapshot.Close()
-	length, err := io.Copy(io.Discard, response.Snapshot)
+	length, err := discardSnapshot(ctx, u.client)
 	if err != nil {
 		return err
 	}
@@ -218,14 +212,23 @@ func (u *upkeep) checkCluster(ctx context.Context) error {
 	return command.Run()
 }
 
+// spareFollowerID returns the spare member's id, once the first member leads. After an election, a
+// step would otherwise kill the leader, or ask a follower to hand over the leadership.
+func (u *upkeep) spareFollowerID(ctx context.Context) (uint64, error) {
+	if _, err := u.cluster.leadFromFirst(ctx); err != nil {
+		return 0, err
+	}
+	status, err := u.client.Status(ctx, u.cluster.clientAddress(spareMember))
+	if err != nil {
+		return 0, err
+	}
+	return status.Header.MemberId, nil
+}
+
 // replaceMember follows docs/operate/runbooks.md, and ends when the new member answers a linearizable get.
 func (u *upkeep) replaceMember(ctx context.Context) error {
 	c := u.cluster
-	// An election may have made the spare member the leader.
-	if _, err := c.leadFromFirst(ctx); err != nil {
-		return err
-	}
-	status, err := u.client.Status(ctx, c.clientAddress(spareMember))
+	spareID, err := u.spareFollowerID(ctx)
 	if err != nil {
 		return err
 	}
@@ -236,7 +239,7 @@ func (u *upkeep) replaceMember(ctx context.Context) error {
 		return err
 	}
 
-	if _, err := u.client.MemberRemove(ctx, status.Header.MemberId); err != nil {
+	if _, err := u.client.MemberRemove(ctx, spareID); err != nil {
 		return err
 	}
 	if _, err := u.client.MemberAdd(ctx, []string{c.url(c.peerAddress(spareMember))}); err != nil {
@@ -287,15 +290,11 @@ func (u *upkeep) startSpareMember(ctx context.Context) error {
 // reads its record a minute after its start.
 func (u *upkeep) awaitComparisonStart(ctx context.Context) error {
 	c := u.cluster
-	// Only the leader accepts the move.
-	if _, err := c.leadFromFirst(ctx); err != nil {
-		return err
-	}
-	status, err := u.client.Status(ctx, c.clientAddress(spareMember))
+	spareID, err := u.spareFollowerID(ctx)
 	if err != nil {
 		return err
 	}
-	if _, err := u.client.MoveLeader(ctx, status.Header.MemberId); err != nil {
+	if _, err := u.client.MoveLeader(ctx, spareID); err != nil {
 		return err
 	}
 
