@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use super::call::ActiveCall;
 use super::decoding::DecodingBudget;
-use super::detour::{CHECK_PERIOD, Detours};
+use super::detour::{CHECK_PERIOD, Detours, Reason};
 use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
@@ -104,23 +104,20 @@ impl GrpcConnection {
             return false;
         }
 
-        let can_serve = !redirects || consensus.serving_state().is_only_behind;
+        let reason = if redirects && !consensus.serving_state().is_only_behind {
+            Reason::CannotServe
+        } else {
+            Reason::OthersAreBetter
+        };
         let detours = self.detours.get_or_insert_with(|| Detours::new(now));
-        let deadline = call.deadline();
-        let Some(request) = &call.detour else {
+        let Some(limit) = detours.time_limit(reason, has_waited, now) else {
             return false;
         };
-        if detours.is_paused(now) {
-            return false;
-        }
-        // A call that could be served here must not lose the time that it has waited.
-        if can_serve && (has_waited || !detours.is_worth_trying(request, deadline, now)) {
-            return false;
-        }
 
-        let is_granted = detours.grant(request, deadline, now);
-        call.detour = None;
-        is_granted
+        let Some(request) = call.detour.take() else {
+            return false;
+        };
+        detours.grant(&request, call.deadline(), limit, now)
     }
 }
 

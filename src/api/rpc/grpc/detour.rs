@@ -7,6 +7,10 @@
 //! better member, so a call that keeps coming back waits here too, as it would on etcd. A call is
 //! recognised by its request and its deadline.
 //!
+//! A member that is behind or damaged can still serve, so a search must cost little if the client
+//! knows no other member. Such a member sends each call away once, and allows the whole search only
+//! while more of the client's searches succeed than fail.
+//!
 //! Detours shift the client's round robin, so that each new stream could land on this member. A new
 //! watch is therefore reset with `REFUSED_STREAM`, which gRPC retries on its next endpoint. That
 //! does not work for keep-alives, so detours pause while the client reopens that stream.
@@ -15,6 +19,7 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
+use std::mem::take;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -25,9 +30,15 @@ pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(200);
 /// A call is sent away for this long. That uses 12 attempts of a client with one endpoint.
 const SEARCH_TIME: Duration = Duration::from_millis(300);
 
-/// A client knows no other member while this many more searches have failed than succeeded. A few
-/// failures prove nothing, because the equal calls of a client that polls look like one call.
-const MAX_EXCESS_FAILURES: usize = 3;
+/// Just below the client's pause between attempts, so a client with one endpoint pauses only once.
+const SHORT_SEARCH_TIME: Duration = Duration::from_millis(20);
+
+/// A client has no use for searches once this many more have failed than succeeded. A few failures
+/// prove nothing, because the equal calls of a client that polls look like one call.
+const MIN_BALANCE: i64 = -64;
+
+/// Earlier successes count for little, because the client may lose its other members.
+const MAX_BALANCE: i64 = 4;
 
 /// Deadlines are rounded to this, because each attempt's deadline includes its time in transit.
 const DEADLINE_MILLIS: u128 = 100;
@@ -38,24 +49,74 @@ const FORGET_AFTER: Duration = Duration::from_secs(1);
 /// The Go client reopens a failed keep-alive stream after 500 ms.
 const PAUSE: Duration = Duration::from_millis(750);
 
-/// Bounds a connection's table to about a megabyte. Further calls wait.
-const MAX_CALLS: usize = 16_384;
+/// Bounds a connection's table to about two megabytes. Further calls wait.
+const MAX_SEARCHES: usize = 16_384;
+
+/// Why a call would be sent away.
+#[derive(Clone, Copy)]
+pub(super) enum Reason {
+    /// The member is cut off, or its disk has stalled.
+    CannotServe,
+    /// The call would get its answer here, but another member is a better choice.
+    OthersAreBetter,
+}
 
 /// The calls of one connection that were sent away since the member last served.
 pub(super) struct Detours {
     began: Instant,
     last_cleanup: Instant,
-    calls: HashMap<u64, Detour>,
+    searches: HashMap<u64, Search>,
     pause_ends: Instant,
     has_reset_watch: bool,
-    /// The calls that have kept coming back, and those that have not.
-    failed_searches: usize,
-    successful_searches: usize,
+    /// Successful searches less failed ones, from [`MIN_BALANCE`] to [`MAX_BALANCE`].
+    balance: i64,
 }
 
-enum Detour {
-    Since(Instant),
-    Failed,
+/// The attempts that have the same request, and about the same deadline.
+struct Search {
+    began: Instant,
+    /// The most time that an attempt had until its deadline.
+    longest_timeout: Option<Duration>,
+    /// The calls that were sent away, and have not ended their search here.
+    absent_calls: i64,
+    failed_calls: i64,
+    has_failed: bool,
+}
+
+impl Search {
+    fn new(now: Instant) -> Search {
+        Search {
+            began: now,
+            longest_timeout: None,
+            absent_calls: 0,
+            failed_calls: 0,
+            has_failed: false,
+        }
+    }
+
+    /// Counts an attempt, and returns whether its call may go on searching.
+    fn count_attempt(&mut self, timeout: Option<Duration>, limit: Duration, now: Instant) -> bool {
+        // A new call has its whole timeout, which tells it from an equal one that has come back.
+        self.longest_timeout = self.longest_timeout.max(timeout);
+        let spent = match self.longest_timeout.zip(timeout) {
+            Some((longest, timeout)) => longest - timeout,
+            None => now - self.began,
+        };
+
+        if spent < SHORT_SEARCH_TIME {
+            self.absent_calls += 1;
+        }
+        if spent < limit {
+            return true;
+        }
+
+        self.has_failed = true;
+        if self.absent_calls > 0 {
+            self.absent_calls -= 1;
+            self.failed_calls += 1;
+        }
+        false
+    }
 }
 
 impl Detours {
@@ -63,11 +124,10 @@ impl Detours {
         Detours {
             began: now,
             last_cleanup: now,
-            calls: HashMap::new(),
+            searches: HashMap::new(),
             pause_ends: now,
             has_reset_watch: false,
-            failed_searches: 0,
-            successful_searches: 0,
+            balance: 0,
         }
     }
 
@@ -83,141 +143,218 @@ impl Detours {
         self.pause_ends = now + PAUSE;
     }
 
-    pub(super) fn is_paused(&self, now: Instant) -> bool {
-        now < self.pause_ends
-    }
-
-    /// For a new call that this member is able to serve. The client may know no other member, so only
-    /// a few calls may lose the time of a search.
-    pub(super) fn is_worth_trying(
-        &mut self,
-        request: &[u8],
-        deadline: Option<Instant>,
+    /// How long a call may search for another member. `None` means that it waits here for now.
+    /// `has_waited` is false only at a call's first check.
+    pub(super) fn time_limit(
+        &self,
+        reason: Reason,
+        has_waited: bool,
         now: Instant,
-    ) -> bool {
-        self.forget_old_calls(now);
-        if self.failed_searches < self.successful_searches + MAX_EXCESS_FAILURES {
-            return true;
+    ) -> Option<Duration> {
+        if now < self.pause_ends {
+            return None;
         }
 
-        // The call stays here. If it was searching, that search must not count as a success later.
-        let key = self.key(request, deadline);
-        if let Some(detour) = self.calls.get_mut(&key) {
-            *detour = Detour::Failed;
+        match reason {
+            Reason::CannotServe => Some(SEARCH_TIME),
+            // The call would lose the time that it has waited.
+            Reason::OthersAreBetter if has_waited => None,
+            Reason::OthersAreBetter if self.balance > 0 => Some(SEARCH_TIME),
+            Reason::OthersAreBetter if self.balance > MIN_BALANCE => Some(SHORT_SEARCH_TIME),
+            Reason::OthersAreBetter => None,
         }
-        false
     }
 
-    /// Whether to send this call away.
+    /// Whether to send this call away. If not, its search has failed.
     pub(super) fn grant(
         &mut self,
         request: &[u8],
         deadline: Option<Instant>,
+        limit: Duration,
         now: Instant,
     ) -> bool {
-        self.forget_old_calls(now);
-        if self.calls.len() >= MAX_CALLS {
+        self.end_old_searches(now);
+        if self.searches.len() >= MAX_SEARCHES {
             return false;
         }
 
         let key = self.key(request, deadline);
-        let detour = match self.calls.get(&key) {
-            None => Detour::Since(now),
-            Some(&Detour::Since(first)) if now < first + SEARCH_TIME => Detour::Since(first),
-            Some(Detour::Since(_)) => {
-                self.failed_searches += 1;
-                Detour::Failed
-            }
-            Some(Detour::Failed) => Detour::Failed,
-        };
-        let is_searching = !matches!(detour, Detour::Failed);
-        self.calls.insert(key, detour);
-        is_searching
+        let search = self.searches.entry(key).or_insert_with(|| Search::new(now));
+        let timeout = deadline.map(|time| time - now);
+        search.count_attempt(timeout, limit, now)
     }
 
     fn key(&self, request: &[u8], deadline: Option<Instant>) -> u64 {
         let deadline = deadline.map(|time| (time - self.began).as_millis() / DEADLINE_MILLIS);
-        self.calls.hasher().hash_one((request, deadline))
+        self.searches.hasher().hash_one((request, deadline))
     }
 
-    fn forget_old_calls(&mut self, now: Instant) {
+    /// A failed search is kept, so that later equal calls do not count as further failures.
+    fn end_old_searches(&mut self, now: Instant) {
         if now < self.last_cleanup + SEARCH_TIME {
             return;
         }
         self.last_cleanup = now;
 
-        let before = self.calls.len();
-        self.calls.retain(|_, detour| match *detour {
-            Detour::Failed => true,
-            Detour::Since(first) => now < first + FORGET_AFTER,
+        let mut balance = self.balance;
+        self.searches.retain(|_, search| {
+            if now < search.began + FORGET_AFTER {
+                return true;
+            }
+            balance += take(&mut search.absent_calls) - take(&mut search.failed_calls);
+            search.has_failed
         });
-        self.successful_searches += before - self.calls.len();
+        self.balance = balance.clamp(MIN_BALANCE, MAX_BALANCE);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     /// The Go client's pause between two attempts.
     const BACKOFF: Duration = Duration::from_millis(25);
 
+    const TIMEOUT: Duration = Duration::from_secs(3);
+
+    #[derive(Clone, Copy)]
+    struct Call {
+        request: u64,
+        /// The start and the deadline count from the connection's first check.
+        start: Duration,
+        deadline: Option<Duration>,
+        /// The call finds another member after it has come back this often.
+        returns: usize,
+    }
+
+    /// Calls with different requests, and deadlines of their own.
+    fn calls_every(millis: usize, returns: usize) -> Vec<Call> {
+        let call = |start_millis| {
+            let start = Duration::from_millis(start_millis);
+            Call {
+                request: start_millis,
+                start,
+                deadline: Some(start + TIMEOUT),
+                returns,
+            }
+        };
+        (0..20_000).step_by(millis).map(call).collect()
+    }
+
+    /// Returns the time that each call has lost if it stays, and `None` if it finds another member.
+    fn play(calls: &[Call], reason: Reason) -> Vec<Option<Duration>> {
+        let began = Instant::now();
+        let mut detours = Detours::new(began);
+        let mut lost = vec![None; calls.len()];
+        let mut attempts = BTreeMap::new();
+        for (index, call) in calls.iter().enumerate() {
+            attempts.insert((call.start, index), call.returns);
+        }
+
+        while let Some(((time, index), returns)) = attempts.pop_first() {
+            let call = calls[index];
+            let now = began + time;
+            let request = call.request.to_be_bytes();
+            let deadline = call.deadline.map(|deadline| began + deadline);
+
+            let limit = detours.time_limit(reason, false, now);
+            if !limit.is_some_and(|limit| detours.grant(&request, deadline, limit, now)) {
+                lost[index] = Some(time - call.start);
+            } else if returns > 0 {
+                attempts.insert((time + BACKOFF, index), returns - 1);
+            }
+        }
+        lost
+    }
+
+    /// The start of the last call that stays.
+    fn last_to_stay(calls: &[Call], lost: &[Option<Duration>]) -> Option<Duration> {
+        let staying = calls.iter().zip(lost).filter(|(_, lost)| lost.is_some());
+        staying.map(|(call, _)| call.start).max()
+    }
+
     #[test]
     fn a_call_that_keeps_coming_back_waits() {
-        let began = Instant::now();
-        for deadline in [None, Some(began + Duration::from_secs(60))] {
-            let mut detours = Detours::new(began);
-            let granted = (0..1000).filter(|n| detours.grant(b"a", deadline, began + *n * BACKOFF));
-            assert_eq!(granted.count(), 12);
-            assert!(detours.grant(b"b", deadline, began + 1000 * BACKOFF));
-            assert!(detours.grant(b"c", deadline, began + 2000 * BACKOFF));
+        let mut calls = calls_every(100, usize::MAX);
+        for call in calls.iter_mut().step_by(2) {
+            call.deadline = None;
+        }
+
+        for lost in play(&calls, Reason::CannotServe) {
+            assert_eq!(lost, Some(SEARCH_TIME));
         }
     }
 
-    /// Whether a member that is able to serve sends this new call away.
-    fn is_sent_away(detours: &mut Detours, request: usize, now: Instant) -> bool {
-        let request = request.to_be_bytes();
-        detours.is_worth_trying(&request, None, now) && detours.grant(&request, None, now)
-    }
-
-    /// A call starts in each step, and all that were sent away come back in the next one.
     #[test]
-    fn a_client_with_one_endpoint_loses_time_only_in_its_first_second() {
-        let began = Instant::now();
-        let distant = Duration::from_millis(100) + BACKOFF;
-        for step in [BACKOFF, distant] {
-            let mut detours = Detours::new(began);
-            let mut searching = Vec::new();
-            for number in 0..400 {
-                let elapsed = step * number;
-                searching.push(number as usize);
-                searching.retain(|call| is_sent_away(&mut detours, *call, began + elapsed));
-                assert!(searching.is_empty() || elapsed < Duration::from_secs(1));
-                assert!(!searching.is_empty() || elapsed >= SEARCH_TIME);
+    fn a_client_with_one_endpoint_loses_one_pause_and_only_on_its_first_calls() {
+        for millis in [1, 10, 200] {
+            let different = calls_every(millis, usize::MAX);
+            let mut equal = different.clone();
+            equal.iter_mut().for_each(|call| call.request = 0);
+
+            for calls in [different, equal] {
+                let lost = play(&calls, Reason::OthersAreBetter);
+                assert!(lost.iter().all(|lost| lost.unwrap() <= BACKOFF));
+                assert_eq!(lost.last().unwrap(), &Some(Duration::ZERO));
             }
         }
     }
 
-    /// No call comes back, but those of a poller are equal.
+    /// Concurrent calls move the client's round robin, so some come back to this member.
+    #[test]
+    fn a_client_that_finds_other_members_soon_gets_the_whole_search() {
+        let mut different = calls_every(10, 0);
+        for call in different.iter_mut().step_by(3) {
+            call.returns = 5;
+        }
+        let mut equal = different.clone();
+        equal.iter_mut().for_each(|call| call.request = 0);
+
+        for calls in [different, equal] {
+            let lost = play(&calls, Reason::OthersAreBetter);
+            assert!(last_to_stay(&calls, &lost).unwrap() < FORGET_AFTER + SEARCH_TIME);
+        }
+    }
+
     #[test]
     fn a_client_that_polls_has_its_other_calls_sent_away() {
-        let began = Instant::now();
-        for pollers in [1, 3, 5] {
-            let mut detours = Detours::new(began);
-            for number in 0..200 {
-                let elapsed = Duration::from_millis(100) * number;
-                for poller in 0..pollers {
-                    is_sent_away(&mut detours, poller, began + elapsed);
+        for shared_deadline in [None, Some(Duration::from_secs(60))] {
+            let mut calls = calls_every(300, 0);
+            let others = calls.len();
+            for poller in 0..20 {
+                for mut call in calls_every(100, 0) {
+                    call.request = u64::MAX - poller;
+                    call.deadline = shared_deadline;
+                    calls.push(call);
                 }
-
-                let other = pollers + number as usize;
-                let is_away = is_sent_away(&mut detours, other, began + elapsed);
-                assert!(
-                    is_away || elapsed < Duration::from_secs(2),
-                    "{pollers} pollers"
-                );
             }
+
+            let lost = play(&calls, Reason::OthersAreBetter);
+            assert_eq!(last_to_stay(&calls[..others], &lost), None);
         }
+    }
+
+    #[test]
+    fn a_client_that_loses_its_other_members_soon_stops_searching() {
+        let mut calls = calls_every(100, 0);
+        for call in &mut calls[100..] {
+            call.returns = usize::MAX;
+        }
+
+        let lost = play(&calls, Reason::OthersAreBetter);
+        assert_eq!(lost[100], Some(SEARCH_TIME));
+        assert!(lost[120..].iter().all(|lost| lost.unwrap() <= BACKOFF));
+    }
+
+    #[test]
+    fn a_call_that_has_waited_leaves_only_a_member_that_cannot_serve() {
+        let now = Instant::now();
+        let detours = Detours::new(now);
+
+        assert!(detours.time_limit(Reason::CannotServe, true, now).is_some());
+        assert_eq!(detours.time_limit(Reason::OthersAreBetter, true, now), None);
     }
 
     #[test]
@@ -225,8 +362,8 @@ mod tests {
         let began = Instant::now();
         let mut detours = Detours::new(began);
         for now in (0..10_000).map(|millis| began + Duration::from_millis(millis)) {
-            assert!(detours.grant(b"a", Some(now + Duration::from_secs(5)), now));
+            assert!(detours.grant(b"a", Some(now + TIMEOUT), SHORT_SEARCH_TIME, now));
         }
-        assert!(detours.calls.len() <= 21);
+        assert!(detours.searches.len() <= 21);
     }
 }
