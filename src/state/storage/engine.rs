@@ -113,6 +113,11 @@ impl Engine {
         self.memory.settings.key_cache_bytes()
     }
 
+    /// Whether more large values can be cached without evicting others.
+    pub(crate) fn value_cache_has_room(&self) -> bool {
+        self.memory.value_cache_has_room()
+    }
+
     pub(super) fn present(&self) -> Guard<Arc<Generation>> {
         self.present.load()
     }

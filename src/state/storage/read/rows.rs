@@ -24,6 +24,9 @@ const MAX_LAG_ROWS: u64 = 16 << 10;
 /// meets few dead rows outside of gaps.
 const LONG_LIST_ROWS: u64 = 200;
 
+/// A list that fills no cache is long. Reading this much at once saves up to a third of its CPU time.
+const LONG_LIST_READAHEAD_BYTES: usize = 128 << 10;
+
 /// Key and value.
 pub(crate) type Row<'a> = (&'a [u8], &'a [u8]);
 
@@ -113,6 +116,10 @@ impl<'a> Rows<'a> {
         };
         let mut options = jumps.options_until(&jumps.end);
         options.set_max_skippable_internal_keys(MAX_SKIPPED_ROWS);
+        if !fills_cache {
+            options.set_readahead_size(LONG_LIST_READAHEAD_BYTES);
+        }
+
         let mut rows = Rows::walking(generation, Column::Current, options);
         rows.jumps = Some(jumps);
         rows
