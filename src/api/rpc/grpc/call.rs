@@ -36,8 +36,7 @@ pub struct ActiveCall {
     leader_lost: Option<BoxFuture<Refusal>>,
     /// The request, for as long as the call may be sent to another member.
     pub(super) detour: Option<Bytes>,
-    /// Whether an earlier check for a detour has let the call wait here.
-    pub(super) has_waited: bool,
+    pub(super) arrived: Instant,
 }
 
 enum CallStage {
@@ -97,7 +96,7 @@ impl ActiveCall {
             leader_lost: follows_leader
                 .then(|| api.faults.or_outage(leader_lost(api.consensus.clone()))),
             detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
-            has_waited: false,
+            arrived: now,
         })
     }
 

@@ -97,7 +97,6 @@ impl GrpcConnection {
     /// Whether to send a waiting call to another member.
     fn grants_detour(&mut self, call: &mut ActiveCall, now: Instant) -> bool {
         let consensus = &self.services.api.consensus;
-        let has_waited = std::mem::replace(&mut call.has_waited, true);
         let redirects = consensus.redirects_clients();
         if !redirects && !consensus.prefers_others() {
             self.detours = None;
@@ -110,7 +109,7 @@ impl GrpcConnection {
             Reason::OthersAreBetter
         };
         let detours = self.detours.get_or_insert_with(|| Detours::new(now));
-        let Some(limit) = detours.time_limit(reason, has_waited, now) else {
+        let Some(limit) = detours.limit(reason, call.arrived, now) else {
             return false;
         };
 
