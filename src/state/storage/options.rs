@@ -128,8 +128,8 @@ impl Memory {
     }
 
     /// The last eighth does not count, because the cache's shards fill unevenly.
-    pub(super) fn value_cache_has_room(&self) -> bool {
-        self.value_cache.get_usage() < self.settings.value_cache_bytes() / 8 * 7
+    pub(super) fn value_cache_has_room(&self, bytes: usize) -> bool {
+        self.value_cache.get_usage() + bytes <= self.settings.value_cache_bytes() / 8 * 7
     }
 
     /// Returns a function that tells the most that a flush could write.

@@ -162,7 +162,7 @@ async fn a_long_stream_evicts_no_values_of_other_clients() {
         keys += chunk.range_response.unwrap().kvs.len();
     }
     assert_eq!(keys, 1600);
-    assert!(!store.engine().value_cache_has_room());
+    assert!(!store.engine().value_cache_has_room(4 << 20));
 
     // The neighbour brings the shared blocks back, if a compaction has replaced them.
     get("a1").unwrap();

@@ -221,7 +221,8 @@ impl RangeCursor {
     /// A long stream must not evict the values of other clients.
     fn read_values(&self, unread: Unread) -> Result<Vec<Bytes>, ReadError> {
         let engine = self.reader.store.engine();
-        if self.sent_bytes < ALWAYS_CACHED_BYTES || engine.value_cache_has_room() {
+        let bytes = unread.size().bytes;
+        if self.sent_bytes + bytes <= ALWAYS_CACHED_BYTES || engine.value_cache_has_room(bytes) {
             return unread.read_all();
         }
         unread.read_all_uncached()
