@@ -113,11 +113,6 @@ impl Engine {
         self.memory.settings.key_cache_bytes()
     }
 
-    /// Whether large values of this total size can be cached without evicting others.
-    pub(crate) fn value_cache_has_room(&self, bytes: usize) -> bool {
-        self.memory.value_cache_has_room(bytes)
-    }
-
     pub(super) fn present(&self) -> Guard<Arc<Generation>> {
         self.present.load()
     }

@@ -57,10 +57,6 @@ impl Settings {
         self.block_cache_bytes / if cfg!(test) { 2048 } else { 2 }
     }
 
-    fn value_cache_bytes(&self) -> usize {
-        self.block_cache_bytes / 5 * 2
-    }
-
     pub(super) fn memtable_limit_bytes(&self) -> usize {
         self.memtable_bytes.min(self.block_cache_bytes / 2)
     }
@@ -112,7 +108,7 @@ impl Memory {
             settings: settings.clone(),
             descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4,
             cache,
-            value_cache: value_cache(settings.value_cache_bytes()),
+            value_cache: value_cache(settings.block_cache_bytes / 5 * 2),
             write_buffers,
             buffered_bytes: Arc::default(),
             reserve: Arc::default(),
@@ -125,11 +121,6 @@ impl Memory {
     /// raft snapshot is installed.
     pub(super) fn max_open_files(&self) -> u64 {
         self.descriptors / 2
-    }
-
-    /// The last eighth does not count, because the cache's shards fill unevenly.
-    pub(super) fn value_cache_has_room(&self, bytes: usize) -> bool {
-        self.value_cache.get_usage() + bytes <= self.settings.value_cache_bytes() / 8 * 7
     }
 
     /// Returns a function that tells the most that a flush could write.

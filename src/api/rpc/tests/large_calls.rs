@@ -8,7 +8,6 @@ use prost::Message as _;
 use super::*;
 use crate::proto::client::etcdserverpb::compare::{CompareResult, CompareTarget};
 use crate::proto::client::etcdserverpb::request_op::Request as Op;
-use crate::state::mvcc::Reads as _;
 
 impl Fixture {
     pub(super) async fn fill(&self, prefix: &str, count: usize, value_bytes: usize) {
@@ -135,38 +134,6 @@ async fn chunks_stay_bounded_when_large_values_follow_small_ones() {
         count = chunk.count;
     }
     assert_eq!((keys, count), (30, 30));
-}
-
-/// The cache of large values has room for 51 MB.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_long_stream_evicts_no_values_of_other_clients() {
-    let fixture = Fixture::alone();
-    fixture.fill("a", 2, 50_000).await;
-    fixture.fill("b", 1600, 50_000).await;
-    let store = &fixture.services.api.kv.reader.store;
-    store.engine().flush().unwrap();
-    let view = store.view().unwrap();
-    let get = |key: &'static str| {
-        view.range(&server::RangeRequest {
-            key: key.into(),
-            ..Default::default()
-        })
-    };
-    get("a0").unwrap();
-
-    let mut kv = fixture.kv().max_decoding_message_size(12 << 20);
-    let chunks = kv.range_stream(range("b", "c", 0)).await;
-    let mut chunks = chunks.unwrap().into_inner();
-    let mut keys = 0;
-    while let Some(chunk) = chunks.message().await.unwrap() {
-        keys += chunk.range_response.unwrap().kvs.len();
-    }
-    assert_eq!(keys, 1600);
-    assert!(!store.engine().value_cache_has_room(4 << 20));
-
-    // The neighbour brings the shared blocks back, if a compaction has replaced them.
-    get("a1").unwrap();
-    assert!(storage::if_cached(|| get("a0")).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]

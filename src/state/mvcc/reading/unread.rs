@@ -69,10 +69,4 @@ impl Unread {
     pub fn read_all(self) -> Result<Vec<Bytes>, ReadError> {
         Ok(Values::of(self.snapshot.columns()).resolve_all(self.stored.into())?)
     }
-
-    /// Like [`Unread::read_all`], but the records evict nothing from the caches.
-    pub(crate) fn read_all_uncached(self) -> Result<Vec<Bytes>, ReadError> {
-        let values = Values::of(self.snapshot.columns().bulk());
-        Ok(values.resolve_all(self.stored.into())?)
-    }
 }

@@ -8,7 +8,6 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use prost::Message as _;
 use tonic::Result;
 
@@ -22,13 +21,10 @@ use crate::api::rpc::status::{self, log_storage_error};
 use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::proto::mvccpb::KeyValue;
-use crate::state::mvcc::{RangeProgress, RangeResult, ReadError, Reads as _, Unread, View};
+use crate::state::mvcc::{RangeProgress, RangeResult, ReadError, Reads as _, View};
 
 /// The number of keys in the first chunk, as in etcd (RST-5).
 const FIRST_CHUNK_KEYS: i64 = 10;
-
-/// This much of a stream is cached like a short list, even if that evicts other values.
-const ALWAYS_CACHED_BYTES: usize = 4 << 20;
 
 /// Only the last chunk has a header.
 type Chunk = ListResponse<RangeStreamResponse>;
@@ -60,7 +56,6 @@ pub(crate) async fn start(
             ..request
         },
         sent_keys: 0,
-        sent_bytes: 0,
         chunk_keys: FIRST_CHUNK_KEYS,
         target_bytes,
     };
@@ -82,7 +77,6 @@ struct RangeCursor {
     /// The request for the keys that are left.
     rest: RangeRequest,
     sent_keys: i64,
-    sent_bytes: usize,
     chunk_keys: i64,
     target_bytes: usize,
 }
@@ -158,10 +152,7 @@ impl RangeCursor {
         if self.rest.limit > 0 {
             self.rest.limit -= sent.kvs.len() as i64;
         }
-
-        let chunk_bytes = sent.encoded_len();
-        self.sent_bytes += chunk_bytes;
-        self.chunk_keys = next_chunk_keys(self.chunk_keys, chunk_bytes, self.target_bytes);
+        self.chunk_keys = next_chunk_keys(self.chunk_keys, sent.encoded_len(), self.target_bytes);
         Ok(())
     }
 
@@ -198,34 +189,21 @@ impl RangeCursor {
         if !(1..self.chunk_keys).contains(&request.limit) {
             request.limit = self.chunk_keys;
         }
-        let view = match &self.view {
-            Some(view) => Arc::clone(view),
-            None => Arc::new(self.reader.store.view()?),
-        };
-
         loop {
             let mut records = 0;
             let on_progress = &mut |so_far: RangeProgress| {
                 records = so_far.records;
                 stop_if(so_far.bytes > max_bytes)
             };
-            let (result, unread) = view.range_unread(&request, on_progress)?;
+            let result = match &self.view {
+                Some(view) => view.range_while(&request, on_progress)?,
+                None => self.reader.store.range_while(&request, on_progress)?,
+            };
             if !result.is_cut {
-                let kvs = self.read_values(unread)?;
-                return Ok(RangeResult { kvs, ..result });
+                return Ok(result);
             }
             request.limit = records as i64;
         }
-    }
-
-    /// A long stream must not evict the values of other clients.
-    fn read_values(&self, unread: Unread) -> Result<Vec<Bytes>, ReadError> {
-        let engine = self.reader.store.engine();
-        let bytes = unread.size().bytes;
-        if self.sent_bytes + bytes <= ALWAYS_CACHED_BYTES || engine.value_cache_has_room(bytes) {
-            return unread.read_all();
-        }
-        unread.read_all_uncached()
     }
 }
 
