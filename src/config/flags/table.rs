@@ -405,7 +405,8 @@ flags! {
         /// while another client has been losing that key for longer. Set it on every member.
         STELE_TAKE_TURNS: Vec<String> = flag("stele-take-turns", "");
         /// Report NOT_SERVING in gRPC's health service while this member cannot serve, so that
-        /// generated clients use the others. No liveness probe may then use that service.
+        /// generated clients use the others. No liveness probe may then use that service. A
+        /// member that is far behind then also redirects etcd's Go client.
         STELE_REPORT_HEALTH: bool = flag("stele-report-health", "false");
         /// The HTTP/2 server of the client and metrics ports: own, or tonic for tonic's stack
         /// (hyper and h2), which has fewer limits on clients.

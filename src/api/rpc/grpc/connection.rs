@@ -94,20 +94,25 @@ impl GrpcServices {
 }
 
 impl GrpcConnection {
+    /// Why the member's serving state sends the Go client away, if it does.
+    fn redirection(&self) -> Option<Reason> {
+        let api = &self.services.api;
+        // Usually false, and takes no lock.
+        if !api.consensus.redirects_clients() {
+            return None;
+        }
+        Reason::of(api.consensus.serving_state(), api.health.reports_health)
+    }
+
     /// Whether to send a waiting call to another member.
     fn grants_detour(&mut self, call: &mut ActiveCall, now: Instant) -> bool {
-        let consensus = &self.services.api.consensus;
-        let redirects = consensus.redirects_clients();
-        if !redirects && !consensus.prefers_others() {
+        let is_damaged = self.services.api.consensus.prefers_others();
+        let damage = is_damaged.then_some(Reason::Damaged);
+        let Some(reason) = self.redirection().or(damage) else {
             self.detours = None;
             return false;
-        }
-
-        let reason = if redirects && !consensus.serving_state().is_only_behind {
-            Reason::CannotServe
-        } else {
-            Reason::OthersAreBetter
         };
+
         let detours = self.detours.get_or_insert_with(|| Detours::new(now));
         let Some(limit) = detours.limit(reason, call.arrived, now) else {
             return false;
@@ -129,7 +134,7 @@ impl Service for GrpcConnection {
         let connection = Some(Arc::clone(&self.connection));
         let api = &self.services.api;
         let is_go_stream = metadata.requires_leader && metadata.is_of_go_client();
-        if is_go_stream && api.consensus.redirects_clients() {
+        if is_go_stream && self.redirection().is_some() {
             let serving_state = api.consensus.serving_state();
             let now = stream.now();
             let detours = self.detours.get_or_insert_with(|| Detours::new(now));

@@ -7,10 +7,11 @@
 //! better member, so a call that keeps coming back waits here too, as it would on etcd. A call is
 //! recognised by its request and its deadline.
 //!
-//! A member that is behind or damaged can still serve, so a search must cost little if the client
-//! knows no other member. A client with one endpoint pauses before each new attempt, and one with
-//! several makes its second attempt at once. **So a call that comes back only after a pause stays,
-//! unless most of the client's searches have succeeded.**
+//! A member that is only behind can still serve, so a search must cost little if the client knows no
+//! other member. A client with one endpoint pauses before each new attempt, and one with several
+//! makes its second attempt at once. **So a call that comes back only after a pause stays, unless
+//! most of the client's searches have succeeded.** A proxy or a full link can hide that a call has
+//! come back, so such a member redirects only with `--stele-report-health`.
 //!
 //! Detours shift the client's round robin, so that each new stream could land on this member. A new
 //! watch is therefore reset with `REFUSED_STREAM`, which gRPC retries on its next endpoint. That
@@ -23,6 +24,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::cluster::consensus::ServingState;
 
 /// How often a waiting call checks whether the member can still serve it.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(200);
@@ -53,12 +56,24 @@ const PAUSE: Duration = Duration::from_millis(750);
 const MAX_SEARCHES: usize = 16_384;
 
 /// Why a call would be sent away.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
     /// The member is cut off, or its disk has stalled.
     CannotServe,
-    /// The call would get its answer here, but another member is a better choice.
-    OthersAreBetter,
+    /// The call would get its answer here, but late.
+    Behind,
+    /// The member has found damage in its store, and another voter is sound.
+    Damaged,
+}
+
+impl Reason {
+    /// The reason in a member's serving state, if it has one. `reports_health` is the option.
+    pub(super) fn of(state: ServingState, reports_health: bool) -> Option<Reason> {
+        if state.is_only_behind {
+            return reports_health.then_some(Reason::Behind);
+        }
+        state.redirects_clients.then_some(Reason::CannotServe)
+    }
 }
 
 /// How long a call may search for another member.
@@ -80,6 +95,7 @@ pub(super) struct Detours {
     has_reset_watch: bool,
     /// Successful searches less failed ones, from [`MIN_BALANCE`] to [`MAX_BALANCE`].
     balance: i64,
+    has_failed: bool,
 }
 
 /// The attempts of one call.
@@ -125,6 +141,7 @@ impl Detours {
             pause_ends: now,
             has_reset_watch: false,
             balance: 0,
+            has_failed: false,
         }
     }
 
@@ -151,12 +168,23 @@ impl Detours {
         if now < self.pause_ends {
             return None;
         }
-        if matches!(reason, Reason::CannotServe) || self.balance > 0 {
+
+        match reason {
+            Reason::CannotServe => Some(Limit::WholeSearch),
+            Reason::Behind => self.limit_while_behind(now - arrived),
+            // The member answers at its usual speed, so only one call may lose the time of a search.
+            Reason::Damaged if self.has_failed => None,
+            Reason::Damaged => Some(Limit::WholeSearch),
+        }
+    }
+
+    fn limit_while_behind(&self, waited: Duration) -> Option<Limit> {
+        if self.balance > 0 {
             return Some(Limit::WholeSearch);
         }
 
         // A call that has waited, or whose upload was slow, would lose that time too.
-        if now - arrived >= CLIENT_PAUSE {
+        if waited >= CLIENT_PAUSE {
             return None;
         }
         match self.balance {
@@ -182,7 +210,9 @@ impl Detours {
         let earliest = (hash, deadline.map(|time| time - DEADLINE_JITTER));
         let latest = (hash, deadline.map(|time| time + DEADLINE_JITTER));
         if let Some((_, search)) = self.searches.range_mut(earliest..=latest).next() {
-            return search.goes_on(limit, now);
+            let goes_on = search.goes_on(limit, now);
+            self.has_failed |= !goes_on;
+            return goes_on;
         }
 
         self.searches.insert((hash, deadline), Search::new(now));

@@ -97,6 +97,32 @@ fn play(client: Client, calls: &[Call], reason: Reason) -> Vec<(Call, Duration)>
 }
 
 #[test]
+fn a_member_that_is_only_behind_redirects_only_with_the_option() {
+    let cut_off = ServingState {
+        redirects_clients: true,
+        ..ServingState::default()
+    };
+    let behind = ServingState {
+        is_only_behind: true,
+        ..cut_off
+    };
+
+    assert_eq!(Reason::of(behind, false), None);
+    assert_eq!(Reason::of(behind, true), Some(Reason::Behind));
+    assert_eq!(Reason::of(cut_off, false), Some(Reason::CannotServe));
+    assert_eq!(Reason::of(ServingState::default(), true), None);
+}
+
+#[test]
+fn a_damaged_member_stops_redirecting_after_one_failed_search() {
+    assert!(play(nearby(3), &concurrent_calls(), Reason::Damaged).is_empty());
+
+    let staying = play(nearby(1), &calls_every(400, u32::MAX), Reason::Damaged);
+    assert!(staying[0].1 >= SEARCH_TIME);
+    assert!(staying[1..].iter().all(|(_, lost)| lost.is_zero()));
+}
+
+#[test]
 fn a_call_that_keeps_coming_back_waits() {
     let mut calls = calls_every(100, u32::MAX);
     for call in calls.iter_mut().step_by(2) {
@@ -117,7 +143,7 @@ fn a_client_with_one_endpoint_loses_one_pause_and_only_on_its_first_calls() {
         calls_every(200, u32::MAX),
         with_equal_requests(calls_every(15, u32::MAX)),
     ] {
-        let staying = play(nearby(1), &calls, Reason::OthersAreBetter);
+        let staying = play(nearby(1), &calls, Reason::Behind);
         assert!(staying.iter().all(|(_, lost)| *lost <= ONE_PAUSE));
         assert_eq!(staying.last().unwrap().1, Duration::ZERO);
     }
@@ -127,7 +153,7 @@ fn a_client_with_one_endpoint_loses_one_pause_and_only_on_its_first_calls() {
 fn a_nearby_client_with_several_endpoints_leaves_from_its_first_call_on() {
     for endpoints in [2, 3, 5] {
         for calls in [concurrent_calls(), with_equal_requests(concurrent_calls())] {
-            assert!(play(nearby(endpoints), &calls, Reason::OthersAreBetter).is_empty());
+            assert!(play(nearby(endpoints), &calls, Reason::Behind).is_empty());
         }
     }
 }
@@ -140,7 +166,7 @@ fn a_distant_client_leaves_once_its_searches_have_succeeded() {
         round_trip: Duration::from_millis(50),
     };
 
-    for (call, _) in play(distant, &concurrent_calls(), Reason::OthersAreBetter) {
+    for (call, _) in play(distant, &concurrent_calls(), Reason::Behind) {
         assert!(call.start < FIRST_COUNT);
     }
 }
@@ -157,7 +183,7 @@ fn a_client_that_polls_has_its_other_calls_sent_away() {
             }
         }
 
-        let staying = play(nearby(3), &calls, Reason::OthersAreBetter);
+        let staying = play(nearby(3), &calls, Reason::Behind);
         assert!(
             staying
                 .iter()
@@ -174,7 +200,7 @@ fn a_client_that_loses_its_other_members_soon_stops_searching() {
         call.returns = u32::MAX;
     }
 
-    let staying = play(nearby(5), &calls, Reason::OthersAreBetter);
+    let staying = play(nearby(5), &calls, Reason::Behind);
     assert!(staying[0].1 >= SEARCH_TIME);
     for (call, lost) in &staying {
         assert!(call.start < loss + 2 * FORGET_AFTER || *lost < 2 * BACKOFF);
@@ -188,10 +214,10 @@ fn a_call_that_has_waited_leaves_only_if_it_loses_nothing_by_that() {
     let now = arrived + CHECK_PERIOD;
     let mut detours = Detours::new(arrived);
     assert!(detours.limit(Reason::CannotServe, arrived, now).is_some());
-    assert_eq!(detours.limit(Reason::OthersAreBetter, arrived, now), None);
+    assert_eq!(detours.limit(Reason::Behind, arrived, now), None);
 
     assert!(detours.grant(b"a", None, Limit::OnePause, now));
-    let after_success = detours.limit(Reason::OthersAreBetter, arrived, now + FIRST_COUNT);
+    let after_success = detours.limit(Reason::Behind, arrived, now + FIRST_COUNT);
     assert_eq!(after_success, Some(Limit::WholeSearch));
 }
 
@@ -227,7 +253,7 @@ fn a_full_table_keeps_calls_here_until_its_searches_have_ended() {
 #[test]
 fn equal_requests_with_deadlines_of_their_own_are_all_sent_away() {
     let calls = with_equal_requests(calls_every(1, 0));
-    for reason in [Reason::CannotServe, Reason::OthersAreBetter] {
+    for reason in [Reason::CannotServe, Reason::Behind] {
         assert!(play(nearby(3), &calls, reason).is_empty());
     }
 }
