@@ -94,21 +94,22 @@ impl GrpcServices {
 }
 
 impl GrpcConnection {
-    /// Why the member's serving state sends the Go client away, if it does.
-    fn redirection(&self) -> Option<Reason> {
-        let api = &self.services.api;
-        // Usually false, and takes no lock.
-        if !api.consensus.redirects_clients() {
-            return None;
+    /// Why the member sends calls away, if it does.
+    fn reason_for_detours(&self) -> Option<Reason> {
+        let consensus = &self.services.api.consensus;
+        if !consensus.redirects_clients() {
+            return consensus.prefers_others().then_some(Reason::Damaged);
         }
-        Reason::of(api.consensus.serving_state(), api.health.reports_health)
+
+        if consensus.serving_state().is_only_behind {
+            return Some(Reason::Behind);
+        }
+        Some(Reason::CannotServe)
     }
 
     /// Whether to send a waiting call to another member.
     fn grants_detour(&mut self, call: &mut ActiveCall, now: Instant) -> bool {
-        let is_damaged = self.services.api.consensus.prefers_others();
-        let damage = is_damaged.then_some(Reason::Damaged);
-        let Some(reason) = self.redirection().or(damage) else {
+        let Some(reason) = self.reason_for_detours() else {
             self.detours = None;
             return false;
         };
@@ -134,7 +135,7 @@ impl Service for GrpcConnection {
         let connection = Some(Arc::clone(&self.connection));
         let api = &self.services.api;
         let is_go_stream = metadata.requires_leader && metadata.is_of_go_client();
-        if is_go_stream && self.redirection().is_some() {
+        if is_go_stream && api.consensus.redirects_clients() {
             let serving_state = api.consensus.serving_state();
             let now = stream.now();
             let detours = self.detours.get_or_insert_with(|| Detours::new(now));

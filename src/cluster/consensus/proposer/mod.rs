@@ -436,6 +436,12 @@ impl Consensus {
         self.inner.shared.serving_state.get()
     }
 
+    /// Makes a member that is [only behind](ServingState::is_only_behind) redirect its clients too. That
+    /// is not the default, because a client that knows no other member can lose calls by it.
+    pub(crate) fn redirect_when_behind(&self) {
+        self.inner.shared.serving_state.redirect_when_behind();
+    }
+
     /// [`ServingState::redirects_clients`], without a lock.
     pub(crate) fn redirects_clients(&self) -> bool {
         self.inner.shared.serving_state.redirects_clients()

@@ -11,10 +11,21 @@ pub(in crate::cluster::consensus) struct SharedServingState {
     current: watch::Sender<ServingState>,
     /// A copy of the field in `current` that is cheap enough to read on every request.
     redirects_clients: AtomicBool,
+    /// Otherwise a member that is only behind is published as one that serves.
+    redirects_when_behind: AtomicBool,
 }
 
 impl SharedServingState {
-    pub(in crate::cluster::consensus) fn set(&self, serving_state: ServingState) {
+    pub(in crate::cluster::consensus) fn redirect_when_behind(&self) {
+        self.redirects_when_behind.store(true, Ordering::Relaxed);
+    }
+
+    pub(in crate::cluster::consensus) fn set(&self, mut serving_state: ServingState) {
+        if serving_state.is_only_behind && !self.redirects_when_behind.load(Ordering::Relaxed) {
+            serving_state.is_only_behind = false;
+            serving_state.redirects_clients = false;
+        }
+
         let before = self.get();
         if serving_state == before {
             return;
@@ -51,5 +62,34 @@ impl SharedServingState {
         let _ = receiver
             .wait_for(|serving_state| is_wanted(*serving_state))
             .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_is_only_behind_redirects_only_if_it_is_asked_to() {
+        let cut_off = ServingState {
+            redirects_clients: true,
+            ..ServingState::default()
+        };
+        let behind = ServingState {
+            is_only_behind: true,
+            ..cut_off
+        };
+        let shared = SharedServingState::default();
+
+        shared.set(cut_off);
+        assert!(shared.redirects_clients());
+        shared.set(behind);
+        assert!(!shared.redirects_clients());
+        assert_eq!(shared.get(), ServingState::default());
+
+        shared.redirect_when_behind();
+        shared.set(behind);
+        assert!(shared.redirects_clients());
+        assert_eq!(shared.get(), behind);
     }
 }

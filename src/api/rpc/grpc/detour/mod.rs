@@ -25,8 +25,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cluster::consensus::ServingState;
-
 /// How often a waiting call checks whether the member can still serve it.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(200);
 
@@ -44,7 +42,10 @@ const MIN_BALANCE: i64 = -64;
 const MAX_BALANCE: i64 = 4;
 
 /// The deadlines of a call's attempts may differ by this much, because each includes its time in transit.
-const DEADLINE_JITTER: Duration = Duration::from_millis(10);
+const DEADLINE_JITTER: Duration = Duration::from_millis(50);
+
+/// The same for a limit of one pause. Equal calls that are a pause apart must not look like one call.
+const SHORT_DEADLINE_JITTER: Duration = Duration::from_millis(10);
 
 /// A call that has not come back within this time has found another member.
 const FORGET_AFTER: Duration = Duration::from_secs(1);
@@ -56,7 +57,7 @@ const PAUSE: Duration = Duration::from_millis(750);
 const MAX_SEARCHES: usize = 16_384;
 
 /// Why a call would be sent away.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum Reason {
     /// The member is cut off, or its disk has stalled.
     CannotServe,
@@ -64,16 +65,6 @@ pub(super) enum Reason {
     Behind,
     /// The member has found damage in its store, and another voter is sound.
     Damaged,
-}
-
-impl Reason {
-    /// The reason in a member's serving state, if it has one. `reports_health` is the option.
-    pub(super) fn of(state: ServingState, reports_health: bool) -> Option<Reason> {
-        if state.is_only_behind {
-            return reports_health.then_some(Reason::Behind);
-        }
-        state.redirects_clients.then_some(Reason::CannotServe)
-    }
 }
 
 /// How long a call may search for another member.
@@ -206,9 +197,13 @@ impl Detours {
             return false;
         }
 
+        let jitter = match limit {
+            Limit::WholeSearch => DEADLINE_JITTER,
+            Limit::ByFirstReturn | Limit::OnePause => SHORT_DEADLINE_JITTER,
+        };
         let hash = self.hasher.hash_one(request);
-        let earliest = (hash, deadline.map(|time| time - DEADLINE_JITTER));
-        let latest = (hash, deadline.map(|time| time + DEADLINE_JITTER));
+        let earliest = (hash, deadline.map(|time| time - jitter));
+        let latest = (hash, deadline.map(|time| time + jitter));
         if let Some((_, search)) = self.searches.range_mut(earliest..=latest).next() {
             let goes_on = search.goes_on(limit, now);
             self.has_failed |= !goes_on;

@@ -97,20 +97,14 @@ fn play(client: Client, calls: &[Call], reason: Reason) -> Vec<(Call, Duration)>
 }
 
 #[test]
-fn a_member_that_is_only_behind_redirects_only_with_the_option() {
-    let cut_off = ServingState {
-        redirects_clients: true,
-        ..ServingState::default()
-    };
-    let behind = ServingState {
-        is_only_behind: true,
-        ..cut_off
-    };
+fn a_whole_search_ends_although_its_attempts_queue_on_the_link() {
+    let began = Instant::now();
+    let mut detours = Detours::new(began);
+    let deadline = began + TIMEOUT;
+    assert!(detours.grant(b"a", Some(deadline), Limit::WholeSearch, began));
 
-    assert_eq!(Reason::of(behind, false), None);
-    assert_eq!(Reason::of(behind, true), Some(Reason::Behind));
-    assert_eq!(Reason::of(cut_off, false), Some(Reason::CannotServe));
-    assert_eq!(Reason::of(ServingState::default(), true), None);
+    let delayed = deadline + Duration::from_millis(40);
+    assert!(!detours.grant(b"a", Some(delayed), Limit::WholeSearch, began + SEARCH_TIME));
 }
 
 #[test]

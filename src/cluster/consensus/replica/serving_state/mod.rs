@@ -49,7 +49,7 @@ const TIMEOUTS_UNTIL_STUCK: u64 = 4;
 pub(crate) struct ServingState {
     /// Clients are redirected, because another member would probably answer sooner.
     pub(crate) redirects_clients: bool,
-    /// The only reason for that is a slow link, so calls that stay still get their answers.
+    /// The only reason for that is a slow link or disk, so calls that stay still get their answers.
     pub(crate) is_only_behind: bool,
     /// The member can do nothing that needs a leader.
     pub(crate) is_cut_off: bool,
