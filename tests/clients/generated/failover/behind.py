@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 from calls import DEADLINE_SECONDS, HEALTH_BOUND_SECONDS, OK, VICTIM, calls_of, start_probes
 from members import ADDRESSES, GROUPS, HOSTS, Members, cut, nft
-from servers import Failure
+from servers import Failure, NotYet
 
 VALUE_BYTES = 1_000_000
 VALUES = 60
@@ -58,6 +58,37 @@ def catch_up(members: Members, changes_route: bool) -> None:
         print(f"{name:14}{len(failed):4} of {len(calls)} calls failed")
         if failed or not calls:
             raise Failure(f"calls of {name} have failed that began {failed} s after the return")
+
+
+def keep_calls_by_default(members: Members) -> None:
+    members.options = ["--snapshot-count=100000"]
+    members.start()
+    members.move_leader(LEADER)
+
+    with slow_link():
+        with cut(members, VICTIM):
+            put_values(members)
+        # A read tells the member how far behind it is.
+        for _ in range(4):
+            attempts = attempts_of_waiting_read(members)
+    if attempts != 1:
+        raise Failure(f"etcd's Go client made {attempts} attempts")
+
+
+def attempts_of_waiting_read(members: Members) -> int:
+    before = started_reads(members)
+    try:
+        members.ask([VICTIM], "get", "health", "--command-timeout=2s")
+    except NotYet:
+        return started_reads(members) - before
+    raise Failure("the member is not behind")
+
+
+def started_reads(members: Members) -> int:
+    with urllib.request.urlopen(f"{members.client_urls[VICTIM]}/metrics", timeout=20) as response:
+        lines = response.read().decode().splitlines()
+    series = 'grpc_server_started_total{grpc_method="Range",'
+    return sum(int(line.split()[-1]) for line in lines if line.startswith(series))
 
 
 def delay_dials() -> None:

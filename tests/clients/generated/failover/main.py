@@ -7,6 +7,7 @@ calls-*      Clients in Go, Python, Java and Node run while a member has a fault
 behind       A follower returns 60 MB behind, through a slow link. The first bound holds from its return,
              also for etcd's Go client, and the follower is sent at most 1.5 times what it lacks.
              With -new-route, the leader changes its connection meanwhile, which reorders entries.
+default-*    Without the option, such a follower does not redirect etcd's Go client.
 examples-*   Both examples keep their counter exact, miss no event and keep their lease.
 elections    Twenty killed leaders never make both survivors NOT_SERVING.
 etcd-*       The examples run on a healthy etcd. Its cuts are measured, and not judged.
@@ -38,6 +39,7 @@ CASES: dict[str, Callable[[Members], object]] = {
     "calls-no-member": calls.wait_without_members,
     "behind": partial(behind.catch_up, changes_route=False),
     "behind-new-route": partial(behind.catch_up, changes_route=True),
+    "default-behind": behind.keep_calls_by_default,
     "examples-cut": partial(counters.survive, fault=cut, seconds=counters.BEYOND_TTL_SECONDS),
     "examples-frozen": partial(counters.survive, fault=freeze, seconds=counters.BEYOND_TTL_SECONDS),
     "examples-killed": partial(counters.survive, fault=kill, seconds=3),
