@@ -17,6 +17,7 @@
 //! | `disconnect` | why a connection failed |
 //! | `reverse` | sending over the calls that the peer has opened |
 //! | `lane` | outgoing queues and framing |
+//! | `batching` | keeping the fast lane fast on a full link |
 //! | `delivery` | checking received messages |
 //! | `service` | the gRPC service of the peer port |
 //! | `handshake` | cluster, member and version checks |
@@ -27,6 +28,7 @@
 //! Two jobs are done outside this module. `api::rpc` answers the requests that a peer's
 //! `calls` sends, and `transfer` moves the data of snapshots.
 
+mod batching;
 mod calls;
 mod clock_drift;
 mod delivery;

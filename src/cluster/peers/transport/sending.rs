@@ -16,8 +16,11 @@ use std::time::Instant;
 
 use futures_util::StreamExt as _;
 use prost::Message as _;
+use tonic::body::Body;
 use tonic::{Request, Status};
+use tower::ServiceExt as _;
 
+use super::batching::limit_unsent_chunks;
 use super::delivery::take_all;
 use super::dialing::{Dialing, PeerConnection, drive};
 use super::lane::{LaneKind, LaneReceiver, MAX_FRAME_BYTES, lane};
@@ -130,7 +133,14 @@ async fn send_lane(
     let frames = frames.inspect(move |frame| sent_bytes.inc_by(frame.encoded_len() as u64));
     let mut request = Request::new(frames);
     handshake::set_lane(request.metadata_mut(), kind);
-    let mut client = PeerClient::new(link.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
+
+    let link = link
+        .clone()
+        .map_request(|request: http::Request<Body>| match kind {
+            LaneKind::Fast => request.map(limit_unsent_chunks),
+            LaneKind::Bulk => request,
+        });
+    let mut client = PeerClient::new(link).max_decoding_message_size(MAX_FRAME_BYTES);
     match client.raft(request).await {
         Ok(answers) => take_all(group, remote.id, answers.into_inner()).await,
         Err(status) => status,

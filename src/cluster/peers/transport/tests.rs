@@ -642,6 +642,34 @@ async fn a_heartbeat_overtakes_appends() {
     assert!(appends_before < bulk / 2, "behind {appends_before} MB");
 }
 
+/// A leader sends a heartbeat for each round of reads, also to a follower whose link is full.
+#[tokio::test]
+async fn many_single_heartbeats_overtake_the_appends_on_a_full_link() {
+    let (mut one, two, proxy) = stalled_pair(2, Duration::from_secs(600)).await;
+    let appends = 50;
+    let heartbeats = 3000;
+    for index in 0..appends {
+        one.send(append(1, 2, index, 1 << 20));
+    }
+    for index in 0..heartbeats {
+        one.send(message(MsgHeartbeat, 1, 2, index));
+        tokio::task::yield_now().await;
+    }
+
+    proxy.is_stalled.store(false, Ordering::Relaxed);
+    let mut appends_before = 0;
+    for index in 0..heartbeats {
+        let mut received = two.receive().await;
+        while received.msg_type == MsgAppend {
+            appends_before += 1;
+            received = two.receive().await;
+        }
+        assert_eq!(received.index, index);
+    }
+    // Only the appends in the sockets' buffers may come first.
+    assert!(appends_before < 3, "behind {appends_before} MB");
+}
+
 #[tokio::test]
 async fn a_silent_partition_fails_calls_and_is_reported_but_not_too_early() {
     let (one, _two, proxy) = stalled_pair(2, Duration::from_millis(400)).await;
