@@ -261,6 +261,9 @@ impl Node {
             audit_log,
             listeners.shutdown.clone(),
         );
+        if config.private().redirects_when_behind {
+            handles.consensus.redirect_when_behind();
+        }
         let archiving = Archiving::start(&config, bucket, &member).map_err(StartError::Threads)?;
         let archive_age = archiving
             .as_ref()

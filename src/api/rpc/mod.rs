@@ -186,10 +186,6 @@ impl Handles {
             stopping,
             ..
         } = options;
-        if reports_health {
-            self.consensus.redirect_when_behind();
-        }
-
         let settings = &self.settings;
         let max_message_bytes = settings
             .max_request_bytes

@@ -356,17 +356,21 @@ impl ClientOptions {
     }
 
     /// The kernel accepts connections for a paused member too, so only a response shows that it runs.
+    /// Like gRPC's clients, this asks `Watch`, which keeps a member that is only behind in use.
     async fn probe(&self, (link, connection): &mut Dialed) -> Option<ServingStatus> {
         let mut client = HealthClient::new(link.clone());
-        let check = client.check(HealthCheckRequest::default());
+        let first_status = async {
+            let mut statuses = client.watch(HealthCheckRequest::default()).await?;
+            statuses.get_mut().message().await
+        };
         let answered = tokio::select! {
-            answered = tokio::time::timeout(self.dial_timeout, check) => answered.ok()?,
+            answered = tokio::time::timeout(self.dial_timeout, first_status) => answered.ok()?,
             _ = connection => return None,
         };
         Some(match answered {
-            Ok(response) => response.get_ref().status(),
+            Ok(Some(response)) => response.status(),
             Err(status) if status.message() == IS_LEARNER => ServingStatus::NotServing,
-            Err(_) => ServingStatus::Unknown,
+            Ok(None) | Err(_) => ServingStatus::Unknown,
         })
     }
 

@@ -24,6 +24,7 @@ pub(crate) struct PrivateOptions {
     pub(crate) applies_before_sync: bool,
     pub(crate) has_eager_progress: bool,
     pub(crate) reports_health: bool,
+    pub(crate) redirects_when_behind: bool,
     /// Empty without `--stele-take-turns`.
     pub(crate) turn_prefixes: Vec<String>,
     pub(crate) http2_server: Http2Server,
@@ -47,6 +48,7 @@ impl PrivateOptions {
             applies_before_sync: values.get(flags::STELE_APPLY_BEFORE_SYNC),
             has_eager_progress: values.get(flags::STELE_EAGER_PROGRESS),
             reports_health: values.get(flags::STELE_REPORT_HEALTH),
+            redirects_when_behind: values.get(flags::STELE_REDIRECT_WHEN_BEHIND),
             turn_prefixes: turns::prefixes(values)?,
             http2_server: http2_server(values)?,
             fault_plan: FaultPlan {

@@ -36,7 +36,6 @@ pub struct ActiveCall {
     leader_lost: Option<BoxFuture<Refusal>>,
     /// The request, for as long as the call may be sent to another member.
     pub(super) detour: Option<Bytes>,
-    pub(super) arrived: Instant,
 }
 
 enum CallStage {
@@ -96,7 +95,6 @@ impl ActiveCall {
             leader_lost: follows_leader
                 .then(|| api.faults.or_outage(leader_lost(api.consensus.clone()))),
             detour: (method.may_detour && metadata.is_of_go_client()).then(Bytes::new),
-            arrived: now,
         })
     }
 

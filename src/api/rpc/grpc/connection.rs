@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use super::call::ActiveCall;
 use super::decoding::DecodingBudget;
-use super::detour::{CHECK_PERIOD, Detours, Reason};
+use super::detour::{CHECK_PERIOD, Detours};
 use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
@@ -94,35 +94,22 @@ impl GrpcServices {
 }
 
 impl GrpcConnection {
-    /// Why the member sends calls away, if it does.
-    fn reason_for_detours(&self) -> Option<Reason> {
-        let consensus = &self.services.api.consensus;
-        if !consensus.redirects_clients() {
-            return consensus.prefers_others().then_some(Reason::Damaged);
-        }
-
-        if consensus.serving_state().is_only_behind {
-            return Some(Reason::Behind);
-        }
-        Some(Reason::CannotServe)
-    }
-
     /// Whether to send a waiting call to another member.
     fn grants_detour(&mut self, call: &mut ActiveCall, now: Instant) -> bool {
-        let Some(reason) = self.reason_for_detours() else {
+        let consensus = &self.services.api.consensus;
+        let cannot_serve = consensus.redirects_clients();
+        if !cannot_serve && !consensus.prefers_others() {
             self.detours = None;
             return false;
-        };
-
+        }
         let detours = self.detours.get_or_insert_with(|| Detours::new(now));
-        let Some(limit) = detours.limit(reason, call.arrived, now) else {
+        if detours.is_paused(now) || (!cannot_serve && detours.has_failed) {
             return false;
-        };
-
+        }
         let Some(request) = call.detour.take() else {
             return false;
         };
-        detours.grant(&request, call.deadline(), limit, now)
+        detours.grant(&request, call.deadline(), now)
     }
 }
 

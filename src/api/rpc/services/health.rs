@@ -2,6 +2,9 @@
 //! have no status. *With `--stele-report-health`, a member is `NOT_SERVING` while it redirects
 //! clients, is a learner, or is stopping.*
 //!
+//! `Check` and `List` also report a member that is only behind. `Watch` does not, because a gRPC client
+//! follows it even if it knows no other member, and would then lose calls that this member answers.
+//!
 //! The table in `src/proto/methods.rs` names each method's function, and `src/api/rpc/api.rs`
 //! dispatches the calls.
 
@@ -107,7 +110,9 @@ impl HealthService {
     }
 
     fn health_of(&self, service: &str) -> HealthCheckResponse {
+        let is_behind = self.consensus.serving_state().is_behind;
         response(match service {
+            SERVER if self.reports_health && is_behind => ServingStatus::NotServing,
             SERVER if self.reports_health => self.obstacles().status(),
             SERVER => ServingStatus::Serving,
             _ => ServingStatus::ServiceUnknown,

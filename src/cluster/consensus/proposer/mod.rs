@@ -295,9 +295,7 @@ impl Consensus {
     fn cause_of_timeout(&self, began: Instant, ticket: &Ticket) -> ProposeError {
         let shared = &self.inner.shared;
         let two_elections = 2 * self.inner.election_timeout.as_millis() as u64;
-        if (shared.raft.leader() == 0 || self.serving_state() != ServingState::default())
-            && ticket.withdraw()
-        {
+        if (shared.raft.leader() == 0 || !self.serving_state().serves()) && ticket.withdraw() {
             ProposeError::NoLeader
         } else if self.inner.permits.is_exhausted() && ticket.withdraw() {
             refuse(Overload::PendingWrites).into()
@@ -436,8 +434,8 @@ impl Consensus {
         self.inner.shared.serving_state.get()
     }
 
-    /// Makes a member that is [only behind](ServingState::is_only_behind) redirect its clients too. That
-    /// is not the default, because a client that knows no other member can lose calls by it.
+    /// Makes a member that is only [behind](ServingState::is_behind) redirect its clients too. That is
+    /// not the default, because a client that knows no other member can lose calls by it.
     pub(crate) fn redirect_when_behind(&self) {
         self.inner.shared.serving_state.redirect_when_behind();
     }

@@ -11,7 +11,7 @@ pub(in crate::cluster::consensus) struct SharedServingState {
     current: watch::Sender<ServingState>,
     /// A copy of the field in `current` that is cheap enough to read on every request.
     redirects_clients: AtomicBool,
-    /// Otherwise a member that is only behind is published as one that serves.
+    /// `--stele-redirect-when-behind`.
     redirects_when_behind: AtomicBool,
 }
 
@@ -21,9 +21,8 @@ impl SharedServingState {
     }
 
     pub(in crate::cluster::consensus) fn set(&self, mut serving_state: ServingState) {
-        if serving_state.is_only_behind && !self.redirects_when_behind.load(Ordering::Relaxed) {
-            serving_state.is_only_behind = false;
-            serving_state.redirects_clients = false;
+        if serving_state.is_behind && self.redirects_when_behind.load(Ordering::Relaxed) {
+            serving_state.redirects_clients = true;
         }
 
         let before = self.get();
@@ -71,25 +70,22 @@ mod tests {
 
     #[test]
     fn a_member_that_is_only_behind_redirects_only_if_it_is_asked_to() {
-        let cut_off = ServingState {
-            redirects_clients: true,
-            ..ServingState::default()
-        };
         let behind = ServingState {
-            is_only_behind: true,
-            ..cut_off
+            is_behind: true,
+            ..ServingState::default()
         };
         let shared = SharedServingState::default();
 
-        shared.set(cut_off);
-        assert!(shared.redirects_clients());
         shared.set(behind);
+        assert!(shared.get().is_behind);
+        assert!(shared.get().serves());
         assert!(!shared.redirects_clients());
-        assert_eq!(shared.get(), ServingState::default());
 
         shared.redirect_when_behind();
         shared.set(behind);
         assert!(shared.redirects_clients());
-        assert_eq!(shared.get(), behind);
+
+        shared.set(ServingState::default());
+        assert!(!shared.redirects_clients());
     }
 }

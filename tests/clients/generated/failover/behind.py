@@ -3,13 +3,18 @@
 import base64
 import json
 import os
+import socket
 import subprocess
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
+from threading import Event
 
+import grpc
 from calls import DEADLINE_SECONDS, HEALTH_BOUND_SECONDS, OK, VICTIM, calls_of, start_probes
+from elections import NOT_SERVING, SERVING
 from members import ADDRESSES, GROUPS, HOSTS, Members, cut, nft
 from servers import Failure, NotYet
 
@@ -18,14 +23,17 @@ VALUES = 60
 LINK_BYTES_PER_SECOND = 4_000_000
 # Packet headers, heartbeats and the probes' puts add a little. A repeated window or snapshot adds more.
 MAX_SENT_BYTES = 1.5 * VALUES * VALUE_BYTES
+LOAD_BYTES_PER_SECOND = LINK_BYTES_PER_SECOND // 2
+LOAD_PUTS_PER_SECOND = 20
 LEADER = VICTIM + 1
 # The class 1:1 of tc, as nft reads it.
 LINK_CLASS = '"1:1"'
 
 
-def catch_up(members: Members, changes_route: bool) -> None:
+def catch_up(members: Members, changes_route: bool, is_busy: bool) -> None:
     # The member must get the log, and no snapshot.
     members.options.append("--snapshot-count=100000")
+    members.options.append("--stele-redirect-when-behind")
     members.start()
     etcd_client = [f"{members.built}/bin/clientv3", ",".join(ADDRESSES)]
     members.processes.start("clientv3", etcd_client)
@@ -42,7 +50,8 @@ def catch_up(members: Members, changes_route: bool) -> None:
         returned = time.time()
         if changes_route:
             delay_dials()
-        members.processes.retry(lambda: members.ask([VICTIM], "get", "health", "--command-timeout=1s"))
+        with load_on_leader(members) if is_busy else nullcontext():
+            members.processes.retry(lambda: members.ask([VICTIM], "get", "health", "--command-timeout=1s"))
         seconds = time.time() - returned
         sent_bytes = link_bytes()
     print(f"the member was sent {sent_bytes / 1e6:.0f} MB in {seconds:.0f} s")
@@ -50,7 +59,8 @@ def catch_up(members: Members, changes_route: bool) -> None:
 
     if sent_bytes < VALUES * VALUE_BYTES:
         raise Failure("the values have not passed the slow link")
-    if sent_bytes > MAX_SENT_BYTES:
+    written_bytes = seconds * LOAD_BYTES_PER_SECOND if is_busy else 0
+    if sent_bytes > MAX_SENT_BYTES + written_bytes:
         raise Failure("the member was sent much more than it lacked")
     for name in names:
         calls = calls_of(members, name, returned + HEALTH_BOUND_SECONDS)
@@ -61,7 +71,7 @@ def catch_up(members: Members, changes_route: bool) -> None:
 
 
 def keep_calls_by_default(members: Members) -> None:
-    members.options = ["--snapshot-count=100000"]
+    members.options.append("--snapshot-count=100000")
     members.start()
     members.move_leader(LEADER)
 
@@ -71,8 +81,28 @@ def keep_calls_by_default(members: Members) -> None:
         # A read tells the member how far behind it is.
         for _ in range(4):
             attempts = attempts_of_waiting_read(members)
+        with grpc.insecure_channel(ADDRESSES[VICTIM]) as channel:
+            check: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/grpc.health.v1.Health/Check")
+            watch: grpc.UnaryStreamMultiCallable[bytes, bytes] = channel.unary_stream("/grpc.health.v1.Health/Watch")
+            watched = next(watch(b"", timeout=DEADLINE_SECONDS))
+            checked = check(b"", timeout=DEADLINE_SECONDS)
+        read_beside_silent_endpoint(members)
+
+    if checked != NOT_SERVING:
+        raise Failure("the member is behind, and passes a probe")
+    if watched != SERVING:
+        raise Failure("a generated client that knows only this member would send no call")
     if attempts != 1:
         raise Failure(f"etcd's Go client made {attempts} attempts")
+
+
+def read_beside_silent_endpoint(members: Members) -> None:
+    """stele's commands must not give up a member that answers, and wait for one that is frozen."""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        endpoints = f"--endpoints={ADDRESSES[VICTIM]},127.0.0.1:{silent.getsockname()[1]}"
+        command = [members.binaries["server"], "get", "health", "--consistency=s", "--dial-timeout=20s", endpoints]
+        if subprocess.run(command, check=False).returncode != 0:
+            raise Failure("stele get has not used the member that is behind")
 
 
 def attempts_of_waiting_read(members: Members) -> int:
@@ -100,9 +130,40 @@ def delay_dials() -> None:
 
 def put_values(members: Members) -> None:
     for number in range(VALUES):
-        fields = {"key": b"missed/%d" % number, "value": os.urandom(VALUE_BYTES)}
-        body = json.dumps({name: base64.b64encode(data).decode() for name, data in fields.items()})
-        urllib.request.urlopen(f"{members.client_urls[LEADER]}/v3/kv/put", body.encode(), timeout=20).close()
+        put(members, b"missed/%d" % number, VALUE_BYTES)
+
+
+def put(members: Members, key: bytes, value_bytes: int) -> None:
+    fields = {"key": key, "value": os.urandom(value_bytes)}
+    body = json.dumps({name: base64.b64encode(data).decode() for name, data in fields.items()})
+    urllib.request.urlopen(f"{members.client_urls[LEADER]}/v3/kv/put", body.encode(), timeout=20).close()
+
+
+@contextmanager
+def load_on_leader(members: Members) -> Iterator[None]:
+    """The writes keep the link full for longer, and each read adds a heartbeat."""
+    ended = Event()
+    with ThreadPoolExecutor() as pool:
+        tasks = [pool.submit(keep_writing, members, ended), pool.submit(keep_reading, ended)]
+        try:
+            yield
+        finally:
+            ended.set()
+    for task in tasks:
+        task.result()
+
+
+def keep_writing(members: Members, ended: Event) -> None:
+    while not ended.wait(1 / LOAD_PUTS_PER_SECOND):
+        put(members, b"busy", LOAD_BYTES_PER_SECOND // LOAD_PUTS_PER_SECOND)
+
+
+def keep_reading(ended: Event) -> None:
+    range_of_one_key = b"\x0a\x01k"
+    with grpc.insecure_channel(ADDRESSES[LEADER]) as channel:
+        read: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/etcdserverpb.KV/Range")
+        while not ended.wait(0.001):
+            read(range_of_one_key, timeout=20)
 
 
 @contextmanager

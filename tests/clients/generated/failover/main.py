@@ -7,7 +7,8 @@ calls-*      Clients in Go, Python, Java and Node run while a member has a fault
 behind       A follower returns 60 MB behind, through a slow link. The first bound holds from its return,
              also for etcd's Go client, and the follower is sent at most 1.5 times what it lacks.
              With -new-route, the leader changes its connection meanwhile, which reorders entries.
-default-*    Without the option, such a follower does not redirect etcd's Go client.
+             With -busy, other clients keep reading and writing.
+default-*    With the health option alone, such a follower fails a gRPC probe, but keeps its clients.
 examples-*   Both examples keep their counter exact, miss no event and keep their lease.
 elections    Twenty killed leaders never make both survivors NOT_SERVING.
 etcd-*       The examples run on a healthy etcd. Its cuts are measured, and not judged.
@@ -37,8 +38,9 @@ CASES: dict[str, Callable[[Members], object]] = {
     "calls-leader-stalled": partial(calls.survive, fault=stall, hits_leader=True),
     "calls-leader-frozen": partial(calls.survive, fault=freeze, hits_leader=True),
     "calls-no-member": calls.wait_without_members,
-    "behind": partial(behind.catch_up, changes_route=False),
-    "behind-new-route": partial(behind.catch_up, changes_route=True),
+    "behind": partial(behind.catch_up, changes_route=False, is_busy=False),
+    "behind-new-route": partial(behind.catch_up, changes_route=True, is_busy=False),
+    "behind-busy": partial(behind.catch_up, changes_route=False, is_busy=True),
     "default-behind": behind.keep_calls_by_default,
     "examples-cut": partial(counters.survive, fault=cut, seconds=counters.BEYOND_TTL_SECONDS),
     "examples-frozen": partial(counters.survive, fault=freeze, seconds=counters.BEYOND_TTL_SECONDS),

@@ -12,7 +12,7 @@
 //! | the member | out of touch | overdue | behind | stuck |
 //! |---|---|---|---|---|
 //! | keeps new commands from raft, so that they can be withdrawn | at once | 1/4 (a) | | 4 |
-//! | sends clients to other members | 2 | | 1 (a) | |
+//! | sends clients to other members | 2 | 1 (a, b) | 1 (e) | |
 //! | ends streams that require a leader | 3 (c, d) | | | |
 //! | is not ready | 3 (c) | 3 (b) | | 4 |
 //!
@@ -20,6 +20,8 @@
 //! (b) Only if the others have committed an entry that this disk lacks.
 //! (c) Time with a late disk does not count. The election may only be waiting for this member's vote.
 //! (d) Only once the member has known no leader for 2.5.
+//! (e) Only with `--stele-redirect-when-behind`. Calls that stay still get their answers, and a
+//! redirected client that knows no other member can lose calls.
 //!
 //! During an election all members are out of touch, and clients would be sent to the failed leader.
 //! So that rule waits for as long as an election takes: 5 instead of 2 once the member has voted.
@@ -49,8 +51,8 @@ const TIMEOUTS_UNTIL_STUCK: u64 = 4;
 pub(crate) struct ServingState {
     /// Clients are redirected, because another member would probably answer sooner.
     pub(crate) redirects_clients: bool,
-    /// The only reason for that is a slow link or disk, so calls that stay still get their answers.
-    pub(crate) is_only_behind: bool,
+    /// The member lacks committed entries, so it answers late.
+    pub(crate) is_behind: bool,
     /// The member can do nothing that needs a leader.
     pub(crate) is_cut_off: bool,
     /// The member knows no leader, and has had no contact with one for an election timeout. Before
@@ -69,6 +71,11 @@ impl ServingState {
     /// Whether the member reports that it is not ready.
     pub(crate) fn is_unready(self) -> bool {
         self.is_cut_off || self.is_stalled || self.is_stuck
+    }
+
+    /// Whether the member serves its clients, even if late.
+    pub(in crate::cluster::consensus) fn serves(self) -> bool {
+        !self.redirects_clients && !self.refuses_streams && !self.is_unready()
     }
 }
 
@@ -113,11 +120,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         };
 
         let is_out_of_touch = out_of_touch_timeouts >= self.election.longest_timeouts();
-        let is_behind = self.log_lag.is_behind();
+        let waits_for_disk = stalled_ticks.min(self.apply_lag.ticks()) >= self.election_ticks;
 
         ServingState {
-            redirects_clients: is_out_of_touch || is_behind,
-            is_only_behind: is_behind && !is_out_of_touch && stalled_ticks < self.election_ticks,
+            redirects_clients: is_out_of_touch || waits_for_disk,
+            is_behind: self.log_lag.is_behind(),
             is_cut_off,
             refuses_streams: self.node.raft.leader_id == 0 && !was_just_in_touch,
             ends_streams: is_cut_off && self.contact.leaderless_ticks >= leaderless_limit,

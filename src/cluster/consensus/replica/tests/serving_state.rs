@@ -59,7 +59,6 @@ fn a_stalled_follower_is_unfit_but_still_confirms_reads() {
     assert_eq!(group.at(1).reads.len(), 1);
     let serving_state = group.at(3).replica.serving_state();
     assert!(serving_state.is_stalled && !serving_state.is_cut_off);
-    assert!(!serving_state.is_only_behind);
     group.tick_with_syncs(&[0, 0, 0], 2);
     assert_eq!(group.at(3).answered(), [7, 8]);
     assert_eq!(group.at(3).replica.serving_state(), ServingState::default());
@@ -180,7 +179,7 @@ fn an_early_election_refuses_no_stream() {
 }
 
 #[test]
-fn a_member_that_returns_far_behind_redirects_clients_until_it_has_caught_up() {
+fn a_member_that_returns_far_behind_says_so_until_it_has_caught_up() {
     let mut group = Group::led(3);
     group.cut = vec![3];
     group.write(5);
@@ -190,14 +189,13 @@ fn a_member_that_returns_far_behind_redirects_clients_until_it_has_caught_up() {
     group.cut.clear();
     group.lost = Some(MsgAppend);
     group.tick_all(ELECTION_TICKS + 1);
-    let redirecting = ServingState {
-        redirects_clients: true,
-        is_only_behind: true,
+    let behind = ServingState {
+        is_behind: true,
         ..ServingState::default()
     };
-    assert_eq!(group.at(3).replica.serving_state(), redirecting);
+    assert_eq!(group.at(3).replica.serving_state(), behind);
     for id in [1, 2] {
-        assert!(!group.at(id).replica.serving_state().redirects_clients);
+        assert!(!group.at(id).replica.serving_state().is_behind);
     }
 
     group.lost = None;
@@ -222,7 +220,7 @@ fn a_member_stays_behind_while_the_others_write_as_fast_as_it_catches_up() {
         group.write(1);
         group.tick_all(1);
         assert_eq!(group.at(3).applied, reached);
-        assert!(group.at(3).replica.serving_state().redirects_clients);
+        assert!(group.at(3).replica.serving_state().is_behind);
     }
 
     group.slow_link = None;
@@ -238,7 +236,7 @@ fn a_member_whose_clients_only_write_learns_that_it_is_behind() {
     group.tick_all(ELECTION_TICKS + 2);
 
     assert_eq!(group.at(1).texts(), ["x"]);
-    assert!(group.at(3).replica.serving_state().redirects_clients);
+    assert!(group.at(3).replica.serving_state().is_behind);
 }
 
 #[test]
@@ -248,16 +246,16 @@ fn a_member_stays_behind_until_its_lag_is_well_below_an_election_timeout() {
     group.write(3 * timeout);
 
     follow_with_lag(&mut group, 2 * timeout);
-    assert!(group.at(3).replica.serving_state().redirects_clients);
+    assert!(group.at(3).replica.serving_state().is_behind);
 
     follow_with_lag(&mut group, timeout - 2);
-    assert!(group.at(3).replica.serving_state().redirects_clients);
+    assert!(group.at(3).replica.serving_state().is_behind);
 
     follow_with_lag(&mut group, 2);
-    assert!(!group.at(3).replica.serving_state().redirects_clients);
+    assert!(!group.at(3).replica.serving_state().is_behind);
 
     follow_with_lag(&mut group, timeout - 2);
-    assert!(!group.at(3).replica.serving_state().redirects_clients);
+    assert!(!group.at(3).replica.serving_state().is_behind);
 }
 
 /// For a while, member 3 writes in each tick, and gets each entry that many ticks late.
@@ -272,13 +270,14 @@ fn follow_with_lag(group: &mut Group, lag_ticks: u64) {
 
 /// A long command delays the apply thread, and the log is always one write behind the others.
 #[test]
-fn a_busy_member_whose_log_follows_the_leader_redirects_no_client() {
+fn a_busy_member_whose_log_follows_the_leader_is_not_behind() {
     let mut group = Group::led(3);
     group.at(3).is_disk_fast = false;
     group.at(3).stuck_at = Some(group.at(3).applied);
     for id in 0..3 * ELECTION_TICKS as u64 {
         group.at(1).propose(id, "x");
         group.tick_all(1);
+        assert!(!group.at(3).replica.serving_state().is_behind);
         assert!(!group.at(3).replica.serving_state().redirects_clients);
         group.sync(3);
     }
