@@ -92,8 +92,13 @@ func atRest(sets ...data) func(*cluster) {
 		}
 		c.compact()
 		c.settle(c.quiet)
-		// A first list makes stele start a merge, within half a second. That is no cost of the rows.
-		c.list(sets[0], clientv3.WithLimit(1))
+
+		// A member's first list makes stele start a merge, within half a second. That is no cost of the rows.
+		for _, url := range c.clientURLs() {
+			client := c.connect(clientv3.Config{Endpoints: []string{url}})
+			must(client.Get(c.ctx, sets[0].prefix, clientv3.WithPrefix(), clientv3.WithLimit(1)))
+			check(client.Close())
+		}
 		c.sleep(600 * time.Millisecond)
 	}
 }
