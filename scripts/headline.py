@@ -43,7 +43,7 @@ def main() -> None:
     shapes = [
         f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="14">',
         f'<rect {size} fill="white"/>',
-        '<text x="16" y="26" font-weight="bold">Three members; shorter is better</text>',
+        '<text x="16" y="26" font-weight="bold">CPU time of one member; shorter is better</text>',
     ]
     for at, (name, link, *figures) in enumerate(rows):
         shapes += draw_row(48 + ROW_HEIGHT * at, name, link, figures)
