@@ -135,6 +135,7 @@ func patternGroups(s shape) []group {
 			core("128-gets", 200, 1, txnOfGets),
 			core("128-swaps", 200, 1, txnOfSwaps),
 			core("128-deletes", 200, 1, txnOfDeletes),
+			added("compare-and-swap", 2000, 1, compareAndSwap),
 		}},
 		{name: "recipe", rows: []row{
 			core("queue", 500, 1, queue(0)),

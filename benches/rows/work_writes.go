@@ -91,6 +91,17 @@ func rangeCompare(keys int) work {
 	}
 }
 
+// compareAndSwap replaces one key if it still has the mod revision that the client has read.
+func compareAndSwap(c *cluster, ops int) operation {
+	d := c.newData(ops, 256)
+	c.write(d, 1)
+	read := c.list(d).Kvs
+	return func(i int) {
+		isUnchanged := clientv3.Compare(clientv3.ModRevision(d.key(i)), "=", read[i].ModRevision)
+		c.commit([]clientv3.Cmp{isUnchanged}, []clientv3.Op{d.put(i, 2)})
+	}
+}
+
 func txnOfNewKeys(c *cluster, ops int) operation {
 	d := c.dataForTxns(ops)
 	return func(txn int) {
