@@ -17,9 +17,11 @@ pub(crate) fn is_exempt(script: &str, program: Program, role: Role) -> bool {
         // Only the leader sees renewals, and only the leader can transfer leadership.
         "lease/list_follows_renewals" | "maintenance/move_leader" => role == Role::Follower,
         // etcd sorts the lease list by expiry time, but its followers do not know those times.
-        "lease/grants_survive" | "lease/list" | "lease/vector_grants" => {
-            role == Role::Follower && program == Program::Etcd
-        }
+        "auth/jwt_leases"
+        | "lease/grants_survive"
+        | "lease/list"
+        | "lease/vector_grants"
+        | "rights/leases_and_watches" => role == Role::Follower && program == Program::Etcd,
         _ => SAME_EVERYWHERE.iter().any(|area| script.starts_with(area)),
     }
 }
