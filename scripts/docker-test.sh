@@ -59,8 +59,8 @@ finish() {
 trap finish EXIT
 
 start_daemon "$scratch"
-# Inside a container, Testcontainers would look for this daemon's ports on another host.
-[[ -z $daemon ]] || export TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1
+# All tests expect the daemon's ports here. Inside a container, Testcontainers would look on another host.
+export TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1
 
 # Adds this machine's Rust, Go and CA certificates to the base, as a substitute for Rust's image.
 make_toolchain_image() {
