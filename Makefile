@@ -476,7 +476,7 @@ bench-kubernetes: $(chosen_server) etcd ## the load of a Kubernetes cluster on e
 	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/kubernetes' $(OPTIONS)
 
 .PHONY: bench-large
-bench-large: $(chosen_server) ## three members with 30 GB: a snapshot, checks and a replacement under load; 30 minutes, 57 GB of disk
+bench-large: $(chosen_server) ## three members with 30 GB: a snapshot, checks and a replacement under load; 25 minutes, 57 GB of disk
 	$(kubeload_go) build -o '$(abspath $(target))/bench/kubeload' .
 	STELE_BINARY=$${STELE_BINARY:-$(server)} \
 	    '$(target)/bench/kubeload' --data '$(target)/bench' --out '$(target)/bench/large' --profile large --upkeep $(OPTIONS)
