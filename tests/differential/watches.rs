@@ -135,7 +135,11 @@ impl Watches {
             pair.retired.insert(watch_id);
         }
         let reference = pair.reference.forget(watch_id);
-        let subject = pair.subject.forget(watch_id);
+        let mut subject = pair.subject.forget(watch_id);
+        if !is_synced {
+            excuse_missing_prev_kvs(&reference, &mut subject);
+        }
+
         let common = reference.len().min(subject.len());
         self.events_compared += common as u64;
         pair.compare(watch_id, &reference[..common], &subject[..common])
@@ -298,6 +302,17 @@ impl Pair {
 
 fn cancel_request(watch_id: i64) -> RequestUnion {
     RequestUnion::CancelRequest(WatchCancelRequest { watch_id })
+}
+
+/// Removes each `prev_kv` of the subject that the reference's event lacks. etcd forgets a watcher's
+/// options when it is cancelled, so the events that are still queued then arrive without `prev_kv`
+/// (`recvLoop` and `sendLoop` in `v3rpc/watch.go`).
+fn excuse_missing_prev_kvs(reference: &[Event], subject: &mut [Event]) {
+    for (expected, event) in reference.iter().zip(subject) {
+        if expected.prev_kv.is_none() {
+            event.prev_kv = None;
+        }
+    }
 }
 
 fn compare_events(watch_id: i64, reference: &[Event], subject: &[Event]) -> Result<(), String> {
@@ -628,6 +643,26 @@ mod tests {
             assert!(compare_events(1, &right, &wrong).is_err());
             assert!(compare_events(1, &wrong, &right).is_err());
         }
+    }
+
+    #[test]
+    fn only_etcd_may_lack_prev_kv_in_the_events_that_a_cancel_overtakes() {
+        let is_accepted = |reference: &Event, subject: &Event| {
+            let reference = [reference.clone()];
+            let mut subject = [subject.clone()];
+            excuse_missing_prev_kvs(&reference, &mut subject);
+            compare_events(1, &reference, &subject).is_ok()
+        };
+        let with_previous = |mod_revision| Event {
+            prev_kv: event("a", mod_revision).kv,
+            ..event("a", 4)
+        };
+
+        assert!(is_accepted(&event("a", 4), &with_previous(3)));
+        assert!(is_accepted(&with_previous(3), &with_previous(3)));
+        assert!(!is_accepted(&with_previous(3), &event("a", 4)));
+        assert!(!is_accepted(&with_previous(3), &with_previous(2)));
+        assert!(!is_accepted(&event("b", 4), &with_previous(3)));
     }
 
     #[test]
