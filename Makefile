@@ -432,10 +432,6 @@ repair: $(chosen_server) ## members repair 200 damages and survive wipes and lat
 repair-short: $(chosen_server) ## 15 damages, some wipes and transient faults, and each rule of repair, in about four minutes
 	STELE_REPAIR_SHORT=1 $(repair) repair::$(OPTIONS) --skip repair::timing
 
-.PHONY: promise
-promise: prerequisites ## the public Rust API must be that of the former release, from git's history
-	tests/promise/run.sh '$(target)'
-
 .PHONY: upgrade
 upgrade: prerequisites ## a rolling upgrade from the former release, which is built from git's history
 	former=$${STELE_FORMER_BINARY:-$$(scripts/build-former.sh '$(target)')}; \

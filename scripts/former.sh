@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Names the former release and unpacks its source, for `make upgrade` and `make promise`.
+# Names the former release and unpacks its source, for `make upgrade`.
 
 # After a release, set this to its commit.
-FORMER=274156c226e5e8edf2618d29ee90333dd3141f1c
+FORMER=7e2d26e9b2f451ed1b33865775a54bd890b5bfaa
 
 # unpack_former FOLDER: replaces the folder with the release's source, as the package stele-former.
 unpack_former() {

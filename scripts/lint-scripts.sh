@@ -23,7 +23,7 @@ git grep -lzE '^#!.*\b(ba)?sh$|^# shellcheck shell=' -- ':!*.md' ':!*.go' ':!*.r
 git ls-files -z '*.py' | xargs -0 "$tools/python/bin/ruff" check --no-cache
 "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" scripts/*.py tests/clients/kubernetes/*.py \
     tests/clients/kubernetes/control_plane/*.py benches/kubernetes/samples/*.py
-"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/promise/*.py tests/clients/alerts/*.py
+"$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" tests/clients/alerts/*.py
 for folder in tests/{hosts,coverage,mutants} .ci/runner; do
     "$tools/python/bin/mypy" --strict --cache-dir "$tools/mypy" "$folder"/*.py
 done

@@ -1,8 +1,7 @@
 //! stele: a drop-in replacement for etcd, over RocksDB.
 //!
 //! The supported interfaces are the server's protocols, its command line and [`embed`]. The other
-//! public Rust items stay as they were released, and new ones are private: see
-//! `docs/internals/rust-api.md`.
+//! public Rust items may change in any release.
 //!
 //! ```text
 //! cli, config, node     the process: options, wiring, start and stop

@@ -85,7 +85,6 @@ const PAGES: &[&str] = &[
     "docs/internals/on-disk.md",
     "docs/internals/own-code.md",
     "docs/internals/replication.md",
-    "docs/internals/rust-api.md",
     "docs/internals/suites.md",
     "tests/sim/main.rs",
 ];
