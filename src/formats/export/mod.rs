@@ -144,8 +144,7 @@ fn build(
     {
         return Err(Unfit::JustRestored.into());
     }
-    // A sole member accepts a truncated log only at a start, which warns of it.
-    let losses = Losses::of(dir.markers().is_original(), false);
+    let losses = Losses::of(dir.markers().is_original());
     let (hard_state, entries) =
         read_log(files.old_wal_dir(), identity, applied, losses, is_installed)?;
     fitness::check_entries(&contents, &entries)?;

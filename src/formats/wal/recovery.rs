@@ -11,7 +11,7 @@ use super::disk::Directory;
 use super::error::WalError;
 use super::index::{Index, Location};
 use super::record::{LENGTH_BYTES, Record};
-use super::scan::{self, ENTRY_GAP, Loss, MALFORMED, Remainder};
+use super::scan::{self, ENTRY_GAP, MALFORMED, Remainder};
 use super::segment::{self, Segment, SegmentId};
 use super::writer::{SegmentWriter, WalSettings};
 use crate::state::log_id::LogId;
@@ -37,24 +37,22 @@ impl From<u64> for LogHistory {
     }
 }
 
-/// Which signs of lost writes a log may have, and still be opened.
+/// Whether a log may be opened if it shows that writes were lost. A crash leaves no such sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Losses {
-    /// None, because other voters rely on what this member has acknowledged.
+    /// Clients and other voters rely on what this member has acknowledged.
     Refused,
-    /// The end may be missing. A hole is refused, because the writes after it can still be saved.
-    AtTheEnd,
-    /// All that a copy of a running member can have.
+    /// A copy of a running member has such signs, although it has lost nothing.
     Accepted,
 }
 
 impl Losses {
     /// `is_original` tells that the log was synced in this very place.
-    pub(crate) fn of(is_original: bool, is_sole_voter: bool) -> Losses {
-        match (is_original, is_sole_voter) {
-            (false, _) => Losses::Accepted,
-            (true, true) => Losses::AtTheEnd,
-            (true, false) => Losses::Refused,
+    pub(crate) fn of(is_original: bool) -> Losses {
+        if is_original {
+            Losses::Refused
+        } else {
+            Losses::Accepted
         }
     }
 }
@@ -93,9 +91,7 @@ pub(super) fn recover(
     let scanned = scan::scan(dir, earlier, &last, metadata, |record, location, crc| {
         replay.add(record, location, crc)
     })?;
-    if let (Some(loss), Losses::Refused) | (Some(loss @ Loss::Hole), Losses::AtTheEnd) =
-        (scanned.loss, losses)
-    {
+    if let (Some(loss), Losses::Refused) = (scanned.loss, losses) {
         return Err(last.damaged(scanned.end, loss.problem()));
     }
     let last_state = replay

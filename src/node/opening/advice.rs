@@ -36,9 +36,15 @@ pub(super) fn refusal(
         parts.extend_from_slice(reasons);
     } else if is_corrupt {
         parts.push(salvage_advice(&config.data_dir));
+        if matches!(finding.disk, DiskState::BadLog(_)) && !config.cluster.is_forced_new {
+            parts.push(ACCEPT_LOSS.to_owned());
+        }
     }
     refused(&config.data_dir, parts.join("; ")).into()
 }
+
+const ACCEPT_LOSS: &str = "if the raft log only lacks writes, one start with \
+     --force-new-cluster accepts their loss";
 
 const WITHOUT_QUORUM: &str = "if no quorum is left, start the member with the newest data with \
      --force-new-cluster, which accepts the loss";

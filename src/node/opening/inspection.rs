@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::decision::DiskState;
+use super::decision::{DiskState, FaultKind};
 use super::directory;
 use super::loading::{self, Opened, Unusable};
 use crate::cluster::consensus::ConsensusStartError;
@@ -33,7 +33,7 @@ pub(super) struct UnusableData {
     pub(super) state: DiskState,
     pub(super) problem: String,
     pub(super) identity: Option<Identity>,
-    /// The URLs of each peer, if the member has recorded them.
+    /// The URLs of each peer that may help, if the member has recorded its peers.
     pub(super) peers: Option<Vec<Vec<String>>>,
     /// Why this member may not repair itself.
     pub(super) repair_refusal: Option<String>,
@@ -133,13 +133,21 @@ fn describe_unusable(
         }),
         _ => recorded.or(log_owner),
     };
+    let mut peers = known.map(|known| known.peers);
+    // Learners cannot elect a leader, so they can never replace the sole voter.
+    if state == DiskState::BadLog(FaultKind::Corrupt)
+        && let Some(peers) = &mut peers
+        && peers.iter().all(|peer| peer.is_learner)
+    {
+        peers.clear();
+    }
     let limit = records::check_limit(&dir.markers(), config.private().max_repairs);
     UnusableData {
         dir,
         state,
         problem,
         identity,
-        peers: known.map(|known| known.peers.into_iter().map(|peer| peer.urls).collect()),
+        peers: peers.map(|peers| peers.into_iter().map(|peer| peer.urls).collect()),
         // Replacing a removed id does not count as a repair, so the limit does not apply.
         repair_refusal: limit.err().filter(|_| state != DiskState::Removed),
     }

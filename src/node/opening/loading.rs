@@ -106,12 +106,7 @@ pub(super) fn open(config: &Config, dir: Arc<DataDir>, engine: Engine) -> Result
 
     let raft = settings::consensus(config, &dir, identity);
     let markers = dir.markers();
-    // The store's voters are out of date if the log has added a member since the last flush.
-    let is_alone = machine.conf().voters == [identity.member_id]
-        && KnownPeers::read(&markers)
-            .is_none_or(|known| known.peers.iter().all(|peer| peer.is_learner));
-    let is_original = markers.is_original() && !raft.is_forced_new;
-    let losses = Losses::of(is_original, is_alone);
+    let losses = Losses::of(markers.is_original() && !raft.is_forced_new);
     let kept_segments = config
         .archive
         .as_ref()

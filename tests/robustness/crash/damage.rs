@@ -48,10 +48,11 @@ const CASES: [(Damage, Outcome, Outcome); 13] = [
     (Damage::FlipInHeader, Refuses, Refuses),
     (Damage::FlipInUnusedSpace, Starts, Starts),
     (Damage::ZeroPage(LAST), Starts, Starts),
-    (Damage::TruncateInside(MIDDLE), Starts, Starts),
-    (Damage::TruncateBefore(MIDDLE), Starts, Starts),
     (Damage::RemoveFirstSegment, Refuses, Refuses),
-    (Damage::RemoveLastSegment, Starts, Starts),
+    // etcd cannot tell that the end of its log is missing.
+    (Damage::TruncateInside(MIDDLE), Refuses, Starts),
+    (Damage::TruncateBefore(MIDDLE), Refuses, Starts),
+    (Damage::RemoveLastSegment, Refuses, Starts),
     // etcd treats this damage as a torn write, and drops the intact records after it.
     (Damage::FlipInLength(MIDDLE), Refuses, Starts),
     (Damage::FlipInLength(LAST), Refuses, Starts),
@@ -71,11 +72,31 @@ async fn no_damage_loses_a_write_silently() {
             "{damage:?}\n{log}"
         );
         if outcome == Starts {
-            let (_, kvs) = read_back::everything(&server.client(), 0).await.unwrap();
-            let found = kvs.iter().filter(|kv| kv.key.starts_with(b"key")).count();
+            let found = count_keys(&server).await;
             assert_eq!(found, damage.first_damaged_put(), "{damage:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_sole_member_serves_without_acknowledged_writes_only_by_force() {
+    const FORCE: &str = "--force-new-cluster";
+    let (mut server, outcome) = start_damaged(Program::Stele, Damage::TruncateInside(MIDDLE)).await;
+    assert_eq!(outcome, Refuses);
+    assert!(server.log_tail().contains(FORCE), "{}", server.log_tail());
+
+    // A supervisor starts it again. The first refusal must not have mended the log.
+    server.spawn();
+    server.wait_until_ready().await.unwrap_err();
+
+    server.settings_mut().arguments.push(FORCE.to_owned());
+    server.restart().await;
+    assert_eq!(count_keys(&server).await, MIDDLE);
+
+    server.kill();
+    server.settings_mut().arguments.pop();
+    server.restart().await;
+    assert_eq!(count_keys(&server).await, MIDDLE);
 }
 
 #[tokio::test]
@@ -96,6 +117,11 @@ async fn two_servers_cannot_share_a_log() {
     second.wait_until_ready().await.unwrap_err();
     let log = second.log_tail();
     assert!(log.contains("in use by another process"), "{log}");
+}
+
+async fn count_keys(server: &Server) -> usize {
+    let (_, kvs) = read_back::everything(&server.client(), 0).await.unwrap();
+    kvs.iter().filter(|kv| kv.key.starts_with(b"key")).count()
 }
 
 async fn start(program: Program) -> Server {

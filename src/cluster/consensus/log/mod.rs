@@ -96,7 +96,7 @@ fn restart_after(
     match losses {
         _ if is_installed => {}
         Losses::Refused => return Err(log.behind_the_store().into()),
-        Losses::AtTheEnd | Losses::Accepted => tracing::warn!(
+        Losses::Accepted => tracing::warn!(
             applied = index,
             "last-index" = log.last_index(),
             "the store is ahead of the raft log, so the log restarts at the applied index; \

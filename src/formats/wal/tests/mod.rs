@@ -398,7 +398,7 @@ fn a_write_that_would_damage_the_log_is_not_made() {
 }
 
 #[test]
-fn a_member_with_peers_refuses_every_truncation_and_every_hole() {
+fn an_original_log_is_refused_after_every_truncation_and_every_hole() {
     let (fixture, wal) = Fixture::with_entries(70);
     drop(wal);
     let last = fixture.segments().pop().unwrap();
@@ -414,13 +414,10 @@ fn a_member_with_peers_refuses_every_truncation_and_every_hole() {
         let mut holed = content.clone();
         holed[offset..(offset + 1).next_multiple_of(512)].fill(0);
         fs::write(&last, holed).unwrap();
-        assert!(
-            !opens(Losses::Refused) && !opens(Losses::AtTheEnd),
-            "hole at {offset}"
-        );
+        assert!(!opens(Losses::Refused), "hole at {offset}");
     }
     fs::remove_file(last).unwrap();
-    assert!(!opens(Losses::Refused) && opens(Losses::AtTheEnd));
+    assert!(!opens(Losses::Refused) && opens(Losses::Accepted));
 }
 
 #[test]

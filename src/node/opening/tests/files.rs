@@ -165,12 +165,10 @@ enum LogDamage {
     Hole,
 }
 
-/// What a start finds after the damage. The store has `stored_voters`, and the member has recorded
-/// `known_voters` since its last flush.
-fn state_after(damage: LogDamage, stored_voters: usize, known_voters: usize) -> DiskState {
-    let host = Host::new("");
-    let opened = host.create(&founder(0, stored_voters));
-    record_peers(&opened, known_voters);
+/// What the start of a sole member with these options finds after the damage.
+fn state_after(damage: LogDamage, args: &str) -> DiskState {
+    let host = Host::new(args);
+    let opened = host.create(&founder(0, 1));
     append(&opened, 1);
     let segment = host.last_segment();
     let lost_from = end_of_records(&segment);
@@ -187,22 +185,31 @@ fn state_after(damage: LogDamage, stored_voters: usize, known_voters: usize) -> 
 }
 
 #[test]
-fn only_a_sole_voter_starts_on_a_truncated_log() {
-    assert_eq!(state_after(LogDamage::Truncation, 1, 1), Sound);
-    assert_eq!(state_after(LogDamage::Truncation, 3, 3), BadLog(Corrupt));
-    assert_eq!(state_after(LogDamage::Truncation, 1, 2), BadLog(Corrupt));
+fn a_sole_member_starts_on_a_log_that_has_lost_writes_only_by_force() {
+    for damage in [LogDamage::Truncation, LogDamage::Hole] {
+        assert_eq!(state_after(damage, ""), BadLog(Corrupt));
+        assert_eq!(state_after(damage, "--force-new-cluster"), Sound);
+    }
 }
 
+/// Without syncs, a power loss can cut the log.
 #[test]
-fn even_a_sole_voter_refuses_a_hole_in_its_log() {
-    assert_eq!(state_after(LogDamage::Hole, 1, 1), BadLog(Corrupt));
+fn a_log_that_was_never_synced_may_be_truncated() {
+    assert_eq!(
+        state_after(LogDamage::Truncation, "--unsafe-no-fsync"),
+        Sound
+    );
 }
 
 #[test]
 fn a_store_may_be_ahead_of_the_log_only_if_a_peer_has_sent_it() {
-    for (is_installed, expected) in [(false, BadLog(Corrupt)), (true, Sound)] {
+    for (voters, is_installed, expected) in [
+        (1, false, BadLog(Corrupt)),
+        (3, false, BadLog(Corrupt)),
+        (3, true, Sound),
+    ] {
         let host = Host::new("");
-        let mut opened = host.create(&founder(0, 3));
+        let mut opened = host.create(&founder(0, voters));
         flush_at(&mut opened, 50);
         if is_installed {
             adopt(&opened.engine, opened.identity).unwrap();

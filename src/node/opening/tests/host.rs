@@ -99,11 +99,21 @@ pub(super) fn founder(own: usize, size: usize) -> NewMember {
 
 /// Records a member list in which the member of `opened` is the first of `size` voters.
 pub(super) fn record_peers(opened: &Opened, size: usize) {
-    let members = founder(0, size).members;
+    record(opened, &founder(0, size).members[1..]);
+}
+
+/// Records a member list in which the only peer is a learner.
+pub(super) fn record_learner(opened: &Opened) {
+    let mut learner = founder(0, 2).members.remove(1);
+    learner.is_learner = true;
+    record(opened, &[learner]);
+}
+
+fn record(opened: &Opened, peers: &[Member]) {
     let known = KnownPeers {
         cluster_id: CLUSTER_ID,
         member_id: opened.identity.member_id,
-        peers: members[1..].iter().map(MemberInfo::from).collect(),
+        peers: peers.iter().map(MemberInfo::from).collect(),
     };
     let text = serde_json::to_string(&known).unwrap();
     let markers = opened.data_dir.markers();

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use tokio_util::sync::CancellationToken;
 
-use super::host::{Host, founder, record_peers};
+use super::host::{Host, founder, record_learner, record_peers};
 use crate::node::StartMode;
 use crate::node::opening::decision::{ClusterState, DiskState, Evidence, FaultKind, PassHistory};
 use crate::node::opening::{Startup, directory};
@@ -100,6 +100,23 @@ async fn a_member_asks_for_no_repair_if_it_leaves_its_peers_or_has_used_up_its_r
         let pass = startup(&host).observe(dir).await.unwrap();
         assert_eq!(pass.finding.cluster, expected, "{args}");
     }
+}
+
+/// With `auto`, it would otherwise wait forever for a leader, and never name the way out.
+#[tokio::test]
+async fn a_sole_voter_with_a_truncated_log_does_not_wait_for_its_learners() {
+    let host = Host::new("");
+    let opened = host.create(&founder(0, 1));
+    record_learner(&opened);
+    drop(opened);
+    let segment = fs::read(host.last_segment()).unwrap();
+    let last_byte = segment.iter().rposition(|byte| *byte != 0).unwrap();
+    fs::write(host.last_segment(), &segment[..last_byte]).unwrap();
+
+    let dir = directory::lock(&host.config).unwrap();
+    let pass = startup(&host).observe(dir).await.unwrap();
+    assert_eq!(pass.finding.disk, DiskState::BadLog(FaultKind::Corrupt));
+    assert_eq!(pass.finding.cluster, ClusterState::CannotHelp);
 }
 
 /// Otherwise the member would have its former id removed, and then fail to create its log.
