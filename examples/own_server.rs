@@ -1,8 +1,8 @@
 //! Serves etcd's API from the program's own tonic server, beside a service and behind a layer of its
 //! own. It then calls Range, Txn, Watch and LeaseGrant with tonic's generated clients.
 //!
-//! The embedded store is temporary: it never syncs, ignores `--data-dir`, and deletes its data when
-//! it is dropped. Use it for tests, and not for data that must last.
+//! The embedded store is temporary: it never syncs, and deletes its data when it is dropped. Use it
+//! for tests, and not for data that must last.
 //!
 //! Run it with `cargo run --example own_server`.
 

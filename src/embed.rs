@@ -15,9 +15,8 @@
 //! run in parallel, with any runtime or none. It has `--stele-faults`. All servers of a process
 //! share their metrics, and log through `tracing`, if the program has installed a subscriber.
 //!
-//! **The store is temporary.** By default it never syncs, its data is deleted when the server is dropped, and
-//! `--data-dir` is ignored. For data that must last, run the `stele` program. Do not pass
-//! `--wal-dir`, which would outlive the store, or `--config-file`, which replaces all other options.
+//! **The store is temporary.** By default it never syncs, and its data is deleted when the server is
+//! dropped. For data that must last, run the `stele` program.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -34,8 +33,14 @@ use crate::limits::tasks;
 use crate::net::hosted_routes;
 use crate::node::Node;
 
-/// The options that `serve` sets itself, whatever the caller gives.
-const OVERRIDDEN: [&str; 3] = ["data-dir", "listen-client-urls", "advertise-client-urls"];
+/// `serve` chooses the directories and the client port itself, and a file would replace its options.
+const REFUSED: [&str; 5] = [
+    "data-dir",
+    "wal-dir",
+    "listen-client-urls",
+    "advertise-client-urls",
+    "config-file",
+];
 
 /// A running server. Dropping it stops the server and deletes its data.
 #[derive(Debug)]
@@ -50,14 +55,12 @@ pub struct EmbeddedServer {
 /// Starts an empty server. `options` are further options of the server, such as
 /// `--quota-backend-bytes=1000000`. `ETCD_` variables are not read.
 ///
-/// The server keeps its data in a temporary directory, never syncs it, and chooses its own client
-/// port. `--data-dir`, `--listen-client-urls` and `--advertise-client-urls` are therefore ignored,
-/// and each logs a warning.
-///
 /// # Errors
-/// Fails if an option is invalid, or if the server cannot start.
+/// Fails if an option is invalid, or if the server cannot start. The server has a temporary directory
+/// and chooses its own client port, so it refuses `--data-dir`, `--wal-dir`, `--listen-client-urls`,
+/// `--advertise-client-urls` and `--config-file`.
 pub fn start(options: &[&str]) -> io::Result<EmbeddedServer> {
-    warn_of_overridden(options);
+    check_options(options)?;
 
     let options = Vec::from_iter(options.iter().map(ToString::to_string));
     let (started, outcome) = sync_channel(1);
@@ -108,18 +111,20 @@ impl Drop for EmbeddedServer {
     }
 }
 
-fn warn_of_overridden(options: &[&str]) {
+fn check_options(options: &[&str]) -> io::Result<()> {
     for option in options {
         let flag = option.split_once('=').map_or(*option, |(flag, _)| flag);
         let name = flag.trim_start_matches('-');
-        if flag.starts_with('-') && OVERRIDDEN.contains(&name) {
-            warn!(
-                "--{name} is ignored: an embedded server chooses its own port and a temporary \
-                 directory, never syncs, and deletes its data when it is dropped; run the stele \
-                 program to keep data or to choose the port"
+        if flag.starts_with('-') && REFUSED.contains(&name) {
+            let problem = format!(
+                "an embedded server takes no --{name}: it chooses its own port and a temporary \
+                 directory, and deletes its data when it is dropped; leave the option out, or run \
+                 the stele program"
             );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         }
     }
+    Ok(())
 }
 
 fn serve(
@@ -135,7 +140,6 @@ fn serve(
     port.set_reuseaddr(true)?;
     port.bind((Ipv4Addr::LOCALHOST, 0).into())?;
     let url = format!("http://{}", port.local_addr()?);
-    // These come last, so that the endpoint is the right one whatever the options say.
     let own = [
         format!("--data-dir={}", dir.path().display()),
         format!("--listen-client-urls={url}"),

@@ -27,24 +27,25 @@ async fn embedded_servers_are_apart_and_end_when_dropped() {
     assert!(error.to_string().contains("no-such-option"), "{error}");
 }
 
+/// A caller that names a directory expects its data to last.
 #[test]
-fn a_data_directory_is_ignored_with_a_warning() {
+fn options_that_the_server_would_not_follow_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data");
-    let log_path = dir.path().join("log");
-    let log_file = std::fs::File::create(&log_path).unwrap();
-    let subscriber = tracing_subscriber::fmt().with_writer(log_file).finish();
-
-    let joined = format!("-data-dir={}", data.display());
-    let apart = data.to_str().unwrap();
-    let options = ["--data-dir", apart, joined.as_str(), "--name", "data-dir"];
-    let logging = tracing::subscriber::set_default(subscriber);
-    let _server = stele::embed::start(&options).unwrap();
-    drop(logging);
-
-    let log = std::fs::read_to_string(log_path).unwrap();
-    assert_eq!(log.matches("--data-dir is ignored").count(), 2, "{log}");
-    assert!(!data.exists());
+    let path = dir.path().to_str().unwrap();
+    for (options, refused) in [
+        (&["--data-dir", path][..], "--data-dir"),
+        (&[&format!("-data-dir={path}")], "--data-dir"),
+        (&["--wal-dir", path], "--wal-dir"),
+        (&["--config-file", path], "--config-file"),
+        (
+            &["--listen-client-urls=http://127.0.0.1:0"],
+            "--listen-client-urls",
+        ),
+    ] {
+        let error = stele::embed::start(options).unwrap_err().to_string();
+        assert!(error.contains(&format!("takes no {refused}")), "{error}");
+    }
+    drop(stele::embed::start(&["--name", "data-dir"]).unwrap());
 }
 
 #[tokio::test]
