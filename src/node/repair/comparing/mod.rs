@@ -122,8 +122,11 @@ impl Comparer {
     async fn ask_peers(&self, record: &mut ComparisonRecord) {
         let peers = self.member.peers();
         let replies = join_all(peers.iter().map(|peer| self.ask(peer))).await;
-        for (sent, sent_at) in replies.into_iter().flatten() {
-            record.adopt(sent, sent_at, unix_time());
+        let leader = self.member.consensus.status().leader;
+        for (peer, reply) in peers.iter().zip(replies) {
+            if let Some((sent, sent_at)) = reply {
+                record.adopt(sent, peer.id == leader, sent_at, unix_time());
+            }
         }
     }
 

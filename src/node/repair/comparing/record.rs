@@ -3,7 +3,6 @@
 //! The members pass the newest record on to each other, and each keeps it on disk. The rules here use
 //! no I/O and no clock. Times are Unix times on the clock of the member that holds the record.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -65,11 +64,22 @@ impl ComparisonRecord {
         }
     }
 
-    /// Takes over a peer's record if that is newer. Of two records with the same number, the one that
-    /// is due first wins, so that a new member does not postpone the first comparison.
-    pub(super) fn adopt(&mut self, mut peer: ComparisonRecord, peer_now: Duration, now: Duration) {
+    /// Takes over a peer's record if that is newer. Before the first comparison, the record that is due
+    /// first wins, so that a new member does not postpone it.
+    ///
+    /// Of two records with the same number, a follower takes the leader's. The leader decides when a
+    /// comparison is due, and the follower's own clock may have jumped.
+    pub(super) fn adopt(
+        &mut self,
+        mut peer: ComparisonRecord,
+        is_of_leader: bool,
+        peer_now: Duration,
+        now: Duration,
+    ) {
         peer.complete_at = now.saturating_sub(peer.age(peer_now));
-        if peer.rank() > self.rank() {
+        let is_due_first = self.number == 0 && peer.complete_at < self.complete_at;
+        let wins_tie = is_of_leader || is_due_first;
+        if peer.number > self.number || (peer.number == self.number && wins_tie) {
             *self = peer;
         }
     }
@@ -107,10 +117,6 @@ impl ComparisonRecord {
 
     fn age(&self, now: Duration) -> Duration {
         now.saturating_sub(self.complete_at)
-    }
-
-    fn rank(&self) -> (u64, Reverse<Duration>) {
-        (self.number, Reverse(self.complete_at))
     }
 }
 
@@ -180,7 +186,7 @@ mod tests {
         leader.add(findings(hour(9024), true, &[]));
 
         let mut follower = ComparisonRecord::first(hour(100));
-        follower.adopt(leader, hour(9025), hour(125));
+        follower.adopt(leader, true, hour(9025), hour(125));
         assert!(!follower.is_due(hour(147), DAY));
         assert!(follower.is_due(hour(148), DAY));
     }
@@ -190,8 +196,36 @@ mod tests {
         let old = ComparisonRecord::first(hour(100));
         let new = ComparisonRecord::first(hour(123));
         for (mut own, peer) in [(old.clone(), new.clone()), (new, old)] {
-            own.adopt(peer, hour(123), hour(123));
+            own.adopt(peer, false, hour(123), hour(123));
             assert!(own.is_due(hour(124), DAY));
+        }
+    }
+
+    /// The follower's clock is two days late when it gets the record, and is then corrected.
+    #[test]
+    fn a_follower_is_not_overdue_because_its_clock_has_jumped() {
+        let first = ComparisonRecord::first(hour(100));
+        let mut compared = first.clone();
+        compared.add(findings(hour(100), true, &[]));
+
+        for leader in [first, compared] {
+            let mut follower = ComparisonRecord::first(hour(53));
+            follower.adopt(leader.clone(), true, hour(101), hour(53));
+            assert_eq!(follower.overdue(hour(102), DAY), hour(26));
+
+            follower.adopt(leader.clone(), true, hour(102), hour(102));
+            assert_eq!(follower, leader);
+        }
+    }
+
+    #[test]
+    fn the_clock_of_a_follower_does_not_move_the_next_comparison() {
+        let mut leader = ComparisonRecord::first(hour(76));
+        leader.add(findings(hour(100), true, &[]));
+        let follower = leader.clone();
+        for follower_now in [hour(100), hour(170)] {
+            leader.adopt(follower.clone(), false, follower_now, hour(123));
+            assert!(!leader.is_due(hour(123), DAY) && leader.is_due(hour(124), DAY));
         }
     }
 
