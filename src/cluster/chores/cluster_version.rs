@@ -30,7 +30,7 @@ pub async fn run(consensus: Consensus, peers: Peers, published: Arc<Published>) 
     let mut proposed_in = 0;
     while rounds.next(&consensus).await {
         let status = consensus.status();
-        if !status.is_leader || published.is_stele_only() || !published.uses_etcd_format() {
+        if !status.is_leader || published.is_stele_only() {
             continue;
         }
         let Some((lowest, is_known_to_all)) = ask_etcd(&peers, &published).await else {

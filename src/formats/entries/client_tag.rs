@@ -45,12 +45,8 @@ impl ClientTag {
         extension.client.map(ClientTag)
     }
 
-    /// Adds the tag to the entry of a transaction. An entry in the first format has no extension,
-    /// and stays as it is.
+    /// Adds the tag to the entry of a transaction.
     pub(crate) fn add_to(self, entry: &mut Entry) {
-        if !entry.context.is_empty() {
-            return;
-        }
         let extension = TaggedExtension {
             client: Some(self.0),
         };
@@ -65,7 +61,7 @@ impl ClientTag {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::formats::entries::{EntryDecoder, encode, in_first_format, proposal_id};
+    use crate::formats::entries::{EntryDecoder, encode, proposal_id};
     use crate::proto::etcdserverpb::TxnRequest;
     use crate::state::machine::command::{Body, Origin};
 
@@ -89,15 +85,6 @@ mod tests {
             decoder.command(&tagged).unwrap(),
             decoder.command(&plain).unwrap()
         );
-    }
-
-    #[test]
-    fn an_entry_in_the_first_format_gets_no_tag() {
-        let body = Body::Txn(TxnRequest::default());
-        let plain = in_first_format(Origin::Anybody.header(7), body);
-        let mut tagged = plain.clone();
-        tag("10.0.0.1").add_to(&mut tagged);
-        assert_eq!(tagged, plain);
     }
 
     #[test]

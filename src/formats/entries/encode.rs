@@ -102,40 +102,6 @@ pub fn adding_founder(member: &Member) -> Entry {
     })
 }
 
-/// Makes an entry that earlier releases of stele can read.
-pub fn in_first_format(header: Header, body: Body) -> Entry {
-    let context = Bytes::copy_from_slice(&header.id.to_be_bytes());
-    // 0, 1 and 2 are raft-rs's values of `ConfChangeType`. raft-rs has no value for an update, so
-    // an update is written as a normal entry.
-    let change = match &body {
-        Body::MemberChange(change) => match change.kind() {
-            Kind::Add | Kind::Promote => Some((0, member_id(change))),
-            Kind::Remove => Some((1, member_id(change))),
-            Kind::AddLearner => Some((2, member_id(change))),
-            Kind::Update => None,
-        },
-        _ => None,
-    };
-    let command = Command {
-        header: Some(header),
-        body: Some(body),
-    };
-    let command = Bytes::from(command.encode_to_vec());
-    let entry = match change {
-        Some((kind, member_id)) => entry_of(&ConfChange {
-            proposal_id: 0,
-            kind,
-            member_id,
-            context: command,
-        }),
-        None => Entry {
-            data: command,
-            ..Entry::default()
-        },
-    };
-    Entry { context, ..entry }
-}
-
 /// A command that the member proposes on its own behalf needs no permissions, but etcd's header
 /// cannot say so. If etcd would check the permissions for such a command, the header names root as
 /// the user, with an auth revision that is never out of date.
@@ -242,14 +208,10 @@ fn conf_change(proposal_id: u64, change: &MemberChange) -> Entry {
     })
 }
 
-fn entry_of(change: &ConfChange) -> Entry {
+pub(super) fn entry_of(change: &ConfChange) -> Entry {
     Entry {
         entry_type: EntryType::EntryConfChange,
         data: change.encode_to_vec().into(),
         ..Entry::default()
     }
-}
-
-fn member_id(change: &MemberChange) -> u64 {
-    change.member.as_ref().map_or(0, |member| member.id)
 }

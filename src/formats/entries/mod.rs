@@ -21,9 +21,9 @@
 //! and etcd writes the fields in the order of their numbers. Requests with a higher number than the
 //! header's differ only if stele adds the extension.
 //!
-//! Earlier releases of stele cannot read etcd's format. While one of them is a member, entries are
-//! in the *first format*: a `stele.Command`, with the proposal's id in the entry's `context`.
-//! Entries in etcd's format have an empty `context`, which tells the two formats apart.
+//! Stored logs and archives may also have entries in the *first format*, which is only read: a
+//! `stele.Command`, with the proposal's id in the entry's `context`. Entries in etcd's format have an
+//! empty `context`, which tells the two formats apart.
 
 mod beside_etcd;
 mod client_tag;
@@ -42,10 +42,12 @@ pub(crate) use beside_etcd::hazards::{EtcdHazard, EtcdReplay, etcd_hazard};
 pub(crate) use client_tag::ClientTag;
 pub(crate) use decode::is_login;
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
-pub use encode::{adding_founder, encode, in_first_format};
+pub use encode::{adding_founder, encode};
 pub use error::EntryError;
 pub use leases::{LeaseEntry, lease_entry};
 pub(crate) use proposing::{Unproposable, check_proposal, encode_proposal};
+#[cfg(test)]
+pub(crate) use tests::first_format::in_first_format;
 
 use crate::state::machine::command::Body;
 

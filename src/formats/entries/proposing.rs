@@ -1,7 +1,7 @@
 //! Makes the entry for a new command, such that all members can read it and apply it alike.
 
 use super::beside_etcd::{OnEtcd, classify};
-use super::encode::{encode, in_first_format};
+use super::encode::encode;
 use crate::formats::wal::Entry;
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -28,15 +28,11 @@ pub(crate) fn check_proposal(
     if matches!(body, Body::Txn(txn) if message_levels(txn) > MAX_MESSAGE_LEVELS) {
         return Err(Unproposable::TooDeep);
     }
-    if published.uses_etcd_format() {
-        match classify(header, body, published) {
-            OnEtcd::Alike => {}
-            OnEtcd::Imitated => header.is_beside_etcd = published.has_etcd(),
-            OnEtcd::Differently(_) if published.is_stele_only() => {
-                header.is_refused_beside_etcd = true;
-            }
-            OnEtcd::Differently(error) => return Err(Unproposable::BesideEtcd(error)),
-        }
+    match classify(header, body, published) {
+        OnEtcd::Alike => {}
+        OnEtcd::Imitated => header.is_beside_etcd = published.has_etcd(),
+        OnEtcd::Differently(_) if published.is_stele_only() => header.is_refused_beside_etcd = true,
+        OnEtcd::Differently(error) => return Err(Unproposable::BesideEtcd(error)),
     }
     match published.may_propose(body) {
         true => Ok(()),
@@ -44,12 +40,9 @@ pub(crate) fn check_proposal(
     }
 }
 
-/// Encodes a checked command in the format that all members can read.
+/// Encodes a checked command.
 pub(crate) fn encode_proposal(header: Header, body: Body, published: &Published) -> Entry {
-    match published.uses_etcd_format() {
-        true => encode(header, body, || published.stele_members()),
-        false => in_first_format(header, body),
-    }
+    encode(header, body, || published.stele_members())
 }
 
 /// How deeply messages are nested in a transaction, counting the transaction itself.

@@ -25,8 +25,8 @@ use crate::state::auth::table::Accounts;
 use crate::state::lease::table::{Checkpoint, LeaseTable};
 use crate::state::machine::members::{Identity, Start};
 use crate::state::machine::version::Version;
-use crate::state::machine::{ImportedCluster, forget_cluster, put_alarm, put_quota};
-use crate::state::mvcc::{Earlier, FoundChange, Loader, bump_revision};
+use crate::state::machine::{ImportedCluster, forget_cluster, put_alarm};
+use crate::state::mvcc::{Earlier, FoundChange, Loader, bump_revision, put_quota};
 use crate::state::storage::{Batch, Engine, NewDataDir, OpenError, Settings, StorageError};
 
 /// Why a restore failed.

@@ -57,8 +57,7 @@ pub(super) async fn at_start(
                 }
             };
             let proposing = async {
-                // Catch up first. We need the members' versions to choose the entry's format,
-                // because an entry in an unknown format would stop a member.
+                // Catch up first, because the command has no effect before this member is added.
                 consensus.read_barrier().await?;
                 let proposal = tokio::time::timeout(PUBLISH_LIMIT, propose(consensus, member));
                 proposal.await.unwrap_or(Err(ProposeError::Timeout))

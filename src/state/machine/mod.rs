@@ -44,7 +44,6 @@ pub use install::{Description, describe};
 pub(crate) use install::{adopt, is_just_installed};
 pub use members::Conf;
 pub use published::{EtcdAuth, Published};
-pub use quotas::put_quota;
 
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,

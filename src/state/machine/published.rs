@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 
 use super::command::Body;
-use super::version::{Version, Versions, known_since};
+use super::version::{Version, Versions, is_known_to_etcd, known_since};
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use crate::state::auth::Permissions;
 use crate::state::lease::sizes::LeaseSizes;
@@ -108,12 +108,6 @@ impl Published {
         self.versions.load().decided()
     }
 
-    /// Whether entries are written in etcd's format. False only while a member runs an earlier
-    /// release of stele.
-    pub fn uses_etcd_format(&self) -> bool {
-        self.versions.load().uses_etcd_format()
-    }
-
     /// Whether every member is known to run stele. A member that has not started yet may run etcd.
     pub fn is_stele_only(&self) -> bool {
         self.is_stele_only.load(Ordering::Acquire)
@@ -124,7 +118,7 @@ impl Published {
         let runs_etcd = |member: &Member| {
             !member.client_ur_ls.is_empty() && self.version_of(member.id).is_none()
         };
-        !self.is_stele_only() && self.uses_etcd_format() && self.members().iter().any(runs_etcd)
+        !self.is_stele_only() && self.members().iter().any(runs_etcd)
     }
 
     /// What the entries of a member that runs etcd have shown of its auth state.
@@ -151,20 +145,13 @@ impl Published {
 
     /// Whether every member supports this command.
     pub fn may_propose(&self, body: &Body) -> bool {
-        if self.uses_etcd_format() {
-            return !matches!(body, Body::QuotaSet(_)) || self.is_stele_only();
-        }
-        let knows = |version: Option<Version>| {
-            known_since(body) <= version.unwrap_or(Version::FIRST).commands
+        let versions = self.versions.load();
+        let supports = |member: &Member| match versions.of_member(member.id) {
+            Some(version) => known_since(body) <= version.commands,
+            // This member may run etcd.
+            None => is_known_to_etcd(body),
         };
-        if knows(self.cluster_version()) {
-            return true;
-        }
-        let members = self.members();
-        !members.is_empty()
-            && members
-                .iter()
-                .all(|member| knows(self.version_of(member.id)))
+        self.members.load().iter().all(supports)
     }
 
     pub(super) fn set_permissions(&self, permissions: Arc<Permissions>) {

@@ -1,16 +1,12 @@
-//! Sets quotas on prefixes. [`mvcc`] stores them and tracks their usage.
+//! Sets quotas on prefixes. [`mvcc`](crate::state::mvcc) stores them and tracks their usage.
 //!
 //! A member whose release lacks quota support would accept writes that the others refuse. Setting
 //! the first quota therefore raises the cluster version, which keeps such releases from joining.
 //! etcd lacks these quotas too, so no quota can be set while a member may be running etcd.
 
-use prost::Message as _;
-
-use super::version::{self, Version};
+use super::version::Version;
 use super::{ApplyError, CommandError, Header, Machine};
 use crate::proto::space::Quota;
-use crate::state::mvcc;
-use crate::state::storage::{Batch, MetaRows as _};
 
 impl Machine {
     pub(super) fn set_quota(
@@ -28,10 +24,4 @@ impl Machine {
         self.publish_members();
         Ok(())
     }
-}
-
-/// Adds a quota to the initial state of a new cluster.
-pub fn put_quota(batch: &mut Batch, quota: &Quota) {
-    mvcc::put_quota(batch, quota);
-    batch.put_meta(version::CLUSTER, &Version::QUOTAS.encode_to_vec());
 }

@@ -3,11 +3,11 @@
 //! During an upgrade, members of two releases apply the same entries. If only some of them
 //! supported a command, their data would diverge. Two rules prevent that:
 //!
+//! - Each member publishes its version at startup (`Publish`). A command is proposed only if every
+//!   member has published a version that knows it, or if etcd knows it too.
 //! - The *cluster version* is the lowest version of any member, and it falls only during a
-//!   downgrade. Each member publishes its version at startup (`Publish`). A command that is newer
-//!   than the cluster version is proposed only if every member knows it.
-//! - A member stops on an entry that it cannot read, or if the cluster version is higher than its
-//!   own. So a completed upgrade cannot be rolled back (as in etcd's
+//!   downgrade. A member stops on an entry that it cannot read, or if the cluster version is higher
+//!   than its own. So a completed upgrade cannot be rolled back (as in etcd's
 //!   server/etcdserver/version/monitor.go and api/membership/cluster.go).
 //!
 //! A version has two parts: an etcd release, and a *command set*, which is a number that says which
@@ -143,6 +143,8 @@ impl Version {
 /// [`Version::OWN`] for each new command, and for each new field that members must not ignore.
 pub fn known_since(body: &Body) -> u32 {
     match body {
+        #[cfg(test)]
+        Body::Put(put) if put.key == KEY_OF_NEXT_SET => Version::OWN.commands + 1,
         Body::Put(_)
         | Body::DeleteRange(_)
         | Body::Txn(_)
@@ -159,6 +161,16 @@ pub fn known_since(body: &Body) -> u32 {
         Body::QuotaSet(_) | Body::QuotaRemove(_) => 4,
         Body::ClusterVersion(_) => ETCD_FORMAT,
     }
+}
+
+/// In tests, a put of this key stands for a command of the next release.
+#[cfg(test)]
+pub(crate) const KEY_OF_NEXT_SET: &str = "a command of the next set";
+
+/// Whether a member that runs etcd applies this command as stele does. A quota's removal changes
+/// nothing there.
+pub(super) fn is_known_to_etcd(body: &Body) -> bool {
+    known_since(body) <= ETCD_FORMAT && !matches!(body, Body::QuotaSet(_))
 }
 
 /// The entry was written by a newer release, or is corrupt.
@@ -251,11 +263,6 @@ impl Versions {
     /// undecided, because a new etcd cluster uses it until all founders have responded.
     pub(super) fn decided(&self) -> Option<Version> {
         self.cluster.filter(|cluster| cluster.release() > (3, 0))
-    }
-
-    pub(super) fn uses_etcd_format(&self) -> bool {
-        self.cluster
-            .is_none_or(|cluster| cluster.commands >= ETCD_FORMAT)
     }
 
     /// Recomputes the cluster version after a member has changed. The cluster version does not rise

@@ -19,8 +19,8 @@ use crate::state::machine::command::{AuthChange, AuthChangeKind, Body, Command, 
 /// What may happen if etcd applies an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EtcdHazard {
-    /// etcd crashes or accepts writes that stele refuses: the entry sets a quota, or has a
-    /// transaction that fails [`check_shape`].
+    /// etcd crashes or accepts writes that stele refuses: the entry is in the first format, sets a
+    /// quota, or has a transaction that fails [`check_shape`].
     Likely,
     /// etcd's result differs only for unusual permissions: the entry grants one, or its user may
     /// lack one.
@@ -29,6 +29,9 @@ pub(crate) enum EtcdHazard {
 
 /// `None` if etcd applies the entry as stele does.
 pub(crate) fn etcd_hazard(entry: &Entry) -> Option<EtcdHazard> {
+    if !entry.context.is_empty() {
+        return Some(EtcdHazard::Likely);
+    }
     if entry.entry_type != EntryType::EntryNormal {
         return None;
     }

@@ -3,6 +3,7 @@
 //! kinds of entries in a cluster with real etcd.
 
 mod accounts;
+pub(super) mod first_format;
 
 use std::sync::Arc;
 
@@ -25,8 +26,9 @@ use crate::state::machine::command::{
     Version,
 };
 use crate::state::machine::members::{Identity, Start};
+use crate::state::machine::version::KEY_OF_NEXT_SET;
 use crate::state::machine::{CommandError, Machine, Reply};
-use crate::state::storage::{Engine, Settings};
+use crate::state::storage::{Batch, Engine, MetaRows as _, Settings};
 
 const TERM: u64 = 2;
 
@@ -526,38 +528,70 @@ fn stele_does_not_raise_the_cluster_version_that_etcd_has_set() {
     fixture.propose(release(5)).unwrap();
     fixture.propose(change(Kind::Remove, member(2))).unwrap();
     fixture.propose(quota()).unwrap();
-    assert!(published.is_stele_only() && published.uses_etcd_format());
+    assert!(published.is_stele_only());
     assert_eq!(published.decided_version().unwrap().text(), "3.5.0");
     let newer = decode(fixture.entry(release(8))).unwrap().unwrap();
     assert!(fixture.machine.apply(99, TERM, &newer).is_err());
 }
 
+/// Release 0.7.0 stored command set 4 when it restored a quota. etcd panics on the first format.
 #[test]
-fn the_format_changes_once_every_member_is_upgraded() {
+fn a_store_with_an_old_command_set_gets_entries_in_etcds_format() {
     let mut fixture = Fixture::new(Start::NewCluster);
-    let published = fixture.machine.published();
-    let mut announce = |id, commands| {
-        let version = Some(Version {
-            commands,
-            ..Version::OWN
-        });
-        let body = Publish {
-            version,
-            ..publish(id)
-        }
-        .into();
-        fixture
-            .apply(in_first_format(Origin::Member.header(1), body))
-            .unwrap();
-        published.uses_etcd_format()
+    let old = Version {
+        commands: 4,
+        ..Version::OWN
     };
-    let formats = [
-        announce(1, 2),
-        announce(2, 2),
-        announce(1, 5),
-        announce(2, 5),
-    ];
-    assert_eq!(formats, [false, false, false, true]);
+    let mut rows = Batch::new();
+    rows.put_meta(b"cluster-version", &old.encode_to_vec());
+    fixture.engine.write(rows).unwrap();
+    fixture.machine = Machine::open(fixture.engine.clone()).unwrap().0;
+    let published = fixture.machine.published();
+    assert_eq!(published.cluster_version(), Some(old));
+
+    let entry = encode_proposal(Origin::Member.header(1), publish(1).into(), &published);
+    assert!(entry.context.is_empty());
+    fixture.apply(entry).unwrap();
+    assert_eq!(published.cluster_version(), Some(Version::OWN));
+}
+
+#[test]
+fn etcd_gets_no_stored_entry_in_the_first_format() {
+    for body in every_command() {
+        let entry = in_first_format(Origin::Member.header(1), body);
+        assert_eq!(etcd_hazard(&entry), Some(EtcdHazard::Likely));
+    }
+}
+
+#[test]
+fn a_command_of_a_new_set_is_proposed_only_while_every_member_knows_it() {
+    let is_proposed = |fixture: &Fixture| {
+        let command = pb::PutRequest {
+            key: KEY_OF_NEXT_SET.into(),
+            ..put()
+        };
+        let mut header = Origin::Member.header(1);
+        check_proposal(&mut header, &command.into(), &fixture.machine.published()).is_ok()
+    };
+    let upgraded = |id| Publish {
+        version: Some(Version {
+            commands: Version::OWN.commands + 1,
+            ..Version::OWN
+        }),
+        ..publish(id)
+    };
+
+    let mut fixture = Fixture::mixed();
+    fixture.propose(upgraded(1)).unwrap();
+    assert!(!is_proposed(&fixture), "member 2 runs etcd");
+    fixture.propose(publish(2)).unwrap();
+    assert!(!is_proposed(&fixture), "member 2 runs this release");
+    fixture.propose(upgraded(2)).unwrap();
+    assert!(is_proposed(&fixture));
+
+    let learner = change(Kind::AddLearner, member(3));
+    fixture.propose(learner).unwrap();
+    assert!(!is_proposed(&fixture), "member 3 may run anything");
 }
 
 #[test]

@@ -515,7 +515,6 @@ fn a_downgrade_needs_every_member_and_locks_out_no_release() {
     let mut fixture = pair();
     let published = fixture.machine.published();
     fixture.run(publish(1, Some(Version::OWN))).unwrap();
-    assert!(!published.may_propose(&downgrade.into()));
     for version in [later, earlier, later] {
         fixture.run(publish(2, Some(version))).unwrap();
         assert_eq!(published.may_propose(&downgrade.into()), version != earlier);
