@@ -27,8 +27,6 @@ use crate::limits::tasks;
 /// A base is downloaded in ranges of this size, so that no request runs into its timeout.
 const RANGE_BYTES: u64 = 6 << 20;
 
-const IS_MISSING: &str = "is missing";
-
 type Listing<'a, T> = BoxStream<'a, Result<T, ArchiveError>>;
 
 /// A handle to an archive's objects. It is cheap to clone.
@@ -101,11 +99,18 @@ impl Bucket {
 
     /// Fails unless the server knows that an object is missing. The library takes any XML for an empty
     /// listing, such as a list of buckets or the page of a proxy.
+    ///
+    /// Call this after a listing has succeeded. A server may then still deny the request, as Ceph does
+    /// if the permission to list is limited to a prefix.
     pub(super) async fn check_is_bucket(&self) -> Result<(), ArchiveError> {
+        use object_store::Error::{NotFound, PermissionDenied};
         const NAME: &str = "no-such-object";
-        match self.get_stored(NAME).await {
-            Err(ArchiveError::Object { problem, .. }) if problem == IS_MISSING => Ok(()),
-            Err(error) => Err(error),
+        // The library has the response's body only in the error's text.
+        const DENIED: &str = "<Code>AccessDenied</Code>";
+        match self.store.get(&NAME.into()).await {
+            Err(NotFound { .. }) => Ok(()),
+            Err(error @ PermissionDenied { .. }) if text_of(&error).contains(DENIED) => Ok(()),
+            Err(error) => Err(self.failed("read", NAME)(error)),
             Ok(_) => {
                 let reason = "the server has an object that no listing shows, so it is not the \
                     bucket; check the URL and the endpoint";
@@ -377,7 +382,7 @@ impl Bucket {
             ]) {
                 "found no credentials; for S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             } else if verb == "read" && matches!(error, object_store::Error::NotFound { .. }) {
-                return self.object_error(name, IS_MISSING);
+                return self.object_error(name, "is missing");
             } else {
                 return self.request_error(verb, name, text);
             };

@@ -393,6 +393,23 @@ async fn a_founder_takes_no_other_xml_for_an_empty_bucket() {
     assert!(founder.log_tail().contains("no-such-object"));
 }
 
+/// Ceph denies a request for a missing object if the permission to list is limited to a prefix.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_accepts_a_bucket_that_denies_missing_objects_but_no_proxy_that_does() {
+    let denying_with = async |body: &'static str| {
+        let deny = get(move || async move { (StatusCode::FORBIDDEN, body) });
+        let router = Router::new().route("/backup/cluster/no-such-object", deny);
+        let list = async || "<ListBucketResult></ListBucketResult>";
+        let place = served_by(router.fallback(list)).await;
+        place.settings().argument(RESTORE)
+    };
+    Server::start(denying_with("<Error><Code>AccessDenied</Code></Error>").await).await;
+
+    let mut founder = Server::create(denying_with("<html>Forbidden</html>").await);
+    founder.spawn();
+    wait_for_log(&founder, "waiting to restore the archive").await;
+}
+
 /// A restore that began again after each outage of the server might never end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_keeps_repeating_a_request_once_it_has_listed_the_archive() {
