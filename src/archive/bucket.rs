@@ -19,10 +19,12 @@ use prost::Message;
 use super::ArchiveError;
 use super::directory::ArchiveDirectory;
 use super::format::{ArchiveKey, Opener, RunName, Sealer, SegmentName, pack, unpack};
+use super::in_use::{is_in_use, record_in_use};
 use super::listing::{self, ListedFile};
 use super::object_file::ObjectFile;
 use super::store_url::{ConnectedStore, connect};
 use crate::limits::tasks;
+use crate::state::storage::data_dir::MarkerFiles;
 
 /// A base is downloaded in ranges of this size, so that no request runs into its timeout.
 const RANGE_BYTES: u64 = 6 << 20;
@@ -84,11 +86,25 @@ impl Bucket {
         self.key.is_some()
     }
 
-    /// Creates the archive's directory, if it uses one. Call this before the first write.
-    pub(super) async fn prepare(&self, member_dirs: &[PathBuf]) -> Result<(), ArchiveError> {
+    /// Creates the archive's directory, unless the member's `markers` show that it is in use. Call this
+    /// before the first write.
+    pub(super) async fn prepare(
+        &self,
+        member_dirs: &[PathBuf],
+        markers: &MarkerFiles,
+    ) -> Result<(), ArchiveError> {
         let member_dirs = member_dirs.to_vec();
-        self.in_directory("use", "", move |dir, _| dir.prepare(&member_dirs))
-            .await
+        let markers = markers.clone();
+        let url = self.url.clone();
+        let prepare = move |dir: &ArchiveDirectory, _: &str| {
+            let is_new = !is_in_use(&markers, &url);
+            dir.prepare(&member_dirs, is_new)?;
+            if is_new {
+                record_in_use(&markers, &url);
+            }
+            Ok(())
+        };
+        self.in_directory("use", "", prepare).await
     }
 
     /// Fails if the archive's directory is missing. A listing would report it as empty.

@@ -45,15 +45,19 @@ impl ArchiveDirectory {
         ArchiveDirectory { path, volume }
     }
 
-    /// Creates the directory, but only once in a process. Later, a missing one is a missing volume.
-    pub(super) fn prepare(&self, member_dirs: &[PathBuf]) -> io::Result<()> {
+    /// Creates the directory if it `is_new`, but only once. Later, a missing one is a missing volume.
+    pub(super) fn prepare(&self, member_dirs: &[PathBuf], is_new: bool) -> io::Result<()> {
         if self.volume.get().is_some() {
             return self.check_present();
         }
-        DirBuilder::new()
-            .recursive(true)
-            .mode(PRIVATE_MODE)
-            .create(&self.path)?;
+        if is_new {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(PRIVATE_MODE)
+                .create(&self.path)?;
+        }
+        self.check_present()?;
+
         let volume = ArchiveVolume {
             mount_point: Mutex::new(nearest_mount_point(&self.path)?),
             member_dirs: member_dirs.to_vec(),
@@ -207,7 +211,7 @@ mod tests {
 
     fn prepared(root: &Path) -> ArchiveDirectory {
         let directory = ArchiveDirectory::new(root.join("archive"));
-        directory.prepare(&[]).unwrap();
+        directory.prepare(&[], true).unwrap();
         directory
     }
 
@@ -233,7 +237,7 @@ mod tests {
         let directory = prepared(root.path());
         fs::remove_dir(&directory.path).unwrap();
 
-        directory.prepare(&[]).unwrap_err();
+        directory.prepare(&[], true).unwrap_err();
         assert!(directory.create("run/start").is_err());
         assert!(!directory.path.exists());
     }

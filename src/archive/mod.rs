@@ -17,6 +17,7 @@
 //! | `bucket` | reads and writes objects in a directory or an object store |
 //! | `store_url` | makes that store from a URL |
 //! | `directory` | keeps a directory from filling the member's disk or hiding a missing volume |
+//! | `in_use` | remembers a directory, so that a later start does not create it again |
 //! | `listing` | lists a directory, and overlooks no error |
 //! | `removal` | deletes a part of a run |
 //! | `reading/` | finds the lines, and replays one |
@@ -28,6 +29,7 @@ mod bucket;
 mod directory;
 mod error;
 mod format;
+mod in_use;
 mod listing;
 mod object_file;
 mod reading;
@@ -43,6 +45,7 @@ pub(crate) const SCRATCH_PREFIX: &str = "stele-replay-";
 pub(crate) use bucket::Bucket;
 pub(crate) use error::ArchiveError;
 pub(crate) use format::{ArchiveOwner, ClockStep, Moment, Time};
+pub(crate) use in_use::record_in_use;
 pub(crate) use reading::{
     Catalog, EndedLine, Founder, Line, SeenRevisions, Stretch, Target, USUAL_BUMP,
     check_restorable, check_writer, choose, has_writer, hash_at, is_archive, prune, restore,

@@ -61,6 +61,7 @@ impl Archiving {
             published: member.published.clone(),
             restores_at_start: config.private().restores_archive,
             member_dirs: [member.data_dir.snap_dir(), wal_dir.clone()],
+            markers: member.data_dir.markers(),
             release: format!("{} {commit}", env!("CARGO_PKG_VERSION")),
             decoder: settings::decoder(config),
         };

@@ -133,6 +133,44 @@ async fn a_volume_that_leaves_an_empty_mount_point_loses_nothing() {
     assert_eq!(place.lines().len(), 1);
 }
 
+/// The machine has restarted, and the archive's volume is not mounted yet.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_creates_the_folder_of_a_new_archive_but_not_of_a_missing_one() {
+    let place = Place::directory();
+    let mut server = Server::start(place.settings()).await;
+    place.wait_for(1).await;
+    server.stop().await;
+
+    place.set_away(true);
+    server.restart().await;
+    let revision = server.client().put("key", "").await;
+    wait_for_log(&server, "the directory is missing").await;
+    assert!(!place.path("archive").exists());
+    place.set_away(false);
+    place.wait_for(revision).await;
+    assert_eq!(place.lines().len(), 1);
+
+    server.stop().await;
+    let other = Place::directory();
+    let option = format!("--stele-archive={}", other.url);
+    server.settings_mut().arguments.push(option);
+    server.restart().await;
+    other.wait_for(revision).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_joins_without_the_volume_does_not_create_the_folder() {
+    let place = Place::directory();
+    let mut cluster = Cluster::start(&[Program::Stele], place.settings()).await;
+    place.wait_for(1).await;
+
+    place.set_away(true);
+    let learner = cluster.reserve();
+    cluster.join(learner, Program::Stele, 0).await;
+    wait_for_log(&cluster.servers[learner], "the directory is missing").await;
+    assert!(!place.path("archive").exists());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_keeps_the_backlog() {
     let place = Place::directory();

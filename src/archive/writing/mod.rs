@@ -53,6 +53,7 @@ use crate::formats::entries::EntryDecoder;
 use crate::limits::tasks;
 use crate::metrics;
 use crate::state::machine::Published;
+use crate::state::storage::data_dir::MarkerFiles;
 use age::ArchiveAge;
 use chain::RestoreChain;
 pub(crate) use history::{LocalHistory, kept_log_segments};
@@ -96,6 +97,7 @@ pub(crate) struct ArchiveSettings {
     pub(crate) restores_at_start: bool,
     /// The directories of the store and of the raft log.
     pub(crate) member_dirs: [PathBuf; 2],
+    pub(crate) markers: MarkerFiles,
     /// Names this build of stele.
     pub(crate) release: String,
     pub(crate) decoder: EntryDecoder,
@@ -292,7 +294,8 @@ impl Archiver {
             // A restore would mistake a directory underneath a missing volume for the archive.
             bucket.check_present().await?;
         }
-        bucket.prepare(&self.settings.member_dirs).await?;
+        let member_dirs = &self.settings.member_dirs;
+        bucket.prepare(member_dirs, &self.settings.markers).await?;
         let mut runs = bucket.runs().await?;
         let newest = runs.last().cloned();
         runs.retain(|run| run.cluster_id == self.settings.cluster_id);

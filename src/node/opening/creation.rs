@@ -9,6 +9,7 @@ use super::directory;
 use super::inspection::{Inspection, MemberFiles};
 use super::loading::{self, Opened, Unusable, refused};
 use super::restoring::RestoredStore;
+use crate::archive::record_in_use;
 use crate::config::Config;
 use crate::node::repair::records::{self, Repaired};
 use crate::node::{StartError, StartMode};
@@ -82,6 +83,13 @@ impl Destination {
                 "a member with data must not create a cluster"
             );
             set_aside(config, &dir, self.disk_state)?;
+        }
+
+        // The machine of a new member may lack the archive's volume, and the folder must not hide that.
+        if let Some(archive) = &config.archive
+            && member.start == Start::Joining
+        {
+            record_in_use(&dir.markers(), &archive.url);
         }
 
         let engine = match restored {

@@ -27,11 +27,14 @@ pub(crate) enum MarkerFile {
     Scrub,
     /// What the comparisons of the members' hashes have found, and when.
     Compared,
+    /// The archive that this member's cluster is known to use.
+    Archive,
 }
 
 /// The file names, in the order of [`MarkerFile`].
-pub(super) const MARKER_FILE_NAMES: [&str; 6] =
-    ["origin", "forgot", "peers", "repairs", "scrub", "compared"];
+pub(super) const MARKER_FILE_NAMES: [&str; 7] = [
+    "origin", "forgot", "peers", "repairs", "scrub", "compared", "archive",
+];
 
 /// The marker files of one member. All calls block.
 #[derive(Debug, Clone)]
