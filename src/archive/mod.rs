@@ -47,7 +47,7 @@ pub(crate) use error::ArchiveError;
 pub(crate) use format::{ArchiveOwner, ClockStep, Moment, Time};
 pub(crate) use in_use::record_in_use;
 pub(crate) use reading::{
-    Catalog, EndedLine, Founder, Line, SeenRevisions, Stretch, Target, USUAL_BUMP,
+    Catalog, EarlierLine, EndedLine, Founder, Line, SeenRevisions, Stretch, Target, USUAL_BUMP,
     check_restorable, check_writer, choose, has_writer, hash_at, is_archive, prune, restore,
     verify, without,
 };

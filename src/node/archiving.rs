@@ -13,8 +13,8 @@ use super::side_runtime::SideRuntime;
 use crate::archive::{ArchiveSettings, Archiver, Bucket, LocalHistory};
 use crate::config::{Config, ConfigError};
 
-/// Checks the archive's URL and key. A bucket that cannot be reached does not prevent the start,
-/// because the cluster must not depend on it.
+/// Checks the archive's URL and key. It sends no request, because a member that has data must not
+/// depend on the bucket.
 pub(super) fn open_bucket(config: &Config) -> Result<Option<Bucket>, ConfigError> {
     let Some(options) = &config.archive else {
         return Ok(None);

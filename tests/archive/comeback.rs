@@ -12,7 +12,8 @@ use stele::proto::client::etcdserverpb::{
     AlarmRequest, AlarmType, DeleteRangeRequest, RangeRequest,
 };
 
-use crate::place::{Place, state, wait_for_log};
+use crate::founding::WAITING;
+use crate::place::{Place, start_empty, state, wait_for_log};
 use crate::restores::enable_auth;
 use crate::support::child::Command;
 use crate::support::cluster::Cluster;
@@ -104,8 +105,7 @@ async fn a_founder_waits_for_a_missing_a_living_and_an_unclear_archive() {
     assert_waits("is still writing line").await;
 
     server.kill();
-    server.wipe().unwrap();
-    server.restart().await;
+    start_empty(&mut server).await;
     wait_for_log(&server, "if the cluster has lost its data").await;
     let empty = format!(
         "--line={}",
@@ -390,6 +390,11 @@ async fn a_founder_takes_no_other_xml_for_an_empty_bucket() {
     let mut founder = Server::create(place.settings().argument(RESTORE));
     founder.spawn();
     wait_for_log(&founder, "waiting to restore the archive").await;
+    assert!(founder.log_tail().contains("no-such-object"));
+
+    let mut founder = Server::create(place.settings());
+    founder.spawn();
+    wait_for_log(&founder, WAITING).await;
     assert!(founder.log_tail().contains("no-such-object"));
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::place::{Place, State, state, wait_for_log};
+use crate::place::{Place, State, start_empty, state, wait_for_log};
 use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server};
@@ -50,8 +50,7 @@ async fn a_foreign_and_a_restored_cluster_with_the_same_id_have_their_own_lines(
     // A new line has no revisions from before its writer's start, but must overlap the first line.
     place.wait_for(middle.0).await;
     let restored = write_and_stop(&place, &mut server, "restored", 4).await;
-    server.wipe().unwrap();
-    server.restart().await;
+    start_empty(&mut server).await;
     place.wait_for(1).await;
     let foreign = write_and_stop(&place, &mut server, "foreign", 4).await;
 
@@ -174,8 +173,7 @@ async fn an_empty_cluster_does_not_replace_a_line_whose_last_run_is_bare() {
     server.restart().await;
     write_and_stop(&place, &mut server, "lost", 1).await;
     fs::remove_dir_all(place.objects_in("log").pop().unwrap().parent().unwrap()).unwrap();
-    server.wipe().unwrap();
-    server.restart().await;
+    start_empty(&mut server).await;
     write_and_stop(&place, &mut server, "empty", 1).await;
     assert!(
         place

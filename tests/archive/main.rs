@@ -23,6 +23,7 @@ mod comeback;
 mod damage;
 mod disk;
 mod faults;
+mod founding;
 mod health;
 mod lines;
 mod mixture;

@@ -155,6 +155,18 @@ impl Place {
     }
 }
 
+/// Gives a stopped server an empty store, and turns its archive on only at a second start. A founder
+/// would wait beside an archive that has data or cannot be read.
+pub async fn start_empty(server: &mut Server) {
+    server.wipe().unwrap();
+    let arguments = &mut server.settings_mut().arguments;
+    arguments.push("--stele-archive=".into());
+    server.restart().await;
+    server.stop().await;
+    server.settings_mut().arguments.pop();
+    server.restart().await;
+}
+
 fn files_below(dir: &Path) -> Vec<PathBuf> {
     // A folder may expire meanwhile.
     let paths = fs::read_dir(dir)

@@ -167,7 +167,7 @@ async fn no_archive_has_a_token_and_an_encrypted_one_has_no_value() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_objects_expire_and_the_rest_verifies() {
     let place = Place::directory();
-    let mut other = Server::start(place.settings()).await;
+    let mut other = Server::start(place.settings().argument("--initial-cluster-token=other")).await;
     place.wait_for(1).await;
     other.stop().await;
     let foreign = place.objects();

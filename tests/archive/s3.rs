@@ -5,7 +5,8 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use crate::place::{Place, state, wait_for_log};
+use crate::founding::WAITING;
+use crate::place::{Place, start_empty, state, wait_for_log};
 use crate::support::child::{Child, Command};
 use crate::support::ports::{Port, free_port};
 use crate::support::process::Server;
@@ -108,10 +109,17 @@ async fn a_base_of_several_parts_restores_with_and_without_a_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an S3 server; `make archive` runs it"]
-async fn a_wrong_bucket_or_secret_is_reported_and_the_member_serves() {
+async fn a_wrong_bucket_or_secret_is_reported_and_only_a_member_with_data_serves() {
     let (mut s3, mut place) = S3::start().await;
     let assert_reported = async |place: &Place, words: &str| {
-        let server = Server::start(place.settings()).await;
+        let mut server = Server::create(place.settings());
+        server.spawn();
+        wait_for_log(&server, WAITING).await;
+        wait_for_log(&server, words).await;
+        server.stop().await;
+
+        fs::write(server.log_path(), "").unwrap();
+        start_empty(&mut server).await;
         server.client().put("key", "").await;
         wait_for_log(&server, "the archive is not usable").await;
         wait_for_log(&server, words).await;

@@ -37,10 +37,14 @@ impl ArchiveOwner {
         DEFAULT_TOKENS.map(digest).contains(&self.token_digest)
     }
 
+    pub(in crate::archive) fn has_token_of(&self, other: &ArchiveOwner) -> bool {
+        self.token_digest == other.token_digest
+    }
+
     /// Why this is not the founder's cluster. `None` if it is.
     pub(in crate::archive) fn difference(&self, founder: &ArchiveOwner) -> Option<String> {
         let urls = self.peer_urls.join(",");
-        if self.token_digest != founder.token_digest {
+        if !self.has_token_of(founder) {
             return Some(format!(
                 "its members at {urls} have another --initial-cluster-token"
             ));

@@ -4,9 +4,11 @@
 //! `plan` the base and the segments. `replay` applies them to a temporary store, which `restore`
 //! saves and `verify` checks. `ended` has the work that needs proof that a line's writer is gone.
 //! `base_copy` holds a downloaded base, and `seen` says which revision a restore must exceed.
+//! `earlier` tells a founder whether its cluster has run before.
 
 mod base_copy;
 mod choice;
+mod earlier;
 mod ended;
 mod lines;
 mod plan;
@@ -18,6 +20,7 @@ mod verify;
 
 pub(crate) use choice::choose;
 pub(super) use choice::line_for_auto_restore;
+pub(crate) use earlier::EarlierLine;
 pub(crate) use ended::{EndedLine, Founder, has_writer, prune, without};
 pub(crate) use lines::{Catalog, Line, Stretch};
 pub(super) use lines::{line_of, lines_of};

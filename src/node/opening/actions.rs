@@ -2,6 +2,8 @@
 //!
 //! Long work, a restore or a fetch, only fills a folder of its own. The next pass puts that in place.
 
+use std::time::Instant;
+
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
@@ -11,7 +13,8 @@ use super::decision::{ClusterState, Decision, DiskState, Evidence};
 use super::inspection::{Inspection, MemberFiles};
 use super::loading::Opened;
 use super::restoring::{self, NotRestored, RestoredStore};
-use super::{FromArchive, NotStarted, Pass, Startup, advice, bootstrap};
+use super::{FromArchive, NotStarted, Pass, Startup, advice, bootstrap, first_run};
+use crate::config::ConfigError;
 use crate::metrics;
 use crate::node::repair::fetching::Fetcher;
 use crate::node::repair::records::{self, Repaired};
@@ -42,8 +45,8 @@ impl Startup {
         }
     }
 
-    /// Creates the member in an empty directory. A restore from the archive takes two passes: the
-    /// first builds the store, and the second installs it.
+    /// Creates the member in an empty directory. A founder with an archive takes two passes: the
+    /// first reads the archive and may build a store from it, and the second creates the member.
     async fn first_start(&mut self, decision: Decision, pass: Pass) -> PassResult {
         assert_eq!(pass.finding.disk, DiskState::Empty);
         if decision == Decision::CreateCluster {
@@ -61,13 +64,14 @@ impl Startup {
         };
         self.planned = Some(member.clone());
 
-        let should_restore =
-            member.start == Start::NewCluster && self.config.private().restores_archive;
+        let needs_archive = member.start == Start::NewCluster && self.config.archive.is_some();
         let restored = match pass.from_archive {
             Some(FromArchive::Store(store)) => Some(store),
-            Some(FromArchive::Empty) => None,
-            None if should_restore => return self.restore(&member, pass.inspection).await,
-            None => None,
+            None if needs_archive && self.config.private().restores_archive => {
+                return self.restore(&member, pass.inspection).await;
+            }
+            None if needs_archive => return self.check_first_run(&member, pass.inspection).await,
+            Some(FromArchive::Empty) | None => None,
         };
         let Some(destination) = self.destination(pass.inspection).await? else {
             return Ok(None);
@@ -101,6 +105,32 @@ impl Startup {
             Some(Ok(None)) => Some(FromArchive::Empty),
             Some(Err(NotRestored)) | None => None,
         };
+        Ok(None)
+    }
+
+    /// Lets the next pass create an empty store, unless that would hide the archive's data.
+    async fn check_first_run(&mut self, member: &NewMember, inspection: Inspection) -> PassResult {
+        self.waiting.cancel();
+        let began = Instant::now();
+        let reading = first_run::doubt(&self.config);
+        let Some(doubt) = late_volume::unless_replaced(&inspection.location, reading).await else {
+            return Ok(None);
+        };
+
+        // Ask the peers last, because they may have begun the line a moment ago.
+        if let Some(reason) = doubt?
+            && !bootstrap::is_late_founder(&self.config, member).await?
+        {
+            if !self.mode.owns_process() {
+                return Err(ConfigError::Invalid(reason).into());
+            }
+            if self.wait_log.is_due_for(&reason) {
+                warn!(reason, "waiting to create an empty cluster");
+            }
+            restoring::pause_after_attempt(began).await;
+            return Ok(None);
+        }
+        self.from_archive = Some(FromArchive::Empty);
         Ok(None)
     }
 

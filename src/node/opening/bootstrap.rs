@@ -9,7 +9,7 @@ use crate::cluster::peers;
 use crate::config::{Bootstrap, Config, ConfigError, FirstStart, Joining, SEVERAL_FOUNDERS};
 use crate::limits::tasks;
 use crate::node::StartError;
-use crate::node::admission::Admission;
+use crate::node::admission::{Admission, PeerReport};
 use crate::node::auto::settling::is_voter_id;
 use crate::node::discovery::first_start;
 use crate::proto::etcdserverpb::Member;
@@ -43,9 +43,27 @@ pub(super) async fn plan(config: &Config) -> Result<NewMember, StartError> {
     }
 }
 
+/// Whether the other initial members have already served without this one, which then gets their data.
+pub(super) async fn is_late_founder(
+    config: &Config,
+    member: &NewMember,
+) -> Result<bool, StartError> {
+    let new = Bootstrap {
+        identity: member.identity,
+        members: member.members.clone(),
+    };
+    let peers = check_initial_members(config, &new).await?;
+    // A member publishes its client URLs, which needs a quorum.
+    let mut listed = peers.iter().flat_map(|peer| &peer.members);
+    Ok(listed.any(|member| !member.client_ur_ls.is_empty()))
+}
+
 /// Asks the other reachable initial members for their releases, and whether this member has
-/// started before.
-async fn check_initial_members(config: &Config, new: &Bootstrap) -> Result<(), StartError> {
+/// started before. Returns the answers from its own cluster.
+async fn check_initial_members(
+    config: &Config,
+    new: &Bootstrap,
+) -> Result<Vec<PeerReport>, StartError> {
     let admission = Admission::new(config);
     // A member that does not answer now tells raft later; see `replica::log_loss`.
     let (mut peers, _) = admission
@@ -69,7 +87,8 @@ async fn check_initial_members(config: &Config, new: &Bootstrap) -> Result<(), S
     for peer in &peers {
         new.check_not_started(&peer.members)?;
     }
-    Ok(admission.check_releases(&peers)?)
+    admission.check_releases(&peers)?;
+    Ok(peers)
 }
 
 /// `auto` chooses random ids, so its cluster looks foreign even with the same options. Members that

@@ -10,13 +10,14 @@
 //!
 //! `auto` means `--initial-cluster-state auto`: the peers' replies decide whether an empty member
 //! creates a cluster or joins one. Without it, an empty member bootstraps at once, as in etcd.
+//! Either way, a founder that has an archive reads it first.
 //!
 //! | step | files |
 //! |---|---|
 //! | read the disk | `inspection`, with `directory` and `loading` |
 //! | ask the peers | `asking`, with `survey` |
 //! | decide | `decision` |
-//! | act | `actions`, with `bootstrap`, `restoring`, `creation` and `advice` |
+//! | act | `actions`, with `bootstrap`, `first_run`, `restoring`, `creation` and `advice` |
 
 mod actions;
 mod advice;
@@ -25,6 +26,7 @@ mod bootstrap;
 pub(super) mod creation;
 pub(super) mod decision;
 pub(super) mod directory;
+mod first_run;
 mod inspection;
 pub(super) mod loading;
 pub(super) mod restoring;
@@ -102,6 +104,7 @@ struct LastDiskRead {
 }
 
 enum FromArchive {
+    /// The archive has nothing to restore, or the member gets its data from its peers.
     Empty,
     Store(RestoredStore),
 }

@@ -99,8 +99,12 @@ pub(in crate::node) async fn attempt(
         "waiting to restore the archive; `stele archive prune` removes an unwanted line, and \
          `stele snapshot restore` restores a chosen state"
     );
-    tokio::time::sleep(RETRY_PAUSE.max(began.elapsed() / 4)).await;
+    pause_after_attempt(began).await;
     Err(NotRestored)
+}
+
+pub(super) async fn pause_after_attempt(began: Instant) {
+    tokio::time::sleep(RETRY_PAUSE.max(began.elapsed() / 4)).await;
 }
 
 type BuildResult = Result<Option<RestoredStore>, Box<dyn Error + Send + Sync>>;
