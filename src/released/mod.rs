@@ -5,7 +5,6 @@
 //! of this folder with `#[path]`.
 
 pub mod auth;
-mod deletions;
 pub mod machine;
 mod methods;
 pub mod snapshot;

@@ -14,10 +14,16 @@ use crate::support::wait::Wait;
 
 pub const QUOTA_BYTES: i64 = 900_000;
 
-pub async fn start(mode: &str) -> (Server, Client) {
-    let settings = Settings::new(Program::Stele)
-        .argument(&format!("--quota-backend-bytes={QUOTA_BYTES}"))
-        .argument(&format!("--stele-compact-when-full={mode}"));
+pub async fn start() -> (Server, Client) {
+    start_with(Settings::new(Program::Stele)).await
+}
+
+async fn start_always() -> (Server, Client) {
+    start_with(Settings::new(Program::Stele).argument("--stele-compact-when-full=always")).await
+}
+
+async fn start_with(settings: Settings) -> (Server, Client) {
+    let settings = settings.argument(&format!("--quota-backend-bytes={QUOTA_BYTES}"));
     let server = Server::start(settings).await;
     let client = server.client();
     (server, client)
@@ -42,41 +48,38 @@ async fn wait_until_small(client: &Client) {
 }
 
 #[tokio::test]
-async fn deleting_keys_clears_the_alarm() {
+async fn a_deletion_during_the_alarm_keeps_the_history_and_a_compaction_clears_the_alarm() {
     for value_bytes in [SMALL, LARGE] {
-        let (server, client) = start("auto").await;
+        let (_server, client) = start().await;
         assert_eq!(client.fill(0.., value_bytes).await.1.message(), NO_SPACE);
+        let keys = client.count_at(0).await.unwrap();
+
         let revision = client.delete_runaway().await;
-        client.wait_for_room().await;
-        assert!(server.log_tail().contains("keys were deleted to make room"));
-        // In etcd's recovery procedure, the operator compacts next. That compaction must succeed.
+        assert_stays_refused(&client).await;
+        assert_eq!(client.count_at(revision - 1).await.unwrap(), keys);
+        assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / value_bytes);
+
         client.compact(revision).await;
-        wait_until_small(&client).await;
+        client.wait_for_room().await;
     }
 }
 
 #[tokio::test]
 async fn history_stays_until_a_client_compacts_and_a_restart_does_not_matter() {
-    for (mode, keys) in [("auto", 1), ("never", 100)] {
-        let (mut server, client) = start(mode).await;
-        let (written, _) = client.fill((0..keys).cycle(), LARGE).await;
-        let revision = match mode {
-            "never" => client.delete_runaway().await,
-            _ => written as i64 + 1,
-        };
-        server.kill();
-        server.restart().await;
-        let client = server.client();
-        assert_stays_refused(&client).await;
-        assert_eq!(client.count_at(2).await.unwrap(), 1);
-        client.compact(revision).await;
-        client.wait_for_room().await;
-    }
+    let (mut server, client) = start().await;
+    let (written, _) = client.fill(repeat(0), LARGE).await;
+    server.kill();
+    server.restart().await;
+    let client = server.client();
+    assert_stays_refused(&client).await;
+    assert_eq!(client.count_at(2).await.unwrap(), 1);
+    client.compact(written as i64 + 1).await;
+    client.wait_for_room().await;
 }
 
 #[tokio::test]
 async fn an_operators_alarm_stays() {
-    let (_server, client) = start("auto").await;
+    let (_server, client) = start().await;
     client.fill(repeat(0), LARGE).await;
     let member_id = client.alarm(Get, 0).await[0];
     client.alarm(Deactivate, member_id).await;
@@ -91,7 +94,7 @@ async fn an_operators_alarm_stays() {
 
 #[tokio::test]
 async fn an_alarm_for_no_member_does_not_excuse_a_repeated_compaction() {
-    let (_server, client) = start("auto").await;
+    let (_server, client) = start_always().await;
     let revision = client.put_bystander().await.unwrap();
     client.compact(revision).await;
     client.alarm(Activate, 42).await;
@@ -102,7 +105,7 @@ async fn an_alarm_for_no_member_does_not_excuse_a_repeated_compaction() {
 
 #[tokio::test]
 async fn always_gives_up_old_history_and_keeps_recent_history() {
-    let (_server, client) = start("always").await;
+    let (_server, client) = start_always().await;
     for _ in 0..40 {
         client.wait_for_room().await;
     }
@@ -113,7 +116,7 @@ async fn always_gives_up_old_history_and_keeps_recent_history() {
 /// The files have each small value twice, in the current keys and in the history.
 #[tokio::test]
 async fn small_values_fill_the_whole_quota_with_their_exact_size() {
-    let (_server, client) = start("auto").await;
+    let (_server, client) = start().await;
     let (written, _) = client.fill(0.., SMALL).await;
     let bytes = (written * WRITE_BYTES) as i64;
     assert!(
@@ -145,14 +148,13 @@ async fn every_member_logs_an_alarm_and_a_removed_members_alarm_goes() {
 }
 
 #[tokio::test]
-async fn a_deletion_counts_even_if_its_caller_has_given_up() {
-    let (_server, client) = start("auto").await;
-    client.fill(0.., LARGE).await;
-    // Raise the timeout until the deletion gets through.
-    let mut timeout = Duration::from_micros(100);
-    while client.count_at(0).await.unwrap() > 0 {
-        let _ = tokio::time::timeout(timeout, client.delete_prefix("runaway/")).await;
-        timeout += timeout / 4;
+async fn always_makes_room_after_a_deletion_and_excuses_the_operators_compaction() {
+    for value_bytes in [SMALL, LARGE] {
+        let (_server, client) = start_always().await;
+        assert_eq!(client.fill(0.., value_bytes).await.1.message(), NO_SPACE);
+        let revision = client.delete_runaway().await;
+        client.wait_for_room().await;
+        // In etcd's recovery procedure, the operator compacts next. That compaction must succeed.
+        client.compact(revision).await;
     }
-    client.wait_for_room().await;
 }

@@ -1,17 +1,16 @@
-//! Tests who can raise the alarm, and whose deletions cost the history.
+//! Tests who can raise the alarm.
 
 use stele::proto::client::authpb::{Permission, permission};
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction::Get;
-use stele::proto::client::etcdserverpb::request_op::Request::RequestDeleteRange;
 use stele::proto::client::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, DeleteRangeRequest, LeaseGrantRequest, RequestOp, TxnRequest,
+    AuthUserGrantRoleRequest, LeaseGrantRequest,
 };
 use stele::proto::client::space::space_client::SpaceClient;
 use stele::proto::client::space::{Quota, QuotaSetRequest};
 
-use crate::alarms::{QUOTA_BYTES, assert_stays_refused, start};
-use crate::requests::{LARGE, NO_SPACE, SMALL, WRITE_BYTES};
+use crate::alarms::{QUOTA_BYTES, start};
+use crate::requests::{LARGE, NO_SPACE};
 use crate::support::client::{Client, PASSWORD};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
@@ -48,39 +47,8 @@ async fn root_and_tenant(server: &Server) -> [Client; 2] {
 }
 
 #[tokio::test]
-async fn the_deletions_of_a_user_who_may_not_compact_cost_no_history() {
-    let (server, _) = start("auto").await;
-    let [root, tenant] = root_and_tenant(&server).await;
-    assert_eq!(tenant.fill(0.., LARGE).await.1.message(), NO_SPACE);
-    let revision = tenant.delete_runaway().await;
-    assert_stays_refused(&root).await;
-    assert_eq!(root.count_at(2).await.unwrap(), 1);
-    root.compact(revision).await;
-    tenant.wait_for_room().await;
-}
-
-#[tokio::test]
-async fn keys_that_are_deleted_twice_count_once() {
-    let (_server, client) = start("auto").await;
-    assert_eq!(client.fill(0.., SMALL).await.1.message(), NO_SPACE);
-    // About 1 % of the quota.
-    let request = Some(RequestDeleteRange(DeleteRangeRequest {
-        key: "runaway/000000/0".into(),
-        range_end: "runaway/000000/1".into(),
-        prev_kv: false,
-    }));
-    let txn = TxnRequest {
-        success: vec![RequestOp { request }; 10],
-        ..TxnRequest::default()
-    };
-    client.call(txn).await.unwrap();
-    assert_stays_refused(&client).await;
-    assert_eq!(client.count_at(2).await.unwrap(), WRITE_BYTES / SMALL);
-}
-
-#[tokio::test]
 async fn a_prefix_quota_costs_no_history() {
-    let (server, client) = start("auto").await;
+    let (server, client) = start().await;
     let quota = Some(Quota {
         prefix: "unused/".into(),
         max_keys: 1000,
@@ -95,7 +63,7 @@ async fn a_prefix_quota_costs_no_history() {
 
 #[tokio::test]
 async fn a_write_that_would_fail_anyway_raises_no_alarm() {
-    let (server, anybody) = start("auto").await;
+    let (server, anybody) = start().await;
     let [root, tenant] = root_and_tenant(&server).await;
     let large = vec![0; QUOTA_BYTES as usize].into();
     let oversized = vec![0; 1_600_000].into();

@@ -139,8 +139,12 @@ async fn a_refused_deletion_keeps_the_history_and_its_advice_works() {
     let revision = client.delete_prefix("nothing/").await.unwrap();
     client.compact(revision).await;
     let wait = Wait::until("the deletion fits");
-    while let Err(status) = client.delete_prefix("runaway/000").await {
-        wait.again(status).await;
-    }
+    let revision = loop {
+        match client.delete_prefix("runaway/000").await {
+            Ok(revision) => break revision,
+            Err(status) => wait.again(status).await,
+        }
+    };
+    client.compact(revision).await;
     client.wait_for_room().await;
 }

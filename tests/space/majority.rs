@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, StatusRequest};
 use tokio::time::sleep;
 
@@ -54,14 +53,11 @@ pub async fn run_away_on(volumes: [Volume; 3]) {
         assert!(total * WRITE_BYTES > 110 << 20, "{total}");
         assert_eq!(client.count_at(0).await.unwrap(), total);
         let revision = client.delete_runaway().await;
-        // Only a deletion during the alarm compacts the history, and a flush can end the alarm.
-        if client.alarm(AlarmAction::Get, 0).await.is_empty() {
-            client.try_compact(revision).await.unwrap();
-            let wait = Wait::until("the compaction has freed the space");
-            for volume in &volumes {
-                while volume.free_mib() < 200 {
-                    wait.again(volume.free_mib()).await;
-                }
+        client.try_compact(revision).await.unwrap();
+        let wait = Wait::until("the compaction has freed the space");
+        for volume in &volumes {
+            while volume.free_mib() < 200 {
+                wait.again(volume.free_mib()).await;
             }
         }
         client.wait_for_room().await;

@@ -5,9 +5,6 @@
 //! revisions. When etcd runs out of space, the test does what an operator would, and goes on. A
 //! round ends after its steps, or when etcd cannot go on. A seed repeats the steps, but not the
 //! timing of the servers' background work.
-//!
-//! stele may drop history for a large deletion during its alarm (rule 5 of docs/reference/disk-space.md).
-//! That is the only exception, whatever the seed.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -180,8 +177,6 @@ struct Round {
     revision: i64,
     /// The oldest revision that both servers must have.
     first_revision: i64,
-    /// stele may lack the revisions before this one.
-    excused_revision: i64,
     puts: usize,
 }
 
@@ -202,7 +197,6 @@ impl Round {
             keys: BTreeMap::new(),
             revision: 1,
             first_revision: 1,
-            excused_revision: 0,
             puts: 0,
         }
     }
@@ -302,12 +296,7 @@ impl Round {
         let key = tenth.map_or(format!("{folder}/"), |tenth| format!("{folder}/{tenth}/"));
         let end = prefix_end(key.as_bytes()).unwrap().into();
         let key = key.into();
-        let alarms = self.stele.client.alarm(AlarmAction::Get, 0).await;
         self.write(vec![Change::Delete { key, end }]).await?;
-        if !alarms.is_empty() {
-            // The compaction would follow the next revision.
-            self.excused_revision = self.revision + 1;
-        }
         Ok(())
     }
 
@@ -386,8 +375,6 @@ impl Round {
             match self.stele.read(&prefix, revision).await {
                 Ok(response) if response.kvs == expected => {}
                 Ok(_) => self.fail(&format!("{prefix} differs at revision {revision}")),
-                Err(status)
-                    if status.code() == Code::OutOfRange && revision < self.excused_revision => {}
                 Err(status) => self.fail(&format!("revision {revision} is gone: {status}")),
             }
         }

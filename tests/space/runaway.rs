@@ -1,10 +1,10 @@
-//! Tests that members on small volumes recover without an operator from a runaway client, which
-//! writes until it is refused.
+//! Tests that members on small volumes recover from a runaway client, which writes until it is
+//! refused.
 //!
 //! A sole member without a prefix quota has the default options. The others have a disk reserve.
 //!
 //! In each cycle, the runaway client creates keys until it is refused, and its keys are then
-//! deleted. If its prefix has a quota, the client also overwrites its keys before the deletion.
+//! deleted and compacted. If its prefix has a quota, the client also overwrites its keys first.
 //! That produces more history than the store can hold. A second client, the bystander, writes at
 //! the same time. To get a baseline, the bystander also writes during a quiet phase before each
 //! cycle.
@@ -170,7 +170,7 @@ async fn fill(client: &Client, has_quota: bool, insistence: Duration) -> Result<
     Ok(groups)
 }
 
-/// Returns the time from the deletion to the next successful write.
+/// Returns the time from the compaction to the next successful write.
 async fn overwrite_and_delete(
     client: &Client,
     groups: usize,
@@ -187,22 +187,29 @@ async fn overwrite_and_delete(
         client.count_at(0).await.unwrap(),
         groups * WRITE_BYTES / value_bytes
     );
-    if let Err(refusal) = client.delete_prefix("runaway/").await {
-        // Follow docs/operate/space.md. Many small values need more room than a full disk has.
-        assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
-        let revision = client.delete_prefix("nothing/").await.unwrap();
-        client.compact(revision).await;
-        for thousand in 0..=groups / 1000 {
-            let part = format!("runaway/{thousand:03}");
-            let wait = Wait::until("a part is deleted").every_ms(50);
-            while let Err(status) = client.delete_prefix(&part).await {
-                wait.again(status).await;
-            }
-            let revision = client.delete_prefix("nothing/").await.unwrap();
-            client.compact(revision).await;
+    match client.delete_prefix("runaway/").await {
+        Ok(revision) => client.compact(revision).await,
+        Err(refusal) => {
+            assert!(refusal.message().contains("delete fewer keys"), "{refusal}");
+            delete_in_parts(client, groups).await;
         }
     }
     Ok(client.wait_for_room().await)
+}
+
+/// Follows docs/operate/space.md. Many small values need more room than a full disk has.
+async fn delete_in_parts(client: &Client, groups: usize) {
+    let revision = client.delete_prefix("nothing/").await.unwrap();
+    client.compact(revision).await;
+    for thousand in 0..groups.div_ceil(1000) {
+        let part = format!("runaway/{thousand:03}");
+        let wait = Wait::until("a part is deleted").every_ms(50);
+        while let Err(status) = client.delete_prefix(&part).await {
+            wait.again(status).await;
+        }
+        let revision = client.delete_prefix("nothing/").await.unwrap();
+        client.compact(revision).await;
+    }
 }
 
 struct Bystander<'a> {

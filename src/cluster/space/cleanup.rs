@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use super::limit::{AnyError, StoreLimit};
-use super::rules::Discard;
 use crate::cluster::consensus::ProposeError;
 use crate::limits::tasks;
 use crate::metrics;
@@ -30,9 +29,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A snapshot of 20 GB takes a few minutes, so a longer read has probably stalled.
 const LONG_READ: Duration = Duration::from_secs(600);
 
-/// Returns the compacted revision, or `None` after a failure.
-pub(super) async fn discard(limit: Arc<StoreLimit>, discard: Discard) -> Option<i64> {
-    if let Err(error) = try_discard(&limit, discard).await {
+/// Drops the older half of the history. Returns the compacted revision, or `None` after a failure.
+pub(super) async fn discard(limit: Arc<StoreLimit>) -> Option<i64> {
+    if let Err(error) = try_discard(&limit).await {
         warn!(%error, "failed to compact the history, will retry");
         tokio::time::sleep(RETRY_PAUSE).await;
         return None;
@@ -40,15 +39,11 @@ pub(super) async fn discard(limit: Arc<StoreLimit>, discard: Discard) -> Option<
     Some(limit.store.compacted_revision())
 }
 
-async fn try_discard(limit: &StoreLimit, discard: Discard) -> Result<(), AnyError> {
+async fn try_discard(limit: &StoreLimit) -> Result<(), AnyError> {
     let store = &limit.store;
     let advice = "--stele-compact-when-full=never keeps the history";
     metrics::STELE_SPACE_COMPACTIONS_TOTAL.inc();
     // Log before compacting, because an error or a shutdown may interrupt the work.
-    if let Discard::UpTo(revision) = discard {
-        warn!(advice, "keys were deleted to make room: compacting history");
-        return compact(limit, revision).await;
-    }
     warn!(advice, "the store is nearly full: halving its history");
     // We cannot tell in advance how many bytes a compaction will free. So compact half of the
     // remaining revisions, and measure again.

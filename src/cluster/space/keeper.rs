@@ -16,9 +16,7 @@ use super::disk::{DiskReserve, DiskSpace, Disks};
 use super::forecast::Forecast;
 use super::gauge::{DiskGauge, DiskLevel, LogAction, Unflushed};
 use super::limit::{SpaceOutlook, StoreLimit};
-use super::rules::{
-    CompactWhenFull, Fill, Measured, SpaceDecision, WORTHWHILE_PERCENT, decide, percent,
-};
+use super::rules::{CompactWhenFull, Fill, Measured, SpaceDecision, decide};
 use crate::limits::{LogLimit, tasks};
 use crate::metrics;
 use crate::state::storage::{DiskUse, RewriteError, SpaceReserve};
@@ -75,9 +73,7 @@ impl SpaceKeeper {
         log_reserve: Option<Arc<SpaceReserve>>,
         mode: CompactWhenFull,
     ) -> SpaceKeeper {
-        let mut outlook = SpaceOutlook::clone(&limit.outlook.load());
-        let quota_bytes = limit.quota_bytes.filter(|_| mode != CompactWhenFull::Never);
-        outlook.costly_bytes = quota_bytes.map(|bytes| percent(bytes, WORTHWHILE_PERCENT));
+        let outlook = SpaceOutlook::clone(&limit.outlook.load());
         SpaceKeeper {
             outlook,
             last: Measured {
@@ -124,7 +120,6 @@ impl SpaceKeeper {
     }
 
     async fn keep(&mut self, limit: &StoreLimit) {
-        let mut given_up = limit.given_up.subscribe();
         loop {
             let compacted_revision = limit.store.compacted_revision();
             let (disk, log_action) = self.read_disks().await;
@@ -146,7 +141,6 @@ impl SpaceKeeper {
                 left_bytes < NEAR_BYTES / 2 || free_bytes < NEAR_BYTES || self.outlook.paces_puts;
             tokio::select! {
                 () = tokio::time::sleep(if is_near { SHORT_INTERVAL } else { LONG_INTERVAL }) => {}
-                _ = given_up.changed() => {}
                 Some(ended) = self.discarding.join_next() => {
                     let revision = ended.expect("a compaction does not panic");
                     self.discarded_revision = revision.unwrap_or(self.discarded_revision);
@@ -271,7 +265,6 @@ impl SpaceKeeper {
         let (exact_bytes, history_bytes) = self.logged(exact).unwrap_or((u64::MAX, 0));
         let file_bytes = limit.file_bytes();
         let compacted = store.compacted_revision();
-        let given_up = store.revision().min(*limit.given_up.borrow());
         let (reclaimed, files_then, exact_then) = self.rewritten;
         let is_removed = store.compaction_finished_revision() >= compacted;
         let change = file_bytes.abs_diff(files_then);
@@ -290,9 +283,8 @@ impl SpaceKeeper {
             is_disk_full,
             is_sole_voter: limit.is_sole_voter(),
             alarm,
-            given_up_revision: Some(given_up).filter(|revision| *revision > compacted.max(0)),
             unreclaimed_bytes: (reclaimed < compacted && is_removed).then_some(change),
-            has_discarded: reclaimed < self.discarded_revision.max(given_up.min(compacted)),
+            has_discarded: reclaimed < self.discarded_revision,
             ..self.last
         }
     }
@@ -348,14 +340,14 @@ impl SpaceKeeper {
         let limit = self.limit.clone();
         self.outlook.fill = decision.fill;
         self.outlook.file_ceiling_bytes = decision.file_ceiling_bytes;
-        self.outlook.alarm_number += u64::from(!limit.is_nospace());
-        if decision.discard.is_some() || limit.has_peer_alarm() {
+        // The peers probably have the same option as this member.
+        let may_peer_discard = measured.mode == CompactWhenFull::Always && limit.has_peer_alarm();
+        if decision.discards || may_peer_discard {
             self.outlook.compacting_at = Some(Instant::now());
         }
         limit.outlook.store(Arc::new(self.outlook.clone()));
-        if let Some(discard) = decision.discard.filter(|_| self.discarding.is_empty()) {
-            let discarding = cleanup::discard(limit.clone(), discard);
-            self.discarding.spawn(discarding);
+        if decision.discards && self.discarding.is_empty() {
+            self.discarding.spawn(cleanup::discard(limit.clone()));
         }
         if decision.rewrites && self.rewriting.is_empty() {
             self.rewriting.spawn(cleanup::rewrite(limit.clone()));

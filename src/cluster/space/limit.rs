@@ -16,7 +16,6 @@ use tracing::{info, warn};
 
 use super::pacing::{PacedWrite, WritePacer};
 use super::rules::Fill;
-use super::tally::AdmittedDeletion;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::limits::tasks;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction::{self, Activate, Deactivate, Get};
@@ -24,7 +23,7 @@ use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use crate::state::machine::Published;
 use crate::state::machine::command::Origin;
 use crate::state::mvcc::Store;
-use crate::state::storage::{DiskBudget, SpaceReserve};
+use crate::state::storage::{DiskBudget, DiskReservation, SpaceReserve};
 
 /// For this long after a member has compacted on its own to free space, a client's request to
 /// compact an already compacted revision succeeds. Without this, the compaction step of an
@@ -57,8 +56,6 @@ pub struct StoreLimit {
     /// The exact size at its last measurement, minus the bytes that had been written by then. A
     /// batch is larger than the keys and values in it, so this gives a cheap upper bound.
     exact_offset_bytes: AtomicI64,
-    /// Asks the keeper to compact the history up to this revision (rule 5).
-    pub(super) given_up: watch::Sender<i64>,
     /// Whether this member's reserve cannot be refilled, or any member has a NOSPACE alarm.
     pub(super) is_short: watch::Sender<bool>,
     /// Known only while `is_short`.
@@ -99,14 +96,10 @@ pub(super) struct SpaceOutlook {
     pub(super) deletion_room_bytes: u64,
     pub(super) is_disk_full: bool,
     pub(super) paces_puts: bool,
-    /// Deleting this much during an alarm costs the history. `None` if nothing does.
-    pub(super) costly_bytes: Option<u64>,
-    /// Stays the same during one alarm, and differs in the next.
-    pub(super) alarm_number: u64,
     /// When we last saw a sign that this member or a peer might compact history to free space.
     pub(super) compacting_at: Option<Instant>,
-    /// Takes the deletions whose calls have ended.
-    pub(super) ended: Option<mpsc::Sender<AdmittedDeletion>>,
+    /// Takes the room of deletions whose calls have ended.
+    pub(super) ended: Option<mpsc::Sender<DiskReservation>>,
 }
 
 /// Records whether this member's NOSPACE alarm was raised by the member itself, not by a client.
@@ -142,7 +135,6 @@ impl StoreLimit {
                 ..SpaceOutlook::default()
             }),
             exact_offset_bytes: (i64::MAX / 2).into(),
-            given_up: watch::Sender::default(),
             is_short: watch::Sender::default(),
             majority_room: ArcSwap::from_pointee(MajorityRoom::UNKNOWN),
             small_puts: Arc::default(),

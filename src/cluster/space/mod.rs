@@ -10,7 +10,7 @@
 //! | `gauge` | whether the member is full, by its reserve; also without I/O |
 //! | `keeper` | the loop that measures, asks `rules`, and acts; it alone changes the outlook |
 //! | `limit` | admits writes; raises and clears this member's alarm |
-//! | `deletions`, `tally` | reserve the room of deletions; count those that may cost history |
+//! | `deletions` | reserves the room of deletions |
 //! | `pacing` | slows puts down near a full disk |
 //! | `cleanup` | compacts history and rewrites the store's files |
 //! | `garbage` | frees the space of deleted large values in the background |
@@ -30,10 +30,9 @@ mod pacing;
 #[path = "../../released/space.rs"]
 mod released;
 mod rules;
-mod tally;
 
 pub(crate) use background_hash::{BackgroundHashError, hash_in_background};
-pub use deletions::{Deleter, Deleting, DeletionRefused};
+pub use deletions::{Deleting, DeletionRefused};
 pub use disk::{DiskReserve, Disks};
 pub(crate) use garbage::collect_garbage;
 pub use keeper::SpaceKeeper;

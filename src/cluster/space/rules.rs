@@ -8,7 +8,7 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 const CLEAR_PERCENT: u64 = 90;
 
 /// Freeing less than this percentage is not worth the lost history or the rewrite.
-pub(super) const WORTHWHILE_PERCENT: u64 = 5;
+const WORTHWHILE_PERCENT: u64 = 5;
 
 /// The percentage of the remaining room that watchers may cost. The rest takes the writes that arrive
 /// while their history is cleaned up.
@@ -18,9 +18,8 @@ const WATCHER_PERCENT: u64 = 25;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CompactWhenFull {
     #[default]
-    Auto,
-    Always,
     Never,
+    Always,
 }
 
 /// How full the store is, by the limit that it will reach first.
@@ -57,8 +56,6 @@ pub(super) struct Measured {
     pub(super) is_sole_voter: bool,
     /// Set while the member's own alarm is active: the cost of the write that raised it, or 0.
     pub(super) alarm: Option<u64>,
-    /// A revision that is not compacted yet, up to which deletions have given up the history.
-    pub(super) given_up_revision: Option<i64>,
     /// Set if there was a compaction since the last rewrite: how much the size has changed since.
     pub(super) unreclaimed_bytes: Option<u64>,
     /// Whether the member itself has compacted since the last rewrite.
@@ -71,17 +68,11 @@ pub(super) struct SpaceDecision {
     /// The size of the files at which the disk or its reserve refuses writes.
     pub(super) file_ceiling_bytes: u64,
     pub(super) has_alarm: bool,
-    pub(super) discard: Option<Discard>,
+    /// Whether the member drops the older half of the history.
+    pub(super) discards: bool,
     pub(super) rewrites: bool,
     /// How much the store may write while watchers keep the history that a compaction has removed.
     pub(super) watcher_bytes: u64,
-}
-
-/// The history that a member drops by itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Discard {
-    UpTo(i64),
-    OlderHalf,
 }
 
 pub(super) fn decide(now: &Measured) -> SpaceDecision {
@@ -125,29 +116,23 @@ pub(super) fn decide(now: &Measured) -> SpaceDecision {
     let counts_garbage = refuses_writes || fill.used_bytes != now.exact_bytes;
     let has_history = now.history_bytes > worthwhile_bytes;
     let halves = is_nearly_full && has_history && !(rewrites && counts_garbage);
-    let discard = match (now.mode, now.given_up_revision) {
-        (CompactWhenFull::Never, _) => None,
-        (_, Some(revision)) => Some(Discard::UpTo(revision)),
-        (CompactWhenFull::Always, None) => halves.then_some(Discard::OlderHalf),
-        (CompactWhenFull::Auto, None) => None,
-    };
     SpaceDecision {
         fill,
         file_ceiling_bytes: if refuses_writes { 0 } else { ceiling_bytes },
         has_alarm: is_full || refuses_writes,
-        discard,
+        discards: now.mode == CompactWhenFull::Always && halves,
         rewrites,
         watcher_bytes: percent(room_bytes, WATCHER_PERCENT),
     }
 }
 
-pub(super) fn percent(bytes: u64, percent: u64) -> u64 {
+fn percent(bytes: u64, percent: u64) -> u64 {
     (u128::from(bytes) * u128::from(percent) / 100) as u64
 }
 
 #[cfg(test)]
 mod tests {
-    use super::CompactWhenFull::{Always, Never};
+    use super::CompactWhenFull::Always;
     use super::*;
 
     /// A member of a cluster with a quota of 100 and a large disk. Half of its store is history.
@@ -164,14 +149,14 @@ mod tests {
     }
 
     fn in_words(decision: SpaceDecision) -> String {
-        let SpaceDecision { fill, discard, .. } = decision;
+        let fill = decision.fill;
         let word = |is_said, word| if is_said { word } else { "" };
         [
             &format!("{}/{}", fill.used_bytes, fill.limit_bytes),
             word(decision.file_ceiling_bytes == 0, " refuse"),
             word(decision.has_alarm, " alarm"),
             word(decision.rewrites, " rewrite"),
-            &discard.map_or(String::new(), |discard| format!(" {discard:?}")),
+            word(decision.discards, " discard"),
         ]
         .concat()
     }
@@ -200,15 +185,13 @@ mod tests {
             (Measured { unreclaimed_bytes: Some(40), free_bytes: 100, ..half }, "50/100 rewrite"),
             (Measured { unreclaimed_bytes: Some(0), alarm, ..member(95, 99) }, "95/100 alarm rewrite"),
             (Measured { unreclaimed_bytes: Some(0), has_discarded: true, ..half }, "50/100 rewrite"),
-            // By default only deletions cost history.
+            // By default a full store keeps its history.
             (Measured { alarm, ..member(100, 100) }, "100/100 alarm"),
-            (Measured { given_up_revision: Some(7), ..half }, "50/100 UpTo(7)"),
-            (Measured { given_up_revision: Some(7), mode: Never, ..half }, "50/100"),
             (Measured { mode: Always, ..member(79, 79) }, "79/100"),
-            (Measured { mode: Always, ..member(80, 80) }, "80/100 OlderHalf"),
+            (Measured { mode: Always, ..member(80, 80) }, "80/100 discard"),
             (Measured { mode: Always, history_bytes: 5, ..member(80, 80) }, "80/100"),
             (Measured { mode: Always, unreclaimed_bytes: Some(9), ..member(80, 300) }, "80/100 rewrite"),
-            (Measured { mode: Always, unreclaimed_bytes: Some(9), ..member(160, 80) }, "80/100 rewrite OlderHalf"),
+            (Measured { mode: Always, unreclaimed_bytes: Some(9), ..member(160, 80) }, "80/100 rewrite discard"),
             // A reserve applies if it leaves less room than the quota.
             (Measured { reserve: reserve(50, 500), ..half }, "50/100"),
             (Measured { reserve: reserve(50, 50), ..member(50, 25) }, "50/50 alarm"),

@@ -375,10 +375,9 @@ flags! {
         /// Disk space that the store must leave free, in bytes (0: writes are refused when no
         /// majority has room; negative: do not check the disk, and allocate no space ahead).
         STELE_DISK_RESERVE_BYTES: i64 = flag("stele-disk-reserve-bytes", "0").size();
-        /// Whether a nearly full member compacts history: always, never or auto. With auto, it
-        /// compacts only during a NOSPACE alarm, after deletions of 5 % of the quota. Only
-        /// deletions by users with the right to compact count.
-        STELE_COMPACT_WHEN_FULL: String = flag("stele-compact-when-full", "auto");
+        /// Whether a nearly full member drops the older half of the history of all keys: never or
+        /// always.
+        STELE_COMPACT_WHEN_FULL: String = flag("stele-compact-when-full", "never");
         /// Size from which a value is stored once, separately from its key and history, in bytes.
         STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024").size();
         /// After importing etcd's data directory, keep etcd's files in member.before-stele.

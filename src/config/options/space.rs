@@ -14,11 +14,10 @@ pub(crate) fn disk_reserve(values: &FlagValues) -> DiskReserve {
 
 pub(crate) fn compact_when_full(values: &FlagValues) -> Result<CompactWhenFull, ConfigError> {
     match values.get(flags::STELE_COMPACT_WHEN_FULL).as_str() {
-        "auto" => Ok(CompactWhenFull::Auto),
         "always" => Ok(CompactWhenFull::Always),
         "never" => Ok(CompactWhenFull::Never),
         text => invalid(format!(
-            "--stele-compact-when-full is {text:?}, must be one of: auto, always, never"
+            "--stele-compact-when-full is {text:?}, must be one of: never, always"
         )),
     }
 }

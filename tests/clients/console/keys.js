@@ -265,20 +265,6 @@ scenario("the tree takes another separator, and sorts by size", {}, async ({ tab
   await tab.checkAccessibility();
 });
 
-scenario("no undo is promised while the store is full", {}, async ({ tab, page, server }) => {
-  await server.put("a/1", "x");
-  await tab.open("keys?prefix=a/");
-  await tab.use("Delete all");
-  await tab.sees("You can restore them", "dialog");
-  await tab.use("Cancel");
-  const { header } = await server.call("maintenance/status");
-  await server.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: header.member_id });
-  await tab.use("Delete all");
-  await tab.sees("treat this deletion as final", "dialog");
-  assert.doesNotMatch(await page.innerText("dialog"), /restore/);
-  await tab.checkAccessibility();
-});
-
 scenario("a prefix is deleted only as it was counted", {}, async ({ tab, page, server }) => {
   for (const key of ["a/1", "a/2", "a0"]) await server.put(key, "x");
   await tab.open("keys?prefix=a/");

@@ -118,6 +118,7 @@ runbook='Clear a full store'
 fill 100
 step 1 1
 step 2 1
+step 3 1
 await has_no_alarm
 fill 1
 step 3 1

@@ -14,7 +14,7 @@ use crate::api::rpc::responses::{KvReader, run_with_permit};
 use crate::api::rpc::status::{self, Refusal, log_storage_error};
 use crate::api::rpc::timing::{CallStep, RequestKind};
 use crate::cluster::consensus::{Consensus, ProposeError};
-use crate::cluster::space::{Deleter, Deleting, DeletionRefused, NoSpace, PacedWrite};
+use crate::cluster::space::{Deleting, DeletionRefused, NoSpace, PacedWrite};
 use crate::formats::entries::ClientTag;
 use crate::limits::{Overload, refuse};
 use crate::metrics;
@@ -219,16 +219,14 @@ impl KvService {
         caller: &Caller,
         write: &TxnRequest,
     ) -> Result<Option<Box<Deleting>>> {
-        let deleter = match self.writer(caller, write).await? {
-            None => return Ok(None),
-            Some(writer) if !writer.is_unrestricted() => Deleter::MayNotCompact,
-            Some(_) => Deleter::MayCompact,
-        };
+        if self.writer(caller, write).await?.is_none() {
+            return Ok(None);
+        }
         let deletes = quota::deletes(write).into_iter();
         let ranges = deletes
             .map(|it| (it.key.clone(), it.range_end.clone()))
             .collect();
-        let reserved = self.limit.reserve_deletion(ranges, deleter).await;
+        let reserved = self.limit.reserve_deletion(ranges).await;
         let deleting = unless_cut_off(&self.consensus, reserved).await?;
         Ok(Some(Box::new(deleting)))
     }

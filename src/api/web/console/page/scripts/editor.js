@@ -4,7 +4,7 @@
 import { call, get } from "./api.js";
 import { decode, encode, escapeLine, escapeText, isPrintable, parseEscaped, prefixRange } from "./bytes.js";
 import { diffOf } from "./diff.js";
-import { ask, button, el, field, fill, keyInput, note, problem } from "./dom.js";
+import { ask, button, el, field, fill, keyInput, note } from "./dom.js";
 import { label, plural } from "./format.js";
 import { indentJson, valueViewer, whyNotEditable } from "./value.js";
 
@@ -53,7 +53,7 @@ export async function editKey(version, seen, onChange) {
 /** @param {KeyValue} seen @param {OnChange} onChange */
 export async function deleteKey(seen, onChange) {
   const key = atob(seen.key);
-  await ask(`Delete ${label(key)}?`, "Delete", [await undoNote("it")], async () => {
+  await ask(`Delete ${label(key)}?`, "Delete", [undoNote("it")], async () => {
     if (await writeIfUnchanged(key, seen, { request_delete_range: { key: seen.key } })) return;
     throw new Error("Not deleted: somebody has changed this key. Cancel to see the change.");
   });
@@ -64,7 +64,7 @@ export async function deleteKey(seen, onChange) {
 export async function deletePrefix(prefix, onDeleted) {
   const { header, usage = {} } = await call("Space.Usage", { prefix: btoa(prefix) });
   const range = prefixRange(prefix);
-  const warning = [note(`This deletes ${plural(usage.keys, "key")}.`), await undoNote("them")];
+  const warning = [note(`This deletes ${plural(usage.keys, "key")}.`), undoNote("them")];
   await ask(`Delete all keys below ${label(prefix)}?`, "Delete", warning, async () => {
     const compare = [{ ...range, target: "MOD", result: "LESS", mod_revision: `${BigInt(header.revision) + 1n}` }];
     if ((await call("KV.Txn", { compare, success: [{ request_delete_range: range }] })).succeeded) return;
@@ -73,16 +73,8 @@ export async function deletePrefix(prefix, onDeleted) {
   await onDeleted();
 }
 
-/**
- * Says whether a deletion can be undone. During NOSPACE, the deletion itself may start a compaction.
- * @param {string} pronoun
- */
-async function undoNote(pronoun) {
-  const { alarms = [] } = await call("Space.Capacity", {});
-  return alarms.some(({ alarm }) => alarm === "NOSPACE")
-    ? problem("The store is full, so treat this deletion as final: it may drop the history of all keys to free space.")
-    : note(`You can restore ${pronoun} until the next compaction.`);
-}
+/** @param {string} pronoun */
+const undoNote = (pronoun) => note(`You can restore ${pronoun} until the next compaction.`);
 
 /** @param {Bytes} key @param {KeyValue | undefined} seen @param {object} operation */
 async function writeIfUnchanged(key, seen, operation) {
