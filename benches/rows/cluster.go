@@ -201,6 +201,7 @@ func (c *cluster) restore(file string) {
 	}
 	for _, member := range c.members {
 		command := exec.CommandContext(c.ctx, c.target.restoreTool(), "snapshot", "restore", file,
+			"--bump-revision=0", // As etcdutl does by default, so that both tools do the same work.
 			"--name="+member.Name,
 			"--data-dir="+member.DataDir,
 			"--initial-advertise-peer-urls="+member.PeerURL.String(),

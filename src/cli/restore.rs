@@ -1,6 +1,9 @@
 //! `snapshot restore`: creates the data directory for a member of a new cluster. The source is a
 //! snapshot file, an archive, or a data directory that may be damaged.
 //!
+//! A restore bumps the revision and marks it compacted by default. Otherwise the new cluster would
+//! give out revisions that clients have already seen, and a stale compare could succeed.
+//!
 //! Bitnami's variables can also make a server restore at startup ([`before_first_start`]).
 
 use std::ffi::OsString;
@@ -16,7 +19,7 @@ use super::is_called;
 use super::progress::ProgressBar;
 use super::scratch::{Cleaner, Leftover, is_unused_scratch_dir};
 use super::snapshot_path::SnapshotPath;
-use crate::archive::{Catalog, SCRATCH_PREFIX, SeenRevisions, has_writer, is_archive};
+use crate::archive::{Catalog, SCRATCH_PREFIX, SeenRevisions, USUAL_BUMP, has_writer, is_archive};
 use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::formats::salvage;
@@ -30,8 +33,7 @@ const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
 pub(super) struct RestoreOptions {
     #[command(flatten)]
     path: SnapshotPath,
-    /// Path of the data directory, which must be missing or empty [default: NAME.stele, or
-    /// NAME.etcd when called as etcdutl]
+    /// Path of the data directory, which must be missing or empty [default: NAME.etcd]
     #[arg(long, value_hint = clap::ValueHint::AnyPath)]
     data_dir: Option<OsString>,
     /// Ignored, for compatibility with etcdutl: the server creates the log
@@ -60,11 +62,13 @@ pub(super) struct RestoreOptions {
     /// The --wal-dir of the member whose data directory is restored, if it had one
     #[arg(long, value_name = "DIR")]
     source_wal_dir: Option<PathBuf>,
-    /// Raise the revision by this much, so that clients never see it decrease. From an archive,
-    /// a single member is raised further if clients may have seen more
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
-    bump_revision: i64,
-    /// Mark all history as compacted, so that clients reload their caches (needs --bump-revision)
+    /// Raise the revision by this much and drop the history, so that no revision is used twice. 0
+    /// keeps the revision and the history. From an archive, a single member is raised further if
+    /// clients may have seen more [default: 1000000000, or 0 when called as etcdutl]
+    #[arg(long, value_parser = clap::value_parser!(i64).range(0..))]
+    bump_revision: Option<i64>,
+    /// Mark all history as compacted, so that clients reload their caches. A bump implies this,
+    /// except when called as etcdutl
     #[arg(long)]
     mark_compacted: bool,
     #[command(flatten, next_help_heading = "From an archive")]
@@ -75,10 +79,7 @@ pub(super) struct RestoreOptions {
 
 impl RestoreOptions {
     pub(super) fn run(&self) -> Result<String, Failure> {
-        if (self.bump_revision > 0) != self.mark_compacted {
-            let text = "--mark-compacted required if --revision-bump > 0";
-            return Err(Failure::new(EXIT_BAD_ARGS, text));
-        }
+        let bump = self.bump()?;
         let path = match &self.path.files[..] {
             [url] if is_archive(url) => url,
             _ => self.path.existing("snapshot restore")?,
@@ -94,25 +95,16 @@ impl RestoreOptions {
             ),
         ];
         // As in etcdutl, an empty value means the default.
-        let data_dir = self.data_dir.as_ref().filter(|dir| !dir.is_empty());
-        if let Some(dir) = data_dir {
-            args.push(format!("--data-dir={}", dir.display()));
+        match self.data_dir.as_ref().filter(|dir| !dir.is_empty()) {
+            Some(dir) => args.push(format!("--data-dir={}", dir.display())),
+            None => args.push(format!("--data-dir={}.etcd", self.name)),
         }
-        let Action::Serve(mut config) = config::read(args, [])? else {
+        let Action::Serve(config) = config::read(args, [])? else {
             unreachable!("options of a server were given");
         };
         let FirstStart::New(bootstrap) = config.initial.start(&config.name)? else {
             unreachable!("a new cluster is the default");
         };
-        // Default to NAME.stele, which scripts written for stele's first release expect. But do not
-        // create NAME.stele if NAME.etcd already has stele data: a server would then choose
-        // NAME.stele and ignore the data in NAME.etcd.
-        if data_dir.is_none()
-            && !is_called("etcdutl")
-            && DirContent::of(&config.data_dir)? != DirContent::Stele
-        {
-            config.data_dir = format!("{}.stele", config.name).into();
-        }
         // Check the directory first, because the file may take long to read.
         let dir = &config.data_dir;
         remove_interrupted_replays(dir)?;
@@ -134,7 +126,7 @@ impl RestoreOptions {
         let file = match (is_archive(path), self.source_wal_dir.is_some()) {
             (true, true) => return unfit(wants_dir, "the source is an archive"),
             (true, false) => {
-                return on_replay_thread(async || self.replay(path, dir, bootstrap).await);
+                return on_replay_thread(async || self.replay(path, dir, bootstrap, bump).await);
             }
             _ if self.moment.is_given() => {
                 return unfit(
@@ -146,7 +138,28 @@ impl RestoreOptions {
             (_, true) => return unfit(wants_dir, &format!("{path:?} is a file")),
             _ => SnapshotFile::open(path, !self.skip_hash_check)?,
         };
-        Self::create(&file, dir, bootstrap, self.bump_revision)
+        Self::create(&file, dir, bootstrap, bump)
+    }
+
+    /// The bump that the options ask for. The default is the same on every machine, because the
+    /// members of a cluster are restored separately.
+    fn bump(&self) -> Result<i64, Failure> {
+        if is_called("etcdutl") {
+            let bump = self.bump_revision.unwrap_or(0);
+            if (bump > 0) != self.mark_compacted {
+                let text = "--mark-compacted required if --revision-bump > 0";
+                return Err(Failure::new(EXIT_BAD_ARGS, text));
+            }
+            return Ok(bump);
+        }
+
+        let bump = self.bump_revision.unwrap_or(USUAL_BUMP);
+        if bump == 0 && self.mark_compacted {
+            let text = "--bump-revision 0 keeps the history, but --mark-compacted drops it; leave \
+                        out one of them";
+            return Err(Failure::new(EXIT_BAD_ARGS, text));
+        }
+        Ok(bump)
     }
 
     async fn replay(
@@ -154,6 +167,7 @@ impl RestoreOptions {
         url: &Path,
         dir: &Path,
         mut bootstrap: Bootstrap,
+        bump: i64,
     ) -> Result<String, Failure> {
         let catalog = self.key.read(&url.to_string_lossy()).await?;
         let absolute = std::path::absolute(dir)?;
@@ -170,22 +184,22 @@ impl RestoreOptions {
         if bootstrap.members.len() > 1 {
             bootstrap.identity.cluster_id ^= moment.index;
             // So must members with different bumps. The high bits keep this apart from the index.
-            bootstrap.identity.cluster_id ^= (self.bump_revision as u64).reverse_bits();
+            bootstrap.identity.cluster_id ^= (bump as u64).reverse_bits();
         }
-        let bump = self.bump_for(&file, &catalog, &bootstrap).await?;
+        let bump = self.bump_for(&file, &catalog, &bootstrap, bump).await?;
         Self::create(&file, dir, bootstrap, bump)
     }
 
-    /// Compares `--bump-revision` with the revisions that clients may have seen, and returns the bump
-    /// to use. Without the option, the caller wants the exact state with its history. Several members
+    /// Compares `bump` with the revisions that clients may have seen, and returns the bump
+    /// to use. With 0, the caller wants the exact state with its history. Several members
     /// are restored at different times and must agree, so they get exactly the given bump.
     async fn bump_for(
         &self,
         file: &SnapshotFile,
         catalog: &Catalog,
         bootstrap: &Bootstrap,
+        bump: i64,
     ) -> Result<i64, Failure> {
-        let bump = self.bump_revision;
         check_bump(file, bump)?;
         let revision = file.revision_bumped_by(bump);
         let is_alone = bootstrap.members.len() == 1;
@@ -320,7 +334,9 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
         return Ok(());
     };
     let file = SnapshotFile::open(path, true)?;
-    let restored = snapshot::restore(&file, &config.data_dir, &founding(bootstrap, 0), |_| {})?;
+    check_bump(&file, USUAL_BUMP)?;
+    let founding = founding(bootstrap, USUAL_BUMP);
+    let restored = snapshot::restore(&file, &config.data_dir, &founding, |_| {})?;
     let snapshot::Restored { revision, keys } = restored;
     info!(file = %path.display(), keys, revision, "restored a snapshot");
     Ok(())

@@ -11,7 +11,7 @@ use rustix::fs::{Access, access};
 
 use super::sources::bitnami;
 use super::sources::precedence::FlagValues;
-use super::{ConfigError, default_data_dir, flags, invalid, may_have_data, path};
+use super::{ConfigError, default_data_dirs, flags, invalid, may_have_data, path};
 
 /// The Dockerfile sets this variable to `yes`.
 pub(super) const SWITCH: &str = "STELE_IN_IMAGE";
@@ -46,7 +46,12 @@ fn place_data_in(
     // Without a working directory, opening the store reports the error.
     let absolute = |dir: PathBuf| std::path::absolute(working_dir.join(&dir)).unwrap_or(dir);
     let name = values.get(flags::NAME);
-    let of_etcd = absolute(default_data_dir(&name));
+    let [usual, earlier] = default_data_dirs(&name).map(absolute);
+    let of_etcd = if may_have_data(&earlier) {
+        earlier
+    } else {
+        usual.clone()
+    };
     let given = path(values, flags::DATA_DIR);
     let default = match given.clone().map(absolute) {
         None => of_etcd.clone(),
@@ -59,6 +64,10 @@ fn place_data_in(
     };
     let of_old_etcd = format!("/{name}.etcd").into();
     let mut others = vec![of_etcd.clone(), of_old_etcd, bitnami::DATA_DIR.into()];
+    // If NAME.stele has data, NAME.etcd is not among them yet, but may have the live data.
+    if usual != of_etcd && has_data(&usual) {
+        others.insert(1, usual);
+    }
     others.dedup();
     others.retain(|dir| *dir != default);
     let chosen = choose(&default, &others, mounts, notices)?;
@@ -237,6 +246,19 @@ mod tests {
                 "{with_data}; {volumes}"
             );
         }
+    }
+
+    #[test]
+    fn beside_an_empty_bitnami_directory_two_default_directories_are_refused() {
+        let root = tempfile::tempdir().unwrap();
+        for dir in ["default.etcd/member", "default.stele/member"] {
+            fs::create_dir_all(root.path().join(dir)).unwrap();
+        }
+        let mut values = FlagValues::from_args(["--data-dir=bitnami".to_owned()]).unwrap();
+        let mounts = Mounts::default();
+        let placed = place_data_in(&mounts, root.path(), &mut values, true, &mut Vec::new());
+        let refusal = placed.unwrap_err().to_string();
+        assert!(refusal.contains("default.stele and "), "{refusal}");
     }
 
     #[test]

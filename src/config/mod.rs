@@ -75,6 +75,8 @@ const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Config {
     pub name: String,
     pub data_dir: PathBuf,
+    /// Whether no option names the data directory.
+    has_default_data_dir: bool,
     /// Whether an import keeps etcd's files.
     pub keeps_etcd_files: bool,
     /// The raft log's directory, if it is outside the data directory.
@@ -239,6 +241,21 @@ impl Config {
         &self.initial.private
     }
 
+    /// Refuses to choose between two default directories with data, because either may be a trial
+    /// restore. [`read`] leaves this check out, so that a running member's health check still passes.
+    pub(crate) fn check_data_dir_is_unambiguous(&self) -> Result<(), ConfigError> {
+        let [etcds, earlier] = default_data_dirs(&self.name);
+        if self.has_default_data_dir && may_have_data(&etcds) && may_have_data(&earlier) {
+            return invalid(format!(
+                "both {} and {} contain a member's data; choose one with --data-dir, or move the \
+                 other away",
+                etcds.display(),
+                earlier.display()
+            ));
+        }
+        Ok(())
+    }
+
     fn check(mut values: FlagValues, mut notices: Vec<String>) -> Result<Config, ConfigError> {
         let given = values.to_line();
         let gates = values.take_old_names(&mut notices) + &values.get(flags::FEATURE_GATES);
@@ -259,6 +276,7 @@ impl Config {
         let initial = Initial::from_values(values)?;
         Ok(Config {
             data_dir,
+            has_default_data_dir: path(values, flags::DATA_DIR).is_none(),
             keeps_etcd_files: values.get(flags::STELE_KEEP_ETCD_FILES),
             wal_dir: path(values, flags::WAL_DIR),
             peer_local_address: options::initial::local_address(&features, &initial, &mut notices),
@@ -373,11 +391,18 @@ fn auto_compaction(values: &FlagValues) -> Result<Option<AutoCompaction>, Config
 
 /// Returns `NAME.etcd`, as in etcd, unless `NAME.stele` from an earlier release has data.
 fn default_data_dir(name: &str) -> PathBuf {
-    let earlier = PathBuf::from(format!("{name}.stele"));
-    match may_have_data(&earlier) {
-        true => earlier,
-        false => format!("{name}.etcd").into(),
+    let [etcds, earlier] = default_data_dirs(name);
+    if may_have_data(&earlier) {
+        return earlier;
     }
+    etcds
+}
+
+fn default_data_dirs(name: &str) -> [PathBuf; 2] {
+    [
+        format!("{name}.etcd").into(),
+        format!("{name}.stele").into(),
+    ]
 }
 
 /// Whether the member certainly belongs to a cluster already.

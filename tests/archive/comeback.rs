@@ -157,8 +157,9 @@ async fn snapshot_restore_reads_an_archive() {
         server.wipe().unwrap();
         fs::create_dir_all(server.data_dir().join("stele-replay-founder")).unwrap();
         let dir = format!("--data-dir={}", server.data_dir().display());
+        let exact = "--bump-revision=0";
         place
-            .stele(&["snapshot", "restore", source, "--revision=2", &dir])
+            .stele(&["snapshot", "restore", source, "--revision=2", exact, &dir])
             .unwrap();
     }
     server.restart().await;
@@ -281,8 +282,9 @@ async fn no_restore_silently_ends_below_a_revision_of_any_line() {
     let two = "--initial-cluster=default=http://localhost:2380,b=http://localhost:1 --data-dir=two";
     for line in [
         format!("{to_file} second.db"),
-        "snapshot restore archive --revision=2 --data-dir=exact".to_owned(),
+        "snapshot restore archive --revision=2 --bump-revision=0 --data-dir=exact".to_owned(),
         format!("{bumped}=1000000000 {two}"),
+        format!("snapshot restore archive --revision=2 {two}"),
     ] {
         let printed = stderr_of(&line);
         assert!(printed.contains(advice), "{line}: {printed}");
@@ -291,6 +293,9 @@ async fn no_restore_silently_ends_below_a_revision_of_any_line() {
     let printed = stderr_of(&format!("{bumped}=8000000000 {two}"));
     assert!(printed.contains("at revision 8000000002 "), "{printed}");
     assert!(!printed.contains("Warning"), "{printed}");
+
+    let printed = stderr_of("snapshot restore archive --revision=2 --data-dir=default");
+    assert!(printed.contains("raising it to 70"), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -123,6 +123,7 @@ impl Place {
             format!("--data-dir={}", dir.display()),
             format!("--initial-cluster=test={url}"),
             format!("--initial-advertise-peer-urls={url}"),
+            "--bump-revision=0".to_owned(),
         ];
         let mut arguments = vec!["snapshot", "restore", "restored.db", "--name=test"];
         arguments.extend(options.iter().map(String::as_str));

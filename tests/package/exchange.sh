@@ -59,7 +59,7 @@ contents | cmp - "$scratch/expected"
 stop_server 0
 pass "the data directory, after a kill"
 
-"$reader" snapshot restore "$scratch/snapshot.db" --data-dir "$scratch/restored"
+"$reader" snapshot restore "$scratch/snapshot.db" --bump-revision 0 --data-dir "$scratch/restored"
 start_server 0 "$reader" --data-dir "$scratch/restored"
 contents | cmp - "$scratch/expected"
 pass "the snapshot"

@@ -47,17 +47,42 @@ async fn the_default_directory_is_etcds_unless_the_earlier_default_has_data() {
 }
 
 #[tokio::test]
-async fn a_restore_has_the_default_directory_that_scripts_expect() {
+async fn a_restore_has_etcdutls_default_directory_and_cannot_hide_the_data_there() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("db"), snapshot().await).unwrap();
     for line in [
-        "stele snapshot restore db && rm -r default.stele",
-        r#"ln -s "$STELE" etcdutl && ./etcdutl snapshot restore db && test -d default.etcd"#,
+        "stele snapshot restore db && rm -r default.etcd",
+        r#"ln -s "$STELE" etcdutl && ./etcdutl snapshot restore db && rm -r default.etcd"#,
+        // etcd's own data.
+        "mkdir -p default.etcd/member/snap && touch default.etcd/member/snap/db",
         "! stele snapshot restore db && ! test -e default.stele",
     ] {
         let (code, output) = shell(dir.path(), line);
         assert_eq!(code, 0, "{line}: {output}");
     }
+}
+
+#[tokio::test]
+async fn a_start_does_not_choose_between_two_default_directories_with_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = Settings::new(Program::Stele).argument("--data-dir=");
+    settings.working_dir = Some(dir.path().to_owned());
+    let mut server = Server::start(settings).await;
+    server.client().put("live/key", "").await;
+    server.stop().await;
+    fs::write(dir.path().join("db"), snapshot().await).unwrap();
+    let trial = "stele snapshot restore db --data-dir test.stele";
+    assert_eq!(shell(dir.path(), trial).0, 0);
+
+    server.spawn();
+    assert!(!server.wait_for_exit().await.unwrap().success());
+    let log = server.log_tail();
+    assert!(log.contains("both test.etcd and test.stele"), "{log}");
+
+    let choice = "--data-dir=test.etcd".to_owned();
+    server.settings_mut().arguments.push(choice);
+    server.restart().await;
+    assert_eq!(server.client().count("live", 0).await, 1);
 }
 
 #[tokio::test]

@@ -75,7 +75,7 @@ async fn a_restore_takes_empty_folders_and_early_options_as_etcdutl_does() {
         "--wal-dir",
         "",
     ]);
-    assert!(server.data_dir().with_file_name("default.stele").exists());
+    assert!(server.data_dir().with_file_name("default.etcd").exists());
 }
 
 #[tokio::test]

@@ -1,11 +1,13 @@
-//! Tests clusters that were restored with `--bump-revision`, which leaves a row that counts in
-//! HashKV.
+//! Tests that a restore bumps the revision by default, and the row that a bump leaves, which counts
+//! in HashKV.
 
 use stele::proto::client::etcdserverpb::{CompactionRequest, DeleteRangeRequest, HashKvRequest};
 
 use crate::differing::wait_for_comparisons;
+use crate::support::child::Command;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::put_if_unchanged;
 use crate::tools::{Tool, run};
 use crate::workload::Workload;
 use crate::{restored, save};
@@ -17,6 +19,74 @@ async fn hash_of(server: &Server) -> (i64, u32) {
     let answer = server.client().call(HashKvRequest { revision: 0 }).await;
     let answer = answer.unwrap();
     (answer.header.unwrap().revision, answer.hash)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compare_from_before_a_restore_fails_after_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, copy) = (dir.path().join("saved.db"), dir.path().join("copy"));
+    let mut server = Server::start(Settings::new(Program::Stele)).await;
+    let saved = server.client().put("stock", "10").await;
+    save(Tool::Stele, &server, &file);
+    server.stop().await;
+    let data_dir = server.data_dir().display().to_string();
+    let copied = Command::new("cp")
+        .args(["-a", &data_dir])
+        .arg(&copy)
+        .status();
+    assert!(copied.unwrap().success());
+    server.restart().await;
+    let seen = server.client().put("stock", "9").await;
+
+    for source in [file, copy] {
+        server.stop().await;
+        server.wipe().unwrap();
+        let source = source.to_str().unwrap();
+        run(
+            Tool::Stele,
+            &["snapshot", "restore", source, "--data-dir", &data_dir],
+        );
+        server.restart().await;
+        let client = server.client();
+        let hash = client.must(HashKvRequest { revision: 0 }).await;
+        assert_eq!(hash.compact_revision, saved + 1_000_000_000, "{source}");
+
+        client.put("stock", "500").await;
+        let stale = put_if_unchanged(&"stock".into(), seen, &"8".into());
+        assert!(!client.must(stale).await.succeeded, "{source}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bump_needs_mark_compacted_only_under_the_name_etcdutl() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    server.client().put("key", "").await;
+    save(Tool::Stele, &server, &dir.path().join("db"));
+    for name in ["stele", "etcdutl"] {
+        std::os::unix::fs::symlink(Program::Stele.path(), dir.path().join(name)).unwrap();
+    }
+
+    let cases = [
+        ("stele", "--bump-revision=7", "at revision 9 "),
+        ("stele", "--bump-revision=0", "at revision 2 "),
+        ("stele", "--mark-compacted", "at revision 1000000002 "),
+        (
+            "stele",
+            "--bump-revision=0 --mark-compacted",
+            "leave out one",
+        ),
+        ("etcdutl", "", "at revision 2 "),
+        ("etcdutl", "--bump-revision=7", "--mark-compacted required"),
+        ("etcdutl", "--mark-compacted", "--mark-compacted required"),
+    ];
+    for (number, (name, options, expected)) in cases.into_iter().enumerate() {
+        let line = format!("snapshot restore db --data-dir={number} {options}");
+        let mut command = Command::new(dir.path().join(name));
+        command.args(line.split_whitespace()).current_dir(&dir);
+        let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(said.contains(expected), "{name} {line}: {said}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

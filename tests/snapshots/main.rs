@@ -58,9 +58,11 @@ async fn content(server: &Server) -> Content {
     let mut hashes = vec![(revision, last.hash)];
     // Skip the compacted revision, for which etcd may return a cached hash (MNT-23).
     let first = last.compact_revision.max(1) + 1;
-    for part in 0..5 {
-        let at = first + (revision - first) * part / 5;
-        hashes.push((at, hash(at).await.hash));
+    if first <= revision {
+        for part in 0..5 {
+            let at = first + (revision - first) * part / 5;
+            hashes.push((at, hash(at).await.hash));
+        }
     }
     let (_, keys) = read_back::everything(&client, 0).await.unwrap();
     let listed = client.call(LeaseLeasesRequest {}).await;
@@ -114,7 +116,7 @@ async fn restored(tool: Tool, file: &Path, more: &[&str]) -> Server {
     server
 }
 
-/// The arguments that restore `file` into a server's data directory.
+/// The arguments that restore `file` into a server's data directory, with its revision and history.
 fn restore_arguments(server: &Server, file: &Path) -> Vec<String> {
     vec![
         "snapshot".to_owned(),
@@ -124,6 +126,7 @@ fn restore_arguments(server: &Server, file: &Path) -> Vec<String> {
         "--name=test".to_owned(),
         format!("--initial-cluster=test={}", server.peer_url()),
         format!("--initial-advertise-peer-urls={}", server.peer_url()),
+        "--bump-revision=0".to_owned(),
     ]
 }
 
@@ -226,7 +229,7 @@ async fn commands_of_manuals_run_unchanged() {
 }
 
 /// The environment variables of Bitnami's etcd image can name a snapshot file to start from. Each
-/// member must restore that file at its first start, but not after a restart.
+/// member must restore that file with a bump at its first start, but not after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_begins_with_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -241,7 +244,12 @@ async fn a_new_cluster_begins_with_a_snapshot() {
     let mut cluster = Cluster::start(&[Program::Stele; 3], settings).await;
     let members = &mut cluster.servers;
     for member in &*members {
-        assert_eq!(content(member).await, expected);
+        let found = content(member).await;
+        assert_eq!(found.revision, expected.revision + 1_000_000_000);
+        assert_eq!(found.compact_revision, found.revision);
+        assert_eq!(found.keys, expected.keys);
+        assert_eq!(found.accounts, expected.accounts);
+        assert_eq!(found.leases, expected.leases);
     }
     members[0].client().put("after", "kept").await;
     members[0].terminate().await;

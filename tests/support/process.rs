@@ -449,7 +449,7 @@ impl Server {
         command
     }
 
-    /// The arguments that restore `file` as this member of a cluster.
+    /// The arguments that restore `file` as this member of a cluster, with its revision and history.
     pub fn member_restore_arguments(&self, file: &Path) -> Vec<String> {
         let member = self.settings.membership.as_ref().expect("it has a cluster");
         vec![
@@ -463,6 +463,7 @@ impl Server {
                 "--initial-advertise-peer-urls={}",
                 member.advertised_peer_url
             ),
+            "--bump-revision=0".to_owned(),
         ]
     }
 

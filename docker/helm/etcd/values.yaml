@@ -96,7 +96,8 @@ archive:
   # users are restored too, so a new installation needs root's old password in auth.rbac.
   restore: false
 
-# A member without data starts from this snapshot file.
+# A member without data starts from this snapshot file. The restore raises the revision by a
+# billion, and drops the history.
 startFromSnapshot:
   enabled: false
   existingClaim: ""

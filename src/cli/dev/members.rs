@@ -103,6 +103,8 @@ impl DevMember {
         let mut command = own_program()?;
         // The flag also admits etcd's member/snap/db. A checksum that is present must still match.
         command.args(["snapshot", "restore", "--skip-hash-check"]);
+        // A throwaway server has no earlier clients, and its user may want to read the history.
+        command.arg("--bump-revision=0");
         command.args(self.identity(all)).arg("--").arg(file);
         Ok(command)
     }

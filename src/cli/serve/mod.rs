@@ -52,7 +52,7 @@ const READY_LIMIT: Duration = Duration::from_secs(5);
 pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     // Look first, because the parent may exit at any moment.
     let parent = Parent::find();
-    let request = arguments(args).and_then(|args| config::read(args, variables()));
+    let request = arguments(args).and_then(read_options);
     match request {
         Ok(Action::Serve(config)) => {
             priority::probe_filter();
@@ -73,6 +73,14 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn read_options(args: Vec<String>) -> Result<Action, ConfigError> {
+    let action = config::read(args, variables())?;
+    if let Action::Serve(config) = &action {
+        config.check_data_dir_is_unambiguous()?;
+    }
+    Ok(action)
 }
 
 fn arguments(args: impl Iterator<Item = OsString>) -> Result<Vec<String>, ConfigError> {

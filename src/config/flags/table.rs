@@ -21,7 +21,7 @@ flags! {
     Member {
         /// Name of this member, as used in --initial-cluster.
         NAME: String = flag("name", "default");
-        /// Data directory (default: ${name}.etcd, or ${name}.stele if that has data). A data
+        /// Data directory (default: ${name}.etcd, or ${name}.stele if only that has data). A data
         /// directory written by etcd is imported in place.
         DATA_DIR: String = flag("data-dir", "");
         /// Separate directory for the write-ahead log (default: inside the data directory).

@@ -137,7 +137,11 @@ pub(super) fn redirect_config_file(
 
 fn read_config(flags: Vec<String>, variables: Vec<(String, String)>) -> Result<Config, String> {
     match config::read(flags, variables).map_err(|error| error.to_string())? {
-        Action::Serve(config) => Ok(*config),
+        Action::Serve(config) => {
+            let checked = config.check_data_dir_is_unambiguous();
+            checked.map_err(|error| error.to_string())?;
+            Ok(*config)
+        }
         Action::Help | Action::Version => Err("--help and --version start no server".to_owned()),
     }
 }
