@@ -8,8 +8,9 @@
 //! command ──── pipe ────> cleaner: reads until the end, then removes the leftover
 //! ```
 //!
-//! If a whole container is killed, the cleaner dies too. The next command that makes a [`ScratchDir`]
-//! in the same place then removes the abandoned one.
+//! When a container ends, the cleaner dies too. So after SIGINT or SIGTERM, the command removes a
+//! [`ScratchDir`] by itself ([`interrupt`]). After SIGKILL, the next command that makes one in the
+//! same place removes the abandoned one.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions, TryLockError};
@@ -23,7 +24,7 @@ use clap::{Parser, ValueEnum};
 use rustix::io::Errno;
 use rustix::process::{Signal, geteuid};
 
-use super::signals::Signals;
+use super::signals::{Signals, interrupt};
 use crate::state::storage::OpenError;
 use crate::state::storage::data_dir::{Conversion, NewDataDir, remove_dir};
 
@@ -48,6 +49,15 @@ pub(super) struct ScratchDir {
 
 impl ScratchDir {
     pub(super) fn create_in(parent: &Path) -> io::Result<ScratchDir> {
+        // As with the cleaner, a backup or a restore matters more than its cleanup.
+        let mut interruptible = interrupt::lock();
+        if let Err(error) = interruptible.listen() {
+            eprintln!(
+                "Warning: cannot catch signals: {error}; if this command is stopped, its temporary \
+                 files may stay in {parent:?}"
+            );
+        }
+
         let prefix = prefix_of_this_boot();
         remove_abandoned(parent, &prefix);
 
@@ -60,6 +70,7 @@ impl ScratchDir {
         // Wait for the lock, because another command may be testing it.
         let lock = File::open(dir.path())?;
         let is_locked = lock.lock().is_ok();
+        interruptible.dirs.push(dir.path().to_owned());
         Ok(ScratchDir {
             _lock: is_locked.then_some(lock),
             _cleaner: Cleaner::start(Leftover::Directory, dir.path()),
@@ -74,7 +85,9 @@ impl ScratchDir {
 
 impl Drop for ScratchDir {
     fn drop(&mut self) {
+        let mut interruptible = interrupt::lock();
         warn_unless_removed(&self.path, remove_dir(&self.path));
+        interruptible.dirs.retain(|dir| *dir != self.path);
     }
 }
 

@@ -136,7 +136,8 @@ enum Tool {
 
 #[derive(Debug, Subcommand)]
 enum SnapshotTool {
-    /// Saves a snapshot of a running member to a file
+    /// Saves a snapshot of a running member to a file. If the member cannot confirm that its state
+    /// is current, saves it as FILE.unconfirmed-CHECKSUM instead, and fails
     #[command(override_usage = "stele snapshot save [OPTIONS] <FILE>")]
     Save(SaveOptions),
     /// Prints the hash, revision, key count and size of a snapshot file

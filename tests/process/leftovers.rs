@@ -200,6 +200,26 @@ async fn the_next_command_removes_an_abandoned_directory_but_none_in_use() {
     assert_eq!(names_in(&out), [out.join("second.db")]);
 }
 
+/// A container's first process must catch the signal, and its cleaner cannot outlive it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_that_is_asked_to_stop_cleans_up_without_its_cleaner() {
+    let scene = Scene::new().await;
+    for (line, folder) in [("snapshot save out/saved.db", "out"), ("check move", "tmp")] {
+        for signal in [Signal::TERM, Signal::INT] {
+            let watched = scene.path(folder);
+            let mut child = scene.catch(line, &watched).await;
+            let scratch = names_in(&watched).remove(0);
+            kill_process(child_of(&child), Signal::KILL).unwrap();
+
+            kill_process(child.pid(), signal).unwrap();
+            kill_process(child.pid(), Signal::CONT).unwrap();
+            child.wait().unwrap();
+            assert!(!scratch.exists(), "{line}, {signal:?}");
+            scene.reset_out();
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_restore_keeps_a_folder_with_a_similar_name() {
     let scene = Scene::new().await;

@@ -14,6 +14,7 @@ mod kills;
 mod no_hard_links;
 mod restore_range;
 mod salvage;
+mod saving;
 #[path = "../support/mod.rs"]
 mod support;
 mod tools;

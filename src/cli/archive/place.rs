@@ -5,7 +5,6 @@ use std::path::Path;
 use std::thread;
 
 use clap::Args;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::archive::{Bucket, Catalog};
 use crate::cli::failure::{EXIT_ERROR, Failure};
@@ -13,7 +12,6 @@ use crate::cli::progress::ProgressBar;
 use crate::cli::scratch::ScratchDir;
 use crate::formats::entries::ENTRY_STACK_BYTES;
 use crate::limits::tasks;
-use crate::state::storage::data_dir::remove_dir;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ArchivePlace {
@@ -73,30 +71,7 @@ pub(super) fn progress() -> impl FnMut(&str, f64) {
     move |step, fraction| bar.show(fraction, || format!("{step:<20}"))
 }
 
-/// A temporary directory that is gone by the time that SIGINT or SIGTERM has ended the command. In a
-/// container, the command is often the first process, and its cleaner cannot outlive it.
 pub(super) fn scratch_in(dir: &Path) -> Result<ScratchDir, Failure> {
     let unwritable = |error| Failure::new(EXIT_ERROR, format!("cannot write to {dir:?}: {error}"));
-    let scratch = ScratchDir::create_in(dir).map_err(unwritable)?;
-    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
-        let mut signals = signal(kind)?;
-        let path = scratch.path().to_owned();
-        tasks::spawn(async move {
-            if signals.recv().await.is_some() {
-                // The replay still runs, and may create a file during the first attempt.
-                if let Err(error) = remove_dir(&path).or_else(|_| remove_dir(&path)) {
-                    eprintln!("cannot remove {path:?}: {error}");
-                }
-                exit_at_once(128 + kind.as_raw_value());
-            }
-        });
-    }
-    Ok(scratch)
-}
-
-/// Skips RocksDB's global destructors, which would run while the replay still uses it.
-#[allow(unsafe_code, reason = "the standard library has no `_exit`")]
-fn exit_at_once(code: i32) -> ! {
-    // SAFETY: `_exit` only ends the process.
-    unsafe { libc::_exit(code) }
+    ScratchDir::create_in(dir).map_err(unwritable)
 }

@@ -1,5 +1,7 @@
 //! Waits for the events that ask a process to stop: signals, and the exit of its parent.
 
+pub(super) mod interrupt;
+
 use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
